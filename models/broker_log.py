@@ -41,7 +41,7 @@ from typing import NamedTuple
 
 from exploring import Found, first_broken, report, search
 
-from elanus.wal.mq.fencing import CUT, WHOLE, Claim, Kind, Standing, accept
+from elanus.wal.mq.fencing import CUT, WHOLE, Claim, FencingState, Kind, accept
 
 Record = tuple[int, int, int]
 """(term, number, token of the owner)"""
@@ -108,7 +108,7 @@ class Owner(NamedTuple):
     sent: int
     acked: int
     last: int
-    standing: Standing
+    standing: FencingState
     counted: frozenset[int]
     found: frozenset[Record]
 
@@ -162,11 +162,11 @@ def initial(bounds: Bounds) -> State:
     )
 
 
-def counts(rules: Rules, standing: Standing, claim: Claim) -> Standing | None:
+def counts(rules: Rules, standing: FencingState, claim: Claim) -> FencingState | None:
     """Apply `accept` without the rules that are switched off."""
     kind, term, number, token = claim
     if kind == Kind.OPEN and not rules.higher_open:
-        return Standing(term, 0, token, standing.cut)
+        return FencingState(term, 0, token, standing.cut)
     if kind == Kind.DATA and not rules.current_term and term < standing.term and number == standing.next_number:
         return standing._replace(next_number=number + 1)
     if kind == Kind.DATA and not rules.next_number and term == standing.term:
@@ -174,7 +174,7 @@ def counts(rules: Rules, standing: Standing, claim: Claim) -> Standing | None:
     return accept(standing, claim)
 
 
-def count(rules: Rules, state: State, through: int) -> tuple[Standing, list[tuple[int, Record]]]:
+def count(rules: Rules, state: State, through: int) -> tuple[FencingState, list[tuple[int, Record]]]:
     """Read up to `through` as a new reader would; return the standing and the accepted records with their offsets."""
     standing = CUT if state.first and rules.cut else WHOLE
     found = []

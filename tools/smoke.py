@@ -215,7 +215,7 @@ def backup(client: MilvusClient, uri: str) -> None:
 def compiled_kernel(client: MilvusClient, uri: str) -> None:
     numbers = np.arange(1, 9, dtype=np.uint64)
     arguments = (numbers, np.array([0, 3, 8]), minhash.Permutations(numbers << np.uint64(50), numbers))
-    expect(minhash.smallest(*arguments).tolist(), minhash.smallest_numpy(*arguments).tolist())
+    expect(minhash.minhash_signatures(*arguments).tolist(), minhash.minhash_signatures_numpy(*arguments).tolist())
 
 
 def external_clients(client: MilvusClient, uri: str) -> None:

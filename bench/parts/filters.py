@@ -30,9 +30,9 @@ from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, SegmentEntry
 from elanus.model.types import DataType
-from elanus.search.masks import MaskCache, Masking, row_mask
+from elanus.search.masks import MaskCache, MaskContext, row_mask
 from elanus.segment.formats.files import ScalarFile, SegmentData, encode_segment
-from elanus.segment.formats.open_files import HeldFile
+from elanus.segment.formats.open_files import ResidentFile
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
 
@@ -138,7 +138,7 @@ def sealed_file(columns: dict[str, Any], schema: CollectionSchema = SCHEMA) -> m
 def opened(file: memoryview, row_count: int, schema: CollectionSchema = SCHEMA) -> SealedSegment:
     """Return a freshly loaded segment."""
     entry = SegmentEntry(1, 1, row_count, 0, ORIGIN, 10, 10, FileRef("scalars", len(file), 0))
-    return SealedSegment(entry, schema, HeldFile(ScalarFile(file, "scalars")), {})
+    return SealedSegment(entry, schema, ResidentFile(ScalarFile(file, "scalars")), {})
 
 
 def milliseconds(call: Callable[[], Any], clock: Callable[[], float] = time.process_time) -> float:
@@ -173,7 +173,7 @@ def measured(columns: dict[str, Any], cases: list[Case]) -> dict[str, Figures]:
             segment = opened(file, len(columns["id"]))
             for field_id in filter_.field_ids:
                 segment.column(field_id)
-            masking = Masking(MaskCache(), Chance())
+            masking = MaskContext(MaskCache(), Chance())
 
             asked = partial(row_mask, segment, filter_, Visibility(20), masking)
 

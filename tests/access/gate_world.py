@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 import bcrypt
 from pymilvus.grpc_gen import common_pb2, milvus_pb2
 
-from elanus.access.authorize import Rights
+from elanus.access.authorize import Authorizer
 from elanus.access.policy import ADMIN, FIRST_POLICY, Grant, Policy, Role, User
 from elanus.model.errors import CallerError
 from elanus.model.requests import CollectionRequest
@@ -143,7 +143,7 @@ def request_of(name: str) -> Any:
 class Known:
     """A stub of the proxy's policy and alias cache."""
 
-    def rights(self) -> Rights:
+    def rights(self) -> Authorizer:
         return RIGHTS
 
     async def resolve(self, request: CollectionRequest) -> tuple[str, str, int]:
@@ -156,7 +156,7 @@ class Known:
     snapshot_restores = import_jobs
 
 
-RIGHTS: Final = Rights(POLICY)
+RIGHTS: Final = Authorizer(POLICY)
 
 
 GATE: Final = AccessGate(Known(), cast("Any", None))

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from elanus.access.authorize import Rights
+from elanus.access.authorize import Authorizer
 from elanus.access.changes import (
     ChangePassword,
     CreateRole,
@@ -24,14 +24,14 @@ from elanus.access.grants import (
     ChangeWideGrant,
     CreateGroup,
     DropGroup,
-    GrantQuestion,
+    GrantFilter,
     found_grants,
     with_renamed,
     without_collection,
 )
 from elanus.access.policy import FIRST_POLICY, Grant, Policy, Role, User
 from elanus.access.privileges import GROUPS, PRIVILEGES
-from elanus.access.restore import RestorePolicy, takes_away
+from elanus.access.restore import RestorePolicy, revokes_access
 from elanus.base.errors import Action, ElanusError
 
 NAMES = ("ada", "bo", "root")
@@ -103,7 +103,7 @@ def check_whole(policy: Policy) -> None:
 
 
 def somebody_lost(old: Policy, new: Policy) -> bool:
-    """A reference for `takes_away` that compares the policy before and after."""
+    """A reference for `revokes_access` that compares the policy before and after."""
     users = {user.name: user for user in new.users}
     groups = {group.name: set(group.privileges) for group in new.groups}
     return (
@@ -127,7 +127,7 @@ def test_policy_stays_consistent_under_random_changes() -> None:
             try:
                 change = random_change(chance)
                 old, policy = policy, change.applied(policy)
-                assert takes_away(change) or not somebody_lost(old, policy)
+                assert revokes_access(change) or not somebody_lost(old, policy)
                 done += 1
             except ElanusError as error:
                 assert error.action is Action.FIX_REQUEST
@@ -208,7 +208,7 @@ def test_privilege_group_expands_to_its_members() -> None:
         ChangeGroup(name="mine", privileges=("Query",), removes=True),
         ChangeWideGrant(role="reader", privilege="mine", collection="books"),
     )
-    rights = Rights(policy)
+    rights = Authorizer(policy)
     assert rights.allows("ada", "Search", "default", "books")
     assert not rights.allows("ada", "Query", "default", "books")
     assert not rights.allows("ada", "Search", "default", "films")
@@ -230,11 +230,11 @@ def test_grants_follow_their_collection() -> None:
 def test_grants_are_found_by_database_and_object() -> None:
     wanted = (grant("Search"), grant("Insert", name="films"), grant("Query", name="*", database="*"))
     policy = after(READER, *(ChangeGrant(grant=one) for one in (*wanted, grant("Search", database="shop"))))
-    assert found_grants(policy, GrantQuestion(role="reader")) == wanted
-    assert found_grants(policy, GrantQuestion(role="reader", object_name="films")) == wanted[1:2]
-    assert len(found_grants(policy, GrantQuestion(role="reader", database="*"))) == 4
+    assert found_grants(policy, GrantFilter(role="reader")) == wanted
+    assert found_grants(policy, GrantFilter(role="reader", object_name="films")) == wanted[1:2]
+    assert len(found_grants(policy, GrantFilter(role="reader", database="*"))) == 4
     with pytest.raises(ElanusError, match="not found the role"):
-        found_grants(policy, GrantQuestion(role="nobody"))
+        found_grants(policy, GrantFilter(role="nobody"))
 
 
 def test_policy_restore_is_atomic() -> None:

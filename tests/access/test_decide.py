@@ -1,10 +1,10 @@
-"""`Rights`, checked against a reference that scans the grants by Milvus's rules."""
+"""`Authorizer`, checked against a reference that scans the grants by Milvus's rules."""
 
 from __future__ import annotations
 
 import random
 
-from elanus.access.authorize import Rights
+from elanus.access.authorize import Authorizer
 from elanus.access.policy import ANY, FIRST_POLICY, Grant, Policy, PrivilegeGroup, Role, User
 from elanus.access.privileges import GROUPS, IMPLIED, PRIVILEGES
 
@@ -83,7 +83,7 @@ def test_decisions_match_linear_scan_of_grants() -> None:
     answers = {True: 0, False: 0}
     for _ in range(300):
         policy = random_policy(chance)
-        rights = Rights(policy)
+        rights = Authorizer(policy)
         for _ in range(40):
             question = (
                 chance.choice([*USERS, "nobody"]),
@@ -106,7 +106,7 @@ def test_listings_show_only_objects_with_grants() -> None:
     chance = random.Random(62)
     for _ in range(300):
         policy = random_policy(chance)
-        rights = Rights(policy)
+        rights = Authorizer(policy)
         for user in (*USERS, "nobody"):
             grants = [
                 grant
@@ -122,7 +122,7 @@ def test_listings_show_only_objects_with_grants() -> None:
 
 
 def test_new_user_has_only_public_privileges() -> None:
-    rights = Rights(Policy(users=(User(name="ada", password_hash=""),), grants=FIRST_POLICY.grants))
+    rights = Authorizer(Policy(users=(User(name="ada", password_hash=""),), grants=FIRST_POLICY.grants))
     assert rights.allows("ada", "DescribeCollection", "shop", "books")
     assert rights.allows("ada", "IndexDetail", "shop", "books")
     assert not rights.allows("ada", "Search", "shop", "books")

@@ -18,7 +18,7 @@ from elanus.model.errors import RequestError
 from elanus.model.requests import CollectionReply, CollectionRequest
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.wire.auth.authenticate import Logins
+from elanus.wire.auth.authenticate import Authenticator
 from elanus.wire.auth.authorize import AccessGate
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.paths import PATHS
@@ -117,7 +117,7 @@ class Served:
         self.server = HttpServer(
             frontend, runtime, report=self.reports.append, observe=lambda name, *_: self.observed.append(name)
         )
-        self.server.control_access(AccessGate(Known(), Logins(runtime)))
+        self.server.control_access(AccessGate(Known(), Authenticator(runtime)))
         self.runtime = runtime
 
 

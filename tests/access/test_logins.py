@@ -12,7 +12,7 @@ from typing import Any
 import bcrypt
 import pytest
 
-from elanus.access.authorize import Rights
+from elanus.access.authorize import Authorizer
 from elanus.access.errors import WrongPasswordError
 from elanus.access.policy import FIRST_POLICY, Policy, User
 from elanus.base.errors import OverloadedError
@@ -20,13 +20,13 @@ from elanus.model.caller import Caller
 from elanus.model.errors import NotAuthenticatedError
 from elanus.model.requests import PasswordRequest
 from elanus.nodes.proxy.proxy import Proxy
-from elanus.wire.auth.authenticate import WAITING_EACH_MAX, Logins, credential_of
+from elanus.wire.auth.authenticate import WAITING_EACH_MAX, Authenticator, credential_of
 from elanus.wire.auth.authorize import AccessGate
 
 
-def rights(**passwords: str) -> Rights:
+def rights(**passwords: str) -> Authorizer:
     hashed = {name: bcrypt.hashpw(one.encode(), bcrypt.gensalt(4)).decode() for name, one in passwords.items()}
-    return Rights(Policy(users=tuple(User(name=name, password_hash=one) for name, one in hashed.items())))
+    return Authorizer(Policy(users=tuple(User(name=name, password_hash=one) for name, one in hashed.items())))
 
 
 def caller(user: str, password: str, address: str = "10.0.0.1:5") -> Caller:
@@ -47,11 +47,11 @@ class Checks:
         return function(*arguments)
 
 
-def logins() -> tuple[Logins, Checks]:
+def logins() -> tuple[Authenticator, Checks]:
     checks = Checks()
     clock = SimpleNamespace(sleep=asyncio.sleep)
     runtime: Any = SimpleNamespace(compute=checks, clock=clock, random=SimpleNamespace(token=lambda: "0" * 16))
-    return Logins(runtime), checks
+    return Authenticator(runtime), checks
 
 
 def test_password_check_is_cached_until_password_changes() -> None:

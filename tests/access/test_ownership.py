@@ -38,7 +38,7 @@ from elanus.testing.harness.standalone import World, play
 from elanus.wire.auth import authorize
 from elanus.wire.auth.authorize import AccessGate
 from elanus.wire.convert.run_analyzer import AnalyzeRequest
-from elanus.wire.dispatch import Calls
+from elanus.wire.dispatch import RpcDispatcher
 from tests.nodes.node_calls import STRONG, Client, python_values, refused, rows
 
 SECRET = 666
@@ -72,7 +72,7 @@ class Scene:
     def __init__(self, world: World, seed: int = 0) -> None:
         self.world, self.proxy, self.random = world, world.proxy, random.Random(seed)
         self.gate = RacedGate(world.proxy, Trusting())
-        self.calls = Calls(world.proxy, world.process.runtime, report=self._fail, observe=lambda *_: None)
+        self.calls = RpcDispatcher(world.proxy, world.process.runtime, report=self._fail, observe=lambda *_: None)
         self.calls.gate = self.gate
         self.secret_ids: set[int] = set()
         self.secret_jobs: list[int] = []
@@ -98,7 +98,7 @@ class Scene:
             for database, name in places:
                 grant = Grant(role=user, object_type="Global", object_name=name, privilege="All", database=database)
                 await self.proxy.change_policy(ChangeGrant(grant=grant))
-        self.hearing = self.world.process.runtime.tasks.spawn(self.proxy.access.ask_for_ever(1), name="policy")
+        self.hearing = self.world.process.runtime.tasks.spawn(self.proxy.access.refresh_forever(1), name="policy")
         await self.world.sleep(0.1)
         return self
 

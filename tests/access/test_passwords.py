@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from elanus.access.passwords import check_password, check_user_name, hashed, is_hash, matches
+from elanus.access.passwords import check_password, check_user_name, hash_password, is_hash, matches
 from elanus.access.policy import FIRST_POLICY
 from elanus.model.errors import BadParameterError
 
 
 def test_hash_matches_only_its_password() -> None:
-    kept = hashed("büro-1", bytes(range(240, 256)))
+    kept = hash_password("büro-1", bytes(range(240, 256)))
     assert matches("büro-1", kept)
     assert not any(matches(other, kept) for other in ("buro-1", "", "büro-1\0", "büro-1" * 20))
     assert not matches("", "")
 
 
 def test_hash_formats_accepted_from_backups() -> None:
-    kept = hashed("secret", bytes(16))
+    kept = hash_password("secret", bytes(16))
     assert is_hash(kept)
     for head in ("$2a$04$", "$2b$04$", "$2y$04$"):
         for last in "./Oeuz9":

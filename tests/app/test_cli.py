@@ -188,7 +188,7 @@ def test_sigterm_stops_cleanly_and_store_reopens(serve: Serve) -> None:
         begun = time.monotonic()
         assert server.stop() == 0
         assert time.monotonic() - begun < 10
-        assert not servers.unhurried(server.errors())
+        assert not servers.without_lag_warnings(server.errors())
 
 
 @pytest.mark.slow

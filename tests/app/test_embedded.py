@@ -260,7 +260,7 @@ def test_bulk_import_of_table_matches_plain_inserts(
     files = folder / "objects" / bulk_import.FOLDER
 
     def take_in(name: str, handed_over_rows_min: int) -> str:
-        monkeypatch.setattr(tables, "HANDED_OVER_ROWS_MIN", handed_over_rows_min)
+        monkeypatch.setattr(tables, "BULK_IMPORT_ROWS_MIN", handed_over_rows_min)
         main(["import", str(table), "--to", str(folder), "--into", name, "--yes"])
         main(["export", name, str(tmp_path / f"{name}.jsonl"), "--from", str(folder)])
         return (tmp_path / f"{name}.jsonl").read_text()
@@ -275,10 +275,10 @@ def test_bulk_import_of_table_matches_plain_inserts(
     monkeypatch.setattr(bulk_import, "FILE_BYTES", 1)
     parts = [pa.RecordBatch.from_pylist([one]) for one in (row, {**row, "vector": [0.5]})]
     with pytest.raises(ElanusError, match=told):
-        bulk_import.hand_over(client, str(folder / "objects"), "handed", parts, lambda count: None)
+        bulk_import.bulk_import_batches(client, str(folder / "objects"), "handed", parts, lambda count: None)
     client.drop_collection("handed")
     with pytest.raises(ElanusError, match="handed"):
-        bulk_import.hand_over(client, str(folder / "objects"), "handed", parts, lambda count: None)
+        bulk_import.bulk_import_batches(client, str(folder / "objects"), "handed", parts, lambda count: None)
     client.close()
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from elanus.app.admin.backup import Backup, back_up, backup_in
-from elanus.app.admin.restore import Name, Wanted, restore
+from elanus.app.admin.restore import Name, RestoreSelection, restore
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import fetch_all
-from elanus.meta.records import MOMENTS, RESTORES, SHARDS, ShardPointer, decode
+from elanus.meta.records import BACKUP_POINTS, RESTORES, SHARDS, ShardPointer, decode
 from elanus.model.segment import Manifest
 from elanus.nodes.cluster.coordinator_client import active_coordinator
 from elanus.nodes.coordinator.backup.file_pins import LOOK_S
@@ -38,7 +38,7 @@ async def take(world: World, target: ObjectStore) -> Backup:
             await world.sleep(0.1)
 
 
-async def bring_back(
+async def restore_into_world(
     world: World | ClusterWorld,
     source: ObjectStore,
     names: dict[str, str] | None = None,
@@ -50,7 +50,7 @@ async def bring_back(
     wanted: dict[Name, Name] = {("default", old): ("default", new) for old, new in (names or {}).items()}
     runtime: Runtime = world.process.runtime
     server = server_of(world) if isinstance(world, World) else server_of_cluster(world)
-    await restore(runtime, source, server, await backup_in(source, name), Wanted(wanted, access), silent)
+    await restore(runtime, source, server, await backup_in(source, name), RestoreSelection(wanted, access), silent)
 
 
 def server_of_cluster(world: ClusterWorld) -> Backups:
@@ -65,7 +65,7 @@ async def check_no_leftovers(world: World, kept_s: float = KEPT_S) -> None:
     await world.sleep(kept_s + 3 * LOOK_S)
     await world.settle()
     process = world.process
-    assert await world.meta.range(MOMENTS) == await world.meta.range(RESTORES) == []
+    assert await world.meta.range(BACKUP_POINTS) == await world.meta.range(RESTORES) == []
     named: set[str] = set()
     for stored in await fetch_all(world.meta, ShardPointer, SHARDS):
         for file in (stored.record.file, stored.record.previous):

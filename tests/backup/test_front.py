@@ -11,11 +11,11 @@ from elanus.http.application import HttpRequest, HttpResponse, Peer
 from elanus.model.errors import BadParameterError, CallerError
 from elanus.model.segment import FileRef
 from elanus.nodes.protocols.backup import (
-    KeptMoment,
     LetGoError,
     NewCollection,
     NewFile,
     PieceRequest,
+    PinnedBackupPoint,
     RestoreDraft,
     RestoreRequest,
 )
@@ -23,16 +23,16 @@ from elanus.nodes.protocols.codec import decode_error
 from elanus.objects.checksums import checksum
 from elanus.testing.client import Client, rows
 from elanus.testing.harness.standalone import Options, World, play
-from elanus.wire.dispatch import Calls
-from elanus.wire.serving.backup_http import PATHS, BackupFront
+from elanus.wire.dispatch import RpcDispatcher
+from elanus.wire.serving.backup_http import PATHS, BackupDispatcher
 from tests.backup.backup_worlds import server_of
 
 
 def test_invalid_requests_are_rejected() -> None:
     async def scenario(world: World) -> None:
         process = world.process
-        calls = Calls(world.proxy, process.runtime, report=unexpected, observe=lambda *_: None)
-        front = BackupFront(process.runtime, calls, server_of(world), frozenset())
+        calls = RpcDispatcher(world.proxy, process.runtime, report=unexpected, observe=lambda *_: None)
+        front = BackupDispatcher(process.runtime, calls, server_of(world), frozenset())
 
         async def ask(name: str, argument: Any, method: str = "POST", **headers: str) -> HttpResponse:
             body = argument if isinstance(argument, bytes) else msgspec.msgpack.encode(argument)
@@ -53,7 +53,7 @@ def test_invalid_requests_are_rejected() -> None:
                 for garbage in (b"", b"\xc1", b"\x91" * 5000, msgspec.msgpack.encode("x"), b"{}"):
                     await refused(BadParameterError, name, garbage)
         await refused(CallerError, "take_moment", None, origin="https://elsewhere.example")
-        moment = msgspec.msgpack.decode((await ask("take_moment", None)).body, type=KeptMoment)
+        moment = msgspec.msgpack.decode((await ask("take_moment", None)).body, type=PinnedBackupPoint)
         for key in ("cluster", "wal/a", "collection/../../etc/passwd", "collection/a b"):
             piece = PieceRequest(moment_id=moment.moment_id, key=key, offset=0, length=9)
             await refused(BadParameterError, "read_piece", piece)

@@ -24,12 +24,12 @@ from elanus.model.snapshots import (
     SnapshotRestoreReply,
     SnapshotRestoreState,
 )
-from elanus.nodes.backup.snapshot_export import blaming
+from elanus.nodes.backup.snapshot_export import as_bad_parameter
 from elanus.nodes.coordinator.backup import file_pins
 from elanus.objects.posix import PosixObjectStore
 from elanus.testing.client import Client, rows
 from elanus.testing.harness.standalone import Options, World, play
-from tests.backup.backup_worlds import bring_back, check_no_leftovers
+from tests.backup.backup_worlds import check_no_leftovers, restore_into_world
 
 SHORT_S = 5.0
 """Replaces retention periods that are normally hours long."""
@@ -152,7 +152,7 @@ def test_snapshot_is_exported_as_backup_and_restored() -> None:
         source = PosixObjectStore(runtime, f"{world.backend.folder}/objects/exports/one")
         backup = await backup_in(source, "")
         assert (await verify(runtime, source, backup), backup.moment.access) == ([], None)
-        await bring_back(world, source, {"c": "e"})
+        await restore_into_world(world, source, {"c": "e"})
         assert await Client(world, "e").ids() == list(range(5, 20))
 
         lost = next(iter(backup.moment.files))
@@ -195,5 +195,5 @@ def test_export_resumes_after_crash() -> None:
 
 
 def test_errors_from_external_file_are_blamed_on_that_file() -> None:
-    with pytest.raises(BadParameterError, match="a bundle is inconsistent"), blaming("a bundle"):
+    with pytest.raises(BadParameterError, match="a bundle is inconsistent"), as_bad_parameter("a bundle"):
         np.uint64(-5)  # such as a negative delete timestamp

@@ -22,7 +22,7 @@ from elanus.objects.store import Content
 from elanus.testing.client import ID, NAME, VALUE, VECTOR, Client, row, rows
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World, play
-from tests.backup.backup_worlds import bring_back, check_no_leftovers, take
+from tests.backup.backup_worlds import check_no_leftovers, restore_into_world, take
 
 FIELDS = (ID, VECTOR, VALUE, msgspec.structs.replace(NAME, data_type=DataType.TEXT, type_params={}))
 
@@ -44,7 +44,7 @@ def test_restore_is_complete_and_leaves_later_writes_alone() -> None:
         await take(world, target)
         await client.delete_ids(range(50))
         await client.insert(rows(range(100, 120)))
-        await bring_back(world, target, {"c": "d"})
+        await restore_into_world(world, target, {"c": "d"})
         restored = Client(world, "d", FIELDS)
         assert await restored.rows() == whole
         assert await restored.values() == expected
@@ -164,7 +164,7 @@ def test_backup_equals_store_at_its_timestamp(seed: int) -> None:
             backups.append(await take(world, target))
             await asyncio.gather(*writing)
         for number, backup in enumerate(backups):
-            await bring_back(world, target, {"c": f"c{number}"}, name=backup.name)
+            await restore_into_world(world, target, {"c": f"c{number}"}, name=backup.name)
             expected = {key: value for one in writers for key, value in one.values_at(backup.moment.timestamp).items()}
             restored = Client(world, f"c{number}")
             assert await restored.values() == expected
@@ -226,7 +226,7 @@ def test_restore_is_atomic_under_crash_at_any_step(seed: int) -> None:
         outcomes = set()
         for turn in range(TURNS):
             names = {name: f"{name}{turn}" for name in expected}
-            has_ended = await _crash_during(world, bring_back(world, target, names), turn)
+            has_ended = await _crash_during(world, restore_into_world(world, target, names), turn)
             there = {one.name for one in await world.proxy.list_collections(ListCollectionsRequest())}
             made = [name for name, new in names.items() if new in there]
             assert made in ([], list(names))
@@ -261,7 +261,7 @@ def test_crashed_backup_is_invisible_and_leaves_no_files(seed: int) -> None:
         await take(world, target)
         for backup in await backups_in(target):
             assert await verify(world.process.runtime, target, backup) == []
-        await bring_back(world, target, {"c": "d"})
+        await restore_into_world(world, target, {"c": "d"})
         assert await Client(world, "d").values() == expected
         await check_no_leftovers(world)
 
@@ -283,7 +283,7 @@ def test_standalone_backup_restores_into_cluster_despite_failover() -> None:
 
     async def bring(world: ClusterWorld) -> None:
         for turn in range(4):
-            bringing = asyncio.ensure_future(bring_back(world, target, {"c": f"c{turn}"}))
+            bringing = asyncio.ensure_future(restore_into_world(world, target, {"c": f"c{turn}"}))
             for _ in range(150 * turn):
                 await asyncio.sleep(0)
             await world.kill(world.active)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from elanus.base.addresses import is_loopback, keep_direct
+from elanus.base.addresses import bypass_proxy_for_loopback, is_loopback
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "127.1.2.3", "::1", "[::1]"])
@@ -19,12 +19,12 @@ def test_non_loopback_hosts(host: str) -> None:
 
 def test_existing_no_proxy_entries_are_kept() -> None:
     environment = {"http_proxy": "http://proxy:3128", "NO_PROXY": "corp.example, localhost"}
-    keep_direct(environment)
+    bypass_proxy_for_loopback(environment)
     assert environment["no_proxy"] == environment["NO_PROXY"] == "corp.example,localhost,127.0.0.1,::1"
     assert environment["http_proxy"] == "http://proxy:3128"
 
 
 def test_no_proxy_wildcard_is_unchanged() -> None:
     environment = {"no_proxy": "*"}
-    keep_direct(environment)
+    bypass_proxy_for_loopback(environment)
     assert environment["no_proxy"] == "*"

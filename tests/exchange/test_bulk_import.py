@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from elanus.exchange.bulk_import import alike
+from elanus.exchange.bulk_import import unify_batch_types
 
 
 def test_batches_share_one_type_where_values_allow() -> None:
@@ -12,6 +12,6 @@ def test_batches_share_one_type_where_values_allow() -> None:
     floats, wholes = pa.large_list(pa.float64()), pa.large_list(pa.int64())
     given = [pa.array([[0.5, 1]], floats), pa.array([[1, 2]], wholes), pa.nulls(1)]
     given += [pa.array([[1, 2**53 + 1]], wholes), pa.array([[3, 4]], wholes)]
-    found = [batch["v"] for batch in alike(pa.RecordBatch.from_arrays([one], ["v"]) for one in given)]
+    found = [batch["v"] for batch in unify_batch_types(pa.RecordBatch.from_arrays([one], ["v"]) for one in given)]
     assert [one.type for one in found] == [floats] * 3 + [wholes] * 2
     assert [one.to_pylist() for one in found] == [one.to_pylist() for one in given]

@@ -21,19 +21,19 @@ from elanus.exchange.bulk_import import shared_folder
 from elanus.exchange.coercion import fit
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.exporting import export
-from elanus.exchange.file_readers import Choices, open_source
+from elanus.exchange.file_readers import TextFileOptions, open_source
 from elanus.exchange.proposal import (
     FieldProposal,
     Proposal,
     ProposalError,
     TextColumns,
+    format_proposal,
     propose,
     read_proposal,
-    shown,
     survey,
 )
 from elanus.exchange.table_detection import RowFault
-from elanus.exchange.value_parsing import DateOrder, Spelling, convert, trimmed
+from elanus.exchange.value_parsing import DateOrder, ParseConventions, convert, trimmed
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
 
@@ -91,7 +91,7 @@ SPELLINGS: dict[str, Rewrite] = {
 
 def taken(*paths: Path, asked: Sequence[str] = (), embed: str = "") -> tuple[Proposal, pa.Table, list[RowFault]]:
     """Return the proposed schema for the files, the converted rows and the rejected rows."""
-    sources = [open_source(str(path), Choices()) for path in paths]
+    sources = [open_source(str(path), TextFileOptions()) for path in paths]
     proposal = propose("films", survey(sources, lambda count: None), sources, asked, TextColumns(embed))
     fitted = [
         fit(source.path, piece, proposal, is_text=source.is_text, is_json=source.is_json)
@@ -163,7 +163,7 @@ def test_columns_stay_strings_if_numbers_would_lose_data(tmp_path: Path) -> None
     proposal, table, _ = taken(path)
     assert {proposal.fields[name].type for name in columns.split(",")} == {"VARCHAR"}
     assert table["zip"].to_pylist() == ["01234", "99999", "00000"]
-    sources = [open_source(str(path), Choices())]
+    sources = [open_source(str(path), TextFileOptions())]
     notes = [column.found(proposal.spelling).note for column in survey(sources, lambda count: None).columns.values()]
     assert "size is text, not numbers: line 3 has '#DIV/0!'" in notes
 
@@ -172,7 +172,7 @@ def test_bad_rows_have_a_line_and_a_column(tmp_path: Path) -> None:
     path = save(tmp_path, 'id,text,year\n1,"two\nlines",1\n2,x\n\n3,y,z\n4,y,5\n')
     fields = '[fields]\nid = {type = "INT64", key = true}\nyear = {type = "INT8"}'
     proposal = read_proposal(f'collection = "c"\n{fields}')
-    (piece,) = open_source(str(path), Choices()).read()
+    (piece,) = open_source(str(path), TextFileOptions()).read()
     batch, faults = fit(str(path), piece, proposal, is_text=True)
     assert batch["id"].to_pylist() == [1, 4]
     assert [str(fault) for fault in faults] == [
@@ -199,7 +199,9 @@ def test_vectors_json_and_keys_are_inferred(tmp_path: Path) -> None:
 
 
 def test_full_text_column_can_be_chosen_beside_an_embedded_one(tmp_path: Path) -> None:
-    sources = [open_source(str(save(tmp_path, "id,Title,plot\n1,Ran,an old lord divides his realm\n")), Choices())]
+    sources = [
+        open_source(str(save(tmp_path, "id,Title,plot\n1,Ran,an old lord divides his realm\n")), TextFileOptions())
+    ]
     found = survey(sources, lambda count: None)
     proposal = propose("films", found, sources, (), TextColumns("plot", "Title"))
     assert (proposal.embed, proposal.words) == ("plot", "title")
@@ -243,7 +245,7 @@ def test_json_strings_in_formats_without_json_type(tmp_path: Path) -> None:
         (tmp_path / "texts.parquet", [{"a": 1}, [1], "x", 7, None, "plain"]),
         (lines, texts),
     ):
-        source = open_source(str(path), Choices())
+        source = open_source(str(path), TextFileOptions())
         (piece,) = source.read()
         batch, _ = fit(source.path, piece, proposal, is_text=False, is_json=source.is_json)
         assert [text and json.loads(text) for text in batch["more"].to_pylist()] == expected
@@ -273,15 +275,15 @@ def test_long_texts_and_lists_with_nulls(tmp_path: Path) -> None:
     assert [field.type for field in proposal.fields.values()] == ["INT64", "TEXT", "ARRAY"]
     assert (proposal.fields["months"].element_nullable, proposal.words, faults) == (True, "body", [])
     assert table["months"].to_pylist() == [gaps, [3] * 12]
-    assert read_proposal(shown(proposal, {})) == proposal
-    sources = [open_source(str(path), Choices())]
+    assert read_proposal(format_proposal(proposal, {})) == proposal
+    sources = [open_source(str(path), TextFileOptions())]
     earlier = propose("long", survey(sources, lambda count: None), sources, (), TextColumns(), has_later_types=False)
     assert [field.type for field in earlier.fields.values()] == ["INT64", "VARCHAR", "JSON"]
 
 
 def test_printed_proposal_round_trips(tmp_path: Path) -> None:
     proposal, _, _ = taken(save(tmp_path, GERMAN))
-    assert read_proposal(shown(proposal, {"title": ['a"\n#', "\x00"]}, ["a note"])) == proposal
+    assert read_proposal(format_proposal(proposal, {"title": ['a"\n#', "\x00"]}, ["a note"])) == proposal
     with pytest.raises(ProposalError, match="has no field x"):
         read_proposal('collection = "c"\nwords = "x"\n[fields]\na = {type = "INT64", key = true}')
     with pytest.raises(ProposalError, match="one field is the key"):
@@ -295,7 +297,7 @@ NUMBERS = st.floats(-1e12, 1e12, allow_nan=False).map(lambda number: round(numbe
 def test_numbers_with_thousands_separators_round_trip(numbers: list[float], marks: tuple[str, str]) -> None:
     point, group = marks
     texts = [f"{number:,.3f}".replace(",", "#").replace(".", point).replace("#", group) for number in numbers]
-    values, is_right = convert(DataType.DOUBLE, pa.array(texts, pa.large_string()), Spelling(point))
+    values, is_right = convert(DataType.DOUBLE, pa.array(texts, pa.large_string()), ParseConventions(point))
     assert is_right.all() and values.to_pylist() == numbers
 
 
@@ -305,7 +307,7 @@ def test_numbers_with_thousands_separators_round_trip(numbers: list[float], mark
 )
 def test_timestamps_round_trip(times: list[datetime], form: str) -> None:
     texts = [time.strftime(form.replace("%Y", f"{time.year:04}")) for time in times]
-    values, is_right = convert(DataType.TIMESTAMPTZ, pa.array(texts, pa.large_string()), Spelling())
+    values, is_right = convert(DataType.TIMESTAMPTZ, pa.array(texts, pa.large_string()), ParseConventions())
     assert is_right.all() and [value.replace(tzinfo=None) for value in values.to_pylist()] == times
 
 
@@ -314,9 +316,9 @@ def test_spreadsheet_formulas_stay_strings(text: str) -> None:
     array = trimmed(pa.array([text], pa.large_string()))
     value = array[0].as_py()
     masked = pa.array([f"'{value}" if value and value[0] in "=+-@" else value], pa.large_string())
-    assert convert(DataType.VARCHAR, masked, Spelling(dates=DateOrder.DAY_FIRST)).values[0].as_py() == value or (
-        value is not None and value.startswith("'")
-    )
+    assert convert(DataType.VARCHAR, masked, ParseConventions(dates=DateOrder.DAY_FIRST)).values[
+        0
+    ].as_py() == value or (value is not None and value.startswith("'"))
 
 
 def test_exported_formulas_are_escaped(tmp_path: Path) -> None:

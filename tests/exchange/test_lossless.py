@@ -21,8 +21,8 @@ from elanus.app.cli import main
 from elanus.exchange.coercion import fit
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.exporting import export
-from elanus.exchange.file_readers import Choices, open_source
-from elanus.exchange.proposal import TextColumns, fitted, propose, read_proposal, survey
+from elanus.exchange.file_readers import TextFileOptions, open_source
+from elanus.exchange.proposal import TextColumns, adapt_proposal, propose, read_proposal, survey
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from tests.exchange.test_files import PLAIN, save, taken
@@ -32,7 +32,7 @@ def column_of(path: Path, name: str = "x") -> tuple[str, list[Any], str]:
     """Return a column's proposed type, its values, and the notes about it and its file."""
     proposal, table, faults = taken(path)
     assert faults == []
-    source = open_source(str(path), Choices())
+    source = open_source(str(path), TextFileOptions())
     note = survey([source], lambda count: None).columns[name].found(proposal.spelling).note
     return proposal.fields[name].type, table[name].to_pylist(), " ".join([note, *source.notes]).strip()
 
@@ -166,10 +166,12 @@ def test_an_exported_csv_comes_back_exactly(tmp_path_factory: pytest.TempPathFac
     types = pa.schema([(one.name, pa.float64() if one.name == "ratio" else pa.large_string()) for one in FIELDS])
     table = pa.Table.from_arrays([list(column) for column in zip(*rows, strict=True)], schema=types)
     export(table.to_reader(), schema, path, lambda count: None)
-    source = open_source(path, Choices())
+    source = open_source(path, TextFileOptions())
     found = survey([source], lambda count: None)
     (piece,) = source.read()
-    batch, faults = fit(path, piece, fitted(schema, propose("c", found, [source], (), TextColumns())), is_text=True)
+    batch, faults = fit(
+        path, piece, adapt_proposal(schema, propose("c", found, [source], (), TextColumns())), is_text=True
+    )
     assert (batch.to_pylist(), faults) == (table.to_pylist(), ())
 
 

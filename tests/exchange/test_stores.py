@@ -12,7 +12,7 @@ from pymilvus import DataType, MilvusClient, MilvusException
 import elanus
 from elanus.exchange.copying import CopyError, copy_collection
 from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.file_readers import Choices, TableSource, open_source
+from elanus.exchange.file_readers import TableSource, TextFileOptions, open_source
 from elanus.exchange.proposal import TextColumns, propose, survey
 
 pytestmark = pytest.mark.slow
@@ -61,11 +61,11 @@ def test_tables_of_lancedb(tmp_path: Path) -> None:
     store = pytest.importorskip("lancedb").connect(str(tmp_path))
     vectors = pa.array(EMBEDDINGS, pa.list_(pa.float32(), 2))
     store.create_table("notes", pa.table({"id": IDS, "embedding": vectors, "year": [1990, None, 1992]}))
-    check(open_source(str(tmp_path), Choices()))
+    check(open_source(str(tmp_path), TextFileOptions()))
     store.create_table("others", pa.table({"id": IDS}))
-    check(open_source(f"{tmp_path}/notes", Choices()))
+    check(open_source(f"{tmp_path}/notes", TextFileOptions()))
     with pytest.raises(UnreadableError, match="holds the tables notes, others: name one"):
-        open_source(str(tmp_path), Choices())
+        open_source(str(tmp_path), TextFileOptions())
 
 
 def test_collections_of_chroma(tmp_path: Path) -> None:
@@ -74,5 +74,5 @@ def test_collections_of_chroma(tmp_path: Path) -> None:
     notes = store.create_collection("notes", embedding_function=None)
     metadata = [{"year": 1990}, {"by": "me"}, {"year": 1992}]
     notes.add(ids=IDS, embeddings=EMBEDDINGS, documents=["x", "y", "z"], metadatas=metadata)
-    check(open_source(str(tmp_path), Choices()))
-    check(open_source(f"{tmp_path}/notes", Choices()))
+    check(open_source(str(tmp_path), TextFileOptions()))
+    check(open_source(f"{tmp_path}/notes", TextFileOptions()))

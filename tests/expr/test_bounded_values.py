@@ -16,7 +16,7 @@ from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.validate_column import checked_values
+from elanus.rows.validate_column import validate_column_values
 
 POINT = struct.pack("<BIdd", 1, 1, 1.0, 1.0)
 CURVE = struct.pack("<BII6d", 1, 8, 3, 0, 0, 1, 1, 2, 0)
@@ -32,7 +32,7 @@ def nested_wkb(depth: int, inner: bytes = POINT, kind: int = wkb.COLLECTION) -> 
 
 def checked(kind: DataType, *values: str | bytes) -> Column:
     arrow = pa.large_string() if isinstance(values[0], str) else pa.large_binary()
-    return checked_values(FieldSchema(name="f", field_id=100, data_type=kind), Column(pa.array(values, arrow)))
+    return validate_column_values(FieldSchema(name="f", field_id=100, data_type=kind), Column(pa.array(values, arrow)))
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_the_outline_agrees_with_geos(flavor, byte_order, tag, rest):
 def test_geometries_stored_by_earlier_releases_are_filtered_and_returned():
     stored = pa.array([nested_wkb(30_000), nested_wkb(2, CURVE), POINT, b""], pa.large_binary())
     shapes = geometry.Shapes.of(stored)
-    assert geometry.Meeting("st_intersects", POINT).matches(shapes).tolist() == [True, False, True, False]
+    assert geometry.SpatialRelation("st_intersects", POINT).matches(shapes).tolist() == [True, False, True, False]
     assert geometry.Validity().matches(shapes).tolist() == [True, False, True, False]
     assert geometry.to_texts(stored).to_pylist() == [
         "GEOMETRYCOLLECTION (POINT (1 1))",
@@ -102,7 +102,9 @@ def test_a_stored_shape_on_which_geos_fails_does_not_fail_the_filter():
     shapes = geometry.Shapes.of(pa.array([broken, POINT], pa.large_binary()))
     square = geometry.shape_of("POLYGON((0.5 0.5,2 0.5,2 2,0.5 2,0.5 0.5))")
     for relation in geometry.SPATIAL:
-        assert geometry.Meeting(relation, square).matches(shapes)[1] == (relation in ("st_within", "st_intersects"))
+        assert geometry.SpatialRelation(relation, square).matches(shapes)[1] == (
+            relation in ("st_within", "st_intersects")
+        )
 
 
 def test_json_depth_is_limited_and_brackets_in_strings_do_not_count():

@@ -73,7 +73,7 @@ def test_filters_with_templates_are_bound_once() -> None:
     parsed = filters.parsed_tree.cache_info()
     assert parse_filter("i64 in {x}", SCHEMA, {"x": [1, 3]}) is not first
     assert filters.parsed_tree.cache_info().hits == parsed.hits + 1
-    for kept in (filters.parsed_tree, filters.kept_filter):
+    for kept in (filters.parsed_tree, filters.cached_filter):
         assert kept.cache_info().maxsize == filters.MEMO_ENTRIES_MAX
     long = {"x": list(range(filters.MEMO_TEXT_CHARACTERS_MAX))}
     assert parse_filter("i64 in {x}", SCHEMA, long) is parse_filter("i64 in {x}", SCHEMA, long)

@@ -59,12 +59,12 @@ def test_equality_chain_fast_path_matches_general_path(monkeypatch: pytest.Monke
         text = chained(random_)
         monkeypatch.setattr(lexer, "_CHAIN_TEXT_MIN", 1 << 30)
         plain = outcome(text)
-        filters.kept_filter.cache_clear()
+        filters.cached_filter.cache_clear()
         filters.parsed_tree.cache_clear()
         monkeypatch.setattr(lexer, "_CHAIN_TEXT_MIN", 0)
         shortened += any(token.kind == "chain" for token in _tokens(text))
         assert outcome(text) == plain, text
-        filters.kept_filter.cache_clear()
+        filters.cached_filter.cache_clear()
         filters.parsed_tree.cache_clear()
     assert shortened > 100
 

@@ -132,7 +132,7 @@ def test_segments_without_ranges_are_opened() -> None:
 
 
 def test_pruning_result_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pruning, "FILTERS_KEPT_MAX", 3)
+    monkeypatch.setattr(pruning, "CACHED_FILTERS_MAX", 3)
     entries = [entry(number, {102: ValueRange(number, number, False)}) for number in range(5)]
     table = pruning.SegmentRanges(entries)
     filters = [parse_filter("i64 == {number}", SCHEMA, {"number": number}) for number in range(5)]

@@ -106,7 +106,7 @@ def stored(rows: list[str | None]) -> pa.Array:
 def test_spatial_relations_match_shapely(rows: list[str | None], other: str, relation: str) -> None:
     compare = getattr(shapely, relation.removeprefix("st_"))
     expected = [row is not None and bool(compare(shapely.from_wkt(row), shapely.from_wkt(other))) for row in rows]
-    found = geometry.Meeting(relation, geometry.shape_of(other)).matches(geometry.Shapes.of(stored(rows)))
+    found = geometry.SpatialRelation(relation, geometry.shape_of(other)).matches(geometry.Shapes.of(stored(rows)))
     assert found.tolist() == expected
     assert geometry.to_texts(stored(rows)).to_pylist() == [
         (row and shapely.to_wkt(shapely.from_wkt(row), trim=True)) or "" for row in rows

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import SystemClock, real_runtime
-from elanus.functions.providers.allowlist import Allowance
+from elanus.functions.providers.allowlist import ProviderPolicy
 from elanus.functions.providers.models import Models
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
@@ -46,7 +46,9 @@ def with_models(
         runtime: Runtime = replace(real, clock=clock)
         variables = {"MILVUS_OPENAI_API_KEY": KEY} if environment is None else environment
         try:
-            return await work(Models(runtime, Allowance(frozenset(origins), {}, variables), **limits)), clock.slept_s
+            return await work(
+                Models(runtime, ProviderPolicy(frozenset(origins), {}, variables), **limits)
+            ), clock.slept_s
         finally:
             await real.stop_tasks()
             real.close()

@@ -8,7 +8,7 @@ import pytest
 
 from elanus.base.errors import ElanusError
 from elanus.functions.chains import Stage, chains_of, merging_chain
-from elanus.functions.rankers import ReciprocalRank, Weighted
+from elanus.functions.rankers import ReciprocalRank, WeightedRanker
 from elanus.model.requests import ChainOperation, FunctionChain
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
@@ -79,7 +79,7 @@ def test_hybrid_searches_begin_with_merging() -> None:
     assert ranker == ReciprocalRank(60.0, weights=(0.5, 1.0))
     assert len(chain.steps) == 1
     mean = ChainOperation(name="merge", params={"strategy": "avg", "norm_score": False})
-    assert merging_chain([FunctionChain(5, (mean,))], SCHEMA, 1, 2)[0] == Weighted((1.0, 1.0), merge="avg")
+    assert merging_chain([FunctionChain(5, (mean,))], SCHEMA, 1, 2)[0] == WeightedRanker((1.0, 1.0), merge="avg")
     for operations, count, reason in (
         ((SORT,), 2, "must begin with merge"),
         ((MERGE,), 3, "one weight for each search"),

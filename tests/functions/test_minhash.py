@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from elanus.base.jit import is_compiled
 from elanus.base.runtime.system import real_runtime
-from elanus.functions.compiled.minhash import smallest, smallest_numpy
+from elanus.functions.compiled.minhash import minhash_signatures, minhash_signatures_numpy
 from elanus.functions.contract import Services
 from elanus.functions.minhash import MinHash, permutations, twister
 from elanus.index.columns.minhash import numbers_of
@@ -88,7 +88,7 @@ def test_kernel_matches_numpy_fallback() -> None:
     hashes = random.integers(0, 2**32, int(counts.sum())).astype(np.uint64)
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
     arguments = (hashes, offsets, permutations(1234, 16))
-    assert smallest.compiled(*arguments).tolist() == smallest_numpy(*arguments).tolist()
+    assert minhash_signatures.compiled(*arguments).tolist() == minhash_signatures_numpy(*arguments).tolist()
 
 
 def test_signature_agreement_estimates_jaccard_similarity() -> None:

@@ -16,9 +16,9 @@ import pytest
 from elanus.base.errors import ElanusError, OverloadedError
 from elanus.base.runtime.system import SystemClock
 from elanus.functions.providers.batches import plan_batches
-from elanus.functions.providers.http import HttpListener, Post
+from elanus.functions.providers.http import Post, ProviderHttpClient
 from elanus.functions.providers.models import Models
-from elanus.functions.providers.query_cache import KeptQueries
+from elanus.functions.providers.query_cache import QueryEmbeddingCache
 from elanus.functions.providers.retries import seconds_until
 from elanus.model.errors import FunctionUnavailableError, RequestError
 from tests.functions.model_worlds import VECTOR, with_models
@@ -110,7 +110,7 @@ def test_timeout_excludes_request_preparation(server: ModelServer) -> None:
         return {"Authorization": f"Bearer {KEY}"}
 
     async def main() -> int:
-        door = HttpListener(SystemClock(), 1)
+        door = ProviderHttpClient(SystemClock(), 1)
         post = Post(f"{server.origin}/v1/embeddings", {}, {"input": ["a"], "model": "m"}, sign)
         return (await door.post(post, 0.5, len)).status
 
@@ -163,7 +163,7 @@ def test_query_embeddings_are_cached(server: ModelServer) -> None:
 
 
 def test_query_cache_evicts_least_recently_used() -> None:
-    kept, vector = KeptQueries(3 * 500), np.zeros(25, np.float32)
+    kept, vector = QueryEmbeddingCache(3 * 500), np.zeros(25, np.float32)
     for name in "abc":
         kept.keep(name, vector, "")
     assert kept.find("a") is not None

@@ -18,7 +18,18 @@ from elanus.model.errors import RequestError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from tests.functions.model_worlds import VECTOR, with_models
-from tests.support.model_servers import KEY, OPENAI, TEI, VLLM, Answer, Call, ModelServer, direction, likeness, serving
+from tests.support.model_servers import (
+    KEY,
+    OPENAI,
+    TEI,
+    VLLM,
+    Answer,
+    Call,
+    ModelServer,
+    direction,
+    serving,
+    word_overlap,
+)
 
 INT8 = FieldSchema(101, "vector", DataType.INT8_VECTOR, type_params={"dim": "16"})
 TEXTS = ["the first text", "the second", "a third one"]
@@ -205,7 +216,7 @@ def in_output(server: ModelServer, body: Any) -> Any:
 
 def similarities(server: ModelServer, body: Any) -> Any:
     asked = body["inputs"]
-    return [likeness(asked["source_sentence"], text) for text in asked["sentences"]]
+    return [word_overlap(asked["source_sentence"], text) for text in asked["sentences"]]
 
 
 RANKING: dict[str, tuple[str, Answer]] = {
@@ -233,7 +244,7 @@ def test_scores(provider: str) -> None:
         scores = with_models(work, server.origin, environment=ENVIRONMENT)[0]
         assert len(server.calls) == 3
     asked = ["a b", "a b", "a b", "d e", "d e"]
-    assert scores.tolist() == [likeness(query, text) for query, text in zip(asked, texts, strict=True)]
+    assert scores.tolist() == [word_overlap(query, text) for query, text in zip(asked, texts, strict=True)]
 
 
 # --- refusals -------------------------------------------------------------------------------------------------------

@@ -22,7 +22,7 @@ from pymilvus import (
     RRFRanker,
 )
 
-from tests.support.model_servers import DIMENSION, KEY, TEI, VLLM, Fault, ModelServer, direction, likeness, serving
+from tests.support.model_servers import DIMENSION, KEY, TEI, VLLM, Fault, ModelServer, direction, serving, word_overlap
 from tests.support.servers import LocalServer
 from tests.support.tokenizer_server import TokenizerServer, tokenizing
 
@@ -180,7 +180,7 @@ def reranker(models: ModelServer, queries: list[str], **params: Any) -> Function
 
 def judged(question: str, keys: list[int]) -> list[tuple[int, float]]:
     """Return keys and scores in the model's order."""
-    scores = {key: float(np.float32(likeness(question, TEXTS[key]))) for key in keys}
+    scores = {key: float(np.float32(word_overlap(question, TEXTS[key]))) for key in keys}
     return sorted(scores.items(), key=lambda one: (-one[1], one[0]))
 
 

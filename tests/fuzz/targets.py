@@ -22,7 +22,7 @@ from elanus.http.application import HttpRequest, HttpResponse, Site
 from elanus.http.server import Server
 from elanus.index import file as index_file
 from elanus.meta import records
-from elanus.meta.backup_manifest import Moment, decode_moment, encode_moment
+from elanus.meta.backup_manifest import BackupManifest, decode_backup_manifest, encode_backup_manifest
 from elanus.model.channel import ORIGIN
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -157,8 +157,10 @@ def _geometry(data: bytes) -> object:
     """Accept WKB as an insert does; what is accepted must be filtered and returned."""
     stored = geometry.from_bytes(pa.array([data], pa.large_binary()), None).values
     shapes = geometry.Shapes.of(stored)
-    tests = [geometry.Meeting(relation, geometry.shape_of("LINESTRING(0 0,2 2)")) for relation in geometry.SPATIAL]
-    return geometry.to_texts(stored), [test.matches(shapes) for test in (*tests, geometry.Nearness(0, 0, 9))]
+    tests = [
+        geometry.SpatialRelation(relation, geometry.shape_of("LINESTRING(0 0,2 2)")) for relation in geometry.SPATIAL
+    ]
+    return geometry.to_texts(stored), [test.matches(shapes) for test in (*tests, geometry.WithinDistance(0, 0, 9))]
 
 
 def _geometries() -> Iterable[bytes]:
@@ -172,7 +174,10 @@ TARGETS = {
     "wal_record": Target(decode_record, _wal_records),
     "manifest": Target(lambda data: records.decode(Manifest, data, "manifest"), _manifests),
     "index_file": Target(_index_trailer, _index_trailers),
-    "backup": Target(lambda data: decode_moment(data, "backup").files, lambda: [encode_moment(Moment(timestamp=1))]),
+    "backup": Target(
+        lambda data: decode_backup_manifest(data, "backup").files,
+        lambda: [encode_backup_manifest(BackupManifest(timestamp=1))],
+    ),
     "geometry": Target(_geometry, _geometries),
     "pattern": Target(lambda data: compiled_pattern(data.decode(errors="replace")), lambda: [rb"(?i)(a{9}[^)]|\pL)+"]),
 }

@@ -9,7 +9,7 @@ from hpack import Decoder, Encoder
 from hypothesis import given
 from hypothesis import strategies as some
 
-from elanus.http.headers import HeaderError, HeaderReader, HeadersTooLargeError, written
+from elanus.http.headers import HeaderError, HeaderReader, HeadersTooLargeError, encode_headers
 
 NAMES = some.sampled_from([":method", ":path", "content-type", "te", "x-own", "client-request-unixmsec", "accept"])
 VALUES = some.sampled_from(["POST", "application/grpc", "", "ü", "0123456789" * 12]) | some.text(max_size=40)
@@ -43,7 +43,7 @@ def test_blocks_differing_only_in_timestamp_match_hpack(
 
 @given(headers=some.lists(some.tuples(some.binary(min_size=1, max_size=300), some.binary(max_size=300)), max_size=5))
 def test_encoded_headers_are_decoded_by_hpack(headers: list[tuple[bytes, bytes]]) -> None:
-    assert [tuple(header) for header in Decoder().decode(written(tuple(headers)), raw=True)] == headers
+    assert [tuple(header) for header in Decoder().decode(encode_headers(tuple(headers)), raw=True)] == headers
 
 
 def test_damaged_blocks_raise_only_header_error() -> None:

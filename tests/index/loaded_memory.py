@@ -20,7 +20,7 @@ import pyarrow as pa
 from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
-from elanus.index.columns.sparse import packed_queries
+from elanus.index.columns.sparse import pack_sparse_queries
 from elanus.index.contract import CompleteIndex, VectorIndex
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.registry import build, file_version, lives_on_disk, load, resolve, validate_definition
@@ -34,7 +34,7 @@ from elanus.objects.checksums import map_verified, open_local, write_file
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectStore
 from elanus.segment.formats.files import SegmentData
-from elanus.segment.formats.storage import SegmentPlace, open_segment, write_segment
+from elanus.segment.formats.storage import SegmentDestination, open_segment, write_segment
 from elanus.segment.memory_estimate import footprint
 from elanus.segment.sealed import SealedSegment
 
@@ -110,7 +110,7 @@ def queries_of(kind: Kind) -> np.ndarray:
     """Return some of the vectors as queries."""
     vectors = vectors_of(kind)
     if kind.data_type is DataType.SPARSE_FLOAT_VECTOR:
-        queries = packed_queries(vectors[:QUERIES].to_pylist()).copy()
+        queries = pack_sparse_queries(vectors[:QUERIES].to_pylist()).copy()
         queries[:, 1] |= 1 << 31  # a negative weight disables posting skipping and needs no compiler
         return queries
     return np.ascontiguousarray(vectors[:QUERIES])
@@ -143,7 +143,7 @@ async def write(runtime: Runtime, objects: ObjectStore, index_type: str) -> None
     texts = pa.array([f"the text of row {row} and some more words" for row in range(ROWS)], pa.large_string())
     columns = {100: Column(np.arange(ROWS)), 101: Column(vectors), 102: Column(texts)}
     data = SegmentData(Batch(ROWS, columns), np.arange(1, ROWS + 1, dtype=np.uint64), None)
-    place = SegmentPlace(1, "by-dev-rootcoord-dml_0_1v0", 7, 1, ORIGIN, "ab")
+    place = SegmentDestination(1, "by-dev-rootcoord-dml_0_1v0", 7, 1, ORIGIN, "ab")
     entry = await write_segment(runtime, objects, data, schema, place)
     file = await write_file(runtime, objects, "index", list(build(resolved, vectors, 1)))
     params = {name: str(value) for name, value in resolved.params.items()}

@@ -61,7 +61,7 @@ def test_faiss_signal_polling_can_be_disabled() -> None:
     faiss = library()
     faiss.PythonInterruptCallback.reset()
     assert faiss.InterruptCallback.get_period_hint(1 << 40) == 1
-    faiss_kernels.ask_for_no_signals()
+    faiss_kernels.disable_signal_polling()
     assert faiss.InterruptCallback.get_period_hint(1 << 40) > 1 << 20
 
 

@@ -12,7 +12,7 @@ from pymilvus import MilvusClient, MilvusException
 
 from elanus.index.calibrate import POINTS_VERSION
 from elanus.index.registry import file_version, is_readable
-from elanus.meta.manifests import Refused
+from elanus.meta.manifests import EditRefusal
 from elanus.model.channel import ORIGIN
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -54,7 +54,7 @@ def test_rebuilt_file_replaces_old_one_once() -> None:
     assert not needs_index(segment(CURRENT), DEFINITION, SCHEMA)
     manifest = Manifest("v", 1, 1, "t", 1, segments=(segment(OUTDATED),))
     changed = add_index(1, CURRENT, (DEFINITION,))(manifest)
-    assert not isinstance(changed, Refused)
+    assert not isinstance(changed, EditRefusal)
     assert changed.segments[0].indexes == (CURRENT,)
     late = msgspec.structs.replace(CURRENT, file=FileRef("late", 1000, 0))
     assert add_index(1, late, (DEFINITION,))(changed) == changed

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import elanus
-from elanus.base.process.private_directory import private_folder
+from elanus.base.process.private_directory import private_cache_directory
 
 SEARCH = """
 import sys
@@ -18,7 +18,7 @@ import sys
 import pyarrow as pa, numpy as np
 from elanus.index import registry
 from elanus.base.jit import is_compiled
-from elanus.index.columns.sparse import packed_queries
+from elanus.index.columns.sparse import pack_sparse_queries
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 def row(*pairs):
@@ -28,7 +28,7 @@ field = FieldSchema(100, "v", DataType.SPARSE_FLOAT_VECTOR)
 resolved = registry.resolve({{"metric_type": "IP", "index_type": "SPARSE_INVERTED_INDEX"}}, field)
 index = registry.load(memoryview(b"".join(registry.build(resolved, column, 1))))
 assert "numba" not in sys.modules or sys.modules["numba"] is None, "loaded before it was needed"
-found = index.search(packed_queries([row((7, 1.0))]), 3, None, {{}})
+found = index.search(pack_sparse_queries([row((7, 1.0))]), 3, None, {{}})
 print(found.rows.tolist(), found.scores.tolist(), is_compiled())
 """
 
@@ -49,10 +49,10 @@ def total(values):
 """
 CALL = """
 import sys, time, numpy as np
-from elanus.base.jit import Announcement
+from elanus.base.jit import CompileListener
 from summing import total
 told = []
-Announcement.tell = told.append
+CompileListener.tell = told.append
 first = total.{way}(np.ones(3))
 while not total.is_ready:
     time.sleep(0.01)
@@ -90,7 +90,7 @@ def test_numpy_fallbacks_are_used_without_numba() -> None:
 def test_search_does_not_wait_for_compilation(tmp_path: Path) -> None:
     """Compilation never finishes here, so waiting for it would hang."""
     pytest.importorskip("numba", reason="this platform has no numba: nothing is compiled")
-    endless = "import threading; from elanus.base.jit import Announcement\n"
+    endless = "import threading; from elanus.base.jit import CompileListener\n"
     endless += "Announcement.tell = lambda name: threading.Event().wait()"
     found = answer(SEARCH.format(prepare=endless), {**os.environ, "XDG_CACHE_HOME": str(tmp_path)})
     assert found == "[[1, 0, -1]] [[3.0, 1.0, -inf]] True"
@@ -117,10 +117,10 @@ def test_kernels_are_compiled_once_in_a_subprocess(tmp_path: Path, summing: dict
 
 
 def test_private_directory_is_accessible_only_to_its_user(tmp_path: Path) -> None:
-    found = private_folder("things", {"HOME": str(tmp_path)})
+    found = private_cache_directory("things", {"HOME": str(tmp_path)})
     assert found == str(tmp_path / ".cache" / "elanus" / "things")
-    assert private_folder("things", {"XDG_CACHE_HOME": str(tmp_path / "cache")}) is not None
+    assert private_cache_directory("things", {"XDG_CACHE_HOME": str(tmp_path / "cache")}) is not None
     for environment in ({}, {"XDG_CACHE_HOME": "relative"}, {"HOME": ""}, {"HOME": "/proc/1/nowhere"}):
-        assert private_folder("things", environment) is None
+        assert private_cache_directory("things", environment) is None
     Path(found).chmod(0o777)
-    assert private_folder("things", {"HOME": str(tmp_path)}) is None
+    assert private_cache_directory("things", {"HOME": str(tmp_path)}) is None

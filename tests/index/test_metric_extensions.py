@@ -11,7 +11,7 @@ from pymilvus import AnnSearchRequest, DataType, MilvusClient, WeightedRanker
 
 from elanus.base.errors import ElanusError
 from elanus.index import registry
-from elanus.index.columns.custom_metric import as_compared
+from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.errors import MetricError
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.vectors import Vectors
@@ -182,7 +182,7 @@ def test_the_suite_accepts_an_index_for_the_metric(installed: Path) -> None:
 
 
 def test_error_in_metric_names_the_metric(installed: Path) -> None:
-    column = as_compared(Vectors(np.ones((5, 4), np.float32)), Metric("FAULTY"), {})
+    column = column_for_metric(Vectors(np.ones((5, 4), np.float32)), Metric("FAULTY"), {})
     with pytest.raises(MetricError, match="metric type FAULTY: ValueError"):
         search_planned(None, column, VectorSearch(np.ones((1, 4), np.float32), 2, Metric("FAULTY")))
 

@@ -16,10 +16,18 @@ from hypothesis import strategies as st
 from elanus.base.errors import InvariantError
 from elanus.index import registry
 from elanus.index.calibrate import recall
-from elanus.index.columns.sparse import packed_queries
+from elanus.index.columns.sparse import pack_sparse_queries
 from elanus.index.contract import BestRows, Bools, Floats, ResolvedIndex, RowMask, SearchParams, VectorIndex
 from elanus.index.parameters import Setting
-from elanus.index.planner import NEARLY_ALL, WIDENING_MAX, VectorSearch, estimate_us, in_range, planned, search_planned
+from elanus.index.planner import (
+    NEARLY_ALL,
+    WIDENING_MAX,
+    VectorSearch,
+    estimate_us,
+    in_range,
+    plan_vector_search,
+    search_planned,
+)
 from elanus.index.scan.brute_force import cost_us, search_exact
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.vectors import Vectors, normalised
@@ -323,7 +331,7 @@ def test_planning_does_not_query_the_index(share: float) -> None:
     index, column = PerfectIndex(vectors, Metric.L2), Vectors(vectors)
     mask = RowMask.of(mask_for("random", share, Metric.L2))
     request = VectorSearch(queries, K, Metric.L2)
-    search = planned(index, column, request, mask)
+    search = plan_vector_search(index, column, request, mask)
     assert (search.cost_us, index.asked) == (0, [])
     assert (search.run(request).rows == search_exact(column, queries, K, Metric.L2, mask).rows).all()
     assert len(index.asked) > 0
@@ -359,7 +367,9 @@ def extended_data(index_type: str) -> Data:
         has = random.random((EXTENDED_ROWS + 4, 40)) < 0.3
         dense = np.where(has, random.gamma(2.0, 1.0, has.shape), 0).astype(np.float32)
         dense[:, 0] += np.float32(0.01)
-        return SparseData(dense[:EXTENDED_ROWS], packed_queries([entries_of(row) for row in dense[EXTENDED_ROWS:]]))
+        return SparseData(
+            dense[:EXTENDED_ROWS], pack_sparse_queries([entries_of(row) for row in dense[EXTENDED_ROWS:]])
+        )
     centres = random.normal(size=(200, 16))
     values = centres[random.integers(0, 200, EXTENDED_ROWS + 8)] + 0.6 * random.normal(size=(EXTENDED_ROWS + 8, 16))
     return Data(values[:EXTENDED_ROWS].astype(np.float32), values[EXTENDED_ROWS:].astype(np.float32))

@@ -11,7 +11,7 @@ import pytest
 
 from elanus.base.runtime.posix_files import PosixFiles
 from elanus.index import registry
-from elanus.index.columns.vector_arrays import MultiVectors, padded_lists
+from elanus.index.columns.vector_arrays import MultiVectors, pack_vector_array_queries
 from elanus.index.contract import BestRows, ResolvedIndex, RowMask, VectorIndex
 from elanus.index.planner import VectorSearch, nearest, search_planned
 from elanus.model.schema import FieldSchema
@@ -44,7 +44,7 @@ def data() -> tuple[MultiVectors, np.ndarray]:
         return bytes(vectors.astype("<f4").tobytes())
 
     rows = [some(int(random.integers(0, 7))) for _ in range(ROWS)]
-    return MultiVectors(pa.array(rows, pa.large_binary()), DIMENSION), padded_lists(
+    return MultiVectors(pa.array(rows, pa.large_binary()), DIMENSION), pack_vector_array_queries(
         [some(1 + n % 4) for n in range(30)]
     )
 
@@ -141,7 +141,7 @@ def test_empty_lists_and_queries_are_no_hits() -> None:
     column = MultiVectors(pa.array([b""] * 5, pa.large_binary()), DIMENSION)
     resolved = ResolvedIndex("IVF_FLAT", Metric.MAX_SIM_IP, {"nlist": 4}, True)
     index = registry.load(memoryview(b"".join(registry.build(resolved, column, 1))))
-    assert (index.search(padded_lists([bytes(4 * DIMENSION)]), 3, None, {}).rows == -1).all()
+    assert (index.search(pack_vector_array_queries([bytes(4 * DIMENSION)]), 3, None, {}).rows == -1).all()
     full, _ = index_of("HNSW", Metric.MAX_SIM_IP)
     assert (full.search(np.full((1, DIMENSION), np.nan, np.float32), 3, None, {}).rows == -1).all()
 

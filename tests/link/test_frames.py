@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from elanus.base.errors import UnavailableError
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX
 from elanus.base.runtime.system import real_runtime
-from elanus.link.frames import HEAD, SCRATCH_BYTES, SILENT_MAX, STRANGE_BYTES_MAX, Body, Connection, FrameKind
+from elanus.link.frames import HEAD, SCRATCH_BYTES, SILENT_MAX, UNTRUSTED_FRAME_BYTES_MAX, Body, Connection, FrameKind
 from elanus.link.transport import FORMAT, UNANSWERED_MAX, Hello, Welcome
 from elanus.model.columns import Batch
 from elanus.nodes.protocols.codec import methods
@@ -153,7 +153,7 @@ GARBAGE: dict[str, Callable[[Raw], bytes]] = {
     "an HTTP/2 client": lambda raw: b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes(30),
     "an HTTP/1 client": lambda raw: b"GET / HTTP/1.1\r\nHost: elanus\r\n\r\n",
     "a TLS client": lambda raw: b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(range(200)),
-    "a large hello": lambda raw: HEAD.pack(STRANGE_BYTES_MAX + 1, FrameKind.HELLO, 0, 0),
+    "a large hello": lambda raw: HEAD.pack(UNTRUSTED_FRAME_BYTES_MAX + 1, FrameKind.HELLO, 0, 0),
     "a hello that is none": lambda raw: packed(FrameKind.HELLO, body=b"\xc1\xc1"),
     "a call before the hello": lambda raw: add_call(1),
     "another format": lambda raw: raw.hello(format=FORMAT + 1) + add_call(1),

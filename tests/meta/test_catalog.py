@@ -19,12 +19,12 @@ from elanus.meta.catalog import (
     fetch_all,
     fetch_channel,
     owns,
-    read_snapshot,
+    read_catalog_checkpoint,
     remove,
     remove_all,
     replace,
     run,
-    write_snapshot,
+    write_catalog_checkpoint,
 )
 from elanus.meta.manifests import Manifests
 from elanus.meta.memory import open_memory
@@ -243,8 +243,8 @@ def test_checkpoint_holds_the_catalog_without_leased_keys() -> None:
         await run(meta, create(Election(node_id=1), lease))
         for number in range(3):
             await run(meta, create(collection(number)))
-        ref = await write_snapshot(runtime, meta, objects, intent_id=12)
-        taken = await read_snapshot(runtime, objects, ref)
+        ref = await write_catalog_checkpoint(runtime, meta, objects, intent_id=12)
+        taken = await read_catalog_checkpoint(runtime, objects, ref)
         other = open_memory(runtime)
         for key, value in taken.values:
             await other.transact((), (Put(key, value),))

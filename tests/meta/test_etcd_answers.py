@@ -82,7 +82,7 @@ def test_outcome_is_unknown_if_permission_to_check_it_is_lost() -> None:
 def test_following_keys_survives_overloaded_etcd(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every node follows some keys, and would exit if following failed."""
     monkeypatch.setattr(etcd, "READ_WITHIN_S", 0.0)
-    monkeypatch.setattr("elanus.meta.follow.AGAIN_S", 0.0)
+    monkeypatch.setattr("elanus.meta.follow.RETRY_DELAY_S", 0.0)
 
     async def scenario(store: etcd.EtcdMetaStore) -> None:
         with pytest.raises(StorageError, match="permission denied"):

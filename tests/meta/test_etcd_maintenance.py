@@ -22,12 +22,12 @@ from elanus.meta.etcd import open_etcd
 from elanus.meta.etcd_client import Options
 from elanus.meta.etcd_maintenance import (
     CHANGES_MIN,
+    CHECK_INTERVAL_S,
     HISTORY_BYTES_MAX,
-    HURRIED_S,
-    LOOK_S,
+    REDUCED_RETENTION_S,
+    EtcdMaintenanceClient,
     EtcdStatus,
-    EtcdUpkeep,
-    History,
+    HistoryCompactor,
     UnsafeEtcdError,
     check_version,
 )
@@ -87,7 +87,7 @@ def status(revision: int, used_bytes: int = 0) -> EtcdStatus:
 
 
 def test_history_is_compacted_after_its_retention() -> None:
-    history = History(300.0)
+    history = HistoryCompactor(300.0)
     due = [history.due(10.0 * step, status(1 + 100 * step)) for step in range(100)]
     assert due[:30] == [0] * 30, "nothing is known of the time before"
     for step, revision in enumerate(due):
@@ -98,13 +98,13 @@ def test_history_is_compacted_after_its_retention() -> None:
 
 
 def test_large_etcd_keeps_less_history() -> None:
-    history = History(300.0)
+    history = HistoryCompactor(300.0)
     due = [history.due(10.0 * step, status(1 + 1000 * step, HISTORY_BYTES_MAX + 1)) for step in range(10)]
-    assert due[int(HURRIED_S / 10) + 1] == 1001
+    assert due[int(REDUCED_RETENTION_S / 10) + 1] == 1001
 
 
 def test_history_tracking_resets_when_revision_goes_back() -> None:
-    history = History(10.0)
+    history = HistoryCompactor(10.0)
     assert [history.due(float(now_s), status(revision)) for now_s, revision in ((0, 5000), (10, 6000), (20, 10))] == [
         *(0, 5000, 0)
     ]
@@ -125,7 +125,7 @@ def test_compaction_removes_history_and_keeps_live_keys(quick_etcd: Service) -> 
         options = Options(endpoints=(f"127.0.0.1:{quick_etcd.port}",), prefix="p")
         store = await open_etcd(runtime, options)
         revisions = [(await store.transact((), [Put("a", b"%d" % number)])).revision for number in range(5)]
-        async with EtcdUpkeep(runtime, options) as upkeep:
+        async with EtcdMaintenanceClient(runtime, options) as upkeep:
             assert (await upkeep.status()).revision == revisions[-1]
             for _ in range(2):
                 await upkeep.compact(revisions[-1])
@@ -203,21 +203,21 @@ def test_a_day_of_changes_and_connections_leaves_a_small_etcd(quick_etcd: Servic
             await store.transact((), [Put(f"node/{number}", b"x", await store.grant(15))])
             await store.close()
 
-    async def keep(history: History, upkeep: EtcdUpkeep, clock: Hastened) -> None:
+    async def keep(history: HistoryCompactor, upkeep: EtcdMaintenanceClient, clock: Hastened) -> None:
         while True:
             with suppress(UnavailableError):
                 await history.look(upkeep, clock.monotonic_s())
-            await clock.sleep(LOOK_S)
+            await clock.sleep(CHECK_INTERVAL_S)
 
-    async def measure(upkeep: EtcdUpkeep) -> None:
+    async def measure(upkeep: EtcdMaintenanceClient) -> None:
         while True:
             sizes.append((await upkeep.status()).size_bytes)
             await asyncio.sleep(0.5)
 
     async def scenario(runtime: Runtime) -> None:
-        async with EtcdUpkeep(runtime, options) as upkeep:
+        async with EtcdMaintenanceClient(runtime, options) as upkeep:
             clock = Hastened(runtime.clock, day_s=180)
-            others = [runtime.tasks.spawn(keep(History(300.0), upkeep, clock), name="history")]
+            others = [runtime.tasks.spawn(keep(HistoryCompactor(300.0), upkeep, clock), name="history")]
             others.append(runtime.tasks.spawn(measure(upkeep), name="sizes"))
             writers = [write(runtime, range(first, changes, at_once)) for first in range(at_once)]
             await asyncio.gather(*writers, come_and_go(runtime, DAY_S // 60))

@@ -14,7 +14,7 @@ from elanus.meta.etcd import EtcdMetaStore, open_etcd
 from elanus.meta.etcd_client import Options
 from elanus.meta.store import Delete, Put, absent, unchanged
 from elanus.testing.conformance.meta import keys, put
-from elanus.testing.fault_proxy import CALM, Front, Outage
+from elanus.testing.fault_proxy import CALM, FaultProxy, Outage
 from tests.meta.etcd_worlds import Harness, fresh, play
 from tests.support.services import Service, start_etcd, start_etcd_members
 
@@ -59,7 +59,7 @@ def test_rejected_retry_does_not_hide_successful_first_attempt(tmp_path: Path) -
     service = start_etcd(tmp_path, *SMALL)
 
     async def scenario(harness: Harness) -> None:
-        front = Front()
+        front = FaultProxy()
         front.behind = ("127.0.0.1", service.port)
         await front.start()
         options = Options(endpoints=(front.address,), prefix="behind")

@@ -26,7 +26,7 @@ from elanus.meta.catalog import (
     tombstone,
 )
 from elanus.meta.local import LocalMetaStore
-from elanus.meta.manifests import Committed, Edit, Manifests, Refused, ShardEdit
+from elanus.meta.manifests import CommitResult, Edit, EditRefusal, Manifests, ShardEdit
 from elanus.meta.records import ShardPointer, shard_key
 from elanus.meta.state import State
 from elanus.meta.store import Compare, Item, Operation, TransactionResult
@@ -45,9 +45,9 @@ def segment(segment_id: int) -> SegmentEntry:
 def adding(segment_id: int) -> Edit:
     """Add a segment; refuse to add it twice."""
 
-    def edit(manifest: Manifest) -> Manifest | Refused:
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
         if manifest.segment(segment_id) is not None:
-            return Refused(f"{segment_id} is there")
+            return EditRefusal(f"{segment_id} is there")
         return msgspec.structs.replace(manifest, segments=(*manifest.segments, segment(segment_id)))
 
     return edit
@@ -115,7 +115,7 @@ class World:
         assert channel is not None
         return channel
 
-    async def add(self, segment_id: int, shards: Sequence[str] = SHARDS[:1]) -> Committed | Refused:
+    async def add(self, segment_id: int, shards: Sequence[str] = SHARDS[:1]) -> CommitResult | EditRefusal:
         guard = owns((await self.channel()).owner)
         return await self.manifests.commit([ShardEdit(shard, adding(segment_id)) for shard in shards], [guard])
 
@@ -138,7 +138,7 @@ def play(scenario: Callable[[World], Awaitable[None]]) -> None:
 def test_racing_commits_all_land_once() -> None:
     async def scenario(world: World) -> None:
         done = await asyncio.gather(*(world.add(number) for number in range(12)))
-        assert all(isinstance(each, Committed) for each in done)
+        assert all(isinstance(each, CommitResult) for each in done)
         assert sorted(await world.segments()) == list(range(12))
         head = await world.manifests.read(SHARDS[0])
         assert head is not None and head.manifest.version == 12
@@ -151,7 +151,7 @@ def test_racing_commits_all_land_once() -> None:
 def test_equal_edits_land_once() -> None:
     async def scenario(world: World) -> None:
         done = await asyncio.gather(*(world.add(5) for _ in range(4)))
-        assert sum(isinstance(each, Committed) for each in done) == 1
+        assert sum(isinstance(each, CommitResult) for each in done) == 1
         assert await world.segments() == [5]
 
     play(scenario)
@@ -167,11 +167,11 @@ def test_unknown_outcomes_are_resolved(script: list[str], on_top: int) -> None:
     async def scenario(world: World) -> None:
         async def meddle() -> None:
             for number in range(on_top):
-                assert isinstance(await world.add(100 + number), Committed)
+                assert isinstance(await world.add(100 + number), CommitResult)
 
         world.meta.arm(script, meddle)
         done = await world.add(5, SHARDS)
-        assert isinstance(done, Committed), done
+        assert isinstance(done, CommitResult), done
         for shard in SHARDS:
             assert (await world.segments(shard)).count(5) == 1
         assert done.manifests[0].segment(5) is not None
@@ -191,7 +191,7 @@ def test_unknown_outcome_is_resolved_after_fencing() -> None:
 
             world.meta.arm([step], meddle)
             if landed:
-                assert isinstance(await world.add(number), Committed)
+                assert isinstance(await world.add(number), CommitResult)
             else:
                 with pytest.raises(FencedError):
                     await world.add(number)
@@ -215,7 +215,7 @@ def test_commit_that_lands_while_guards_are_read_succeeds() -> None:
             world.meta.on_get = land_and_depose
 
         world.meta.arm(["late"], meddle)
-        assert isinstance(await world.add(1), Committed)
+        assert isinstance(await world.add(1), CommitResult)
         assert await world.segments() == [1]
         assert (await world.channel()).owner.record.term == 2
 
@@ -254,7 +254,7 @@ def test_commit_is_rejected_if_shard_is_dropped_during_upload() -> None:
             await run(world.meta, tombstone([stored(ShardPointer, item) for item in await world.meta.range("shard/")]))
 
         world.objects.meddle = drop
-        assert isinstance(await world.add(1), Refused)
+        assert isinstance(await world.add(1), EditRefusal)
 
     play(scenario)
 
@@ -277,7 +277,7 @@ def test_replay_position_advances_atomically_with_commit() -> None:
         channel = await world.channel()
         also = advance_replay(channel, Position(1, 9), 0)
         done = await world.manifests.commit([ShardEdit(SHARDS[0], adding(1))], [owns(channel.owner)], also)
-        assert isinstance(done, Committed)
+        assert isinstance(done, CommitResult)
         assert (await world.channel()).replay_from.record.position == Position(1, 9)
         assert (await world.channel()).owner == channel.owner
         with pytest.raises(ConflictError):
@@ -291,9 +291,9 @@ def test_replay_position_advances_atomically_with_commit() -> None:
 
 def test_multi_shard_commit_is_atomic() -> None:
     async def scenario(world: World) -> None:
-        assert isinstance(await world.add(1, SHARDS), Committed)
-        assert isinstance(await world.add(2, SHARDS[1:]), Committed)
-        assert isinstance(await world.add(2, SHARDS), Refused)
+        assert isinstance(await world.add(1, SHARDS), CommitResult)
+        assert isinstance(await world.add(2, SHARDS[1:]), CommitResult)
+        assert isinstance(await world.add(2, SHARDS), EditRefusal)
         assert await world.segments() == [1]
 
     play(scenario)
@@ -303,7 +303,7 @@ def test_unchanged_manifest_is_not_written() -> None:
     async def scenario(world: World) -> None:
         before = await world.meta.snapshot("")
         done = await world.manifests.commit([ShardEdit(SHARDS[0], lambda manifest: manifest)], [])
-        assert isinstance(done, Committed) and done.manifests[0].version == 0
+        assert isinstance(done, CommitResult) and done.manifests[0].version == 0
         assert await world.meta.snapshot("") == before
         assert len(await world.objects.list("")) == 2
 
@@ -314,8 +314,8 @@ def test_tombstone_stops_commits() -> None:
     async def scenario(world: World) -> None:
         pointers = [stored(ShardPointer, item) for item in await world.meta.range("shard/")]
         await run(world.meta, tombstone(pointers))
-        assert isinstance(await world.add(1), Refused)
-        assert isinstance(await world.manifests.commit([ShardEdit("p_9_1v9", adding(1))], []), Refused)
+        assert isinstance(await world.add(1), EditRefusal)
+        assert isinstance(await world.manifests.commit([ShardEdit("p_9_1v9", adding(1))], []), EditRefusal)
 
     play(scenario)
 

@@ -59,8 +59,8 @@ class Faults:
         self.place = -1
         self.was_there = False
         self.reported: list[str] = []
-        self._to_the_end = base.to_the_end
-        monkeypatch.setattr(base, "to_the_end", self._broken)
+        self._to_the_end = base.run_shielded
+        monkeypatch.setattr(base, "run_shielded", self._broken)
 
     async def _broken(self, lead: Any, steps: Any, name: str) -> None:
         place, self.place = self.place, -1

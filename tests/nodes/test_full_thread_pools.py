@@ -16,7 +16,7 @@ from elanus.model.columns import Column
 from elanus.model.wal_records import WriteRecord
 from elanus.nodes.streaming import channel
 from elanus.nodes.streaming.channel import Channel
-from elanus.nodes.streaming.follower import Following
+from elanus.nodes.streaming.follower import ChannelFollower
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.conformance.wal import PCHANNEL, confirmed, everything
 from elanus.testing.fakes import virtual_time
@@ -54,7 +54,7 @@ def test_write_is_rejected_when_pool_is_full_and_wal_stays_open(monkeypatch: pyt
         opened = await world.process.meta.range("pchannel/")
         assert opened
         with monkeypatch.context() as patch:
-            patch.setattr(channel, "run_weighed", full)
+            patch.setattr(channel, "run_or_offload", full)
             await refused(client.insert(rows([1])), OverloadedError)
         await client.insert(rows([2]))
         await world.sleep(5)
@@ -70,7 +70,7 @@ def test_follower_retries_decoding_without_missing_records() -> None:
         writer = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
         busy = replace(runtime, compute=BusyCompute())
         followed = Channel(busy, PCHANNEL, cast("Any", None), cast("Any", None), log_is_shared=True)
-        following = Following(busy, followed, ObjectLog(busy, store).follow(PCHANNEL, ORIGIN), lambda: None)
+        following = ChannelFollower(busy, followed, ObjectLog(busy, store).follow(PCHANNEL, ORIGIN), lambda: None)
         following.start()
         applied: list[Position] = []
         apply = followed.apply

@@ -16,7 +16,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import advance_replay, fetch_channel
 from elanus.meta.catalog import run as run_transaction
-from elanus.meta.manifests import Committed, Manifests, ShardEdit
+from elanus.meta.manifests import CommitResult, Manifests, ShardEdit
 from elanus.meta.records import SHARDS
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import Column
@@ -31,7 +31,7 @@ from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard, View
-from elanus.nodes.streaming.timestamp_allocator import Stamps
+from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.segment.sealed import SealedSegment
 from elanus.testing.harness.standalone import Options, VirtualBackend, World
@@ -252,7 +252,7 @@ class Repeating(StreamingNode):
     recovery_kind = RepeatingRecovery
 
 
-class OneStampPerMillisecond(Stamps):
+class OneStampPerMillisecond(TimestampAllocator):
     """Gives all records of a batch the same timestamp."""
 
     def draw(self) -> int:
@@ -430,7 +430,7 @@ def test_a_delete_dropped_from_the_manifest_too_early_is_noticed() -> None:
         vchannel = (await world.meta.range(SHARDS))[0].key.removeprefix(SHARDS)
         edit = ShardEdit(vchannel, lambda manifest: msgspec.structs.replace(manifest, deletes=()))
         done = await Manifests(process.runtime, process.meta, process.objects).commit((edit,), (process.leader.guard,))
-        assert isinstance(done, Committed)
+        assert isinstance(done, CommitResult)
 
     with pytest.raises(AssertionError, match="T7"):
         run(scenario)

@@ -43,8 +43,8 @@ def test_every_key_identifies_its_writer(
         check_key(key)
         assert key.startswith((paths.shard_prefix(collection, shard), paths.CATALOG_PREFIX))
     assert {paths.token_of(key) for key in written} == {writer}
-    right = paths.owner_of_term(number) if number % 2 else paths.coordinator_of_lead(number)
-    assert paths.right_of(right.token(writer)) == right and paths.right_of(writer) is None
+    right = paths.owner_of_term(number) if number % 2 else paths.coordinator_of_term(number)
+    assert paths.fencing_token_of(right.token(writer)) == right and paths.fencing_token_of(writer) is None
     folder = paths.segment_folder(collection, shard, number, right.token(writer))
     assert paths.token_of(paths.scalars(folder)) == right.token(writer)
     assert paths.token_of(built) == builder and built.startswith(paths.folder_of(written[0]) + "/")

@@ -18,7 +18,7 @@ from elanus.base.errors import StorageError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
 from elanus.model.columns import Column
-from elanus.model.reads import Found
+from elanus.model.reads import QueryResult
 from elanus.nodes.protocols.codec import encode
 from elanus.nodes.protocols.spill import Spills, collect_expired
 from elanus.objects import paths
@@ -207,7 +207,7 @@ def test_spilled_results_round_trip_and_expire(url: str) -> None:
     async def scenario(runtime: Runtime) -> None:
         store = await open_objects(runtime, url, os.environ)
         spills = Spills(runtime, store, reply_bytes_max=1024, ttl_s=0.5)
-        found = Found(row_count=100_000, keys=Column(np.arange(100_000)), read_timestamp=7)
+        found = QueryResult(row_count=100_000, keys=Column(np.arange(100_000)), read_timestamp=7)
         received = await spills.received(await spills.sent(found))
         assert encode(received) == encode(found)
         lost = await spills.sent(found)

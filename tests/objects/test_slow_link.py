@@ -94,7 +94,7 @@ def test_puts_sharing_a_link_do_not_time_out(server: SlowS3) -> None:
 
 
 def test_upload_rate_estimate_adapts() -> None:
-    pace = remote._Pace(MIB)
+    pace = remote._MinimumThroughput(MIB)
     begun = pace.bytes_per_s
     for _ in range(8):  # all in flight when the link stalled
         pace.missed(began_s=1, now_s=10)

@@ -9,7 +9,7 @@ from itertools import accumulate, combinations
 import pytest
 
 from elanus.quotas.limiter import BUCKET_COUNT_MAX, BURST_S, Limiter, RateLimit
-from elanus.quotas.rates import Quota, QuotaLevel, rate_of_property, rates_of_text
+from elanus.quotas.rates import Quota, QuotaLevel, parse_rates, rate_of_property
 
 
 class Lines:
@@ -81,16 +81,16 @@ def test_number_of_tracked_limits_is_bounded() -> None:
 
 
 def test_rates_are_parsed_from_settings() -> None:
-    assert rates_of_text(Quota.INSERT, "") == {}
-    assert rates_of_text(Quota.INSERT, "100") == {QuotaLevel.CLUSTER: 100.0}
-    said = rates_of_text(Quota.SEARCH, "cluster=100, collection=2.5 partition=1")
+    assert parse_rates(Quota.INSERT, "") == {}
+    assert parse_rates(Quota.INSERT, "100") == {QuotaLevel.CLUSTER: 100.0}
+    said = parse_rates(Quota.SEARCH, "cluster=100, collection=2.5 partition=1")
     assert said == {QuotaLevel.CLUSTER: 100.0, QuotaLevel.COLLECTION: 2.5, QuotaLevel.PARTITION: 1.0}
     for quota, text in (
         (Quota.INSERT, "shard=1"), (Quota.INSERT, "fast"), (Quota.INSERT, "0"), (Quota.INSERT, "collection=-1"),
         (Quota.DATABASE, "collection=1"), (Quota.INSERT, "nan"), (Quota.INSERT, "=1"),
     ):  # fmt: skip
         with pytest.raises(ValueError, match=re.escape(repr(text))):
-            rates_of_text(quota, text)
+            parse_rates(quota, text)
 
 
 def test_rates_are_parsed_from_properties() -> None:

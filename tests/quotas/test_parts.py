@@ -9,7 +9,7 @@ import pytest
 
 from elanus.base.errors import ReplyLostError, UnavailableError
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.coordinator.enforcement.rate_limit_shares import Allotment
+from elanus.nodes.coordinator.enforcement.rate_limit_shares import RateLimitShares
 from elanus.nodes.protocols.contracts import WHOLE_LIMIT
 from elanus.testing.fakes.virtual_time import VirtualClock
 
@@ -40,14 +40,14 @@ def test_shares_never_exceed_the_limit_and_become_equal(seed: int) -> None:
     proxies: dict[int, Told] = {}
 
     async def play() -> None:
-        allotment = Allotment(VirtualClock(), Peers(proxies=proxies))
+        allotment = RateLimitShares(VirtualClock(), Peers(proxies=proxies))
         for step in range(60):
             if chance.random() < 0.3:
                 proxies[step] = Told(chance)
             if proxies and chance.random() < 0.2:
                 del proxies[chance.choice(list(proxies))]
             if chance.random() < 0.1:
-                allotment = Allotment(VirtualClock(), Peers(proxies=proxies))
+                allotment = RateLimitShares(VirtualClock(), Peers(proxies=proxies))
             for proxy in proxies.values():
                 proxy.trouble = chance.choice((0.0, 0.0, 0.5, 1.0))
             await allotment.deal()

@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 
 from elanus.index import registry
-from elanus.index.columns.vector_arrays import MultiVectors, padded_lists
+from elanus.index.columns.vector_arrays import MultiVectors, pack_vector_array_queries
 from elanus.index.errors import IndexParameterError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.from_json import incoming, vector_list
+from elanus.rows.from_json import incoming_field_of, vector_list
 from tests.support.servers import LocalServer
 from tests.wire.rest.rest_client import RestClient
 
@@ -82,9 +82,11 @@ def test_a_built_index_finds_the_row_of_the_query(kind: DataType) -> None:
     rows = drawn(kind, 100).tolist()
     asked = {"index_type": "HNSW", "metric_type": f"MAX_SIM_{metric_of(kind)}", "M": "8", "efConstruction": "32"}
     resolved = registry.resolve(registry.validate_definition(asked, field), field)
-    parts = registry.build(resolved, MultiVectors.of(incoming(field, rows).column.values, field), 1)
+    parts = registry.build(resolved, MultiVectors.of(incoming_field_of(field, rows).column.values, field), 1)
     index = registry.load(memoryview(b"".join(parts)))
-    found = index.search(padded_lists([vector_list(field, rows[key]) for key in (3, 77)], kind), 5, None, {})
+    found = index.search(
+        pack_vector_array_queries([vector_list(field, rows[key]) for key in (3, 77)], kind), 5, None, {}
+    )
     assert found.rows[:, 0].tolist() == [3, 77]
 
 

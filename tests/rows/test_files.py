@@ -21,11 +21,11 @@ from elanus.model.requests import InsertRequest
 from elanus.model.schema import CollectionSchema, FieldSchema, StructSchema
 from elanus.model.types import DataType
 from elanus.rows import files as module
-from elanus.rows.files import CsvFormat, pieces_of, row_count_max
+from elanus.rows.files import CsvFormat, read_file_chunks, row_count_max
 from elanus.rows.from_json import columns_of
 from elanus.rows.rules import RowRules
-from elanus.rows.schema import numbered
-from elanus.rows.validate_request import sent_columns
+from elanus.rows.schema import assign_field_ids
+from elanus.rows.validate_request import validate_request_columns
 from elanus.testing.client import python_values
 
 ROWS = 7
@@ -77,7 +77,7 @@ def _written(folder: Path, kind: str) -> tuple[CollectionSchema, Any, dict[str, 
             continue  # pymilvus writes none
         theirs.add_field(name, Type(int(data_type)), **({"dim": dimension} if dimension else {}))
         fields.append(FieldSchema(0, name, data_type, type_params={"dim": str(dimension)} if dimension else {}))
-    schema = numbered(CollectionSchema("c", tuple(fields), enable_dynamic_field=True))
+    schema = assign_field_ids(CollectionSchema("c", tuple(fields), enable_dynamic_field=True))
     file_type = bulk_writer.BulkFileType[kind]
     with bulk_writer.LocalBulkWriter(schema=theirs, local_path=str(folder), file_type=file_type) as writer:
         for one in _rows(schema):
@@ -98,9 +98,9 @@ def _read(schema: CollectionSchema, files: dict[str, memoryview], **more: Any) -
     """Return the validated columns as Python values."""
     found: dict[str, list[Any]] = {}
     rules = RowRules(schema, {})
-    for piece in pieces_of(schema, files, **more):
+    for piece in read_file_chunks(schema, files, **more):
         request = InsertRequest(fields=piece.fields, row_count=piece.row_count)
-        for name, column in sent_columns(rules, request, is_upsert=False).items():
+        for name, column in validate_request_columns(rules, request, is_upsert=False).items():
             found.setdefault(name, []).append(column)
     assert row_count_max(files) >= sum(map(len, next(iter(found.values()))))
     return {name: python_values(concatenate(columns)) for name, columns in found.items()}
@@ -117,7 +117,7 @@ def test_bulk_writer_output_round_trips(tmp_path: Path, kind: str) -> None:
         {**one, "half": one["half"].tolist(), "brain": one["brain"].tolist(), "bits": list(one["bits"])} for one in rows
     ]
     request = InsertRequest(fields=columns_of(schema, plain), row_count=ROWS)
-    expected = sent_columns(RowRules(schema, {}), request, is_upsert=False)
+    expected = validate_request_columns(RowRules(schema, {}), request, is_upsert=False)
     assert found.keys() == expected.keys()
     for name, column in expected.items():
         values = python_values(column)
@@ -129,7 +129,7 @@ def test_bulk_writer_output_round_trips(tmp_path: Path, kind: str) -> None:
 
 
 # --- files from other sources ---
-PLAIN = numbered(
+PLAIN = assign_field_ids(
     CollectionSchema(
         "c",
         (
@@ -210,7 +210,7 @@ def test_error_is_raised_after_the_preceding_rows(threads: int, monkeypatch: pyt
     vectors = [[n, 0.5] if n != 15 else [1.0] for n in range(23)]
     seen = 0
     with pytest.raises(ImportFailedError, match=r"a\.parquet, after 12 rows: field vector: vector 3 has 1 numbers"):
-        for piece in pieces_of(PLAIN, _parquet(4, **{**PEOPLE, "vector": vectors}), threads=threads):
+        for piece in read_file_chunks(PLAIN, _parquet(4, **{**PEOPLE, "vector": vectors}), threads=threads):
             seen += piece.row_count
     assert seen == 12
 
@@ -257,7 +257,7 @@ def test_arrays_of_structs() -> None:
             0, "parts[place]", DataType.ARRAY_OF_VECTOR, element_type=DataType.FLOAT_VECTOR, type_params=params
         ),
     )
-    schema = numbered(CollectionSchema("c", fields, structs=(StructSchema(0, "parts"),)))
+    schema = assign_field_ids(CollectionSchema("c", fields, structs=(StructSchema(0, "parts"),)))
     rows = [
         {
             "id": 1,
@@ -288,7 +288,9 @@ def test_null_elements() -> None:
         )
     ]
     tags = FieldSchema(0, "tags", DataType.ARRAY, element_type=DataType.INT8, element_nullable=True, type_params=params)
-    schema = numbered(CollectionSchema("c", (*PLAIN.fields[:2], tags, *parts), structs=(StructSchema(0, "parts"),)))
+    schema = assign_field_ids(
+        CollectionSchema("c", (*PLAIN.fields[:2], tags, *parts), structs=(StructSchema(0, "parts"),))
+    )
     structs = [{"n": 1, "word": None, "place": [1.0, 2.0]}, {"n": 2, "word": "b", "place": None}, {"n": 3}]
     row = {"id": 1, "vector": [1.0, 2.0], "tags": [1, None], "parts": structs}
     expected = {
@@ -303,7 +305,9 @@ def test_null_elements() -> None:
     ):
         found = _read(schema, files)
         assert {name: found[name] for name in expected} == expected
-    strict = numbered(CollectionSchema("c", (*PLAIN.fields[:2], msgspec.structs.replace(tags, element_nullable=False))))
+    strict = assign_field_ids(
+        CollectionSchema("c", (*PLAIN.fields[:2], msgspec.structs.replace(tags, element_nullable=False)))
+    )
     lines = memoryview(b'{"id": 1, "vector": [1, 2], "tags": [1, null]}')
     for files in ({"a.jsonl": lines}, _parquet(id=[1], vector=[[1.0, 2.0]], tags=[[1, None]])):
         with pytest.raises((ImportFailedError, BadParameterError), match="field tags"):
@@ -315,7 +319,7 @@ def test_the_csv_null_key_takes_the_default_of_a_string_field() -> None:
         FieldSchema(0, name, DataType.VARCHAR, type_params={"max_length": "9"}, **options)
         for name, options in {"required": {}, "default": {"default": "en"}, "nullable": {"nullable": True}}.items()
     ]
-    schema = numbered(CollectionSchema("c", (*PLAIN.fields[:2], *strings)))
+    schema = assign_field_ids(CollectionSchema("c", (*PLAIN.fields[:2], *strings)))
     text = b'id,vector,required,default,nullable\n1,"[1,2]",NULL,NULL,NULL\n2,"[1,2]",a,"NULL","NULL"\n'
     read = _read(schema, {"rows.csv": memoryview(text)}, form=CsvFormat(null="NULL"))
     assert [read[field.name] for field in strings] == [["NULL", "a"], ["en", "NULL"], [None, "NULL"]]

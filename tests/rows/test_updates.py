@@ -17,7 +17,7 @@ from elanus.model.errors import BadParameterError
 from elanus.model.requests import Comparison, FieldOperation, FieldUpdate, MissingRow, WriteCondition
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.field_ops import Change, changed
+from elanus.rows.field_ops import Change, apply_field_change
 from elanus.rows.json_paths import json_steps
 from elanus.rows.write_conditions import rows_to_write
 
@@ -48,7 +48,9 @@ def test_an_element_is_replaced_as_in_a_list(element: DataType, seed: int) -> No
     field = FieldSchema(100, "f", DataType.ARRAY, element_type=element, type_params={"max_capacity": "9"})
     kind = arrow_type(DataType.ARRAY, element)
     padded = Column(pa.array([[draw(chance)], *rows], kind)).slice(1, len(rows) + 1)
-    found = changed(field, Change(AT, (index,)), keys_of(len(rows)), padded, Column(pa.array(operands, kind)))
+    found = apply_field_change(
+        field, Change(AT, (index,)), keys_of(len(rows)), padded, Column(pa.array(operands, kind))
+    )
     for row, operand in zip(rows, operands, strict=True):
         row[index] = operand[0]
     assert found.values.to_pylist() == rows and found.values.type == kind
@@ -70,7 +72,7 @@ def test_a_vector_of_a_list_is_replaced(seed: int) -> None:
             1, len(many) + 1
         )
 
-    found = changed(field, Change(AT, (index,)), keys_of(len(rows)), column(rows), column(operands))
+    found = apply_field_change(field, Change(AT, (index,)), keys_of(len(rows)), column(rows), column(operands))
     for row, operand in zip(rows, operands, strict=True):
         row[index] = operand[0]
     assert found.values.to_pylist() == [row.tobytes() for row in rows]
@@ -81,9 +83,9 @@ def test_out_of_range_index_is_rejected() -> None:
     kind, keys = arrow_type(DataType.ARRAY, DataType.INT64), Column(np.array([5, 6]))
     current, operand = pa.array([[1, 2], [1]], kind), Column(pa.array([[9], [9]], kind))
     with pytest.raises(BadParameterError, match=r'"f" of row 6 has 1 elements, and none at \[1\]'):
-        changed(field, Change(AT, (1,)), keys, Column(current), operand)
+        apply_field_change(field, Change(AT, (1,)), keys, Column(current), operand)
     with pytest.raises(BadParameterError, match='"f" of row 5 is null'):
-        changed(field, Change(AT, (0,)), keys, Column(current, np.array([False, True])), operand)
+        apply_field_change(field, Change(AT, (0,)), keys, Column(current, np.array([False, True])), operand)
 
 
 # --- documents ------------------------------------------------------------------------------------------------------
@@ -130,9 +132,9 @@ def test_a_value_is_put_into_a_document(seed: int) -> None:
     expected = put(document, steps, new)
     if expected is None:
         with pytest.raises(BadParameterError, match="of row 0 is"):
-            changed(DOC, Change(AT, tuple(steps)), keys_of(1), current, operand)
+            apply_field_change(DOC, Change(AT, tuple(steps)), keys_of(1), current, operand)
     else:
-        found = changed(DOC, Change(AT, tuple(steps)), keys_of(1), current, operand)
+        found = apply_field_change(DOC, Change(AT, tuple(steps)), keys_of(1), current, operand)
         assert json.loads(found.values[0].as_py()) == expected
 
 
@@ -140,7 +142,9 @@ def test_json_outside_the_path_keeps_its_formatting() -> None:
     current = Column(
         pa.array([b'{"n": 1.10, "big": 123456789012345678901234567890, "l": [1e2, 2]}'], pa.large_binary())
     )
-    found = changed(DOC, Change(AT, ("l", 1)), keys_of(1), current, Column(pa.array([b"3.0"], pa.large_binary())))
+    found = apply_field_change(
+        DOC, Change(AT, ("l", 1)), keys_of(1), current, Column(pa.array([b"3.0"], pa.large_binary()))
+    )
     assert found.values[0].as_py() == b'{"n":1.10,"big":123456789012345678901234567890,"l":[1e2,3.0]}'
 
 

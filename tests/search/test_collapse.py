@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from elanus.functions.rankers import AVERAGE, MAX, SUM
 from elanus.model.columns import Column
 from elanus.model.reads import Hits
-from elanus.search.grouping.collapse import Collapse, collapsed
+from elanus.search.grouping.collapse import Collapse, collapse_elements
 
 Found = list[tuple[int, int, int]]
 """Row, element and score of each hit of a query."""
@@ -32,7 +32,7 @@ def hits_of(queries: list[Found], *, larger: bool) -> Hits:
 @given(st.lists(FOUND, min_size=1, max_size=3), st.sampled_from([MAX, SUM, AVERAGE]), st.integers(0, 3), st.booleans())
 @settings(max_examples=300)
 def test_element_hits_collapse_to_rows(queries: list[Found], strategy: str, top: int, larger: bool) -> None:
-    rows = collapsed(hits_of(queries, larger=larger), Collapse(strategy, top), larger_is_better=larger)
+    rows = collapse_elements(hits_of(queries, larger=larger), Collapse(strategy, top), larger_is_better=larger)
     expected: list[list[tuple[int, float]]] = []
     for found in queries:
         by_row: dict[int, list[int]] = {}

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
 from elanus.model.reads import Aggregate, Hits, OrderKey
-from elanus.search.grouping.reduce import gathered
+from elanus.search.grouping.reduce import group_by_code
 from elanus.search.merging.facets import COUNT_ID, SCORE_ID, BoundLevel, Buckets, buckets_of, metric_id
-from elanus.search.merging.reduce import queries_of, taken
+from elanus.search.merging.reduce import queries_of, take_hits
 from tests.support.seeded_random import choices
 
 BRAND, TRUTH, PRICE, RATING = 101, 102, 103, 104
@@ -158,8 +158,8 @@ def test_buckets(queries: list[list[Row]], asked: list[BoundLevel]) -> None:
     # With a single level, a grouped search already yields the buckets as its groups.
     codes = np.unique([str([row[one] for one in asked[0].key_ids]) for row in rows], return_inverse=True)[1]
     places = queries_of([hits], len(queries))
-    together = gathered(places * (len(rows) + 1) + codes)[0] if rows else codes
-    grouped = taken(msgspec.structs.replace(hits, groups=Column(codes)), places, together)
+    together = group_by_code(places * (len(rows) + 1) + codes)[0] if rows else codes
+    grouped = take_hits(msgspec.structs.replace(hits, groups=Column(codes)), places, together)
     found = buckets_of(grouped, asked)
     assert nested([found[0]._replace(hits=together[found[0].hits])], len(queries)) == expected
 

@@ -11,10 +11,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from elanus.model.chains import KEY, SCORE, Chain, Combine, Fall, Limit, Map, RoundTo, Sort
+from elanus.model.chains import KEY, SCORE, Chain, Combine, DecayFactor, Limit, Map, RoundTo, Sort
 from elanus.model.columns import Column
 from elanus.model.reads import Hits
-from elanus.search.ranking.function_chain import chained
+from elanus.search.ranking.function_chain import apply_chain
 
 FIELDS = {"price": 101, "name": 102}
 Row = dict[str, Any]
@@ -31,7 +31,7 @@ EXPRESSIONS = st.one_of(
     st.builds(lambda one, two: Combine((one, two), "weighted", (0.5, 2.0)), NUMBERS, NUMBERS),
     st.builds(RoundTo, NUMBERS, st.integers(0, 1)),
     st.builds(
-        lambda name, shape: Fall(input=name, shape=shape, origin=1.0, scale=2.0, offset=0.5),
+        lambda name, shape: DecayFactor(input=name, shape=shape, origin=1.0, scale=2.0, offset=0.5),
         NUMBERS, st.sampled_from(["gauss", "exp", "linear"]),
     ),
 )  # fmt: skip
@@ -105,7 +105,7 @@ def test_chains(queries: list[list[Row]], steps: list[Any], turned: bool) -> Non
             102: Column(pa.array([row["name"] for row in rows], pa.large_string())),
         },
     )  # fmt: skip
-    found_hits = chained(hits, chain, turned=turned)
+    found_hits = apply_chain(hits, chain, turned=turned)
     assert found_hits.counts.tolist() == counts
     assert found_hits.keys.values.tolist() == [row[KEY] for row in expected]
     scores = [row[SCORE] or 0 for row in expected] if chain.writes_score else [(row[KEY]) for row in expected]

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker, Decay, ReciprocalRank, Weighted
+from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker, Decay, ReciprocalRank, WeightedRanker
 from elanus.functions.scores import are_mixed, is_similarity
 from elanus.model.columns import Column
 from elanus.model.reads import Hits
@@ -72,7 +72,7 @@ def said(ranker: AnyRanker, number: int, place: int, score: float, metrics: list
     metric = metrics[number]
     if isinstance(ranker, ReciprocalRank):
         return f4(1) / (f4(ranker.k) + f4(place))
-    if isinstance(ranker, Weighted):
+    if isinstance(ranker, WeightedRanker):
         turned = ranker.normalises or (are_mixed(metrics) and not is_similarity(metric))
         return f4(ranker.weights[number]) * f4(normal(score, metric) if turned else score)
     return f4(normal(score, metric) if ranker.normalises or not is_similarity(metric) else score)
@@ -107,7 +107,7 @@ def fused_one(
 
 
 def descends(ranker: AnyRanker, metrics: list[Metric]) -> bool:
-    if not isinstance(ranker, Weighted) or ranker.normalises:
+    if not isinstance(ranker, WeightedRanker) or ranker.normalises:
         return True
     return any(is_similarity(metric) for metric in metrics)
 
@@ -134,7 +134,7 @@ def rankers(count: int) -> st.SearchStrategy[AnyRanker]:
     weight = st.sampled_from([0.0, 0.25, 0.5, 1.0])
     return st.one_of(
         st.builds(ReciprocalRank, st.sampled_from([0.5, 1.0, 60.0])),
-        st.builds(Weighted, st.tuples(*[weight] * count), st.booleans()),
+        st.builds(WeightedRanker, st.tuples(*[weight] * count), st.booleans()),
         st.builds(
             Decay,
             shape=st.sampled_from(["gauss", "exp", "linear"]),
@@ -181,7 +181,7 @@ def test_fusion(data: Any, searches: int, queries: int, text: bool) -> None:
 def test_fusion_in_groups(data: Any, searches: int, size: int, scorer: str) -> None:
     # Powers of two sum exactly in any order, so both implementations see the same ties.
     metrics = [data.draw(st.sampled_from([Metric.IP, Metric.L2])) for _ in range(searches)]
-    ranker = Weighted(tuple(data.draw(st.sampled_from([0.25, 0.5, 1.0])) for _ in range(searches)))
+    ranker = WeightedRanker(tuple(data.draw(st.sampled_from([0.25, 0.5, 1.0])) for _ in range(searches)))
     metrics = [metrics[0]] * searches
     exact = st.sampled_from([0.0, 0.25, 0.5, 1.0, 2.0])
     answers = [[data.draw(st.dictionaries(st.integers(0, 12), exact, max_size=9))] for _ in range(searches)]
@@ -202,5 +202,5 @@ def test_fusion_in_groups(data: Any, searches: int, size: int, scorer: str) -> N
 def test_normalised_scores_order_as_the_metric_does(metric: Metric) -> None:
     scores = np.array([-1.0, -0.5, 0.0, 0.25, 1.0], f4)
     hits = [hits_of([dict(enumerate(scores.tolist()))], metric, False, False)[0]]
-    fused = fuse(hits, [metric], Weighted((1.0,), True))
+    fused = fuse(hits, [metric], WeightedRanker((1.0,), True))
     assert fused.keys.values.tolist() == (([4, 3, 2, 1, 0]) if is_similarity(metric) else [0, 1, 2, 3, 4])

@@ -16,11 +16,11 @@ from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
-from elanus.model.reads import Boost, Boosting, Grouping, Hits, ShardRead, VectorQuery
+from elanus.model.reads import Boost, BoostSet, Grouping, Hits, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.proxy.reads.reduce import page_of
-from elanus.search.execute import Execution
+from elanus.search.execute import SegmentExecutor
 from elanus.search.grouping import segment_search
 from elanus.search.grouping.reduce import group_codes, merge_searched
 from elanus.segment.formats.files import SegmentData
@@ -109,7 +109,7 @@ def search(segments: Sequence[GrowingSegment | SealedSegment], read: ShardRead) 
     readers = [one.reader() if isinstance(one, GrowingSegment) else one for one in segments]
 
     async def main(runtime: Runtime) -> Hits:
-        return await Execution(runtime.compute, runtime.random, 1).search(readers, read, SCHEMA, SEEN)
+        return await SegmentExecutor(runtime.compute, runtime.random, 1).search(readers, read, SCHEMA, SEEN)
 
     return run(main)
 
@@ -206,7 +206,7 @@ def test_known_groups_are_excluded_from_later_passes(data: Any, kind: str, k: in
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(segment_search, "FIRST_K_MIN", 1)
         patch.setattr(segment_search, "FIRST_ROWS_PER_HIT", 0)
-        patch.setattr(segment_search, "SHARES_MAX", 16 if apart else 0)
+        patch.setattr(segment_search, "BATCHES_MAX", 16 if apart else 0)
         for segment in (segment_of(rows), kept, kept):
             found = search([segment], asked(grouping, k, queries)).keys.values.tolist()
             assert found == [key for groups in expected for _, best in groups for _, key in best[:size]]
@@ -240,7 +240,7 @@ def test_few_groups_are_found_without_ranking_every_row() -> None:
     looked_at, on_threads = [], list[str]()
 
     async def main(runtime: Runtime) -> Hits:
-        execution = Execution(runtime.compute, runtime.random, 1)
+        execution = SegmentExecutor(runtime.compute, runtime.random, 1)
         plain, run_plainly = execution._nearest, runtime.compute.run
 
         async def noted(function: Any, *arguments: Any) -> Any:
@@ -260,7 +260,7 @@ def test_few_groups_are_found_without_ranking_every_row() -> None:
     assert hits.counts.tolist() == [3, 3, 3]
     assert python_groups(hits) == [0, 1, 2, 1, 0, 2, 2, 1, 0]
     assert sum(looked_at) < len(rows)
-    assert "_asked_on" in on_threads
+    assert "_next_batches" in on_threads
 
 
 def test_search_widens_until_enough_groups_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -341,7 +341,7 @@ def test_boosts(data: Any, adds_boosts: bool, adds_to_score: bool) -> None:
     bounds = data.draw(
         st.lists(st.tuples(st.integers(0, 99), st.sampled_from([0.25, 0.5, 2.0, -1.0])), min_size=1, max_size=3)
     )
-    boosting = Boosting(
+    boosting = BoostSet(
         boosts=tuple(Boost(weight=weight, filter=f"id > {bound}") for bound, weight in bounds),
         adds_boosts=adds_boosts,
         adds_to_score=adds_to_score,
@@ -371,7 +371,7 @@ def test_random_boosts_depend_on_seed_and_value_only() -> None:
         boosts = (Boost(weight=1.0, random_seed=seed, random_field_id=KEY),)
         read = asked(GROUPINGS["number"], 100, [0.0])
         assert read.vector is not None
-        vector = msgspec.structs.replace(read.vector, grouping=None, boosting=Boosting(boosts=boosts))
+        vector = msgspec.structs.replace(read.vector, grouping=None, boosting=BoostSet(boosts=boosts))
         hits = search([segment_of(rows[::-1] if turned else rows)], msgspec.structs.replace(read, vector=vector))
         return dict(zip(hits.keys.values.tolist(), hits.scores.tolist(), strict=True))
 

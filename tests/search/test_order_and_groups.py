@@ -15,12 +15,12 @@ from hypothesis import strategies as st
 from elanus.base.limits import QUERY_GROUP_COUNT_MAX
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError
-from elanus.model.reads import Aggregate, Aggregation, Found, OrderKey, ShardRead
+from elanus.model.reads import Aggregate, Aggregation, OrderKey, QueryResult, ShardRead
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.search.merging.aggregate import finished, merged_groups, no_groups, partial_groups
+from elanus.search.merging.aggregate import finalize_aggregates, merged_groups, no_groups, partial_groups
 from elanus.search.merging.order_by import ordered_rows
-from elanus.search.merging.query_results import merged
+from elanus.search.merging.query_results import merge_query_results
 from tests.support.seeded_random import choices
 
 SCHEMA = CollectionSchema(
@@ -122,7 +122,7 @@ def test_ordered_parts_are_merged(rows: list[Row], order: list[OrderKey], limit:
     for part in range(part_count):
         own = plainly_ordered([row for row in rows if row[100] % part_count == part], order)[:limit]
         parts.append(
-            Found(
+            QueryResult(
                 row_count=len(own),
                 keys=column(own, 100),
                 timestamps=np.ones(len(own), np.uint64),
@@ -130,7 +130,7 @@ def test_ordered_parts_are_merged(rows: list[Row], order: list[OrderKey], limit:
             )
         )
     read = ShardRead(vchannel="v", level=ConsistencyLevel.STRONG, limit=limit, order=tuple(order))
-    found = merged(parts, read)
+    found = merge_query_results(parts, read)
     expected = plainly_ordered(rows, order)[:limit]
     assert found.row_count == len(expected)
     assert found.keys is not None
@@ -196,7 +196,7 @@ def test_groups(
         chosen = np.array([row[100] for row in rows if row[100] % part_count == part], np.int64)
         parts.append(partial_groups(Rows(rows), chosen, aggregation, 7))  # type: ignore[arg-type]
     found = parts[0] if len(parts) == 1 else merged_groups(parts, aggregation)
-    keys, results = finished(found, aggregation)
+    keys, results = finalize_aggregates(found, aggregation)
     expected = plain_groups(rows, aggregation)
     got_keys = list(zip(*map(cells_of, keys), strict=True)) if groups else [()] * found.row_count
     got = (

@@ -12,20 +12,20 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.base.runtime.interfaces import Runtime
-from elanus.index.columns.sparse import SparseVectors, packed_queries
+from elanus.index.columns.sparse import SparseVectors, pack_sparse_queries
 from elanus.index.compiled.postings import best_rows
 from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B
 from elanus.index.inverted_index.sparse_interim import build_postings
 from elanus.index.inverted_index.term_statistics import term_statistics
 from elanus.model.columns import Batch, Column
-from elanus.model.reads import Found, Hits, ShardRead, TermQuestion, VectorQuery
+from elanus.model.reads import Hits, QueryResult, ShardRead, TermStatisticsRequest, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType, Metric
 from elanus.search import execute
-from elanus.search.execute import Execution
+from elanus.search.execute import SegmentExecutor
 from elanus.search.fulltext import bm25_stats
 from elanus.segment.formats.files import SegmentData
-from elanus.segment.formats.open_files import HeldFile
+from elanus.segment.formats.open_files import ResidentFile
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
 from elanus.testing.fakes.virtual_time import run
@@ -61,14 +61,14 @@ def segments(metric: Metric) -> tuple[SealedSegment, ...]:
         keys = np.arange(ROWS) + number * ROWS // 2
         batch = Batch(ROWS, {KEY: Column(keys), TERMS: Column(texts), VALUE: Column(keys % 10)})
         segment = sealed_of(SegmentData(batch, np.full(ROWS, 5, np.uint64), None), SCHEMA, number + 1, 1)
-        segment.indexes = {TERMS: HeldFile(build_postings(SparseVectors(texts), metric, SCORED))}
+        segment.indexes = {TERMS: ResidentFile(build_postings(SparseVectors(texts), metric, SCORED))}
         found.append(segment)
     return tuple(found)
 
 
 def searched(metric: Metric, read: ShardRead) -> Hits:
     async def main(runtime: Runtime) -> Hits:
-        return await Execution(runtime.compute, runtime.random, 2).search(segments(metric), read, SCHEMA, SEEN)
+        return await SegmentExecutor(runtime.compute, runtime.random, 2).search(segments(metric), read, SCHEMA, SEEN)
 
     return run(main)
 
@@ -91,7 +91,7 @@ def test_combined_search_matches_per_segment_search(
         field_id=TERMS,
         metric=str(metric),
         k=k,
-        queries=packed_queries([counts_of(np.array(sorted(words)))]),
+        queries=pack_sparse_queries([counts_of(np.array(sorted(words)))]),
         params=params | (SCORED if metric is Metric.BM25 else {}),
         **ranged,
     )
@@ -108,7 +108,7 @@ def test_combined_search_matches_per_segment_search(
         with pytest.MonkeyPatch.context() as alone:
             alone.setattr(execute, "postings_of", lambda readers, vector: None)
             wanted = searched(metric, read)
-        patch.setattr(Execution, "_search_one", None)
+        patch.setattr(SegmentExecutor, "_search_one", None)
         found = searched(metric, read)
     assert found.counts.tolist() == wanted.counts.tolist()
     assert found.keys.values.tolist() == wanted.keys.values.tolist()
@@ -119,13 +119,13 @@ def test_combined_search_matches_per_segment_search(
 
 @pytest.mark.parametrize("at_once", [True, False])
 def test_terms_are_counted_in_all_segments(monkeypatch: pytest.MonkeyPatch, at_once: bool) -> None:
-    asked = TermQuestion(TERMS, np.array([0, 1, 7, 30, WORDS + 1], np.uint32))
+    asked = TermStatisticsRequest(TERMS, np.array([0, 1, 7, 30, WORDS + 1], np.uint32))
     read = ShardRead(vchannel="v", level=ConsistencyLevel.STRONG, terms=asked, at_timestamp=9)
     if not at_once:
         monkeypatch.setattr(bm25_stats, "INLINE_US_MAX", 0.0)
 
-    async def main(runtime: Runtime) -> Found:
-        execution = Execution(runtime.compute, runtime.random, 2)
+    async def main(runtime: Runtime) -> QueryResult:
+        execution = SegmentExecutor(runtime.compute, runtime.random, 2)
         return await execution.query(segments(Metric.BM25), read, SCHEMA, SEEN)
 
     found = run(main).terms

@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 from elanus.expr import parse_filter
 from elanus.model.channel import ORIGIN
 from elanus.model.columns import Column
-from elanus.model.reads import Found, Hits, ShardRead, VectorQuery
+from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.types import ConsistencyLevel
-from elanus.search.execute import Execution
-from elanus.search.masks import MaskCache, Masking, matching_rows
+from elanus.search.execute import SegmentExecutor
+from elanus.search.masks import MaskCache, MaskContext, matching_rows
 from elanus.search.merging.reduce import key_ranks, merge_found, merge_hits
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.merge import sealed_rows
@@ -75,7 +75,7 @@ def test_hits_are_merged_as_if_sorted_one_by_one(
 def test_merged_rows_keep_newest_version_of_each_key(parts: Any, data: st.DataObject) -> None:
     strings, limit = data.draw(st.booleans()), data.draw(st.integers(-1, 5))
     found = [
-        Found(
+        QueryResult(
             row_count=len(part),
             keys=keys_column([key for key, _ in part], strings),
             timestamps=np.array([stamp for _, stamp in part], np.uint64),
@@ -123,7 +123,7 @@ def test_cached_masks_match_fresh_ones(strings: bool, parts: list[list[int]], st
     data = sealed_rows([growing.reader()], 1, schema, len(parts), 0)
     assert data is not None
     segment = sealed_of(data, schema, 1, 1)
-    cache = Masking(MaskCache(), SeededRandom(0))
+    cache = MaskContext(MaskCache(), SeededRandom(0))
     filters = [parse_filter(text, schema, {}) for text in ("", 'name like "n1%"', "name is null")]
     now = len(parts)
     for kind, what in steps:
@@ -133,7 +133,7 @@ def test_cached_masks_match_fresh_ones(strings: bool, parts: list[list[int]], st
             continue
         visibility = Visibility(min(what, now))
         for one in filters:
-            fresh = Masking(MaskCache(), SeededRandom(0))
+            fresh = MaskContext(MaskCache(), SeededRandom(0))
             kept = matching_rows(segment, one, visibility, schema, cache)
             assert kept.tolist() == matching_rows(segment, one, visibility, schema, fresh).tolist()
 
@@ -155,7 +155,7 @@ def test_a_search_finds_the_nearest_distinct_keys(parts: list[list[int]], sealed
     read = ShardRead(
         vchannel="v", level=ConsistencyLevel.STRONG, at_timestamp=100, vector=vector, filter="id != 5", limit=k
     )
-    execution = Execution(InlineCompute(0), SeededRandom(0), 1)
+    execution = SegmentExecutor(InlineCompute(0), SeededRandom(0), 1)
     hits = asyncio.run(execution.search(readers, read, schema, Visibility(100)))
     alive = {key for part in parts for key in part} - {3, 5}
     nearest = sorted(alive, key=lambda key: ((key - query) ** 2, key))[:k]

@@ -14,7 +14,7 @@ from elanus.model.segment import FileRef, SegmentEntry
 from elanus.model.types import DataType
 from elanus.segment.deletes import Deletes
 from elanus.segment.formats.files import ScalarFile, SegmentData, encode_segment, open_vectors
-from elanus.segment.formats.open_files import HeldFile, VectorFile
+from elanus.segment.formats.open_files import ResidentFile, VectorFile
 from elanus.segment.sealed import SealedSegment
 
 VECTOR = FieldSchema(101, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "2"})
@@ -50,7 +50,7 @@ def sealed_of(data: SegmentData, schema: CollectionSchema, segment_id: int, part
     """Write the rows to segment files and open them again."""
     files = encode_segment(data, schema)
     vectors = {
-        field: HeldFile(VectorFile(open_vectors(b"".join(one), "v"), b"")) for field, one in files.vectors.items()
+        field: ResidentFile(VectorFile(open_vectors(b"".join(one), "v"), b"")) for field, one in files.vectors.items()
     }
     file = FileRef("s", files.scalars.size, 0)
     entry = SegmentEntry(
@@ -63,7 +63,7 @@ def sealed_of(data: SegmentData, schema: CollectionSchema, segment_id: int, part
         int(data.timestamps.max()),
         file,
     )
-    return SealedSegment(entry, schema, HeldFile(ScalarFile(memoryview(files.scalars), "s")), vectors)
+    return SealedSegment(entry, schema, ResidentFile(ScalarFile(memoryview(files.scalars), "s")), vectors)
 
 
 class ReferenceRow(NamedTuple):

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from elanus.segment.cache.eviction import IDLE_S, Usage, next_to_leave
+from elanus.segment.cache.eviction import IDLE_S, Usage, choose_victim
 
 
 @dataclass(eq=False)
@@ -38,7 +38,7 @@ class Disk:
                 self.hits[file.collection_id] += 1
             else:
                 while sum(one.size_bytes for one in self.near) + file.size_bytes > self.bytes_max:
-                    leaving = next_to_leave(self.near, lambda _: True, self.now_s)
+                    leaving = choose_victim(self.near, lambda _: True, self.now_s)
                     assert leaving is not None
                     self.near.remove(leaving)
                 self.near.append(file)
@@ -94,5 +94,5 @@ def test_long_idle_files_are_evicted_first() -> None:
 def test_a_victim_is_found_whenever_any_file_is_evictable(drawn: list[tuple[int, int, bool, int]]) -> None:
     files = [File(collection_id, size, Usage(float(last_s))) for collection_id, size, _, last_s in drawn]
     free = [file for file, (_, _, may, _) in zip(files, drawn, strict=True) if may]
-    found = next_to_leave(files, lambda file: file in free, 2000.0)
+    found = choose_victim(files, lambda file: file in free, 2000.0)
     assert (found in free) if free else found is None

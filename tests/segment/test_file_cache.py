@@ -18,7 +18,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import checksum
 from elanus.objects.memory import MemoryObjectStore
-from elanus.segment.cache.file_cache import AwayError, FileCache, NearFile, ShelvedFiles
+from elanus.segment.cache.file_cache import AwayError, CachedFile, CachedSegmentFiles, FileCache
 from elanus.testing.fakes.virtual_time import Deadlock, run
 
 SEGMENTS, FILES, LIMIT = 8, 3, 1000
@@ -51,7 +51,7 @@ class Lending(MemoryObjectStore):
 class Reader:
     """Reads some files of a segment in turn, and verifies them all at the end."""
 
-    def __init__(self, files: list[NearFile[memoryview]], chance: random.Random) -> None:
+    def __init__(self, files: list[CachedFile[memoryview]], chance: random.Random) -> None:
         self._files = files
         self._chance = chance
 
@@ -71,7 +71,7 @@ async def world(runtime: Runtime, seed: int, kind: type[FileCache], largest: int
     file_cache = kind(runtime, store)
     segments = []
     for number in range(SEGMENTS):
-        files = ShelvedFiles(file_cache, number % 3)
+        files = CachedSegmentFiles(file_cache, number % 3)
         segments.append(files)
         for place in range(FILES):
             data = bytes([1 + number]) * chance.randint(1, largest)
@@ -90,7 +90,7 @@ async def world(runtime: Runtime, seed: int, kind: type[FileCache], largest: int
     await asyncio.gather(*(work() for _ in range(WORKERS)))
     for files in segments:
         files.drop(files.all)
-    assert store.lent == {} and file_cache.near_bytes == 0
+    assert store.lent == {} and file_cache.resident_bytes == 0
     return store
 
 
@@ -113,7 +113,7 @@ def test_a_segment_larger_than_the_limit_is_read_alone(seed: int) -> None:
 class Hasty(FileCache):
     """Breaks rule 1: evicts a file while it is being read."""
 
-    def _remove(self, file: NearFile[Any]) -> None:
+    def _remove(self, file: CachedFile[Any]) -> None:
         works, file.files.works = file.files.works, set()
         super()._remove(file)
         file.files.works = works
@@ -122,7 +122,7 @@ class Hasty(FileCache):
 class Clinging(FileCache):
     """Breaks rule 2: a read that missed keeps its segment pinned while it waits for space."""
 
-    def end(self, files: ShelvedFiles, going: Any) -> None:
+    def end(self, files: CachedSegmentFiles, going: Any) -> None:
         if all(file.value is not None for file in files.all):
             super().end(files, going)
 
@@ -130,7 +130,7 @@ class Clinging(FileCache):
 class Loose(FileCache):
     """Breaks rule 3: a file may be evicted as soon as it arrives."""
 
-    async def bring(self, files: ShelvedFiles, wanted: Any, **named: Any) -> Any:
+    async def bring(self, files: CachedSegmentFiles, wanted: Any, **named: Any) -> Any:
         going = await super().bring(files, wanted, **named)
         for file in going.held:
             file.holder_count -= 1
@@ -181,7 +181,7 @@ async def bounded(playing: Any) -> Any:
 
 def test_accessing_non_resident_file_raises() -> None:
     async def scenario(runtime: Runtime) -> None:
-        files = ShelvedFiles(FileCache(runtime, MemoryObjectStore()), 1)
+        files = CachedSegmentFiles(FileCache(runtime, MemoryObjectStore()), 1)
         file = files.add(FileRef("a", 1, 0), opened)
         with pytest.raises(AwayError, match="a is away"):
             file.get()
@@ -196,11 +196,11 @@ def test_opened_file_is_freed_with_its_segment(kind: type[MemoryObjectStore]) ->
     class Opened:
         """Represents memory, and refers back to its segment's files as real objects do."""
 
-        def __init__(self, files: ShelvedFiles) -> None:
+        def __init__(self, files: CachedSegmentFiles) -> None:
             self.files = files
 
     async def come_and_gone(runtime: Runtime, store: MemoryObjectStore) -> weakref.ref[Opened]:
-        files = ShelvedFiles(FileCache(runtime, store), 1)
+        files = CachedSegmentFiles(FileCache(runtime, store), 1)
 
         async def opened_with_files(data: memoryview) -> Opened:
             return Opened(files)
@@ -231,7 +231,7 @@ def test_file_fetched_during_segment_release_is_evicted(kind: type[MemoryObjectS
         store = kind()
         await store.put("a", b"abc")
         file_cache = FileCache(runtime, store)
-        files = ShelvedFiles(file_cache, 1)
+        files = CachedSegmentFiles(file_cache, 1)
         file = files.add(FileRef("a", 3, checksum(b"abc")), opened)
 
         async def work() -> bytes:
@@ -240,7 +240,7 @@ def test_file_fetched_during_segment_release_is_evicted(kind: type[MemoryObjectS
             return bytes(file.get())
 
         assert await files.read(work) == b"abc"
-        assert file_cache.near_bytes == 0
+        assert file_cache.resident_bytes == 0
 
     run(scenario)
 
@@ -251,7 +251,7 @@ def test_failed_pin_is_not_released() -> None:
             raise StorageError("no answer")
 
     async def scenario(runtime: Runtime) -> None:
-        files = ShelvedFiles(FileCache(runtime, Refusing()), 1)
+        files = CachedSegmentFiles(FileCache(runtime, Refusing()), 1)
         file = files.add(FileRef("a", 3, 0), opened)
 
         async def work() -> memoryview:
@@ -259,7 +259,7 @@ def test_failed_pin_is_not_released() -> None:
 
         with pytest.raises(StorageError):
             await files.read(work)
-        assert files.file_cache.near_bytes == 0
+        assert files.file_cache.resident_bytes == 0
 
     run(scenario)
 
@@ -269,7 +269,7 @@ def test_file_that_fails_to_open_fails_waiters_and_uses_no_space() -> None:
         store = Lending()
         await store.put("a", b"abc")
         file_cache = FileCache(runtime, store)
-        files = ShelvedFiles(file_cache, 1)
+        files = CachedSegmentFiles(file_cache, 1)
 
         async def refuse(data: memoryview) -> memoryview:
             raise ValueError("not such a file")
@@ -281,7 +281,7 @@ def test_file_that_fails_to_open_fails_waiters_and_uses_no_space() -> None:
 
         found = await asyncio.gather(*(files.read(work) for _ in range(3)), return_exceptions=True)
         assert [type(one) for one in found] == [ValueError] * 3
-        assert file_cache.near_bytes == 0 and not store.lent
+        assert file_cache.resident_bytes == 0 and not store.lent
         file.open = opened
         assert bytes(await files.read(work)) == b"abc"
 

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.expr import evaluate, parse_filter
-from elanus.search.masks import CACHE_ENTRIES_MAX, MaskCache, Masking, matching_rows, row_mask
+from elanus.search.masks import CACHE_ENTRIES_MAX, MaskCache, MaskContext, matching_rows, row_mask
 from elanus.segment.growing import PREFIX_MASKS_MAX, GrowingSegment, PrefixMasks
 from elanus.segment.merge import sealed_rows
 from elanus.segment.reader import SegmentReader, Visibility
@@ -61,7 +61,7 @@ class World:
     """One growing segment, what was flushed from it, and the reference; timestamps are 10, 20, 30 …"""
 
     def __init__(self) -> None:
-        self.masking = Masking(MaskCache(), SeededRandom(5))
+        self.masking = MaskContext(MaskCache(), SeededRandom(5))
         self.growing = GrowingSegment(1, SCHEMA)
         self.sealed: list[SealedSegment] = []
         self.reference = Reference()

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from elanus.model.columns import Batch, take_across
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.segment import stacked_vectors
-from elanus.segment.deletes import DeleteLog, concatenate_deletes, decode_deletes, encode_deletes, never
+from elanus.segment.deletes import DeleteLog, concatenate_deletes, decode_deletes, encode_deletes, never_deleted
 from elanus.segment.formats.files import SegmentData, SegmentFiles, encode_segment
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.merge import OrderedRows, merged_rows, sealed_rows
@@ -160,7 +160,7 @@ def test_merged_segments_match_reference_from_purge_horizon(
     merged = merged_rows(parts, written.schema, purge_before, 0) if parts else None
     copies = []
     if merged is not None:
-        shares = merged.dealt_out(written.schema.primary.field_id, share_count) if share_count > 1 else [None]
+        shares = merged.split_by_field(written.schema.primary.field_id, share_count) if share_count > 1 else [None]
         copies = [merged.copied(places) for places in shares]
     found = [sealed_of(data, written.schema, 9 + n, 1) for n, data in enumerate(copies)]
     for at in range(purge_before, written.end + 11, 5):
@@ -198,7 +198,7 @@ def test_zero_copy_rows_are_written_like_copied_ones(
     timestamps, schema = np.arange(len(rows), dtype=np.uint64), schema_of(True)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(stacked_vectors, "RUN_ROWS_MIN", run_rows_min)
-        data = OrderedRows(columns, rows, timestamps, never(len(rows))).copied()
+        data = OrderedRows(columns, rows, timestamps, never_deleted(len(rows))).copied()
     copies = {field_id: take_across([part[field_id] for part in columns], rows) for field_id in columns[0]}
     found = encode_segment(data, schema)
     expected = encode_segment(SegmentData(Batch(len(rows), copies), timestamps, None), schema)

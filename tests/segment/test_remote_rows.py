@@ -14,20 +14,20 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import checksum
 from elanus.objects.memory import MemoryObjectStore
-from elanus.segment.cache.file_cache import FileCache, ShelvedFiles
-from elanus.segment.cache.remote_rows import PIECE_BYTES, FarRows, FarRowsError, KeptPieces
+from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
+from elanus.segment.cache.remote_rows import CHUNK_BYTES, FarRowsError, RemoteRows, VectorChunkCache
 from elanus.testing.fakes.virtual_time import run
 
 VALUES = np.random.default_rng(1).normal(size=(700, 100)).astype(np.float16)
 HEAD = b"what stands before the rows, odd"
 
 
-async def stored(kept: KeptPieces, damage: int = -1) -> FarRows:
+async def stored(kept: VectorChunkCache, damage: int = -1) -> RemoteRows:
     data = bytearray(HEAD + VALUES.tobytes() + b"tail")
     values = np.frombuffer(data, np.float16, VALUES.size, len(HEAD)).reshape(VALUES.shape)
     file = FileRef("v", len(data), checksum(bytes(data)))
     store = MemoryObjectStore()
-    far = FarRows(store, kept, file, memoryview(data), values)
+    far = RemoteRows(store, kept, file, memoryview(data), values)
     if damage >= 0:
         data[damage] ^= 1
     await store.put("v", bytes(data))
@@ -37,8 +37,8 @@ async def stored(kept: KeptPieces, damage: int = -1) -> FarRows:
 @given(st.lists(st.lists(st.integers(0, len(VALUES) - 1), max_size=30), min_size=1, max_size=5), st.integers(0, 3))
 def test_fetched_rows_match_stored_rows(asked: list[list[int]], kept_pieces: int) -> None:
     async def scenario(runtime: Runtime) -> None:
-        far = await stored(KeptPieces(kept_pieces * PIECE_BYTES))
-        files = ShelvedFiles(FileCache(runtime, MemoryObjectStore()), 1)
+        far = await stored(VectorChunkCache(kept_pieces * CHUNK_BYTES))
+        files = CachedSegmentFiles(FileCache(runtime, MemoryObjectStore()), 1)
 
         async def take(rows: list[int]) -> np.ndarray:
             return far.take(np.array(rows, np.int64))
@@ -52,7 +52,7 @@ def test_fetched_rows_match_stored_rows(asked: list[list[int]], kept_pieces: int
 
 def test_damaged_chunk_is_never_returned() -> None:
     async def scenario(runtime: Runtime) -> None:
-        far = await stored(KeptPieces(), damage=len(HEAD) + 5)
+        far = await stored(VectorChunkCache(), damage=len(HEAD) + 5)
         with pytest.raises(FarRowsError) as away:
             far.take(np.array([0, 699]))
         first, last = away.value.numbers

@@ -57,7 +57,7 @@ def create_index(client: MilvusClient, name: str, index: Mapping[str, Any], **mo
 
 
 # --- rows with words ------------------------------------------------------------------------------------------------
-def worded_rows(start: int, end: int, dim: int) -> list[dict[str, Any]]:
+def word_rows(start: int, end: int, dim: int) -> list[dict[str, Any]]:
     """Return rows of `id`, `vector` and `word`, derived deterministically from `id`."""
     vectors = np.random.default_rng(3).random((end, dim), np.float32)
     return [{"id": number, "vector": vectors[number], "word": f"w{number}"} for number in range(start, end)]

@@ -28,7 +28,7 @@ def direction(text: str, dimension: int = DIMENSION) -> np.ndarray:
     return (total / np.linalg.norm(total)).astype(np.float32)
 
 
-def likeness(query: str, text: str) -> float:
+def word_overlap(query: str, text: str) -> float:
     """Return the fraction of the query's words that occur in the text."""
     words = set(query.lower().split())
     return len(words & set(text.lower().split())) / len(words)
@@ -129,7 +129,7 @@ def _openai(server: ModelServer, body: Any) -> Any:
 
 
 def _ranked(query: str, texts: Sequence[str], name: str) -> list[dict[str, Any]]:
-    scores = [{"index": place, name: likeness(query, text)} for place, text in enumerate(texts)]
+    scores = [{"index": place, name: word_overlap(query, text)} for place, text in enumerate(texts)]
     return sorted(scores, key=lambda one: -one[name])
 
 

@@ -139,7 +139,7 @@ def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
         _start_helper(folder, socket_dir, verdict)
 
 
-def unhurried(said: str) -> str:
+def without_lag_warnings(said: str) -> str:
     """Return the output without the warnings that a busy machine causes."""
     return "".join(line for line in said.splitlines(keepends=True) if " loop.held " not in line)
 

@@ -10,7 +10,7 @@ from elanus.nodes.data.node import DataNode
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.objects.store import ObjectStore
-from elanus.search.execute import Execution
+from elanus.search.execute import SegmentExecutor
 from elanus.testing.client import Client, row
 from elanus.testing.harness.standalone import Options, Parts, World, play
 from elanus.testing.sim.plan import plan_standalone
@@ -37,7 +37,7 @@ class Counted(Parts):
         self.made.append("streaming")
         return StreamingNode(*arguments)
 
-    def query(self, runtime: Runtime, objects: ObjectStore, execution: Execution) -> QueryNode:
+    def query(self, runtime: Runtime, objects: ObjectStore, execution: SegmentExecutor) -> QueryNode:
         self.made.append("query")
         return QueryNode(runtime, objects, execution)
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from elanus.model.errors import BadParameterError
 from elanus.text.analyzer import make_analyzer
 from elanus.text.errors import AnalyzerError, TextError
-from elanus.text.highlight import Highlighting, marked
+from elanus.text.highlight import HighlightOptions, highlight_fragments
 from elanus.text.patterns import compiled_pattern, unrolled_size
 from elanus.wire.convert.run_analyzer import Analysis, AnalyzeRequest, results
 
@@ -81,9 +81,9 @@ def test_synonyms_expand_within_a_limit():
 
 def test_highlights_are_sized_before_they_are_written():
     texts = pa.array(["a " * 2000], pa.large_string())
-    how = Highlighting(pre_tags=("<" * 10_000_000,), fragment_size=4000)
+    how = HighlightOptions(pre_tags=("<" * 10_000_000,), fragment_size=4000)
     with pytest.raises(BadParameterError, match="highlights would exceed"):
-        marked(texts, make_analyzer().tokens(texts), [{"a"}], how)
+        highlight_fragments(texts, make_analyzer().tokens(texts), [{"a"}], how)
 
 
 def test_the_answer_of_run_analyzer_is_sized_before_it_is_encoded():

@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 
 from elanus.model.errors import BadParameterError
 from elanus.text.analyzer import make_analyzer
-from elanus.text.highlight import Highlighting, highlighting, marked
+from elanus.text.highlight import HighlightOptions, highlight_fragments, parse_highlight_options
 
 
 def fragments(text: str, wanted: set[str], parameters: Any = None, **options: object) -> list[str]:
-    how = highlighting(
+    how = parse_highlight_options(
         {name: value if isinstance(value, str) else json.dumps(value) for name, value in options.items()}
     )
-    (found,) = marked(pa.array([text]), make_analyzer(parameters).tokens([text]), [wanted], how)
+    (found,) = highlight_fragments(pa.array([text]), make_analyzer(parameters).tokens([text]), [wanted], how)
     return found
 
 
@@ -55,8 +55,8 @@ def test_highlights_cover_the_original_text() -> None:
 )  # fmt: skip
 def test_fragments_are_parts_of_the_text(text: str, offset: int, size: int, count: int) -> None:
     """Fragments are in order, highlight only query terms, and miss none if enough fragments are allowed."""
-    how = Highlighting((), False, ("<",), (">",), offset, size, count)
-    (found,) = marked(pa.array([text]), make_analyzer().tokens([text]), [{"ein"}], how)
+    how = HighlightOptions((), False, ("<",), (">",), offset, size, count)
+    (found,) = highlight_fragments(pa.array([text]), make_analyzer().tokens([text]), [{"ein"}], how)
     plain = [one.replace("<", "").replace(">", "") for one in found]
     assert all(one in text for one in plain)
     assert len(found) <= count
@@ -84,5 +84,5 @@ def test_fragments_are_parts_of_the_text(text: str, offset: int, size: int, coun
 )
 def test_invalid_parameters_are_reported(params: dict[str, str], message: str) -> None:
     with pytest.raises(BadParameterError) as caught:
-        highlighting(params)
+        parse_highlight_options(params)
     assert message in caught.value.message

@@ -24,11 +24,11 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.text import token_cache
 from elanus.text.analyzer import make_analyzer
-from elanus.text.compiled.phrases import Asked, Stands, texts_with_phrase
+from elanus.text.compiled.phrases import PhraseOccurrences, PhraseQuery, texts_with_phrase
 from elanus.text.fields import check_text_fields, field_analyzer
-from elanus.text.matching import TextTest, phrase, some_words
+from elanus.text.matching import TextTest, phrase, term_match
 from elanus.text.positions import Occurrences
-from elanus.text.token_cache import KeptTexts
+from elanus.text.token_cache import AnalyzedTextCache
 from tests.support.seeded_random import short_lists
 
 ANALYZER = make_analyzer({"type": "standard", "stop_words": ["x"]})
@@ -76,8 +76,8 @@ def test_phrase_kernel_matches_numpy_fallback(texts: list[str], wanted: list[str
         ((span.stop - span.start, span.start, place) for place, span in enumerate(occurrences.spans(wanted)))
     )
     counts, begins, places = (np.array(column) for column in zip(*spans, strict=True))
-    asked = Asked(begins, begins + counts, places, slop)
-    arguments = (Stands(occurrences.texts, occurrences.positions), asked, len(texts))
+    asked = PhraseQuery(begins, begins + counts, places, slop)
+    arguments = (PhraseOccurrences(occurrences.texts, occurrences.positions), asked, len(texts))
     assert texts_with_phrase.compiled(*arguments).tolist() == texts_with_phrase.reference(*arguments).tolist()
 
 
@@ -97,11 +97,11 @@ def test_text_and_phrase_match_agree_with_reference(
     """Checked while the column grows, at any length and from any start row."""
     column = pa.array(texts, pa.large_string())
     tests: list[tuple[TextTest, list[bool]]] = [
-        (some_words(ANALYZER, wanted, number), [has_words(text, wanted, number) for text in texts]),
+        (term_match(ANALYZER, wanted, number), [has_words(text, wanted, number) for text in texts]),
         (phrase(ANALYZER, wanted, number), [has_phrase(text, wanted, number) for text in texts]),
     ]
-    rows_max, spans_max = token_cache.PIECE_ROWS_MAX, word_indexing.SPANS_KEPT_MAX
-    token_cache.PIECE_ROWS_MAX, word_indexing.SPANS_KEPT_MAX = 4, 3
+    rows_max, spans_max = token_cache.PIECE_ROWS_MAX, word_indexing.SPAN_CACHE_MAX
+    token_cache.PIECE_ROWS_MAX, word_indexing.SPAN_CACHE_MAX = 4, 3
     try:
         index = index_of(column)
         for test, expected in tests:
@@ -109,14 +109,14 @@ def test_text_and_phrase_match_agree_with_reference(
             assert lookup is not None
             assert lookup.mask().tolist() == expected
             assert lookup.row_estimate >= sum(expected)
-        grown = KeptTexts()
+        grown = AnalyzedTextCache()
         for step in [*steps, len(texts)]:
             count = min(step, len(texts))
             for test, expected in tests:
                 found = grown.passing(test, Column(column[:count]), ANALYZER, count // 2)
                 assert found.tolist() == expected[count // 2 : count]
     finally:
-        token_cache.PIECE_ROWS_MAX, word_indexing.SPANS_KEPT_MAX = rows_max, spans_max
+        token_cache.PIECE_ROWS_MAX, word_indexing.SPAN_CACHE_MAX = rows_max, spans_max
 
 
 def schema_of(**params: str) -> CollectionSchema:
@@ -215,7 +215,7 @@ def test_index_serves_only_its_own_analyzer() -> None:
     """Another analyzer produces other terms, and the index supports no other predicates."""
     index = index_of(pa.array(["a b"], pa.large_string()))
     other = make_analyzer({"type": "english"})
-    assert index.lookup(MatchText(OPERAND, other, some_words(other, "a"))) is None
+    assert index.lookup(MatchText(OPERAND, other, term_match(other, "a"))) is None
     assert index.lookup(IsNull(OPERAND)) is None
     changed = msgspec.structs.replace(MATCHED, type_params={**MATCHED.type_params, "analyzer_params": "{}"})
     ids = {word_indexes(CollectionSchema("c", (field,)))[0].index_id for field in (MATCHED, changed)}

@@ -14,16 +14,16 @@ from elanus.model.types import DataType
 from elanus.text.analyzer import make_analyzer
 from elanus.text.errors import AnalyzerError
 from elanus.text.fields import check_text_fields
-from elanus.text.grpc_tokenizer import CALLS_MAX, Callees
+from elanus.text.grpc_tokenizer import CALLS_MAX, TokenizerAllowlist
 from tests.support.tokenizer_server import TokenizerServer, tokenizing
 
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[TokenizerServer]:
     with tokenizing() as server:
-        before, Callees.allowed = Callees.allowed, frozenset({server.origin})
+        before, TokenizerAllowlist.allowed = TokenizerAllowlist.allowed, frozenset({server.origin})
         yield server
-        Callees.allowed = before
+        TokenizerAllowlist.allowed = before
 
 
 def described(server: TokenizerServer, **how: Any) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.store import ObjectStore
 from elanus.testing.fakes.disk import ForgettingDisk
-from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
+from elanus.testing.fakes.faulty_broker import FaultRates, HostileBroker, StoredTopics
 from elanus.wal.local.log import FileLog
 from elanus.wal.memory import MemoryLog
 from elanus.wal.mq.client import Broker
@@ -70,7 +70,7 @@ class BrokerHarness:
         self.log = BrokerLog(self._runtime, self._connect())
 
 
-def hostile_harness(runtime: Runtime, trouble: Trouble) -> BrokerHarness:
+def hostile_harness(runtime: Runtime, trouble: FaultRates) -> BrokerHarness:
     """Return a harness on a faulty in-memory broker."""
     topics: StoredTopics = {}
     return BrokerHarness(runtime, lambda: HostileBroker(runtime, topics, trouble))

@@ -146,7 +146,7 @@ def play(seed: int, connect: Connect) -> World:
     return run(lambda runtime: live(runtime, connect), seed)
 
 
-def goes_wrong(connect: Callable[[], Connect], seeds: Iterable[int] = range(60)) -> bool:
+def violates_guarantee(connect: Callable[[], Connect], seeds: Iterable[int] = range(60)) -> bool:
     """Return whether any seed, each on its own store, violates a guarantee."""
     for seed in seeds:
         try:

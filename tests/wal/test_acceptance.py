@@ -9,11 +9,11 @@ import pytest
 from elanus.base.errors import CorruptedError
 from elanus.model.channel import Position
 from elanus.wal.log import FormatError
-from elanus.wal.mq.fencing import CUT, WHOLE, Claim, Kind, Standing, accept
-from elanus.wal.mq.format import HEADER_BYTES, decode_entry, decode_message, encode_entry, encode_note
+from elanus.wal.mq.fencing import CUT, WHOLE, Claim, FencingState, Kind, accept
+from elanus.wal.mq.format import HEADER_BYTES, decode_entry, decode_message, encode_control_message, encode_entry
 
 
-def counted(claims: list[Claim], standing: Standing = WHOLE) -> list[int]:
+def counted(claims: list[Claim], standing: FencingState = WHOLE) -> list[int]:
     """Return the positions of the accepted messages."""
     found = []
     for place, claim in enumerate(claims):
@@ -122,7 +122,7 @@ def test_entry_is_split_into_messages_of_any_size(message_bytes_max: int) -> Non
 
 
 def test_damaged_and_foreign_messages_are_named() -> None:
-    note = encode_note(Kind.OPEN, 3, 1 << 63)
+    note = encode_control_message(Kind.OPEN, 3, 1 << 63)
     assert decode_message(note, "t").claim == Claim(Kind.OPEN, 3, 0, 1 << 63)
     for data in (b"", note[:-1], b"x" + note[1:]):
         with pytest.raises(CorruptedError, match="topic-7"):

@@ -7,11 +7,11 @@ from collections.abc import Callable
 import pytest
 
 from elanus.base.runtime.interfaces import Runtime
-from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
-from elanus.wal.mq.fencing import Claim, Standing
+from elanus.testing.fakes.faulty_broker import FaultRates, HostileBroker, StoredTopics
+from elanus.wal.mq.fencing import Claim, FencingState
 from elanus.wal.mq.log import BrokerLog
-from tests.support.broken_acceptance import any_number, any_open, belief, rule
-from tests.wal.log_world import Connect, goes_wrong, play
+from tests.support.broken_acceptance import any_number, any_open, rule, trusting_broker_acks
+from tests.wal.log_world import Connect, play, violates_guarantee
 
 MESSAGE_BYTES_MAX = 120
 """Small enough that a batch spans several messages."""
@@ -23,7 +23,9 @@ def hostile(copies: float, losses: float) -> Connect:
 
     def connect(runtime: Runtime) -> BrokerLog:
         delay_s = (0.003, 0.02, 0.6)[runtime.random.below(3)]
-        return BrokerLog(runtime, HostileBroker(runtime, topics, Trouble(copies, losses, delay_s), MESSAGE_BYTES_MAX))
+        return BrokerLog(
+            runtime, HostileBroker(runtime, topics, FaultRates(copies, losses, delay_s), MESSAGE_BYTES_MAX)
+        )
 
     return connect
 
@@ -41,12 +43,12 @@ def test_nothing_acknowledged_is_lost_between_overlapping_owners(copies: float, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("broken", [any_open, any_number])
-def test_each_half_of_the_rule_is_needed(broken: Callable[[Standing, Claim], Standing | None]) -> None:
+def test_each_half_of_the_rule_is_needed(broken: Callable[[FencingState, Claim], FencingState | None]) -> None:
     with rule(broken):
-        assert goes_wrong(lambda: hostile(0.3, 0.05))
+        assert violates_guarantee(lambda: hostile(0.3, 0.05))
 
 
 @pytest.mark.slow
 def test_owner_must_read_back_intervening_messages() -> None:
-    with belief():
-        assert goes_wrong(lambda: hostile(0.3, 0.05))
+    with trusting_broker_acks():
+        assert violates_guarantee(lambda: hostile(0.3, 0.05))

@@ -18,7 +18,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import SystemClock, real_runtime
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import Offset
-from elanus.wal.mq.kafka import KafkaBroker, KafkaLocation, KafkaTopic, faults
+from elanus.wal.mq.kafka import KafkaBroker, KafkaLocation, KafkaTopic, unsafe_settings
 from elanus.wal.mq.pulsar import PulsarTopic
 from elanus.wal.mq.pulsar_admin import PulsarAdmin
 from elanus.wal.mq.pulsar_settings import PulsarLocation
@@ -119,10 +119,10 @@ def test_kafka_timeout_names_a_rejected_password(admin_errors: list[KafkaError])
 def test_redpanda_topic_is_judged_by_the_settings_that_redpanda_has() -> None:
     kafka_like = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
     settings = {**kafka_like, "redpanda.remote.write": "false", "write.caching": "false"}
-    assert faults(3, settings) == faults(1, settings) == []
-    assert faults(3, {**settings, "write.caching": "true"}) == ["write.caching=false (now true)"]
-    assert faults(3, {**settings, "retention.ms": "1000"}) == ["retention.ms=-1 (now 1000)"]
-    assert len(faults(3, kafka_like)) == 2
+    assert unsafe_settings(3, settings) == unsafe_settings(1, settings) == []
+    assert unsafe_settings(3, {**settings, "write.caching": "true"}) == ["write.caching=false (now true)"]
+    assert unsafe_settings(3, {**settings, "retention.ms": "1000"}) == ["retention.ms=-1 (now 1000)"]
+    assert len(unsafe_settings(3, kafka_like)) == 2
 
 
 # --- Pulsar ---------------------------------------------------------------------------------------------------------

@@ -19,7 +19,7 @@ from elanus.testing.fakes.virtual_time import run
 from elanus.wal import worker_feed
 from elanus.wal.local import writer as tail
 from elanus.wal.log import TruncatedError
-from elanus.wal.worker_feed import FedLog, StoredRecord
+from elanus.wal.worker_feed import FeedingLog, StoredRecord
 from tests.wal.log_harness import FileHarness
 
 
@@ -27,7 +27,7 @@ class FedHarness(FileHarness):
     """A file log with a feed."""
 
     def _new(self) -> Any:
-        return FedLog(super()._new())
+        return FeedingLog(super()._new())
 
 
 @pytest.mark.parametrize("case", CASES, ids=case_name)
@@ -53,7 +53,7 @@ def test_followers_of_every_speed_miss_nothing(
     seen: dict[str, list[tuple[Position, bytes]]] = {"a": [], "b": [], "c": []}
 
     async def main(runtime: Runtime) -> None:
-        log: FedLog = FedHarness(runtime, "/store/wal", 1000).log
+        log: FeedingLog = FedHarness(runtime, "/store/wal", 1000).log
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
 
         async def append(batch: list[bytes]) -> None:
@@ -79,16 +79,16 @@ def test_followers_of_every_speed_miss_nothing(
                 await read(name)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(tail, "APART_BYTES_MIN", apart)
-        patch.setattr(worker_feed, "KEPT_BYTES_MAX", kept)
-        patch.setattr(worker_feed, "PIECE_BYTES_MAX", kept)
+        patch.setattr(tail, "BY_REFERENCE_BYTES_MIN", apart)
+        patch.setattr(worker_feed, "BUFFERED_BYTES_MAX", kept)
+        patch.setattr(worker_feed, "CATCH_UP_BYTES_MAX", kept)
         run(main)
     assert all(found == expected for found in seen.values())
 
 
 def test_log_retains_unread_records_until_follower_leaves() -> None:
     async def main(runtime: Runtime) -> None:
-        log: FedLog = FedHarness(runtime, "/store/wal", 300).log
+        log: FeedingLog = FedHarness(runtime, "/store/wal", 300).log
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         first = await writer.append([bytes(200)])
         waiting = asyncio.ensure_future(log.next("slow", PCHANNEL, ORIGIN))
@@ -137,7 +137,7 @@ def test_records_are_read_once_when_the_next_file_could_not_be_made(verb: str) -
 def test_replayed_records_are_fed_only_once_applied() -> None:
     async def main(runtime: Runtime) -> None:
         harness = FedHarness(runtime, "/store/wal", 300)
-        log: FedLog = harness.log
+        log: FeedingLog = harness.log
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         first = await writer.append([b"applied"])
         log.applied(PCHANNEL, first)

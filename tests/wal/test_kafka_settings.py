@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from elanus.wal.mq.kafka import faults, new_topic
+from elanus.wal.mq.kafka import new_topic, unsafe_settings
 
 
 @pytest.mark.parametrize(("brokers", "replicas", "copies"), [(1, 1, "1"), (2, 2, "2"), (3, 3, "2"), (9, 3, "2")])
 def test_new_topic_settings_are_safe(brokers: int, replicas: int, copies: str) -> None:
     factor, settings = new_topic(brokers)
     assert (factor, settings["min.insync.replicas"]) == (replicas, copies)
-    assert faults(factor, settings) == []
+    assert unsafe_settings(factor, settings) == []
 
 
 @pytest.mark.parametrize(
@@ -27,12 +27,12 @@ def test_new_topic_settings_are_safe(brokers: int, replicas: int, copies: str) -
 )
 def test_unsafe_topic_error_names_the_setting(setting: str, value: str) -> None:
     factor, settings = new_topic(3)
-    (fault,) = faults(factor, {**settings, setting: value})
+    (fault,) = unsafe_settings(factor, {**settings, setting: value})
     assert fault.startswith(f"{setting}=") and f"(now {value})" in fault
 
 
 def test_single_replica_requires_flush_per_message() -> None:
     settings = new_topic(3)[1]
-    (fault,) = faults(1, settings)  # min.insync.replicas=2 has no effect with a single replica
+    (fault,) = unsafe_settings(1, settings)  # min.insync.replicas=2 has no effect with a single replica
     assert "replication factor of 3 (now 1)" in fault and "flush.messages=1" in fault
-    assert faults(1, {**settings, "flush.messages": "1"}) == []
+    assert unsafe_settings(1, {**settings, "flush.messages": "1"}) == []

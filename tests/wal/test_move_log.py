@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from pymilvus import MilvusClient
 
-from tests.support.filled import create, stored_words, worded_rows
+from tests.support.filled import create, stored_words, word_rows
 from tests.support.servers import cluster, elanus
 from tests.support.services import start_etcd
 
@@ -47,7 +47,7 @@ def test_the_log_of_a_cluster_moves(tmp_path: Path) -> None:
                     )
                 assert stored_words(client, "things") == expected
                 for start in (200 * turn, 200 * turn + 100):
-                    some = worded_rows(start, start + 100, DIM)
+                    some = word_rows(start, start + 100, DIM)
                     client.insert("things", some)
                     expected |= {one["id"]: one["word"] for one in some}
                     if start % 200 == 0:

@@ -20,7 +20,7 @@ from elanus.wal.append.pipelined import SLOT_STRIDE, SLOTS_IN_FLIGHT_MAX
 from elanus.wal.log import LogWriter, TruncatedError
 from elanus.wal.object_store.format import Key
 from elanus.wal.object_store.log import ObjectLog, deletable
-from tests.wal.log_world import Connect, goes_wrong, play
+from tests.wal.log_world import Connect, play, violates_guarantee
 
 
 def faulty(trouble: float) -> Connect:
@@ -55,7 +55,7 @@ def test_an_open_without_confirmation_is_caught(monkeypatch: pytest.MonkeyPatch)
         return await opens(self, pchannel, term, replay_from, confirmed)
 
     monkeypatch.setattr(ObjectLog, "open", unconfirmed)
-    assert goes_wrong(lambda: faulty(0.3), seeds=range(100, 300))  # about one seed in forty detects it
+    assert violates_guarantee(lambda: faulty(0.3), seeds=range(100, 300))  # about one seed in forty detects it
 
 
 @pytest.mark.slow
@@ -64,7 +64,7 @@ def test_store_that_overwrites_slots_is_caught(monkeypatch: pytest.MonkeyPatch) 
         self._objects[key] = bytes(data)
 
     monkeypatch.setattr(MemoryObjectStore, "put", put)
-    assert goes_wrong(lambda: faulty(0.3))
+    assert violates_guarantee(lambda: faulty(0.3))
 
 
 # --- fixed scenarios ---

@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from elanus.wal.mq.pulsar_settings import PulsarLocation, client_properties, forgets, pulsar_location
+from elanus.wal.mq.pulsar_settings import PulsarLocation, client_properties, pulsar_location, unsafe_retention
 
 URL = "pulsar+ssl://one:6651,two:6651/acme/search/prod"
 FILE = """
@@ -85,9 +85,9 @@ KEEPS = {
 
 
 def test_policies_that_retain_messages_are_accepted() -> None:
-    assert forgets(KEEPS) == ""
-    assert forgets(dict.fromkeys(KEEPS)) == ""
-    assert forgets({**KEEPS, "backlogQuotaMap": quota("consumer_backlog_eviction", -1)}) == ""
+    assert unsafe_retention(KEEPS) == ""
+    assert unsafe_retention(dict.fromkeys(KEEPS)) == ""
+    assert unsafe_retention({**KEEPS, "backlogQuotaMap": quota("consumer_backlog_eviction", -1)}) == ""
 
 
 @pytest.mark.parametrize(
@@ -104,4 +104,4 @@ def test_policies_that_retain_messages_are_accepted() -> None:
     ],
 )
 def test_lossy_policy_error_names_the_setting(policy: str, value: object, advice: str) -> None:
-    assert advice in forgets({**KEEPS, policy: value})
+    assert advice in unsafe_retention({**KEEPS, policy: value})

@@ -14,7 +14,7 @@ from elanus.objects.posix import open_posix
 from elanus.testing.conformance import wal_follower
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.wal import CASES, Case
-from elanus.testing.fakes.faulty_broker import Trouble
+from elanus.testing.fakes.faulty_broker import FaultRates
 from elanus.testing.fakes.virtual_time import run
 from tests.wal.log_harness import FileHarness, MemoryHarness, ObjectHarness, hostile_harness
 
@@ -76,6 +76,6 @@ def test_objects_on_the_simulated_disk(case: Case) -> None:
 @pytest.mark.parametrize("seed", range(2))
 def test_broker_in_memory(case: Case, copies: float, seed: int) -> None:
     async def main(runtime: Runtime) -> None:
-        await case(hostile_harness(runtime, Trouble(copies, delay_s=0.003)))
+        await case(hostile_harness(runtime, FaultRates(copies, delay_s=0.003)))
 
     run(main, seed)

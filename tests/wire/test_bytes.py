@@ -70,11 +70,11 @@ def test_row_parts_are_concatenated(rows: list[tuple[bytes, bytes, bytes]]) -> N
         own = [row[place] for row in rows]
         return np.frombuffer(b"".join(own), np.uint8), 2 if place == 2 else np.array(list(map(len, own)), np.int64)
 
-    out, lengths = writer.beside([part(0), b"same", part(1), part(2)], len(rows))
+    out, lengths = writer.concatenate_row_parts([part(0), b"same", part(1), part(2)], len(rows))
     expected = [first + b"same" + second + third for first, second, third in rows]
     assert out.tobytes() == b"".join(expected)
     assert lengths.tolist() == list(map(len, expected))
-    out, lengths = writer.beside([part(2), b"same", part(2)], len(rows))
+    out, lengths = writer.concatenate_row_parts([part(2), b"same", part(2)], len(rows))
     assert out.tobytes() == b"".join(last + b"same" + last for _, _, last in rows)
     assert lengths.tolist() == [8] * len(rows)
 

@@ -17,7 +17,7 @@ from pymilvus import MilvusClient, MilvusException
 
 from elanus.base.runtime.system import real_runtime
 from elanus.model.caller import Caller
-from elanus.wire.dispatch import Calls
+from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.serving.certificates import CertificateError, CertificateFiles, Certificates, ends_ms
 from tests.support.certificates import Authority, Pair
 from tests.wire.wire_serving import SERVERS, serving
@@ -75,13 +75,13 @@ def test_pymilvus_with_mutual_tls(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     callers: list[Caller] = []
-    answer = Calls.answer
+    answer = RpcDispatcher.answer
 
-    async def asked(calls: Calls, name: str, data: bytes, caller: Caller) -> bytes | None:
+    async def asked(calls: RpcDispatcher, name: str, data: bytes, caller: Caller) -> bytes | None:
         callers.append(caller)
         return await answer(calls, name, data, caller)
 
-    monkeypatch.setattr(Calls, "answer", asked)
+    monkeypatch.setattr(RpcDispatcher, "answer", asked)
     own = {"client_pem_path": str(reader.certificate), "client_key_path": str(reader.key)}
     with serving(kind=kind, certificates=made(is_mutual=True)) as served:
         client = connect(f"https://localhost:{served.port}", ca_pem_path=str(authority.certificate), **own)

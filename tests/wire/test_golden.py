@@ -197,9 +197,9 @@ class Golden(NamedTuple):
 
 GOLDEN = [
     Golden(encode.success, (), "Status", {}),
-    Golden(encode.success_alone, (), "TruncateCollectionResponse", {"status": {}}),
-    Golden(encode.truth, (True,), "BoolResponse", {"status": {}, "value": True}),
-    Golden(encode.truth, (False,), "BoolResponse", {"status": {}}),
+    Golden(encode.status_only, (), "TruncateCollectionResponse", {"status": {}}),
+    Golden(encode.bool_response, (True,), "BoolResponse", {"status": {}, "value": True}),
+    Golden(encode.bool_response, (False,), "BoolResponse", {"status": {}}),
     Golden(
         encode.statistics,
         ("GetCollectionStatisticsResponse", 8),

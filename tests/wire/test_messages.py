@@ -13,7 +13,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorP
 from pymilvus.grpc_gen import common_pb2, milvus_pb2, schema_pb2
 
 from elanus.wire.proto.messages import load_messages, messages
-from elanus.wire.proto.milvus3_messages import add_later
+from elanus.wire.proto.milvus3_messages import add_milvus3_definitions
 
 
 def test_pymilvus_is_not_imported() -> None:
@@ -45,7 +45,7 @@ def test_backported_fields_match_newest_protocol(theirs: Any) -> None:
     if "search_aggregation" not in milvus_pb2.SearchRequest.DESCRIPTOR.fields_by_name:
         pytest.skip("the installed pymilvus lacks these fields")
     given = FileDescriptorProto(package=theirs.DESCRIPTOR.package)
-    add_later(given)
+    add_milvus3_definitions(given)
     assert given.message_type
     for message in given.message_type:
         known = theirs.DESCRIPTOR.message_types_by_name[message.name].fields_by_number

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from elanus.model import requests as r
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
-from elanus.model.index import as_given
+from elanus.model.index import unflatten_params
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.timestamp import compose
 from elanus.model.types import ConsistencyLevel, DataType, SegmentStatus
@@ -418,9 +418,9 @@ def test_index_params_are_flattened_and_keep_original_form() -> None:
     message.extra_params.add(key="params", value=nested)
     params = decode.create_index(message.SerializeToString(), "").params
     assert params == {"index_type": "HNSW", "M": "16", "refine": "true", "sq_type": "SQ8", "params": nested}
-    assert as_given(params) == {"index_type": "HNSW", "params": nested}
+    assert unflatten_params(params) == {"index_type": "HNSW", "params": nested}
     altered = {"mmap.enabled": "false"}
-    assert as_given(params | altered) == {"index_type": "HNSW", "params": nested} | altered
+    assert unflatten_params(params | altered) == {"index_type": "HNSW", "params": nested} | altered
     message.extra_params[1].value = "[1"
     with pytest.raises(BadParameterError, match="JSON"):
         decode.create_index(message.SerializeToString(), "")

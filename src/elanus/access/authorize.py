@@ -7,7 +7,7 @@ from functools import cache, partial
 from typing import Final, NamedTuple
 
 from elanus.access.policy import ADMIN, ANY, PUBLIC, ROOT, Grant, Policy, User
-from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel, expanded
+from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel, expand_privilege
 
 
 class _Role(NamedTuple):
@@ -25,7 +25,7 @@ class _Role(NamedTuple):
 _NOTHING: Final = _Role({}, frozenset(), frozenset())
 
 
-class Rights:
+class Authorizer:
     """Authorization checks for one policy. `root` and `admin` members may do everything, unknown users nothing.
 
     Listings show the objects on which a user has a grant; grants to `public` do not count.
@@ -85,7 +85,7 @@ class Rights:
         return any(not role.databases.isdisjoint((database, ANY)) for role in self._own.get(user, ()))
 
 
-def _role(grants: Iterable[Grant], meaning: Callable[[str, str], _Meaning]) -> _Role:
+def _role(grants: Iterable[Grant], meaning: Callable[[str, str], _ExpandedGrant]) -> _Role:
     rights: dict[tuple[str, str], frozenset[str]] = {}
     collections: set[tuple[str, str]] = set()
     for grant in grants:
@@ -97,19 +97,21 @@ def _role(grants: Iterable[Grant], meaning: Callable[[str, str], _Meaning]) -> _
     return _Role(rights, frozenset(collections), frozenset(database for database, _ in rights))
 
 
-class _Meaning(NamedTuple):
+class _ExpandedGrant(NamedTuple):
     """The privileges that a granted name expands to, and whether it makes its collections visible in listings."""
 
     privileges: frozenset[str]
     is_shown: bool
 
 
-def _meaning(name: str, object_type: str, custom: Mapping[str, Iterable[str]]) -> _Meaning:
+def _meaning(name: str, object_type: str, custom: Mapping[str, Iterable[str]]) -> _ExpandedGrant:
     """Expand a granted name.
 
     A single privilege whose object type is not Collection does not make collections visible, even if it concerns them
     (`DescribeCollection`).
     """
-    privileges = expanded(name, object_type, custom)
+    privileges = expand_privilege(name, object_type, custom)
     about_collections = any(PRIVILEGES[one].level is PrivilegeLevel.COLLECTION for one in privileges)
-    return _Meaning(privileges, about_collections and (object_type == ObjectType.COLLECTION or name not in PRIVILEGES))
+    return _ExpandedGrant(
+        privileges, about_collections and (object_type == ObjectType.COLLECTION or name not in PRIVILEGES)
+    )

@@ -179,7 +179,7 @@ def _with_grant(policy: Policy, grant: Grant, revokes: bool) -> Policy:
 
 
 # --- lookups --------------------------------------------------------------------------------------------------------
-class GrantQuestion(msgspec.Struct, frozen=True, kw_only=True):
+class GrantFilter(msgspec.Struct, frozen=True, kw_only=True):
     """Selects a role's grants in a database (`*`: any), filtered by the other fields that are not empty."""
 
     role: str
@@ -190,7 +190,7 @@ class GrantQuestion(msgspec.Struct, frozen=True, kw_only=True):
     grantor: str = ""
 
 
-def found_grants(policy: Policy, wanted: GrantQuestion) -> tuple[Grant, ...]:
+def found_grants(policy: Policy, wanted: GrantFilter) -> tuple[Grant, ...]:
     """Return the matching grants. A grant on all databases matches every database."""
     if not has_role(policy, wanted.role):
         raise RoleNotFoundError

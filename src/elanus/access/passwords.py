@@ -37,7 +37,7 @@ class PasswordLengthError(BadParameterError):
         ElanusError.__init__(self, f"invalid password length: invalid parameter{bounds}")
 
 
-def hashed(password: str, salt: bytes) -> str:
+def hash_password(password: str, salt: bytes) -> str:
     """Return the bcrypt hash of a password. `salt` is 16 random bytes."""
     text = b64encode(salt).rstrip(b"=").translate(bytes.maketrans(_USUAL, _OF_BCRYPT))
     return bcrypt.hashpw(password.encode(), b"$2b$%02d$%s" % (COST, text)).decode()

@@ -141,7 +141,7 @@ PRIVILEGES: Final[Mapping[str, Privilege]] = MappingProxyType(
 """All individual privileges by name."""
 
 
-def expanded(name: str, object_type: str, custom: Mapping[str, Iterable[str]]) -> frozenset[str]:
+def expand_privilege(name: str, object_type: str, custom: Mapping[str, Iterable[str]]) -> frozenset[str]:
     """Return the privileges that granting `name` confers, or an empty set if it is unknown.
 
     `name` is a privilege, a built-in or `custom` group, or `*` for all privileges of the object type.

@@ -79,7 +79,7 @@ PolicyChange = (
 """Any change to the RBAC policy. Other releases identify each type by its position, so only append to this union."""
 
 
-def takes_away(change: PolicyChange) -> bool:
+def revokes_access(change: PolicyChange) -> bool:
     """Return whether the change may revoke access or changes a password.
 
     This holds even if the change turns out to be a no-op: the request that made it first may still be waiting for a

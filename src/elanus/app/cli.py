@@ -19,20 +19,20 @@ from elanus.app.commands.demo import demonstrate
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings
 from elanus.app.prefork.launch import serve_together
-from elanus.app.server.access import lets_everybody_in
+from elanus.app.server.access import is_unauthenticated
 from elanus.app.server.serve import (
-    COMPLAINT,
+    ERROR_PREFIX,
     EXIT_FAILED,
     Companion,
-    Running,
+    ServerAddresses,
     exit_code,
     forever,
     leave,
-    run_and_leave,
+    run_and_exit,
     warn_of_open_port,
 )
 from elanus.app.server.standalone import Standalone
-from elanus.base.addresses import keep_direct
+from elanus.base.addresses import bypass_proxy_for_loopback
 from elanus.base.errors import ElanusError
 
 FLAGS = (
@@ -61,7 +61,7 @@ Say = Callable[[str], object]
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the console script and exit. If `arguments` is given, return on success instead."""
     given = parser().parse_args(arguments)
-    keep_direct(os.environ)
+    bypass_proxy_for_loopback(os.environ)
     code = 0
     try:
         given.action(given)
@@ -71,7 +71,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         code = EXIT_FAILED
     except ElanusError as error:
-        sys.stderr.write(f"{COMPLAINT}{error.message}\n")
+        sys.stderr.write(f"{ERROR_PREFIX}{error.message}\n")
         code = exit_code(error)
     except KeyboardInterrupt:
         code = EXIT_FAILED
@@ -130,13 +130,13 @@ def _list_settings(given: argparse.Namespace) -> None:
 
 def _serve(given: argparse.Namespace) -> None:
     chosen = flags.load(given)
-    warn_of_open_port(chosen.server.host, is_guarded=not lets_everybody_in(chosen))
+    warn_of_open_port(chosen.server.host, is_guarded=not is_unauthenticated(chosen))
     ready = partial(_announce, chosen)
     serve_together(chosen, ready)
-    run_and_leave(Standalone.start, chosen, Companion(ready, forever))
+    run_and_exit(Standalone.start, chosen, Companion(ready, forever))
 
 
-def _announce(chosen: Settings, running: Running) -> None:
+def _announce(chosen: Settings, running: ServerAddresses) -> None:
     line = f"Elanus {elanus.__version__} serves {os.path.abspath(chosen.storage.data)} on {running.address}"
     if running.metrics_port >= 0:
         line += f", metrics on port {running.metrics_port}"

@@ -58,7 +58,7 @@ def is_loopback(host: str) -> bool:
         return False
 
 
-def keep_direct(environment: MutableMapping[str, str]) -> None:
+def bypass_proxy_for_loopback(environment: MutableMapping[str, str]) -> None:
     """Add the loopback addresses to `no_proxy`, so that http_proxy, all_proxy and the like do not apply to them.
 
     This covers every library in this process and its children. Call it before any connection is opened.

@@ -17,7 +17,7 @@ REPEATED_VALUES: Final = 1 << 12
 """Input values read per chunk."""
 
 
-def repeated(values: npt.NDArray[Any], counts: npt.NDArray[np.integer[Any]]) -> npt.NDArray[Any]:
+def repeat_in_chunks(values: npt.NDArray[Any], counts: npt.NDArray[np.integer[Any]]) -> npt.NDArray[Any]:
     """Compute `np.repeat(values, counts)` in chunks. Both arguments have shape (n,)."""
     if len(values) <= REPEATED_VALUES and (not len(counts) or int(counts.sum()) <= REPEATED_ENTRIES):
         return np.repeat(values, counts)
@@ -59,6 +59,6 @@ def stable_order(labels: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
     return order
 
 
-def copied(data: memoryview) -> memoryview:
+def copy_to_heap(data: memoryview) -> memoryview:
     """Copy `data` to the heap, so that it no longer depends on a mapped file. Releases the GIL."""
     return np.frombuffer(data, np.uint8).copy().data

@@ -25,7 +25,7 @@ class Action(Enum):
     REPORT = "report it: internal server error"
 
 
-PASSING: Final = frozenset({Action.RETRY, Action.ELSEWHERE, Action.UNKNOWN})
+TRANSIENT_ACTIONS: Final = frozenset({Action.RETRY, Action.ELSEWHERE, Action.UNKNOWN})
 """Actions of transient errors, which a background task retries later."""
 
 
@@ -153,12 +153,12 @@ class InUseError(ElanusError):
 
 
 @contextmanager
-def if_possible() -> Iterator[None]:
+def suppress_transient() -> Iterator[None]:
     """Run a best-effort block: a transient error ends the block silently, any other error propagates."""
     try:
         yield
     except ElanusError as error:
-        if error.action not in PASSING:
+        if error.action not in TRANSIENT_ACTIONS:
             raise
 
 

@@ -27,7 +27,7 @@ from pathlib import Path
 from types import FunctionType
 from typing import Any, Final, Generic, NamedTuple, ParamSpec, TypeVar
 
-from elanus.base.process.private_directory import private_folder
+from elanus.base.process.private_directory import private_cache_directory
 from elanus.base.runtime.thread_pools import BACKGROUND_NICENESS
 
 P = ParamSpec("P")
@@ -40,7 +40,7 @@ FAST_MATH: Final = frozenset({"nsz", "nnan", "ninf", "reassoc", "contract", "arc
 _COMPILER: Final = "from elanus.base.jit import compile_for_others; compile_for_others()"
 
 
-class Announcement:
+class CompileListener:
     """Holds the callback that receives a kernel's name when its compilation starts. The composition root sets it."""
 
     tell: Callable[[str], None] = staticmethod(lambda name: None)
@@ -57,12 +57,12 @@ def _library() -> Any:
     """Import and configure numba on first use (about 0.3 s)."""
     import numba
 
-    base = os.environ.get("NUMBA_CACHE_DIR") or private_folder(FOLDER)
-    numba.config.CACHE_DIR = os.path.join(base, _stamp(numba.__version__)) if base else ""
+    base = os.environ.get("NUMBA_CACHE_DIR") or private_cache_directory(FOLDER)
+    numba.config.CACHE_DIR = os.path.join(base, _cache_key(numba.__version__)) if base else ""
     return numba
 
 
-def _stamp(version: str) -> str:
+def _cache_key(version: str) -> str:
     """Return a cache key over the source of all kernels and the numba and Python versions.
 
     numba does not notice when a helper in another file changes, and each version discards the cache of another.
@@ -73,7 +73,7 @@ def _stamp(version: str) -> str:
 
 
 @cache
-def _kept_source(folder: str, file: str) -> str:
+def _cached_source(folder: str, file: str) -> str:
     """Copy a source file into the cache directory under a content-derived name, and return the copy's path.
 
     numba keys its cache by source path, which differs between installations. Returns `file` if the copy fails.
@@ -92,7 +92,7 @@ def _kept_source(folder: str, file: str) -> str:
     return str(kept)
 
 
-class Part(Generic[P, R]):
+class KernelHelper(Generic[P, R]):
     """A compiled helper function that only kernels call."""
 
     def __init__(self, body: Callable[P, R]) -> None:
@@ -107,11 +107,14 @@ class Part(Generic[P, R]):
         if self._dispatcher is None:
             numba, body = _library(), self._body
             assert isinstance(body, FunctionType)
-            known = {name: value.dispatcher() if isinstance(value, Part) else value for name, value in _named(body)}
+            known = {
+                name: value.dispatcher() if isinstance(value, KernelHelper) else value
+                for name, value in _referenced_globals(body)
+            }
             folder, code = numba.config.CACHE_DIR, body.__code__
             keeps = bool(folder)
             if keeps:
-                code = code.replace(co_filename=_kept_source(folder, code.co_filename))
+                code = code.replace(co_filename=_cached_source(folder, code.co_filename))
             copied = FunctionType(code, body.__globals__ | known, body.__name__, body.__defaults__)
             copied.__qualname__, copied.__module__ = body.__qualname__, body.__module__
             self._dispatcher = numba.njit(copied, nogil=True, cache=keeps, fastmath=set(FAST_MATH), error_model="numpy")
@@ -122,7 +125,7 @@ class Part(Generic[P, R]):
         return self._body(*args, **kwargs)
 
 
-class Kernel(Part[P, R]):
+class Kernel(KernelHelper[P, R]):
     """A JIT-compiled function with positional arguments. `reference` is its equivalent NumPy fallback."""
 
     def __init__(self, body: Callable[P, R], reference: Callable[P, R]) -> None:
@@ -163,16 +166,16 @@ class Kernel(Part[P, R]):
             if self._chosen is None:
                 loop = self.dispatcher()
                 types = tuple(map(loop.typeof_pyval, args))
-                wanted = Wanted(self._body.__module__, self._body.__name__, types)
-                mark = _mark_of(wanted, loop)
+                wanted = CompileRequest(self._body.__module__, self._body.__name__, types)
+                mark = _marker_path(wanted, loop)
                 if mark and not mark.exists():
-                    Announcement.tell(wanted.name)
-                    _compile_elsewhere(wanted, mark)
+                    CompileListener.tell(wanted.name)
+                    _compile_in_subprocess(wanted, mark)
                 loop.compile(types)
                 self._chosen = loop
 
 
-class Wanted(NamedTuple):
+class CompileRequest(NamedTuple):
     """A compilation request: a kernel and the numba types of its arguments."""
 
     module: str
@@ -180,7 +183,7 @@ class Wanted(NamedTuple):
     types: tuple[Any, ...]
 
 
-def _mark_of(wanted: Wanted, loop: Any) -> Path | None:
+def _marker_path(wanted: CompileRequest, loop: Any) -> Path | None:
     """Return the marker file showing that the kernel is cached for this CPU, or None if there is no cache."""
     folder = _library().config.CACHE_DIR
     if not folder:
@@ -189,7 +192,7 @@ def _mark_of(wanted: Wanted, loop: Any) -> Path | None:
     return Path(folder, f"{wanted.name}-{zlib.crc32(repr(known).encode()):08x}.kept")
 
 
-def _compile_elsewhere(wanted: Wanted, mark: Path) -> None:
+def _compile_in_subprocess(wanted: CompileRequest, mark: Path) -> None:
     """Run `compile_for_others` in a subprocess.
 
     If it fails, the caller compiles in-process and sees any error in the kernel itself.
@@ -220,9 +223,9 @@ def compile_for_others() -> None:
         mark.touch()
 
 
-def part(body: Callable[P, R]) -> Part[P, R]:
+def part(body: Callable[P, R]) -> KernelHelper[P, R]:
     """Decorate a helper function that only kernels call."""
-    return Part(body)
+    return KernelHelper(body)
 
 
 def kernel(reference: Callable[P, R]) -> Callable[[Callable[P, R]], Kernel[P, R]]:
@@ -230,6 +233,6 @@ def kernel(reference: Callable[P, R]) -> Callable[[Callable[P, R]], Kernel[P, R]
     return lambda body: Kernel(body, reference)
 
 
-def _named(body: FunctionType) -> list[tuple[str, Any]]:
+def _referenced_globals(body: FunctionType) -> list[tuple[str, Any]]:
     """Return the (name, value) pairs of the globals that `body` references."""
     return [(name, body.__globals__[name]) for name in body.__code__.co_names if name in body.__globals__]

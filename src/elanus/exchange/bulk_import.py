@@ -28,11 +28,11 @@ FOLDER: Final = "handed-over"
 """Staging directory in the object store. This module owns everything in it."""
 FILE_BYTES: Final = 4 * GIB
 """Size at which a file is closed and imported before the next one is written."""
-LOOK_S: Final = 0.05
-LOOK_S_MAX: Final = 1.0
+POLL_S: Final = 0.05
+POLL_S_MAX: Final = 1.0
 
 
-def hand_over(
+def bulk_import_batches(
     client: Any, objects: str, collection: str, batches: Iterable[pa.RecordBatch], progress: Callable[[int], None]
 ) -> int:
     """Import all rows into the collection and return their number. `objects` is the object store's directory.
@@ -50,13 +50,13 @@ def hand_over(
             progress((written + taken_in) // 2)
 
     with shared_folder(f"{objects}/{FOLDER}"):
-        rest = alike(counted())
+        rest = unify_batch_types(counted())
         first = next(rest, None)
         while first is not None:
             name = f"{FOLDER}/{uuid4().hex}.arrow"
             try:
                 count, first = _write(f"{objects}/{name}", first, rest)
-                for percent in _taken_in(server, collection, name):
+                for percent in _run_import(server, collection, name):
                     progress((written + taken_in + count * percent // 100) // 2)
             except Exception as error:
                 if not hasattr(error, "message"):  # pymilvus and Elanus errors both have one
@@ -104,7 +104,7 @@ def _write(path: str, first: pa.RecordBatch, others: Iterator[pa.RecordBatch]) -
                 return count, batch
 
 
-def alike(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+def unify_batch_types(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
     """Cast each batch to the previous batch's types if that is lossless, since a schema change starts a new file."""
     known: pa.Schema | None = None
     for given in batches:
@@ -123,13 +123,13 @@ def _may_hold(known: pa.DataType, given: pa.DataType) -> bool:
     return bool(known == given or pa.types.is_null(given) or are_numbers)
 
 
-def _taken_in(server: MilvusServer, collection: str, name: str) -> Iterator[int]:
+def _run_import(server: MilvusServer, collection: str, name: str) -> Iterator[int]:
     """Start an import of the file and yield its progress in percent until it completes."""
     options = key_values({WAIT_FOR_INDEX: "false"})
     request = messages().ImportRequest(collection_name=collection, files=[name], options=options)
     reply = server.call("Import", request.SerializeToString(), is_repeatable=False)
     (job_id,) = messages().ImportResponse.FromString(reply).tasks
-    question, pause_s = messages().GetImportStateRequest(task=job_id).SerializeToString(), LOOK_S
+    question, pause_s = messages().GetImportStateRequest(task=job_id).SerializeToString(), POLL_S
     while True:
         told = messages().GetImportStateResponse.FromString(server.call("GetImportState", question))
         infos = {pair.key: pair.value for pair in told.infos}
@@ -139,4 +139,4 @@ def _taken_in(server: MilvusServer, collection: str, name: str) -> Iterator[int]
         if told.state == STATES[ImportState.COMPLETED]:
             return
         time.sleep(pause_s)
-        pause_s = min(2 * pause_s, LOOK_S_MAX)
+        pause_s = min(2 * pause_s, POLL_S_MAX)

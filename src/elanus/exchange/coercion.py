@@ -12,8 +12,8 @@ import pyarrow.compute as pc
 
 from elanus.base.limits import JSON_BYTES_MAX, TEXT_BYTES_MAX
 from elanus.exchange.proposal import PLACEHOLDER, FieldProposal, Proposal
-from elanus.exchange.table_detection import Piece, RowFault
-from elanus.exchange.value_parsing import Converted, Spelling, convert, documents, trimmed
+from elanus.exchange.table_detection import RowFault, TableChunk
+from elanus.exchange.value_parsing import ParseConventions, ParsedColumn, convert, documents, trimmed
 from elanus.model.columns import Mask
 from elanus.model.schema import DYNAMIC_FIELD_NAME
 from elanus.model.types import DataType
@@ -24,14 +24,14 @@ _KEYS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _BYTES_MAX: Final = {DataType.JSON: JSON_BYTES_MAX, DataType.TEXT: TEXT_BYTES_MAX}
 
 
-class Fitted(NamedTuple):
+class CoercedChunk(NamedTuple):
     """The valid rows of a chunk, and the errors of the invalid ones."""
 
     batch: pa.RecordBatch
     faults: tuple[RowFault, ...]
 
 
-def fit(file: str, piece: Piece, proposal: Proposal, *, is_text: bool, is_json: bool = False) -> Fitted:
+def fit(file: str, piece: TableChunk, proposal: Proposal, *, is_text: bool, is_json: bool = False) -> CoercedChunk:
     """Convert a chunk of a `TableSource` to the proposal's fields."""
     rows = len(piece.lines)
     is_right = np.ones(rows, np.bool_)
@@ -70,7 +70,7 @@ def fit(file: str, piece: Piece, proposal: Proposal, *, is_text: bool, is_json: 
             is_right &= ~is_wrong
     batch = pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
     batch = batch if is_right.all() else batch.filter(pa.array(is_right))
-    return Fitted(_with_undeclared(batch, proposal), tuple(faults))
+    return CoercedChunk(_with_undeclared(batch, proposal), tuple(faults))
 
 
 def _with_undeclared(batch: pa.RecordBatch, proposal: Proposal) -> pa.RecordBatch:
@@ -94,7 +94,7 @@ def _are_objects(values: pa.Array) -> Mask:
     return np.asarray(pc.fill_null(pc.match_substring_regex(values, r"^\s*\{"), True))
 
 
-def _fault(file: str, piece: Piece, column: str, place: int, problem: str) -> RowFault:
+def _fault(file: str, piece: TableChunk, column: str, place: int, problem: str) -> RowFault:
     cells = {name: array[place].as_py() for name, array in piece.columns.items()}
     value = cells.get(column)
     shown = "" if value is None else f": {str(value)[:_VALUE_SHOWN]!r}"
@@ -103,7 +103,7 @@ def _fault(file: str, piece: Piece, column: str, place: int, problem: str) -> Ro
 
 
 def _problems(
-    field: FieldProposal, array: pa.Array, given: Converted, *, needs_text: bool
+    field: FieldProposal, array: pa.Array, given: ParsedColumn, *, needs_text: bool
 ) -> Sequence[tuple[Mask, str]]:
     """Return a (mask of invalid rows, message) pair for each check."""
     kind, values = field.data_type, given.values
@@ -138,7 +138,7 @@ def _is_list(kind: pa.DataType) -> bool:
     return bool(pa.types.is_large_list(kind) or pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind))
 
 
-def _typed(field: FieldProposal, array: pa.Array, spelling: Spelling) -> Converted:
+def _typed(field: FieldProposal, array: pa.Array, spelling: ParseConventions) -> ParsedColumn:
     """Convert a typed column to the field's type."""
     kind = field.data_type
     if pa.types.is_large_binary(array.type):  # JSON documents
@@ -152,17 +152,17 @@ def _typed(field: FieldProposal, array: pa.Array, spelling: Spelling) -> Convert
     if kind.is_number and pa.types.is_floating(array.type):
         array = pc.if_else(pc.is_finite(array), array, pa.scalar(None, array.type))
         is_whole = np.asarray(pc.fill_null(pc.equal(pc.floor(array), array), True)) | (not kind.is_integer)
-        return Converted(pc.if_else(pa.array(is_whole), array, pa.scalar(None, array.type)), is_whole)
+        return ParsedColumn(pc.if_else(pa.array(is_whole), array, pa.scalar(None, array.type)), is_whole)
     if is_text and not kind.is_string and kind is not DataType.GEOMETRY:
         return convert(kind, trimmed(array), spelling)
     return _right(array)
 
 
-def _right(array: pa.Array) -> Converted:
-    return Converted(array, np.ones(len(array), np.bool_))
+def _right(array: pa.Array) -> ParsedColumn:
+    return ParsedColumn(array, np.ones(len(array), np.bool_))
 
 
-def _documents(array: pa.Array, *, is_text: bool, is_json: bool) -> Converted:
+def _documents(array: pa.Array, *, is_text: bool, is_json: bool) -> ParsedColumn:
     """Convert values to JSON texts.
 
     Most formats have no JSON type, so a string that is valid JSON is used as it is. Any other string becomes a JSON

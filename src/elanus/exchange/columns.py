@@ -21,13 +21,13 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type, to_arrow
-from elanus.model.elements import element_vectors, given_vectors, vector_bytes
+from elanus.model.elements import element_vectors, non_null_vector_mask, vector_bytes
 from elanus.model.requests import IncomingField
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.from_arrow import SPARSE_TYPE
 from elanus.rows.from_json import SPARSE_ENTRY
-from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, stored_times
+from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, stored_timestamps
 
 
 def arrow_schema(fields: Sequence[FieldSchema]) -> pa.Schema:
@@ -74,7 +74,7 @@ def _type_of(field: FieldSchema) -> pa.DataType:
 def _array(field: FieldSchema, column: Column) -> pa.Array:
     kind, values = field.data_type, column.values
     if kind is DataType.TIMESTAMPTZ:
-        microseconds = stored_times(values, column.valid, DEFAULT_TIMEZONE)
+        microseconds = stored_timestamps(values, column.valid, DEFAULT_TIMEZONE)
         return to_arrow(Column(microseconds, column.valid)).cast(_type_of(field))
     if kind is DataType.BFLOAT16_VECTOR:
         return to_arrow(Column((values.astype("<u4") << 16).view("<f4"), column.valid))
@@ -101,7 +101,7 @@ def _vector_lists(field: FieldSchema, values: pa.Array) -> pa.Array:
     offsets, data = _cut(values)
     stored = element_vectors(field, data)
     element = msgspec.structs.replace(field, data_type=field.vector_type)
-    vectors = _array(element, Column(stored, given_vectors(stored)))
+    vectors = _array(element, Column(stored, non_null_vector_mask(stored)))
     return pa.LargeListArray.from_arrays(pa.array(offsets // vector_bytes(field)), vectors)
 
 

@@ -27,7 +27,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.runtime.core_reservation import available_cores
 from elanus.exchange.delimited import UnreadableError, blocks_of, find_dialect, find_encoding, open_bytes
 from elanus.exchange.lancedb_chroma import stored_table
-from elanus.exchange.table_detection import Block, Layout, Piece, find_layout, pieces_of
+from elanus.exchange.table_detection import Block, Layout, TableChunk, find_layout, pieces_of
 from elanus.exchange.value_parsing import first_rounded
 from elanus.exchange.workbooks import read_sheet
 from elanus.rows.from_arrow import SPARSE_TYPE
@@ -45,7 +45,7 @@ _ARROW: Final = (".arrow", ".feather", ".ipc")
 _OBJECTS: Final = (".json", ".geojson", ".jsonl", ".ndjson")
 
 
-class Choices(NamedTuple):
+class TextFileOptions(NamedTuple):
     """The user's options for text files. Empty values are detected."""
 
     encoding: str = ""
@@ -63,7 +63,7 @@ class TableSource(NamedTuple):
     path: str
     is_text: bool
     has_commas: bool
-    read: Callable[[], Iterator[Piece]]
+    read: Callable[[], Iterator[TableChunk]]
     notes: list[str]
     is_json: bool = False
 
@@ -81,19 +81,19 @@ def _reading(path: str) -> Iterator[None]:
         raise UnreadableError(f"{path} cannot be read: {error or type(error).__name__}") from error
 
 
-def open_source(path: str, choices: Choices) -> TableSource:
+def open_source(path: str, choices: TextFileOptions) -> TableSource:
     """Open a file in the format that its extension names. Raises UnreadableError or OSError, also while it is read."""
     with _reading(path):
         source = _open(path, choices)
 
-    def read() -> Iterator[Piece]:
+    def read() -> Iterator[TableChunk]:
         with _reading(path):
             yield from source.read()
 
     return source._replace(read=read)
 
 
-def _open(path: str, choices: Choices) -> TableSource:
+def _open(path: str, choices: TextFileOptions) -> TableSource:
     notes: list[str] = []
     name = path.lower().removesuffix(".gz")
     if (batches := stored_table(path)) is not None:
@@ -142,12 +142,12 @@ def _text_source(
 
 
 # --- typed formats --------------------------------------------------------------------------------------------------
-def _pieces(batches: Iterator[pa.RecordBatch]) -> Iterator[Piece]:
+def _pieces(batches: Iterator[pa.RecordBatch]) -> Iterator[TableChunk]:
     """Convert record batches to chunks. Their line numbers are 1-based row numbers."""
     start = 1
     for batch in batches:
         columns = {name: plain_column(column) for name, column in zip(batch.schema.names, batch.columns, strict=True)}
-        yield Piece(columns, np.arange(start, start + batch.num_rows))
+        yield TableChunk(columns, np.arange(start, start + batch.num_rows))
         start += batch.num_rows
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError
-from elanus.exchange.bulk_import import hand_over
+from elanus.exchange.bulk_import import bulk_import_batches
 from elanus.exchange.coercion import fit
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.proposal import (
@@ -106,7 +106,7 @@ def fill(
     store, to load many new rows with a bulk import.
     """
     if objects:
-        return hand_over(client, objects, proposal.collection, batches, progress)
+        return bulk_import_batches(client, objects, proposal.collection, batches, progress)
 
     def counted() -> Iterator[pa.RecordBatch]:
         count = 0

@@ -11,7 +11,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.exchange.value_parsing import ABSENT, Converted, Spelling, first_rounded
+from elanus.exchange.value_parsing import ABSENT, ParseConventions, ParsedColumn, first_rounded
 from elanus.model.types import DataType
 
 FRACTIONS_MAX: Final = 50_000
@@ -57,7 +57,7 @@ class LossyValues:
         self._fractions: pa.Array | None = None if _AMOUNT_NAME.search(name) else pa.array([], pa.large_string())
 
     def see(
-        self, texts: pa.Array, lines: npt.NDArray[np.int64], way: tuple[DataType, Spelling], found: Converted
+        self, texts: pa.Array, lines: npt.NDArray[np.int64], way: tuple[DataType, ParseConventions], found: ParsedColumn
     ) -> None:
         """Examine strings that all converted to `found` in this way."""
         kind, spelling = way
@@ -84,7 +84,7 @@ class LossyValues:
             distinct = pc.unique(pa.concat_arrays([self._fractions, short]))
             self._fractions = distinct if len(distinct) <= FRACTIONS_MAX else None
 
-    def loss(self, kind: DataType, spelling: Spelling) -> str:
+    def loss(self, kind: DataType, spelling: ParseConventions) -> str:
         """Return why the column must not have this type, which all its values fit, or "" if it may."""
         first = self._first
         if kind is DataType.BOOL and Sign.CLEAR_BOOLEAN not in first:

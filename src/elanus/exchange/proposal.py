@@ -22,7 +22,7 @@ from elanus.base.limits import JSON_BYTES_MAX
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.table_detection import UNNAMED, RowFault
 from elanus.exchange.type_inference import KEY_NAME, ColumnSurvey, ColumnType, choose_spelling
-from elanus.exchange.value_parsing import DateOrder, Spelling
+from elanus.exchange.value_parsing import DateOrder, ParseConventions
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
 from elanus.rows.names import FIRST_CHARACTER, KEYWORDS
@@ -80,9 +80,9 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     embed: str = ""
 
     @property
-    def spelling(self) -> Spelling:
+    def spelling(self) -> ParseConventions:
         """The conventions for parsing numbers and dates."""
-        return Spelling(self.decimal, self.dates)
+        return ParseConventions(self.decimal, self.dates)
 
     @property
     def key(self) -> tuple[str, FieldProposal]:
@@ -98,7 +98,7 @@ def _type_named(name: str) -> DataType:
 
 
 def read_proposal(text: str) -> Proposal:
-    """Parse and validate the TOML that `shown` writes. Raises ProposalError."""
+    """Parse and validate the TOML that `format_proposal` writes. Raises ProposalError."""
     try:
         found = msgspec.convert(tomllib.loads(text), Proposal)
     except (tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
@@ -116,7 +116,7 @@ def read_proposal(text: str) -> Proposal:
     return found
 
 
-def shown(proposal: Proposal, examples: Mapping[str, Sequence[str]], notes: Sequence[str] = ()) -> str:
+def format_proposal(proposal: Proposal, examples: Mapping[str, Sequence[str]], notes: Sequence[str] = ()) -> str:
     """Format the proposal as TOML, with example values of each field in comments."""
     lines = [f"# {_one_line(note)}" for note in notes]
     plain = {"collection": proposal.collection, "decimal": proposal.decimal, "dates": str(proposal.dates)}
@@ -174,7 +174,7 @@ _WORDY_BYTES: Final = 12
 """Columns with a shorter mean length are labels, which are not worth a full-text index."""
 
 
-class Surveyed(NamedTuple):
+class SurveyResult(NamedTuple):
     """The column statistics, row count and invalid rows of all files."""
 
     columns: Mapping[str, ColumnSurvey]
@@ -183,7 +183,7 @@ class Surveyed(NamedTuple):
     fault_count: int
 
 
-def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> Surveyed:
+def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> SurveyResult:
     """Read every row once and collect statistics. `progress` receives the number of rows read so far."""
     columns: dict[str, ColumnSurvey] = {}
     faults: list[RowFault] = []
@@ -203,7 +203,7 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
             faults += piece.faults[: FAULTS_SHOWN - len(faults)]
             row_count += len(piece.lines)
             progress(row_count)
-    return Surveyed(columns, row_count, tuple(faults), fault_count)
+    return SurveyResult(columns, row_count, tuple(faults), fault_count)
 
 
 def collection_name(paths: Sequence[str]) -> str:
@@ -221,7 +221,7 @@ class TextColumns(NamedTuple):
 
 def propose(
     collection: str,
-    found: Surveyed,
+    found: SurveyResult,
     sources: Sequence[TableSource],
     asked: Sequence[str],
     texts: TextColumns,
@@ -258,7 +258,7 @@ def propose(
     return Proposal(collection, fields, spelling.decimal, spelling.dates, words, embedded)
 
 
-def has_proved(found: Surveyed, proposal: Proposal, sources: Sequence[TableSource]) -> bool:
+def has_proved(found: SurveyResult, proposal: Proposal, sources: Sequence[TableSource]) -> bool:
     """Return whether the survey behind this proposal has shown that every row can be imported."""
     longest = max((column.longest for column in found.columns.values()), default=0)
     are_alike = len({source.is_text for source in sources}) == 1
@@ -330,7 +330,7 @@ def _wordiest(
     return best if best and mean[best] >= _WORDY_BYTES else ""
 
 
-def fitted(schema: CollectionSchema, guessed: Proposal, *, keeps_names: bool = False) -> Proposal:
+def adapt_proposal(schema: CollectionSchema, guessed: Proposal, *, keeps_names: bool = False) -> Proposal:
     """Adapt a proposal to an existing collection: its own fields, plus dynamic fields if it allows them.
 
     With `keeps_names`, dynamic fields keep the file's column names.

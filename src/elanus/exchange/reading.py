@@ -73,7 +73,7 @@ def read(
     chosen = _chosen(schema, columns)
     selection = _Selection(filter, tuple(partitions), tuple(columns or [field.name for field in chosen]))
     pages = _Pages(server, collection, collection_id, schema.primary, selection)
-    pages.fix_moment()
+    pages.pin_timestamp()
     return pa.RecordBatchReader.from_batches(arrow_schema(chosen), _batches(pages, chosen))
 
 
@@ -116,7 +116,7 @@ class _Pages:
         self._last: int | str | None = None
         self._rows = FIRST_PAGE_ROWS
 
-    def fix_moment(self) -> None:
+    def pin_timestamp(self) -> None:
         """Get the read timestamp for all pages with a separate query.
 
         The first page cannot supply it, because its shards would each read at their own timestamp.

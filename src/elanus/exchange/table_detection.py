@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.exchange.value_parsing import ABSENT, Spelling, convert, trimmed
+from elanus.exchange.value_parsing import ABSENT, ParseConventions, convert, trimmed
 from elanus.model.types import DataType
 
 SAMPLE_ROWS: Final = 200
@@ -48,7 +48,7 @@ class RowFault(NamedTuple):
         return f"{self.file}, line {self.line}{where}: {self.problem}"
 
 
-class Piece(NamedTuple):
+class TableChunk(NamedTuple):
     """A chunk of a file: columns by name, each row's line number, and the malformed rows."""
 
     columns: Mapping[str, pa.Array]
@@ -111,7 +111,7 @@ def _is_header(cells: Sequence[str]) -> bool:
 def _is_value(cell: str) -> bool:
     text = trimmed(pa.array([cell], pa.large_string()))
     kinds = (DataType.DOUBLE, DataType.TIMESTAMPTZ, DataType.BOOL, DataType.JSON)
-    return any(convert(kind, text, Spelling()).values.null_count == 0 for kind in kinds)
+    return any(convert(kind, text, ParseConventions()).values.null_count == 0 for kind in kinds)
 
 
 def _is_of_units(cells: Sequence[str], others: Sequence[Sequence[str]]) -> bool:
@@ -136,9 +136,9 @@ def _unique(cells: Sequence[str]) -> tuple[str, ...]:
     return tuple(names)
 
 
-def pieces_of(file: str, blocks: Iterable[Block], layout: Layout, note: Callable[[str], None]) -> Iterator[Piece]:
+def pieces_of(file: str, blocks: Iterable[Block], layout: Layout, note: Callable[[str], None]) -> Iterator[TableChunk]:
     """Yield the rows below the header as chunks. A final row of totals is skipped and reported to `note`."""
-    held: Piece | None = None
+    held: TableChunk | None = None
     for block in blocks:
         begin = int(np.searchsorted(block.lines, layout.first_line))
         piece = _piece(file, Block(block.lines[begin:], block.rows[begin:]), layout)
@@ -150,7 +150,7 @@ def pieces_of(file: str, blocks: Iterable[Block], layout: Layout, note: Callable
         yield held if layout.is_verbatim else _without_totals(held, note)
 
 
-def _piece(file: str, block: Block, layout: Layout) -> Piece:
+def _piece(file: str, block: Block, layout: Layout) -> TableChunk:
     lines, rows, names = block.lines, block.rows, layout.names
     faults: tuple[RowFault, ...] = ()
     if not set(map(len, rows)) <= {len(names)}:
@@ -161,7 +161,7 @@ def _piece(file: str, block: Block, layout: Layout) -> Piece:
     if is_empty.any():
         texts = [text.filter(pa.array(~is_empty)) for text in texts]
         lines = lines[~is_empty]
-    return Piece(dict(zip(names, texts, strict=True)), lines, faults, layout.is_verbatim)
+    return TableChunk(dict(zip(names, texts, strict=True)), lines, faults, layout.is_verbatim)
 
 
 def _verbatim(cells: Sequence[str]) -> pa.Array:
@@ -187,7 +187,7 @@ def _of_width(
     return np.array(lines, np.int64), rows, tuple(faults)
 
 
-def _without_totals(piece: Piece, note: Callable[[str], None]) -> Piece:
+def _without_totals(piece: TableChunk, note: Callable[[str], None]) -> TableChunk:
     if not len(piece.lines):
         return piece
     last = [column[-1].as_py() for column in piece.columns.values()]
@@ -195,4 +195,4 @@ def _without_totals(piece: Piece, note: Callable[[str], None]) -> Piece:
     if not _TOTALS.fullmatch(first.rstrip(": ")) or all(last):
         return piece
     note(f"skipped below the table: {_shown(last)}")
-    return Piece({name: column[:-1] for name, column in piece.columns.items()}, piece.lines[:-1], piece.faults)
+    return TableChunk({name: column[:-1] for name, column in piece.columns.items()}, piece.lines[:-1], piece.faults)

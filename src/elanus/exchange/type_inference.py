@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.lossy_values import Doubt, LossyValues
-from elanus.exchange.value_parsing import DateOrder, Spelling, convert
+from elanus.exchange.value_parsing import DateOrder, ParseConventions, convert
 from elanus.model.types import DataType
 from elanus.rows.schema import INTEGER_RANGES
 
@@ -36,18 +36,18 @@ _FLOAT_EXACT_MAX, _DOUBLE_EXACT_MAX = 1 << 24, 1 << 53
 _HOPELESS: Final = 100
 """A type that has matched no value is abandoned after this many mismatches."""
 
-Way = tuple[DataType, Spelling]
-_WAYS: Final[tuple[Way, ...]] = (
-    (DataType.BOOL, Spelling()),
-    *((kind, Spelling(decimal)) for kind in (DataType.INT64, DataType.DOUBLE) for decimal in _DECIMALS),
-    *((DataType.TIMESTAMPTZ, Spelling(dates=order)) for order in _ORDERS),
-    (DataType.FLOAT_VECTOR, Spelling()),
-    (DataType.JSON, Spelling()),
+Interpretation = tuple[DataType, ParseConventions]
+_INTERPRETATIONS: Final[tuple[Interpretation, ...]] = (
+    (DataType.BOOL, ParseConventions()),
+    *((kind, ParseConventions(decimal)) for kind in (DataType.INT64, DataType.DOUBLE) for decimal in _DECIMALS),
+    *((DataType.TIMESTAMPTZ, ParseConventions(dates=order)) for order in _ORDERS),
+    (DataType.FLOAT_VECTOR, ParseConventions()),
+    (DataType.JSON, ParseConventions()),
 )
 _RIVALS: Final = tuple(
     ((kind, one), (kind, other))
     for kind in (DataType.INT64, DataType.DOUBLE, DataType.TIMESTAMPTZ)
-    for (_, one), (_, other) in [[way for way in _WAYS if way[0] is kind]]
+    for (_, one), (_, other) in [[way for way in _INTERPRETATIONS if way[0] is kind]]
 )
 """Pairs of interpretations that can give different values for the same text."""
 
@@ -84,8 +84,8 @@ class ColumnSurvey:
         """Whether there are integers beyond INT64, such as hashes."""
         self.has_null_elements = False
         """Whether any list contains a null."""
-        self.wrong: dict[Way, tuple[int, Doubt | None]] = dict.fromkeys(_WAYS, (0, None))
-        self.doubts: dict[tuple[Way, Way], Doubt] = {}
+        self.wrong: dict[Interpretation, tuple[int, Doubt | None]] = dict.fromkeys(_INTERPRETATIONS, (0, None))
+        self.doubts: dict[tuple[Interpretation, Interpretation], Doubt] = {}
         self.kept: list[pa.Array] = []
         self.is_verbatim = False
         """The column is from a CSV file in the format of `elanus export`."""
@@ -152,7 +152,7 @@ class ColumnSurvey:
                     self.doubts[one, other] = Doubt(int(lines[place]), present[place].as_py())
 
     # --- inference --------------------------------------------------------------------------------------------------
-    def _fits(self, way: Way) -> bool:
+    def _fits(self, way: Interpretation) -> bool:
         return self.wrong[way][0] == 0
 
     def votes(self) -> set[str]:
@@ -172,7 +172,7 @@ class ColumnSurvey:
                 return doubt
         return None
 
-    def found(self, spelling: Spelling) -> ColumnType:
+    def found(self, spelling: ParseConventions) -> ColumnType:
         """Return the column's type under these parsing conventions."""
         if self.types:
             return self._found_typed(spelling)
@@ -181,14 +181,16 @@ class ColumnSurvey:
         for kind in (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.TIMESTAMPTZ):
             if self._fits(_way(kind, spelling)):
                 return self._converted(kind, spelling)
-        is_vector = self._fits((DataType.FLOAT_VECTOR, Spelling())) and len(self.widths) == 1 and min(self.widths) > 1
+        is_vector = (
+            self._fits((DataType.FLOAT_VECTOR, ParseConventions())) and len(self.widths) == 1 and min(self.widths) > 1
+        )
         if is_vector and not self._lossy.loss(DataType.FLOAT_VECTOR, spelling):
             return ColumnType(DataType.FLOAT_VECTOR, min(self.widths))
-        if self._fits((DataType.JSON, Spelling())):
+        if self._fits((DataType.JSON, ParseConventions())):
             return self._converted(DataType.JSON, spelling)
         return ColumnType(DataType.VARCHAR, note=self._near_miss(spelling))
 
-    def _converted(self, kind: DataType, spelling: Spelling) -> ColumnType:
+    def _converted(self, kind: DataType, spelling: ParseConventions) -> ColumnType:
         """Return `kind`, which all strings fit, with a note on every guess; or VARCHAR if `kind` would lose data."""
         loss, doubt = self._lossy.loss(kind, spelling), self.doubt(DataType.DOUBLE if kind.is_number else kind)
         if doubt is not None and self.is_verbatim and kind is DataType.TIMESTAMPTZ:
@@ -201,14 +203,14 @@ class ColumnSurvey:
             guesses.append(f"{doubt}, which is read as {read}")
         return ColumnType(kind, note=f"{self.name}: {'; '.join(guesses)}" if guesses else "")
 
-    def _near_miss(self, spelling: Spelling) -> str:
+    def _near_miss(self, spelling: ParseConventions) -> str:
         for kind, word in ((DataType.DOUBLE, "numbers"), (DataType.TIMESTAMPTZ, "times")):
             count, first = self.wrong[_way(kind, spelling)]
             if first is not None and 2 * count <= self.count:
                 return f"{self.name} is text, not {word}: line {first.line} has {first.value[:40]!r}"
         return ""
 
-    def _found_typed(self, spelling: Spelling) -> ColumnType:
+    def _found_typed(self, spelling: ParseConventions) -> ColumnType:
         kinds = {_kind_of(one) for one in self.types}
         if kinds == {DataType.INT64, DataType.DOUBLE} and self._largest_integer <= _DOUBLE_EXACT_MAX:
             return ColumnType(DataType.DOUBLE)
@@ -223,7 +225,7 @@ class ColumnSurvey:
             # Typed formats have numbers, but often no timestamps.
             if self._fits(_way(DataType.TIMESTAMPTZ, spelling)):
                 return self._converted(DataType.TIMESTAMPTZ, spelling)
-            if not self.has_strings and self._fits((DataType.JSON, Spelling())):
+            if not self.has_strings and self._fits((DataType.JSON, ParseConventions())):
                 return self._converted(DataType.JSON, spelling)
             are_numbers = self._fits(_way(DataType.DOUBLE, spelling))
             return ColumnType(kind, note=f"{self.name} has numbers, but as texts" if are_numbers else "")
@@ -248,10 +250,10 @@ class ColumnSurvey:
         return ColumnType(DataType.ARRAY, element=element)
 
 
-def _way(kind: DataType, spelling: Spelling) -> Way:
+def _way(kind: DataType, spelling: ParseConventions) -> Interpretation:
     if kind is DataType.TIMESTAMPTZ:
-        return kind, Spelling(dates=spelling.dates)
-    return kind, Spelling() if kind is DataType.BOOL else Spelling(spelling.decimal)
+        return kind, ParseConventions(dates=spelling.dates)
+    return kind, ParseConventions() if kind is DataType.BOOL else ParseConventions(spelling.decimal)
 
 
 def _kind_of(kind: pa.DataType) -> DataType:
@@ -277,7 +279,7 @@ def _shown(value: Any) -> str:
     return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
 
 
-def choose_spelling(columns: Iterable[ColumnSurvey], asked: Sequence[str], *, has_commas: bool) -> Spelling:
+def choose_spelling(columns: Iterable[ColumnSurvey], asked: Sequence[str], *, has_commas: bool) -> ParseConventions:
     """Choose the decimal mark and date order from the user's options (`asked`), or else from the data.
 
     `has_commas` means that the separator is a comma, so the decimal mark defaults to a point. Raises UnreadableError,
@@ -300,4 +302,4 @@ def choose_spelling(columns: Iterable[ColumnSurvey], asked: Sequence[str], *, ha
                 f"else decides. Pass {option} {choices[0]} or {option} {choices[1]}"
             )
         chosen.append(named[0] if named else max(choices, key=lambda one: votes[one]))
-    return Spelling(chosen[0], DateOrder(chosen[1]))
+    return ParseConventions(chosen[0], DateOrder(chosen[1]))

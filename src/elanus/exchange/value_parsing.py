@@ -26,14 +26,14 @@ class DateOrder(StrEnum):
     MONTH_FIRST = "month-first"
 
 
-class Spelling(NamedTuple):
+class ParseConventions(NamedTuple):
     """A file's conventions for numbers and dates."""
 
     decimal: str = "."
     dates: DateOrder = DateOrder.DAY_FIRST
 
 
-class Converted(NamedTuple):
+class ParsedColumn(NamedTuple):
     """A parsed column, and the mask of rows that parsed. Empty values count as parsed."""
 
     values: pa.Array
@@ -85,11 +85,11 @@ def trimmed(texts: pa.Array) -> pa.Array:
     return pc.if_else(pc.equal(texts, ""), pa.scalar(None, texts.type), texts)
 
 
-def convert(kind: DataType, texts: pa.Array, spelling: Spelling) -> Converted:
+def convert(kind: DataType, texts: pa.Array, spelling: ParseConventions) -> ParsedColumn:
     """Parse trimmed texts as values of a field type. Types not handled here stay texts, which `write` parses."""
     if kind.is_string or kind is DataType.GEOMETRY:
         unmasked = pc.replace_substring_regex(texts, MASKED_FORMULA, r"\1")
-        return Converted(unmasked, np.ones(len(texts), np.bool_))
+        return ParsedColumn(unmasked, np.ones(len(texts), np.bool_))
     if kind in (DataType.JSON, DataType.ARRAY, DataType.SPARSE_FLOAT_VECTOR):
         return documents(texts)
     texts = _plain(texts)
@@ -127,13 +127,13 @@ def _only(texts: pa.Array, is_right: Mask) -> pa.Array:
     return texts if is_right.all() else pc.if_else(pa.array(is_right), texts, pa.scalar(None, texts.type))
 
 
-def _truths(texts: pa.Array) -> Converted:
+def _truths(texts: pa.Array) -> ParsedColumn:
     places = pc.index_in(pc.utf8_lower(texts), value_set=pa.array(list(_TRUTHS), texts.type))
     values = pa.array(list(_TRUTHS.values())).take(places)
-    return Converted(values, np.asarray(pc.or_(pc.is_null(texts), pc.is_valid(places))))
+    return ParsedColumn(values, np.asarray(pc.or_(pc.is_null(texts), pc.is_valid(places))))
 
 
-def numbers(texts: pa.Array, decimal: str) -> Converted:
+def numbers(texts: pa.Array, decimal: str) -> ParsedColumn:
     """Parse float64 with this decimal mark and optional thousands separators.
 
     Leading zeros mark a code, not a number.
@@ -142,7 +142,7 @@ def numbers(texts: pa.Array, decimal: str) -> Converted:
     is_right = _matches(texts, _GROUPED.format(point=point, groups=groups))
     values = pc.cast(_ungrouped(_only(texts, is_right), decimal), pa.float64())
     is_finite = np.asarray(pc.fill_null(pc.is_finite(values), True))
-    return Converted(values, is_right & is_finite)
+    return ParsedColumn(values, is_right & is_finite)
 
 
 def _ungrouped(texts: pa.Array, decimal: str) -> pa.Array:
@@ -171,7 +171,7 @@ def _significant_digits(texts: pa.Array) -> pa.Array:
     return pc.utf8_trim(pc.replace_substring_regex(texts, r"[eE].*|[-.]", ""), characters="0")
 
 
-def _integers(texts: pa.Array, decimal: str) -> Converted:
+def _integers(texts: pa.Array, decimal: str) -> ParsedColumn:
     """Parse int64. Plain digits are parsed exactly; 12.0 and 1,234 are accepted too."""
     is_plain = _matches(texts, _WHOLE)
     if len(_LARGEST) <= (pc.max(pc.utf8_length(texts)).as_py() or 0):
@@ -181,15 +181,15 @@ def _integers(texts: pa.Array, decimal: str) -> Converted:
         is_plain &= ~np.asarray(pc.fill_null(is_larger, False))
     exact = pc.cast(_only(texts, is_plain), pa.int64())
     if is_plain.all():
-        return Converted(exact, is_plain)
+        return ParsedColumn(exact, is_plain)
     values, is_right = numbers(_only(texts, ~is_plain), decimal)
     floats = np.asarray(pc.fill_null(values, 0))
     is_right &= (np.floor(floats) == floats) & (np.abs(floats) <= _EXACT_MAX)
     others = pa.array(np.where(is_right, floats, 0).astype(np.int64), mask=np.asarray(values.is_null()) | ~is_right)
-    return Converted(pc.coalesce(exact, others), is_right)
+    return ParsedColumn(pc.coalesce(exact, others), is_right)
 
 
-def times(texts: pa.Array, order: DateOrder) -> Converted:
+def times(texts: pa.Array, order: DateOrder) -> ParsedColumn:
     """Parse ISO timestamps, and dates in this order, to UTC. Values without an offset are taken as UTC."""
     if pc.any(pc.match_substring_regex(texts, "[A-Za-z]{3}"), min_count=0).as_py():
         for number, month in enumerate(_MONTHS, 1):
@@ -203,12 +203,12 @@ def times(texts: pa.Array, order: DateOrder) -> Converted:
         match = pc.extract_regex(texts, pattern=pattern)
         if match.null_count == len(match):
             continue
-        found, exists = _moments(match)
+        found, exists = _parse_timestamps(match)
         values, is_right = np.where(exists, found, values), is_right | exists
-    return Converted(pa.array(values, pa.timestamp("us", "UTC"), mask=is_absent | ~is_right), is_right)
+    return ParsedColumn(pa.array(values, pa.timestamp("us", "UTC"), mask=is_absent | ~is_right), is_right)
 
 
-def _moments(match: pa.Array) -> tuple[npt.NDArray[np.int64], Mask]:
+def _parse_timestamps(match: pa.Array) -> tuple[npt.NDArray[np.int64], Mask]:
     """Return the Unix microseconds of regex matches, and the mask of valid timestamps."""
     parts = dict(zip((field.name for field in match.type), match.flatten(), strict=True))
     whole = {name: _part(parts[name]) for name in parts if name not in ("offset", "sign", "half", "fraction")}
@@ -229,7 +229,7 @@ def _part(texts: pa.Array) -> npt.NDArray[np.int64]:
     return np.asarray(pc.cast(pc.if_else(pc.equal(digits, ""), pa.scalar("0", digits.type), digits), pa.int64()))
 
 
-def vectors(texts: pa.Array) -> Converted:
+def vectors(texts: pa.Array) -> ParsedColumn:
     """Parse lists of numbers: `[0.1, 0.2]`, or `[0.1 2.]` as NumPy prints them."""
     is_right = _matches(texts, _VECTOR)
     inner = pc.utf8_trim(_only(texts, is_right), characters="[] \n")
@@ -238,10 +238,10 @@ def vectors(texts: pa.Array) -> Converted:
     lengths = np.asarray(pc.fill_null(pc.list_value_length(parts), 0), np.int64)
     offsets = pa.array(np.concatenate(([0], np.cumsum(lengths))))
     nulls = parts.is_null() if parts.null_count else None
-    return Converted(pa.LargeListArray.from_arrays(offsets, floats, mask=nulls), is_right)
+    return ParsedColumn(pa.LargeListArray.from_arrays(offsets, floats, mask=nulls), is_right)
 
 
-def documents(texts: pa.Array, *, is_any: bool = False, is_verbatim: bool = False) -> Converted:
+def documents(texts: pa.Array, *, is_any: bool = False, is_verbatim: bool = False) -> ParsedColumn:
     """Validate JSON objects and arrays, or with `is_any` all JSON values, and return them as texts."""
     texts = pc.if_else(pc.equal(texts, "null"), texts, _present(texts)) if is_verbatim else _present(texts)
     if is_any:
@@ -253,4 +253,4 @@ def documents(texts: pa.Array, *, is_any: bool = False, is_verbatim: bool = Fals
             _ANY.decode(texts[place].as_py())
         except (msgspec.DecodeError, RecursionError):
             is_right[place] = False
-    return Converted(_only(texts, is_right), is_right)
+    return ParsedColumn(_only(texts, is_right), is_right)

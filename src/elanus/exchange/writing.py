@@ -20,14 +20,14 @@ from elanus.model.requests import IncomingField, OutgoingField
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
 from elanus.rows.from_arrow import table_columns
-from elanus.rows.validate_column import checked_values
+from elanus.rows.validate_column import validate_column_values
 from elanus.wire.convert.encode_fields import encode_fields
 from elanus.wire.proto import reader, writer
 from elanus.wire.proto.messages import messages
 
 REQUEST_BYTES: Final = 4 * MIB
 REQUEST_ROWS_MAX: Final = 16_384
-INSERTS_UNDER_WAY_MAX: Final = 3
+INSERTS_IN_FLIGHT_MAX: Final = 3
 _SENT_AS_TEXT: Final = (DataType.TIMESTAMPTZ, DataType.GEOMETRY)
 """Types that the server parses itself; timestamps need the collection's time zone."""
 _BASE, _COLLECTION, _PARTITION, _FIELDS, _ROW_COUNT = 1, 3, 4, 5, 7
@@ -99,7 +99,7 @@ def write(client: Any, collection: str, table: Any, *, partition: str = "", upse
 
     # The later of two rows with one key must win, so upserts are serial; the next one is encoded meanwhile.
     requests = _requests(schema, pieces, head, has_keys_once=upsert)
-    for request, answer in _answered(requests, send, 1 if upsert else INSERTS_UNDER_WAY_MAX):
+    for request, answer in _answered(requests, send, 1 if upsert else INSERTS_IN_FLIGHT_MAX):
         row_count = request.stop
         timestamp = max(timestamp, answer.timestamp)
         if schema.primary.auto_id and answer.keys is not None:
@@ -179,7 +179,7 @@ def _outgoing(schema: CollectionSchema, sent: IncomingField) -> OutgoingField:
             row = int(np.argmin(column.valid))
             raise ElanusError(f"field {field.name} takes no nulls, and row {row} of these is null")
         column = Column(column.values)
-    return OutgoingField(field, column if field.data_type in _SENT_AS_TEXT else checked_values(field, column))
+    return OutgoingField(field, column if field.data_type in _SENT_AS_TEXT else validate_column_values(field, column))
 
 
 def _answer(reply: bytes) -> _Answer:

@@ -7,7 +7,14 @@ from elanus.expr.column_source import ShredCache, ShredSource, SortedSource, Sou
 from elanus.expr.errors import FilterError
 from elanus.expr.evaluate import effort, element_mask, element_places, evaluate
 from elanus.expr.execution.index_lookup import IndexedSource, Lookup
-from elanus.expr.filters import field_values, lowest_key, named_values, parse_filter, parse_weighed, primary_key_values
+from elanus.expr.filters import (
+    field_values,
+    lowest_key,
+    named_values,
+    parse_filter,
+    parse_filter_offloaded,
+    primary_key_values,
+)
 
 __all__ = [
     "Filter",
@@ -26,6 +33,6 @@ __all__ = [
     "lowest_key",
     "named_values",
     "parse_filter",
-    "parse_weighed",
+    "parse_filter_offloaded",
     "primary_key_values",
 ]

@@ -12,19 +12,19 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import check
 from elanus.base.runtime.interfaces import Random
 from elanus.expr.binding.bound_tree import Always, And, Filter, Leaf, MatchElements, Not, Or, Tree, cost
 from elanus.expr.column_source import Scope, Source
-from elanus.expr.execution.index_lookup import Lookup, looked_up, lookup_of, scanned
+from elanus.expr.execution.index_lookup import Lookup, lookup_of, run_lookup, scan_leaf
 from elanus.expr.execution.predicates import Truth
-from elanus.expr.execution.struct_elements import ElementSource, enough
+from elanus.expr.execution.struct_elements import ElementSource, satisfies_quantifier
 from elanus.model.columns import Mask, Rows
 
 _CHEAP: Final = 2
 _CHEAP_SHARE: Final = 16
-_DEAR_SHARE: Final = 2
+_EXPENSIVE_SHARE: Final = 2
 
 
 def evaluate(
@@ -71,7 +71,7 @@ def _true_rows(tree: Tree, scope: Scope) -> Mask:
         case Always(value):
             return scope.full(value)
     lookup = lookup_of(tree, scope)
-    return _scanned(tree, scope) if lookup is None else looked_up(tree, lookup, scope)
+    return _scanned(tree, scope) if lookup is None else run_lookup(tree, lookup, scope)
 
 
 def _scanned(tree: Leaf | Not, scope: Scope) -> Mask:
@@ -84,10 +84,10 @@ def _scanned(tree: Leaf | Not, scope: Scope) -> Mask:
 
 def _truth(leaf: Leaf, scope: Scope) -> Truth:
     if not isinstance(leaf, MatchElements):
-        return scanned(leaf, scope)
+        return scan_leaf(leaf, scope)
     source = ElementSource(scope, leaf.operand.field_id)
     passing = _true_rows(leaf.predicate, Scope(source, None))
-    return Truth(enough(leaf, source, passing), scope.column(leaf.operand.field_id).valid)
+    return Truth(satisfies_quantifier(leaf, source, passing), scope.column(leaf.operand.field_id).valid)
 
 
 def element_mask(leaf: MatchElements, source: Source) -> Mask:
@@ -101,7 +101,7 @@ def element_places(leaf: MatchElements, source: Source, rows: Rows) -> pa.Array:
     elements = ElementSource(Scope(source, rows), leaf.operand.field_id)
     passing = _true_rows(leaf.predicate, Scope(elements, None))
     counts = elements.counts(passing)
-    places = np.flatnonzero(passing) - repeated(elements.offsets[:-1], counts)
+    places = np.flatnonzero(passing) - repeat_in_chunks(elements.offsets[:-1], counts)
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
     return pa.LargeListArray.from_arrays(pa.array(offsets), pa.array(places))
 
@@ -156,12 +156,12 @@ def _ordered(children: tuple[Tree, ...], scope: Scope) -> list[_Step]:
 def _step(step: _Step, scope: Scope) -> Mask:
     if step.lookup is None or not isinstance(step.child, Leaf | Not):
         return _true_rows(step.child, scope)
-    return looked_up(step.child, step.lookup, scope)
+    return run_lookup(step.child, step.lookup, scope)
 
 
 def _share(child: Tree) -> int:
     """Return n such that the child runs on just the undecided rows once they are at most 1/n of the scope."""
-    return _CHEAP_SHARE if cost(child) <= _CHEAP else _DEAR_SHARE
+    return _CHEAP_SHARE if cost(child) <= _CHEAP else _EXPENSIVE_SHARE
 
 
 def _sampled(mask: Mask, filter: Filter, chance: Random) -> Mask:

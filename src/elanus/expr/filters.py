@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.offload import run_or_offload
 from elanus.expr.binding.binder import Context, bind
 from elanus.expr.binding.bound_tree import (
     Always,
@@ -83,10 +83,10 @@ def parse_filter(
     told = template_key(templates) if templates else b""
     request = _Request((text, id(schema), timezone, casts, told))
     request.schema, request.templates = schema, templates or {}
-    return kept_filter(request) if request.size <= MEMO_TEXT_CHARACTERS_MAX else _LONG_FILTERS.of(request)
+    return cached_filter(request) if request.size <= MEMO_TEXT_CHARACTERS_MAX else _LONG_FILTERS.of(request)
 
 
-async def parse_weighed(
+async def parse_filter_offloaded(
     compute: Compute,
     text: str,
     schema: CollectionSchema,
@@ -98,11 +98,11 @@ async def parse_weighed(
     cost_us = _CHARACTER_US * len(text)
     if templates:
         cost_us += _TEMPLATE_VALUE_US * sum(len(value) for value in templates.values() if isinstance(value, Sized))
-    return await run_weighed(compute, cost_us, parse_filter, text, schema, templates, timezone, casts)
+    return await run_or_offload(compute, cost_us, parse_filter, text, schema, templates, timezone, casts)
 
 
 @lru_cache(maxsize=MEMO_ENTRIES_MAX)
-def kept_filter(request: _Request) -> Filter:
+def cached_filter(request: _Request) -> Filter:
     """Bind a filter, caching the result."""
     return _bound(request)
 

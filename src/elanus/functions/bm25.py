@@ -18,14 +18,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.functions.contract import FieldFunction, Services
-from elanus.index.columns.sparse import ENTRY_BYTES, PADDING, packed_queries
+from elanus.index.columns.sparse import ENTRY_BYTES, PADDING, pack_sparse_queries
 from elanus.model.channel import hash_keys
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 from elanus.text.analyzer import Analyzer, as_texts
-from elanus.text.fields import analysis_waits, field_analyzer, is_analyzed, several_analyzers
+from elanus.text.fields import analysis_waits, field_analyzer, is_analyzed, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_analysis, run_first_analysis
 from elanus.text.multi_analyzer import MultiAnalyzer
 from elanus.text.tokens import Tokens
@@ -61,7 +61,7 @@ class Bm25:
     def make(self, function: FunctionSchema, schema: CollectionSchema, services: Services) -> FieldFunction:
         names = {field.name: field for field in schema.fields}
         text, counts = names[function.input_field_names[0]], names[function.output_field_names[0]]
-        analyzers = several_analyzers(text)
+        analyzers = multi_analyzer_of(text)
         if analyzers is None:
             return TermCounter(text, counts, services)
         return MultiTermCounter(text, counts, services, analyzers, names[analyzers.by_field])
@@ -93,8 +93,8 @@ class TermCounter:
         """Return the term frequencies of each query text, in the packed format of `index.columns.sparse`."""
         if sum(map(len, texts)) <= FEW_CHARACTERS and not self._waits:
             analyzer = self._analyzer_of(params)
-            return packed_queries([few_counts(analyzer.terms(text)) for text in texts])
-        return packed_queries((await self._counted(as_texts(texts), {}, params)).to_pylist())
+            return pack_sparse_queries([few_counts(analyzer.terms(text)) for text in texts])
+        return pack_sparse_queries((await self._counted(as_texts(texts), {}, params)).to_pylist())
 
     @cached_property
     def _one(self) -> Analyzer:

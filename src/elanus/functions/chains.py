@@ -13,9 +13,21 @@ from enum import IntEnum
 from typing import Any, Final
 
 from elanus.functions.providers.models import ranking_provider
-from elanus.functions.rankers import AVERAGE, MAX, RRF_K_DEFAULT, SUM, ReciprocalRank, Weighted
+from elanus.functions.rankers import AVERAGE, MAX, RRF_K_DEFAULT, SUM, ReciprocalRank, WeightedRanker
 from elanus.functions.score_parameters import RRF_K_MAX, SHAPES
-from elanus.model.chains import KEY, SCORE, Chain, Combine, Expression, Fall, Judge, Limit, Map, RoundTo, Sort
+from elanus.model.chains import (
+    KEY,
+    SCORE,
+    Chain,
+    Combine,
+    DecayFactor,
+    Expression,
+    Limit,
+    Map,
+    ModelRelevance,
+    RoundTo,
+    Sort,
+)
 from elanus.model.errors import BadParameterError, UnsupportedError
 from elanus.model.requests import ChainOperation, FunctionChain
 from elanus.model.schema import CollectionSchema
@@ -64,7 +76,7 @@ def chains_of(sent: Sequence[FunctionChain], schema: CollectionSchema, query_cou
 
 def merging_chain(
     sent: Sequence[FunctionChain], schema: CollectionSchema, query_count: int, search_count: int
-) -> tuple[ReciprocalRank | Weighted, Chain]:
+) -> tuple[ReciprocalRank | WeightedRanker, Chain]:
     """Return the ranker that merges a hybrid search, and the chain that runs on the merged hits."""
     if len(sent) != 1 or sent[0].stage != Stage.WHOLE:
         raise BadParameterError("hybrid search takes exactly one function chain, of stage L2Rerank")
@@ -74,7 +86,7 @@ def merging_chain(
     return _merging(first.params, search_count), _Binder(schema, Stage.WHOLE, query_count).chain(further)
 
 
-def _merging(params: Mapping[str, Any], search_count: int) -> ReciprocalRank | Weighted:
+def _merging(params: Mapping[str, Any], search_count: int) -> ReciprocalRank | WeightedRanker:
     strategy, weights = params.get("strategy", "rrf"), params.get("weights", [])
     if weights and (not isinstance(weights, list) or not all(_is_number(one) and 0 <= one <= 1 for one in weights)):
         raise BadParameterError("merge weights must be numbers in range [0, 1]")
@@ -90,7 +102,7 @@ def _merging(params: Mapping[str, Any], search_count: int) -> ReciprocalRank | W
     normalises = params.get("norm_score", True)
     if not isinstance(normalises, bool):
         raise BadParameterError("merge param norm_score should be true or false")
-    return Weighted(
+    return WeightedRanker(
         tuple(map(float, weights or [1.0] * search_count)),
         normalises=normalises,
         merge=SUM if strategy == "weighted" else str(strategy),
@@ -216,7 +228,7 @@ class _Binder:
             raise BadParameterError("num_combine weights can only be used with mode weighted")
         return Combine(tuple(names), mode, tuple(map(float, weights)))
 
-    def _fall(self, operation: ChainOperation) -> Fall:
+    def _fall(self, operation: ChainOperation) -> DecayFactor:
         (name,) = self._numbers(operation, 1, 1)
         params = {"offset": 0, "decay": 0.5} | operation.function_params
         for key in ("origin", "scale", "offset", "decay"):
@@ -227,7 +239,7 @@ class _Binder:
             raise BadParameterError(f"decay function {shape} is not supported, expect {'|'.join(SHAPES)}")
         if params["scale"] <= 0 or params["offset"] < 0 or not _DECAY_MIN <= params["decay"] <= _DECAY_MAX:
             raise BadParameterError(f"decay needs scale > 0, offset >= 0 and decay in [{_DECAY_MIN}, {_DECAY_MAX}]")
-        return Fall(
+        return DecayFactor(
             input=name,
             shape=str(shape),
             origin=float(params["origin"]),
@@ -243,7 +255,7 @@ class _Binder:
             raise BadParameterError(f"round_decimal decimal must be an integer in [0, {_DECIMALS_MAX}]")
         return RoundTo(name, decimals)
 
-    def _judge(self, operation: ChainOperation) -> Judge:
+    def _judge(self, operation: ChainOperation) -> ModelRelevance:
         if self._stage is not Stage.WHOLE:
             raise BadParameterError(f"rerank_model is not supported by {_STAGES[self._stage]}, only by L2Rerank")
         (name,) = self._inputs(operation, 1, 1)
@@ -259,4 +271,4 @@ class _Binder:
             )
         texts = {key: value if isinstance(value, str) else json.dumps(value) for key, value in params.items()}
         ranking_provider(texts)
-        return Judge(name, tuple(queries), texts)
+        return ModelRelevance(name, tuple(queries), texts)

@@ -18,9 +18,9 @@ import numpy.typing as npt
 import pyarrow as pa
 import xxhash
 
-from elanus.base.chunked_numpy import repeated
-from elanus.base.parse_int import whole_number
-from elanus.functions.compiled.minhash import PRIME, Permutations, smallest
+from elanus.base.chunked_numpy import repeat_in_chunks
+from elanus.base.parse_int import parse_int64
+from elanus.functions.compiled.minhash import PRIME, Permutations, minhash_signatures
 from elanus.functions.contract import FieldFunction, Services
 from elanus.functions.parameters import lowered
 from elanus.index.columns.minhash import FUNCTION_BITS
@@ -29,7 +29,7 @@ from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 from elanus.text.analyzer import as_texts
-from elanus.text.fields import analysis_waits, field_analyzer, several_analyzers
+from elanus.text.fields import analysis_waits, field_analyzer, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_analysis, run_first_analysis
 from elanus.text.splitting import Utf8
 
@@ -54,7 +54,7 @@ class MinHash:
             raise RequestError(
                 f"MinHash function output field must be a BinaryVector field, but got {outputs[0].data_type.label}"
             )
-        if _signing(function.params, outputs[0]).are_words and several_analyzers(inputs[0]) is not None:
+        if _signing(function.params, outputs[0]).are_words and multi_analyzer_of(inputs[0]) is not None:
             raise RequestError(f"MinHash function input field {inputs[0].name} cannot have several analyzers")
 
     def make(self, function: FunctionSchema, schema: CollectionSchema, services: Services) -> FieldFunction:
@@ -63,7 +63,7 @@ class MinHash:
         return SignatureMaker(function, text, signature, services)
 
 
-class _Signing(NamedTuple):
+class _MinHashParams(NamedTuple):
     """MinHash parameters: the shingle size in words or bytes, the hash function, and the permutations."""
 
     shingle_size: int
@@ -110,10 +110,10 @@ class SignatureMaker:
         else:
             data, bounds = Utf8.of(texts)
             hashes, offsets = _hashes(Utf8(data, np.arange(len(data) + 1)), bounds, signing)
-        return smallest.soon(hashes, offsets, signing.permutations).astype("<u4", copy=False).view(np.uint8)
+        return minhash_signatures.soon(hashes, offsets, signing.permutations).astype("<u4", copy=False).view(np.uint8)
 
 
-def _hashes(units: Utf8, owned: Rows, signing: _Signing) -> tuple[npt.NDArray[np.uint64], Rows]:
+def _hashes(units: Utf8, owned: Rows, signing: _MinHashParams) -> tuple[npt.NDArray[np.uint64], Rows]:
     """Return the hashes of all shingles, and the offset of each text's hashes.
 
     Text i has the units owned[i] to owned[i + 1], whose bytes are contiguous. A text with fewer units than the shingle
@@ -122,8 +122,8 @@ def _hashes(units: Utf8, owned: Rows, signing: _Signing) -> tuple[npt.NDArray[np
     counts = np.diff(owned)
     shingle_counts = np.where(counts > 0, np.maximum(counts - signing.shingle_size + 1, 1), 0)
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(shingle_counts)))
-    firsts = np.arange(offsets[-1]) + repeated(owned[:-1] - offsets[:-1], shingle_counts)
-    lasts = firsts + repeated(np.minimum(counts, signing.shingle_size), shingle_counts)
+    firsts = np.arange(offsets[-1]) + repeat_in_chunks(owned[:-1] - offsets[:-1], shingle_counts)
+    lasts = firsts + repeat_in_chunks(np.minimum(counts, signing.shingle_size), shingle_counts)
     data, bounds = units.data.data, units.offsets
     spans = zip(bounds[firsts].tolist(), bounds[lasts].tolist(), strict=True)
     hashes = np.fromiter((signing.hashed(data[start:stop]) for start, stop in spans), np.uint64, len(firsts))
@@ -142,7 +142,7 @@ _HASHES: Final[Mapping[str, Callable[[Any], int]]] = {
 }
 
 
-def _signing(params: Mapping[str, str], signature: FieldSchema) -> _Signing:
+def _signing(params: Mapping[str, str], signature: FieldSchema) -> _MinHashParams:
     given = lowered(params)
     name, level = given.get("hash_function", "xxhash"), given.get("token_level", "word")
     if name not in _HASHES:
@@ -150,7 +150,7 @@ def _signing(params: Mapping[str, str], signature: FieldSchema) -> _Signing:
     if level not in ("char", "word"):
         raise RequestError(f"unknown token_level: {level} (expected 'char' or 'word')")
     size, count = _positive(params, "shingle_size", "3"), _hash_count(params, signature)
-    return _Signing(size, level == "word", _HASHES[name], permutations(_whole(params, "seed", SEED), count))
+    return _MinHashParams(size, level == "word", _HASHES[name], permutations(_whole(params, "seed", SEED), count))
 
 
 def _hash_count(params: Mapping[str, str], signature: FieldSchema) -> int:
@@ -176,7 +176,7 @@ def _positive(params: Mapping[str, str], name: str, default: str) -> int:
 
 def _whole(params: Mapping[str, str], name: str, default: str) -> int:
     text = lowered(params).get(name, default)
-    number = whole_number(text)
+    number = parse_int64(text)
     if number is None:
         raise RequestError(f"param {name}:{text} is not a number")
     return number

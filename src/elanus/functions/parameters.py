@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from elanus.base.parse_int import whole_number
+from elanus.base.parse_int import parse_int64
 from elanus.model.errors import RequestError
 
-TRUTHS: Final[Mapping[str, bool]] = {
+BOOLEANS: Final[Mapping[str, bool]] = {
     **dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True),
     **dict.fromkeys(("0", "f", "F", "FALSE", "false", "False"), False),
 }
@@ -32,9 +32,9 @@ class Parameters:
     def truth(self, name: str, *, default: bool = False) -> bool:
         """Return a boolean parameter, in any spelling that Milvus accepts."""
         text = self.text(name, str(default))
-        if text not in TRUTHS:
+        if text not in BOOLEANS:
             raise RequestError(f"[{name} param's value: {text}] is invalid, only supports: [true/false]")
-        return TRUTHS[text]
+        return BOOLEANS[text]
 
     def choice(self, name: str, choices: Sequence[str], default: str = "") -> str:
         """Return a parameter that must be one of `choices`."""
@@ -46,7 +46,7 @@ class Parameters:
     def count(self, name: str, default: int) -> int:
         """Return a positive integer parameter."""
         text = self.text(name, str(default))
-        number = whole_number(text)
+        number = parse_int64(text)
         if number is None:
             raise RequestError(f"[{name} param's value: {text}] is not a valid number")
         if number <= 0:

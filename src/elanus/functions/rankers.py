@@ -17,7 +17,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from elanus.functions.scores import Scores, are_mixed, is_similarity, normalised, turned
+from elanus.functions.scores import Scores, are_mixed, as_similarity, is_similarity, normalised
 from elanus.model.types import Metric
 
 RRF_K_DEFAULT: Final = 60.0
@@ -76,7 +76,7 @@ class ReciprocalRank(msgspec.Struct, frozen=True):
         return np.ones(len(values), np.float32)
 
 
-class Weighted(msgspec.Struct, frozen=True):
+class WeightedRanker(msgspec.Struct, frozen=True):
     """The weighted sum of the scores. They are normalized on request, or if their directions differ."""
 
     weights: tuple[float, ...]
@@ -94,7 +94,7 @@ class Weighted(msgspec.Struct, frozen=True):
         if self.normalises:
             scores = normalised(scores, metric)
         elif are_mixed(metrics):
-            scores = turned(scores, metric)
+            scores = as_similarity(scores, metric)
         weighted: Scores = np.float32(self.weights[search]) * scores
         return weighted
 
@@ -124,7 +124,7 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
     def contributions(
         self, search: int, ranks: npt.NDArray[np.int64], scores: Scores, metrics: Sequence[Metric]
     ) -> Scores:
-        return (normalised if self.normalises else turned)(scores, metrics[search])
+        return (normalised if self.normalises else as_similarity)(scores, metrics[search])
 
     def factors(self, values: npt.NDArray[np.float64]) -> npt.NDArray[np.float32]:
         factors: npt.NDArray[np.float64]
@@ -139,7 +139,7 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
         return factors.astype(np.float32)
 
 
-class Best(msgspec.Struct, frozen=True):
+class BestScoreRanker(msgspec.Struct, frozen=True):
     """The best of a row's scores, after converting distances so that larger is better."""
 
     merge: str = MAX
@@ -151,13 +151,13 @@ class Best(msgspec.Struct, frozen=True):
     def contributions(
         self, search: int, ranks: npt.NDArray[np.int64], scores: Scores, metrics: Sequence[Metric]
     ) -> Scores:
-        return turned(scores, metrics[search])
+        return as_similarity(scores, metrics[search])
 
     def factors(self, values: npt.NDArray[np.float64]) -> npt.NDArray[np.float32]:
         return np.ones(len(values), np.float32)
 
 
-class ByModel(msgspec.Struct, frozen=True, kw_only=True):
+class ModelRanker(msgspec.Struct, frozen=True, kw_only=True):
     """Reranking by a model that scores a text field against the query.
 
     This is not a `Ranker`, because the model call is slow and needs the rows first. `queries` has the text of each
@@ -169,4 +169,4 @@ class ByModel(msgspec.Struct, frozen=True, kw_only=True):
     input_field_id: int
 
 
-AnyRanker: TypeAlias = ReciprocalRank | Weighted | Decay | ByModel
+AnyRanker: TypeAlias = ReciprocalRank | WeightedRanker | Decay | ModelRanker

@@ -12,7 +12,7 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from elanus.functions.parameters import TRUTHS, Parameters, lowered
+from elanus.functions.parameters import BOOLEANS, Parameters, lowered
 from elanus.functions.providers.models import ranking_provider
 from elanus.functions.rankers import (
     AVERAGE,
@@ -20,13 +20,13 @@ from elanus.functions.rankers import (
     RRF_K_DEFAULT,
     SUM,
     AnyRanker,
-    ByModel,
     Decay,
+    ModelRanker,
     ReciprocalRank,
-    Weighted,
+    WeightedRanker,
 )
 from elanus.model.errors import BadParameterError, FieldNotFoundError, RequestError
-from elanus.model.reads import Boost, Boosting
+from elanus.model.reads import Boost, BoostSet
 from elanus.model.requests import FunctionScore
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
@@ -111,9 +111,9 @@ def _number(params: Mapping[str, str], key: str, default: float | None = None) -
 
 def _truth(params: Mapping[str, str], key: str) -> bool:
     text = params.get(key, "false")
-    if text not in TRUTHS:
+    if text not in BOOLEANS:
         raise RequestError(f"{key} params must be true/false, bug got {text}")
-    return TRUTHS[text]
+    return BOOLEANS[text]
 
 
 # --- fusion ---------------------------------------------------------------------------------------------------------
@@ -133,18 +133,18 @@ def _reciprocal(k: float | None, weights: Any, text: str) -> ReciprocalRank:
     return ReciprocalRank(k, weights=_checked_weights(weights, text))
 
 
-def _weighted(function: FunctionSchema, inputs: Sequence[FieldSchema], params: Mapping[str, str]) -> Weighted:
+def _weighted(function: FunctionSchema, inputs: Sequence[FieldSchema], params: Mapping[str, str]) -> WeightedRanker:
     if inputs:
         raise RequestError(f"the weighted function does not support input parameters, but got {_listed(function)}")
     text = params.get("weights", "[]")
     return _weighted_by(_listed_weights(text), text, _truth(params, "norm_score"))
 
 
-def _weighted_by(weights: Any, text: str, normalises: bool) -> Weighted:
+def _weighted_by(weights: Any, text: str, normalises: bool) -> WeightedRanker:
     checked = _checked_weights(weights, text)
     if not checked:
         raise RequestError("weights not found")
-    return Weighted(checked, normalises)
+    return WeightedRanker(checked, normalises)
 
 
 def _listed_weights(text: str) -> Any:
@@ -199,7 +199,7 @@ def legacy_ranker(rank_params: Mapping[str, str]) -> AnyRanker:
 
 def check_search_count(ranker: AnyRanker | None, count: int) -> None:
     """Raise BadParameterError unless the ranker has no weights or one per search."""
-    weights = ranker.weights if isinstance(ranker, Weighted | ReciprocalRank) else ()
+    weights = ranker.weights if isinstance(ranker, WeightedRanker | ReciprocalRank) else ()
     if weights and len(weights) != count:
         raise BadParameterError(
             "the length of weights param mismatch with ann search requests", expected=count, actual=len(weights)
@@ -244,7 +244,7 @@ def _decay(function: FunctionSchema, inputs: Sequence[FieldSchema], params: Mapp
     )
 
 
-def _by_model(function: FunctionSchema, inputs: Sequence[FieldSchema], query_count: int) -> ByModel:
+def _by_model(function: FunctionSchema, inputs: Sequence[FieldSchema], query_count: int) -> ModelRanker:
     if len(inputs) != 1:
         raise RequestError(f"rerank model only supports single input, but gets [{_listed(function)}] input")
     if inputs[0].data_type is not DataType.VARCHAR:
@@ -264,16 +264,16 @@ def _by_model(function: FunctionSchema, inputs: Sequence[FieldSchema], query_cou
             f"nq must equal to queries size, but got nq [{query_count}], queries size [{len(queries)}], "
             f"queries: [{queries}]"
         )
-    return ByModel(queries=tuple(queries), params=function.params, input_field_id=inputs[0].field_id)
+    return ModelRanker(queries=tuple(queries), params=function.params, input_field_id=inputs[0].field_id)
 
 
 # --- boosts ---------------------------------------------------------------------------------------------------------
-def boosting_of(score: FunctionScore, schema: CollectionSchema, seed: int) -> Boosting | None:
+def boosting_of(score: FunctionScore, schema: CollectionSchema, seed: int) -> BoostSet | None:
     """Return the boosts among the functions, if any. `seed` is the default seed of random scores."""
     boosts = tuple(_boost(function, schema, seed) for function in score.functions if kind_of(function) == "boost")
     if not boosts:
         return None
-    return Boosting(
+    return BoostSet(
         boosts=boosts,
         adds_boosts=_adds(score.params, "function_mode", "function mode"),
         adds_to_score=_adds(score.params, "boost_mode", "boost mode"),

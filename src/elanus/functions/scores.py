@@ -42,6 +42,6 @@ def normalised(scores: Scores, metric: Metric) -> Scores:
     return scaled.astype(np.float32)
 
 
-def turned(scores: Scores, metric: Metric) -> Scores:
+def as_similarity(scores: Scores, metric: Metric) -> Scores:
     """Normalize distances so that larger is better. Similarities are unchanged."""
     return scores if is_similarity(metric) else normalised(scores, metric)

@@ -15,9 +15,9 @@ from elanus.http import grpc
 from elanus.http.application import GrpcError, HttpRequest, Method
 from elanus.http.flow_control import Sender
 from elanus.http.frames import END_STREAM
-from elanus.http.headers import Headers, written
+from elanus.http.headers import Headers, encode_headers
 from elanus.http.limits import UNREAD_REPLY_BYTES_MAX
-from elanus.http.server_state import Host
+from elanus.http.server_state import ServerState
 from elanus.http.stream import Exchange
 
 _UNEXPECTED: Final = "the server encountered an unexpected error"
@@ -28,7 +28,7 @@ _REPLY_OVERHEAD_BYTES: Final = 512
 class ConnectionCalls:
     """The requests in flight on one connection."""
 
-    def __init__(self, host: Host, sender: Sender, ended: Callable[[], None]) -> None:
+    def __init__(self, host: ServerState, sender: Sender, ended: Callable[[], None]) -> None:
         """`ended` is called whenever a request ends, with or without a response."""
         self.open: dict[int, Exchange] = {}
         """Requests without a response yet, by stream id."""
@@ -94,7 +94,9 @@ class ConnectionCalls:
     def fail(self, exchange: Exchange, status: grpc.Status, message: str) -> None:
         """End a gRPC call with an error status and no further messages."""
         self._sender.forget(exchange.number)
-        self._end_with(exchange, (grpc.ended if exchange.has_begun else grpc.refused)(status, message))
+        self._end_with(
+            exchange, (grpc.error_trailers if exchange.has_begun else grpc.trailers_only_response)(status, message)
+        )
 
     def refuse(self, exchange: Exchange, status: grpc.Status, code: int, message: str) -> None:
         """End a request with an error and no body: `status` for gRPC, `code` for plain HTTP."""
@@ -195,14 +197,14 @@ class ConnectionCalls:
         method, target = pseudo[b":method"].decode("latin-1"), pseudo[b":path"].decode("latin-1")
         response = await self._host.site.respond(HttpRequest(method, target, headers, body, exchange.peer))
         if exchange.number in self.open:
-            head = written(((b":status", b"%d" % response.status), *self._host.completed(response)))
+            head = encode_headers(((b":status", b"%d" % response.status), *self._host.completed(response)))
             self._sender.answer(exchange, head, (b"", b"" if method == "HEAD" else response.body), b"")
             self._end(exchange)
 
     # --- completion -------------------------------------------------------------------------------------------------
     def _end_with(self, exchange: Exchange, headers: Headers) -> None:
         if exchange.number in self.open:
-            self._sender.write(self._sender.headers_frame(exchange.number, written(headers), END_STREAM))
+            self._sender.write(self._sender.headers_frame(exchange.number, encode_headers(headers), END_STREAM))
             self._end(exchange)
 
     def _end(self, exchange: Exchange) -> None:

@@ -36,7 +36,7 @@ class Usage:
         """Bytes of incomplete request bodies and unsent responses."""
 
 
-class Outgoing:
+class OutgoingResponse:
     """The response on one stream.
 
     `parts` is the unsent body. `trailers` is the header block that follows it (empty: none), or None while more
@@ -67,7 +67,7 @@ class Sender:
         self._usage = usage
         self._held: list[bytes] | None = None
         self._block_prefix = b""
-        self.waiting: dict[int, Outgoing] = {}
+        self.waiting: dict[int, OutgoingResponse] = {}
         """Queued responses, by stream id."""
 
     # --- writing ----------------------------------------------------------------------------------------------------
@@ -102,7 +102,7 @@ class Sender:
         return frame(HEADERS, END_HEADERS | flags, number, self._block_prefix + block)
 
     # --- responses --------------------------------------------------------------------------------------------------
-    def answer(self, to: Outgoing, head: bytes, parts: tuple[bytes, bytes], trailers: bytes) -> None:
+    def answer(self, to: OutgoingResponse, head: bytes, parts: tuple[bytes, bytes], trailers: bytes) -> None:
         """Send a complete response: a header block, a body in two parts, and a trailer block."""
         first, second = parts
         size = len(first) + len(second)
@@ -123,7 +123,7 @@ class Sender:
         self.write(self.headers_frame(to.number, head))
         self.enqueue(to, parts, trailers)
 
-    def enqueue(self, to: Outgoing, parts: tuple[bytes, ...], trailers: bytes | None) -> None:
+    def enqueue(self, to: OutgoingResponse, parts: tuple[bytes, ...], trailers: bytes | None) -> None:
         """Queue more body bytes of a response whose headers were already sent."""
         to.parts += [memoryview(part) for part in parts if part]
         to.trailers = trailers
@@ -154,7 +154,7 @@ class Sender:
                     return
                 moved |= self._push(to)
 
-    def _push(self, to: Outgoing) -> bool:
+    def _push(self, to: OutgoingResponse) -> bool:
         """Send the next frame of a response; return whether anything was sent."""
         if to.parts:
             part = to.parts[0]

@@ -76,7 +76,7 @@ def reset(number: int, code: Code) -> bytes:
     return frame(RESET, 0, number, code.to_bytes(4, "big"))
 
 
-def going_away(last: int, code: Code, reason: str = "") -> bytes:
+def goaway_frame(last: int, code: Code, reason: str = "") -> bytes:
     """Encode a GOAWAY frame. Streams up to `last` will still be answered."""
     return frame(GOAWAY, 0, 0, last.to_bytes(4, "big") + code.to_bytes(4, "big") + reason.encode())
 
@@ -86,7 +86,7 @@ def window(number: int, size: int) -> bytes:
     return frame(WINDOW, 0, number, size.to_bytes(4, "big"))
 
 
-def greeting(limits: HttpLimits) -> bytes:
+def server_preface(limits: HttpLimits) -> bytes:
     """Encode the server's connection preface: its settings and initial window."""
     wanted = (
         (CONCURRENT_STREAMS, limits.requests_max),

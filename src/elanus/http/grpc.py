@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final
 
-from elanus.http.headers import Headers, written
+from elanus.http.headers import Headers, encode_headers
 
 CONTENT_TYPE: Final = b"application/grpc"
 MESSAGE_HEAD_BYTES: Final = 5
@@ -35,9 +35,9 @@ class Status(IntEnum):
 
 
 _HEAD: Final[Headers] = ((b":status", b"200"), (b"content-type", CONTENT_TYPE))
-HEAD: Final = written(_HEAD)
+HEAD: Final = encode_headers(_HEAD)
 """The headers of every response that has a message."""
-DONE: Final = written(((b"grpc-status", b"0"),))
+DONE: Final = encode_headers(((b"grpc-status", b"0"),))
 """The trailers of a successful call."""
 
 
@@ -50,15 +50,15 @@ def split(parts: Sequence[bytes]) -> tuple[bytes, bytes]:
     return body[:MESSAGE_HEAD_BYTES], body[MESSAGE_HEAD_BYTES:]
 
 
-def ended(status: Status, message: str) -> Headers:
+def error_trailers(status: Status, message: str) -> Headers:
     """Return the trailers of a failed call."""
     return ((b"grpc-status", b"%d" % status), (b"grpc-message", _escaped(message.encode())))
 
 
-def refused(status: Status, message: str) -> Headers:
+def trailers_only_response(status: Status, message: str) -> Headers:
     """Return the trailers-only response of a call that failed before sending any message."""
     accepted = ((b"grpc-accept-encoding", b"identity,gzip,deflate"),) if status is Status.UNIMPLEMENTED else ()
-    return (*_HEAD, *accepted, *ended(status, message))
+    return (*_HEAD, *accepted, *error_trailers(status, message))
 
 
 def _escaped(text: bytes) -> bytes:

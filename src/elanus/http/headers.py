@@ -201,7 +201,7 @@ def _uncoded(text: bytes) -> bytes:
     return known
 
 
-def written(headers: Headers) -> bytes:
+def encode_headers(headers: Headers) -> bytes:
     """Encode headers as non-indexed literals without Huffman coding. `:status` must come first."""
     return b"".join(b"\0" + _sized(name) + _sized(value) for name, value in headers)
 

@@ -9,14 +9,14 @@ from typing import Any
 import h11
 
 from elanus.http.application import HttpRequest, HttpResponse, Peer
-from elanus.http.idle_timeout import Patience
-from elanus.http.server_state import Host
+from elanus.http.idle_timeout import StallTimeout
+from elanus.http.server_state import ServerState
 
 
 class Http1Connection(asyncio.Protocol):
     """An HTTP/1.1 connection. Reading pauses while a request is handled, so pipelined requests cannot pile up."""
 
-    def __init__(self, host: Host, transport: asyncio.Transport, peer: Peer) -> None:
+    def __init__(self, host: ServerState, transport: asyncio.Transport, peer: Peer) -> None:
         self._host = host
         self._limits = host.limits
         self._transport = transport
@@ -30,12 +30,12 @@ class Http1Connection(asyncio.Protocol):
         self._is_ending = False
         self._moved = 0
         self._answered = 0
-        self._patience = Patience(host.loop, host.limits, self._waits, self._progress, transport.abort)
+        self._idle_timeout = StallTimeout(host.loop, host.limits, self._waits, self._progress, transport.abort)
 
     # --- the transport ----------------------------------------------------------------------------------------------
     def data_received(self, data: bytes) -> None:
         self._moved += len(data)
-        self._patience.look_later()
+        self._idle_timeout.schedule_check()
         self._protocol.receive_data(data)
         self._advance()
 
@@ -47,7 +47,7 @@ class Http1Connection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Cancel the pending request and release its resources."""
-        self._patience.end()
+        self._idle_timeout.end()
         self._free()
         if self._task is not None:
             self._task.cancel()

@@ -23,7 +23,7 @@ from elanus.http.calls import ConnectionCalls
 from elanus.http.flow_control import Sender
 from elanus.http.frames import Code, ConnectionFault, StreamFault, frame
 from elanus.http.headers import HeaderError, HeaderReader, Headers, HeadersTooLargeError
-from elanus.http.idle_timeout import Patience
+from elanus.http.idle_timeout import StallTimeout
 from elanus.http.limits import (
     CONNECTION_WINDOW_BYTES,
     CONTINUATIONS_MAX,
@@ -33,7 +33,7 @@ from elanus.http.limits import (
     ROUND_TRIP_S_MAX,
     STREAM_WINDOW_BYTES,
 )
-from elanus.http.server_state import Host
+from elanus.http.server_state import ServerState
 from elanus.http.stream import Exchange
 
 _CONTROL_BACKLOG_BYTES_MAX: Final = 1024 * 1024
@@ -49,7 +49,7 @@ _NO_MEMORY: Final = "too many requests are being received at once: try again"
 class Http2Connection(asyncio.Protocol):
     """An HTTP/2 connection, created once the client preface has been read."""
 
-    def __init__(self, host: Host, transport: asyncio.Transport, peer: Peer) -> None:
+    def __init__(self, host: ServerState, transport: asyncio.Transport, peer: Peer) -> None:
         self._host = host
         self._limits = host.limits
         self._transport = transport
@@ -79,8 +79,8 @@ class Http2Connection(asyncio.Protocol):
         self._timers: list[asyncio.TimerHandle] = []
         self._body_bytes = 0
         """The total body bytes received."""
-        self._patience = Patience(host.loop, host.limits, self._waits, self._progress, transport.abort)
-        transport.write(frames.greeting(host.limits))
+        self._idle_timeout = StallTimeout(host.loop, host.limits, self._waits, self._progress, transport.abort)
+        transport.write(frames.server_preface(host.limits))
 
     # --- the transport ----------------------------------------------------------------------------------------------
     def data_received(self, data: bytes) -> None:
@@ -90,18 +90,18 @@ class Http2Connection(asyncio.Protocol):
         try:
             self._take(data)
         except ConnectionFault as fault:
-            self._sender.write(frames.going_away(min(self._last, self._last_accepted), fault.code, fault.reason))
+            self._sender.write(frames.goaway_frame(min(self._last, self._last_accepted), fault.code, fault.reason))
             self._sender.release()
             self._transport.close()
             self._host.loop.call_later(_CLOSE_S_MAX, self._transport.abort)
             return
         self._sender.release()
-        self._patience.look_later()
+        self._idle_timeout.schedule_check()
         self._close_when_done()
 
     def connection_lost(self, error: Exception | None) -> None:
         """Abandon all requests and release their resources."""
-        self._patience.end()
+        self._idle_timeout.end()
         self._is_closing = True
         for timer in self._timers:
             timer.cancel()
@@ -123,7 +123,7 @@ class Http2Connection(asyncio.Protocol):
         """Start a graceful shutdown: send GOAWAY and finish the requests already sent."""
         if not self._is_ending:
             self._is_ending = True
-            notice = frames.going_away(frames.NUMBER_MAX, Code.NO_ERROR)
+            notice = frames.goaway_frame(frames.NUMBER_MAX, Code.NO_ERROR)
             self._sender.write(notice + frame(frames.PING, 0, 0, _FAREWELL))
             self._timers.append(self._host.loop.call_later(ROUND_TRIP_S_MAX, self._stop_accepting))
             self._timers.append(self._host.loop.call_later(self._limits.end_s_max, self.cut))
@@ -132,7 +132,7 @@ class Http2Connection(asyncio.Protocol):
         """Send the final GOAWAY, because the peer has seen the first one or has had the time to."""
         if self._last_accepted == frames.NUMBER_MAX and not self._transport.is_closing():
             self._last_accepted = min(self._last, frames.NUMBER_MAX - 1)
-            self._sender.write(frames.going_away(self._last, Code.NO_ERROR))
+            self._sender.write(frames.goaway_frame(self._last, Code.NO_ERROR))
             self._ended()
 
     def cut(self) -> None:
@@ -432,7 +432,7 @@ class Http2Connection(asyncio.Protocol):
             self._count_idle()
         if flags & frames.END_STREAM:
             self._complete(exchange)
-        elif self._has_room(exchange):
+        elif self._admit_body(exchange):
             if exchange.is_bidirectional and not self._calls.answer_received(exchange):
                 self._stop_receiving(exchange)
             elif exchange.received >= STREAM_WINDOW_BYTES // 2:
@@ -443,10 +443,10 @@ class Http2Connection(asyncio.Protocol):
         """Dispatch a fully received request."""
         if exchange.expected_bytes not in (-1, exchange.body_bytes):
             raise StreamFault(exchange.number, Code.PROTOCOL)
-        if self._has_room(exchange):
+        if self._admit_body(exchange):
             self._calls.begin(exchange)
 
-    def _has_room(self, exchange: Exchange) -> bool:
+    def _admit_body(self, exchange: Exchange) -> bool:
         """Reject the request if its actual or declared body is too large or the buffers are full; else return True."""
         size, size_max = exchange.announced_bytes(), self._limits.request_bytes_max
         if size > size_max:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from elanus.http.limits import HttpLimits
 
 
-class Patience:
+class StallTimeout:
     """Periodically checks an active connection, and aborts it if two checks find it waiting with almost no progress.
 
     So a connection is never aborted before `silence_s_max`, nor much later than twice that.
@@ -32,7 +32,7 @@ class Patience:
         self._before: tuple[int, int] | None = None
         """The progress at the last check that found the server waiting."""
 
-    def look_later(self) -> None:
+    def schedule_check(self) -> None:
         """Schedule a check, because the connection is active."""
         if self._timer is None:
             self._timer = self._loop.call_later(self._limits.silence_s_max, self._look)
@@ -52,4 +52,4 @@ class Patience:
             self._cut()
             return
         self._before = now
-        self.look_later()
+        self.schedule_check()

@@ -11,13 +11,13 @@ from elanus.http.frames import PREFACE
 from elanus.http.http1 import Http1Connection
 from elanus.http.http2 import Http2Connection
 from elanus.http.limits import GREETING_S_MAX
-from elanus.http.server_state import Host
+from elanus.http.server_state import ServerState
 
 
-class Greeting(asyncio.Protocol):
+class ProtocolDetector(asyncio.Protocol):
     """The initial protocol of a connection, which hands it over to `Http2Connection` or `Http1Connection`."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: ServerState) -> None:
         self._host = host
         self._data = b""
 

@@ -10,8 +10,8 @@ from typing import Any, Final, cast
 
 from elanus.http.application import Site
 from elanus.http.limits import HttpLimits
-from elanus.http.protocol_detection import Greeting
-from elanus.http.server_state import Host
+from elanus.http.protocol_detection import ProtocolDetector
+from elanus.http.server_state import ServerState
 from elanus.http.tls import TlsTransport
 
 BACKLOG: Final = 1024
@@ -26,10 +26,10 @@ class Server:
     def __init__(
         self, site: Site, *, report: Callable[[BaseException], None], limits: HttpLimits | None = None
     ) -> None:
-        self._host = Host(site, limits or HttpLimits(), report)
+        self._host = ServerState(site, limits or HttpLimits(), report)
         self._listening: list[asyncio.Server] = []
 
-    def tell_time(self, now_s: Callable[[], float]) -> None:
+    def set_clock(self, now_s: Callable[[], float]) -> None:
         """Set the clock, in seconds since 1970, for the `date` header of plain responses."""
         self._host.now_s = now_s
 
@@ -71,7 +71,7 @@ class Server:
         host = self._host
         if len(host.connections) >= host.connections_max:
             return _Full()
-        return Greeting(host) if tls is None else TlsTransport(host, tls(), Greeting(host))
+        return ProtocolDetector(host) if tls is None else TlsTransport(host, tls(), ProtocolDetector(host))
 
     async def stop(self, grace_s: float) -> None:
         """Stop accepting connections, let requests in flight finish within `grace_s`, then abort the rest."""
@@ -83,10 +83,10 @@ class Server:
             connection.retire()
         end_s = host.loop.time() + grace_s
         while (host.connections or host.left) and host.loop.time() < end_s:
-            await _moment(host.loop)
+            await _short_sleep(host.loop)
         for connection in tuple(host.connections):
             connection.cut()
-        await _moment(host.loop)
+        await _short_sleep(host.loop)
 
 
 class _Full(asyncio.Protocol):
@@ -97,7 +97,7 @@ class _Full(asyncio.Protocol):
         cast("asyncio.Transport", transport).abort()
 
 
-async def _moment(loop: asyncio.AbstractEventLoop) -> None:
+async def _short_sleep(loop: asyncio.AbstractEventLoop) -> None:
     """Sleep for 10 ms."""
     over: asyncio.Future[None] = loop.create_future()
     loop.call_later(0.01, over.set_result, None)

@@ -31,7 +31,7 @@ class Connection(Protocol):
         ...
 
 
-class Host:
+class ServerState:
     """The shared state of a server. Create it on the event loop."""
 
     def __init__(self, site: Site, limits: HttpLimits, report: Callable[[BaseException], None]) -> None:
@@ -43,7 +43,7 @@ class Host:
         self.usage = Usage()
         self.connections: dict[Connection, asyncio.TimerHandle | None] = {}
         """Open connections, each with the timer that retires it at its maximum age."""
-        self.connections_max = limits.connections_max or _room_for_connections()
+        self.connections_max = limits.connections_max or _default_connection_limit()
         self.left: set[asyncio.Task[Any]] = set()
         """Calls that keep running after their client has gone."""
         self.age_s_max: Callable[[], float] | None = None
@@ -66,6 +66,6 @@ class Host:
         return (*response.headers, *length, *date)
 
 
-def _room_for_connections() -> int:
+def _default_connection_limit() -> int:
     open_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return sys.maxsize if open_max == resource.RLIM_INFINITY else int(CONNECTIONS_SHARE * open_max)

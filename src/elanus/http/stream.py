@@ -7,7 +7,7 @@ from typing import Final
 
 from elanus.http import grpc
 from elanus.http.application import Method, Peer
-from elanus.http.flow_control import Outgoing
+from elanus.http.flow_control import OutgoingResponse
 from elanus.http.headers import Headers
 
 _PSEUDO: Final = frozenset((b":method", b":path", b":scheme", b":authority"))
@@ -19,7 +19,7 @@ _plain_names: set[bytes] = set()
 """A cache of header names that are valid and that the server does not interpret."""
 
 
-class Exchange(Outgoing):
+class Exchange(OutgoingResponse):
     """The state of one request and its response. gRPC methods see it as their `GrpcCall`."""
 
     __slots__ = (

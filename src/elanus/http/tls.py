@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any, Final, cast
 
 from elanus.http.limits import GREETING_S_MAX
-from elanus.http.server_state import Host
+from elanus.http.server_state import ServerState
 
 FAREWELL_S_MAX: Final = 2.0
 """How long a rejected client has to read the reason."""
@@ -49,7 +49,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
     `above` is told of the connection once the handshake is complete.
     """
 
-    def __init__(self, host: Host, context: ssl.SSLContext, above: asyncio.Protocol) -> None:
+    def __init__(self, host: ServerState, context: ssl.SSLContext, above: asyncio.Protocol) -> None:
         super().__init__()
         self._host = host
         self._above = above

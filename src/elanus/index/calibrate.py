@@ -81,16 +81,18 @@ class Sample:
     truths: Mapping[int, Rows]
 
 
-def sampled(queries: np.ndarray, own: Rows, search: Callable[[np.ndarray, int], BestRows], row_count: int) -> Sample:
+def build_sample(
+    queries: np.ndarray, own: Rows, search: Callable[[np.ndarray, int], BestRows], row_count: int
+) -> Sample:
     """Compute the ground truth for these queries. `search(queries, k)` must be exact."""
     ranks = [rank for rank in RANKS if rank < row_count]
     if not ranks:
         return Sample(queries, own, {})
-    truth = others(search(queries, ranks[-1] + 1).rows, own)
+    truth = without_own_row(search(queries, ranks[-1] + 1).rows, own)
     return Sample(queries, own, {rank: truth[:, :rank] for rank in ranks})
 
 
-def others(found: Rows, own: Rows) -> Rows:
+def without_own_row(found: Rows, own: Rows) -> Rows:
     """Remove `own` from each line of `found` (q, n + 1), or the last entry if it is absent. Returns shape (q, n)."""
     left_out = (found == own[:, None]) & (own >= 0)[:, None]
     left_out[~left_out.any(axis=1), -1] = True
@@ -102,10 +104,10 @@ def recall(found: Rows, truth: Rows) -> float:
     """Return the fraction of the true rows (q, k) that appear in `found` (q, any), ignoring padding."""
     real = truth >= 0
     wanted = int(real.sum())
-    return 1.0 if wanted == 0 else int((_places(found, truth) < found.shape[1])[real].sum()) / wanted
+    return 1.0 if wanted == 0 else int((_ranks_of_truth(found, truth) < found.shape[1])[real].sum()) / wanted
 
 
-def _places(found: Rows, truth: Rows) -> Rows:
+def _ranks_of_truth(found: Rows, truth: Rows) -> Rows:
     """Return the rank of each true row within `found`, or the width of `found` if it is missing."""
     width = found.shape[1]
     stands = np.full(int(max(found.max(initial=0), truth.max(initial=0))) + 2, width, np.int32)
@@ -137,7 +139,7 @@ def sample_dense(vectors: Floats, metric: Metric) -> Sample:
     def exactly(queries: np.ndarray, k: int) -> BestRows:
         return search_exact(column, queries, k, metric)
 
-    return sampled(queries, np.concatenate((rows, np.full(len(rows), -1))), exactly, len(vectors))
+    return build_sample(queries, np.concatenate((rows, np.full(len(rows), -1))), exactly, len(vectors))
 
 
 def in_threads(search: Search, threads: int) -> Search:
@@ -179,7 +181,7 @@ def calibrate(
         if found is None or found.shape[1] <= k or not (is_shared or found.shape[1] == k + 1):
             with threads_set(LONG_WORK.share(thread_limit())):
                 answers[effort] = found = search(sample.queries, k + 1, effort).rows
-        return others(found[:, : k + 1], sample.own)
+        return without_own_row(found[:, : k + 1], sample.own)
 
     points = []
     for rank in sorted(sample.truths, reverse=True):
@@ -189,12 +191,12 @@ def calibrate(
         if width > coded_rows > 0:
             points.append(Effort(rank, steps[-1], width))
             continue
-        effort = _enough(steps, partial(_surely_found, asked, width, truth, sample.own))
+        effort = _lowest_sufficient_effort(steps, partial(_recall_lower_bound, asked, width, truth, sample.own))
         points.append(Effort(rank, effort, width if coded_rows else 0))
     return tuple(reversed(points))
 
 
-def _surely_found(asked: Callable[[int, int], Rows], width: int, truth: Rows, own: Rows, effort: int) -> float:
+def _recall_lower_bound(asked: Callable[[int, int], Rows], width: int, truth: Rows, own: Rows, effort: int) -> float:
     """Return the recall of the harder kind of query, minus one standard error.
 
     If a few queries miss everything, as with IVF, the sample is less certain than if all queries miss a little.
@@ -203,12 +205,12 @@ def _surely_found(asked: Callable[[int, int], Rows], width: int, truth: Rows, ow
     worst = 1.0
     for kind in (own >= 0, own < 0):
         if kind.any():
-            shares = (_places(found[kind], truth[kind]) < found.shape[1]).mean(axis=1)
+            shares = (_ranks_of_truth(found[kind], truth[kind]) < found.shape[1]).mean(axis=1)
             worst = min(worst, float(shares.mean() - shares.std() / math.sqrt(len(shares))))
     return worst
 
 
-def _enough(steps: Sequence[int], measured: Callable[[int], float]) -> int:
+def _lowest_sufficient_effort(steps: Sequence[int], measured: Callable[[int], float]) -> int:
     """Return the lowest effort that reaches `RECALL`, interpolated between steps, or the last step if none does."""
     before, reached_before = steps[0], 0.0
     for step in steps:
@@ -232,7 +234,7 @@ def _width(asked: Callable[[int, int], Rows], truth: Rows, efforts: Sequence[int
         widest, effort = widths[at], min(row_count, efforts[at * (len(efforts) - 1) // last])
         if effort < widest and at < last:
             continue
-        places = _places(asked(widest, effort), truth)
+        places = _ranks_of_truth(asked(widest, effort), truth)
         enough = (width for width in widths if width <= widest and float((places < width).mean()) >= WIDTH_RECALL)
         if (found := next(enough, None)) is not None:
             return found
@@ -241,7 +243,7 @@ def _width(asked: Callable[[int, int], Rows], truth: Rows, efforts: Sequence[int
 
 def effort_for(points: Sequence[Effort], rank: int, fallback: float) -> float:
     """Interpolate the effort for `rank` by a power law through the points; without points use `fallback * rank`."""
-    return _between([(point.rank, point.value) for point in points], rank) if points else fallback * rank
+    return _interpolate([(point.rank, point.value) for point in points], rank) if points else fallback * rank
 
 
 def candidates_for(points: Sequence[Effort], rank: int, row_count: int) -> int:
@@ -254,11 +256,11 @@ def candidates_for(points: Sequence[Effort], rank: int, row_count: int) -> int:
     around = next((point for point in points if rank <= point.rank), points[-1])
     if around.candidates > row_count:
         return row_count + 1
-    wanted = _between([(point.rank, point.candidates) for point in points], rank)
+    wanted = _interpolate([(point.rank, point.candidates) for point in points], rank)
     return min(row_count, max(rank, math.ceil(wanted)))
 
 
-def _between(points: Sequence[tuple[int, int]], rank: int) -> float:
+def _interpolate(points: Sequence[tuple[int, int]], rank: int) -> float:
     """Interpolate by a power law between the two points around `rank`, or extrapolate from the nearest two."""
     if len(points) == 1 or rank <= points[0][0]:
         return points[0][1] * max(1.0, rank / points[0][0])

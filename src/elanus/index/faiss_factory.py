@@ -42,7 +42,7 @@ _NAMES: Final[Mapping[str, IndexType]] = {
 """Factory string patterns. Their named groups are build parameters of the type."""
 
 
-class FaissNamed(Declaration):
+class FaissFactoryIndex(Declaration):
     """The FAISS index type."""
 
     name = "FAISS"
@@ -53,7 +53,7 @@ class FaissNamed(Declaration):
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
         """Validate the definition and its parameter ranges as the type that the factory string maps to."""
         super().check_field(params, field)
-        kind, given = _meant(params)
+        kind, given = _parse_factory_string(params)
         for one in kind.build_parameters:
             if one.name in given:
                 one.parse(given[one.name])
@@ -61,11 +61,11 @@ class FaissNamed(Declaration):
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
         """Resolve to the type that the factory string maps to."""
-        kind, given = _meant(params)
+        kind, given = _parse_factory_string(params)
         return kind.resolve(given, field)
 
 
-def _meant(params: Mapping[str, str]) -> tuple[IndexType, dict[str, str]]:
+def _parse_factory_string(params: Mapping[str, str]) -> tuple[IndexType, dict[str, str]]:
     name = params.get(NAME_KEY, "")
     if not name:
         raise IndexParameterError(f"param '{NAME_KEY}' not exist in json")

@@ -89,25 +89,29 @@ def write(index: Any, trailer: Trailer) -> Sequence[memoryview]:
     """Serialize a faiss index and return the file as consecutive buffers."""
     faiss = library()
     is_binary = isinstance(index, faiss.IndexBinary)
-    return write_parts(_written(faiss.write_index_binary if is_binary else faiss.write_index, index), trailer)
+    return write_parts(
+        _serialize_in_chunks(faiss.write_index_binary if is_binary else faiss.write_index, index), trailer
+    )
 
 
-def write_over(graph: Any, vectors: Floats, trailer: Trailer) -> Sequence[memoryview]:
+def write_graph_with_vectors(graph: Any, vectors: Floats, trailer: Trailer) -> Sequence[memoryview]:
     """Serialize a faiss graph with `vectors` as its storage, replacing its current storage.
 
     The vectors are not copied: the returned buffers are views of them.
     """
     faiss = library()
-    pieces = _written(faiss.write_index, graph, faiss.IO_FLAG_SKIP_STORAGE)
+    pieces = _serialize_in_chunks(faiss.write_index, graph, faiss.IO_FLAG_SKIP_STORAGE)
     # faiss writes a marker in place of the skipped storage, and it may span two chunks.
     links = [*pieces[:-2], memoryview(b"".join(pieces[-2:]))[:-_MARK_BYTES]]
     links[0] = links[0][len(_GRAPH_OVER_FLOATS) :]
     return write_parts([memoryview(_GRAPH_OVER_FLOATS), *links, *_flat(vectors, graph.metric_type)], trailer)
 
 
-def write_beside(codes: Any, vectors: Floats, trailer: Trailer) -> Sequence[memoryview]:
+def write_with_refine_vectors(codes: Any, vectors: Floats, trailer: Trailer) -> Sequence[memoryview]:
     """Serialize a quantized faiss index followed by a flat index of `vectors`, which are not copied."""
-    return write_parts([*_written(library().write_index, codes), *_flat(vectors, codes.metric_type)], trailer)
+    return write_parts(
+        [*_serialize_in_chunks(library().write_index, codes), *_flat(vectors, codes.metric_type)], trailer
+    )
 
 
 def _flat(vectors: Floats, metric: int) -> list[memoryview]:
@@ -119,7 +123,7 @@ def _flat(vectors: Floats, metric: int) -> list[memoryview]:
     return [head.data, vectors.reshape(-1).view(np.uint8).data]
 
 
-def _written(write_index: Callable[..., None], index: Any, *flags: int) -> list[memoryview]:
+def _serialize_in_chunks(write_index: Callable[..., None], index: Any, *flags: int) -> list[memoryview]:
     """Collect faiss's output in chunks. Serializing into one buffer would take up to three times its size."""
     faiss = library()
     pieces: list[memoryview] = []
@@ -156,7 +160,7 @@ def write_arrays(
     return write_parts(body, msgspec.structs.replace(trailer, sections=sections), magic)
 
 
-def write_around(
+def write_nested(
     inner: Sequence[memoryview], arrays: Mapping[str, npt.NDArray[Any]], trailer: Trailer
 ) -> Sequence[memoryview]:
     """Serialize an index that wraps another: the inner file, then its own arrays."""
@@ -166,8 +170,8 @@ def write_around(
     return [*inner, memoryview(bytes(-size % ALIGNMENT)), *write_arrays(arrays, trailer)]
 
 
-def split_around(data: memoryview, trailer: Trailer) -> tuple[memoryview, memoryview]:
-    """Split a file from `write_around` into the inner file and the array area."""
+def split_nested(data: memoryview, trailer: Trailer) -> tuple[memoryview, memoryview]:
+    """Split a file from `write_nested` into the inner file and the array area."""
     size = int(trailer.params[INNER_BYTES])
     return data[:size], data[size + -size % ALIGNMENT :]
 
@@ -222,8 +226,9 @@ def map_faiss(data: memoryview, is_binary: bool = False) -> tuple[Any, object]:
     return read(reader, faiss.IO_FLAG_MMAP_IFC), (view, reader)
 
 
-def map_beside(data: memoryview) -> tuple[Any, object]:
-    """Map a file from `write_beside` like `map_faiss`, as an index that refines quantized hits by the raw vectors."""
+def map_with_refine_vectors(data: memoryview) -> tuple[Any, object]:
+    """Map a file from `write_with_refine_vectors` like `map_faiss`, as an index that refines quantized hits by the raw
+    vectors."""
     faiss = library()
     reader, view = _reader(data)
     codes, vectors = (faiss.read_index(reader, faiss.IO_FLAG_MMAP_IFC) for _ in range(2))

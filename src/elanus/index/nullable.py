@@ -24,8 +24,8 @@ from elanus.index.contract import (
     SearchParams,
     VectorIndex,
 )
-from elanus.index.file import INNER_BYTES, Trailer, read_array, read_trailer, split_around, write_around
-from elanus.index.scan.brute_force import empty_answer
+from elanus.index.file import INNER_BYTES, Trailer, read_array, read_trailer, split_nested, write_nested
+from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.vectors import OwnVectors
 from elanus.model.types import Metric
 
@@ -34,7 +34,7 @@ MOVED_ROWS: Final = 4096
 """Vectors moved at a time when compacting in place."""
 
 
-def build_given(
+def build_nullable(
     kind: FileIndexType, resolved: ResolvedIndex, vectors: Any, given: Bools, threads: int
 ) -> Sequence[memoryview]:
     """Build the index file over the rows of `vectors` where `given` is true."""
@@ -43,7 +43,7 @@ def build_given(
         rows, vectors = np.zeros(1, np.int64), np.zeros_like(vectors[:1])
     inner = kind.build(resolved, _moved(vectors, rows) if isinstance(vectors, OwnVectors) else vectors[rows], threads)
     metric = resolved.metric or Metric.COSINE
-    return write_around(inner, {GIVEN: rows}, Trailer(resolved.index_type, metric, len(given), vectors.shape[1]))
+    return write_nested(inner, {GIVEN: rows}, Trailer(resolved.index_type, metric, len(given), vectors.shape[1]))
 
 
 def _moved(vectors: OwnVectors, rows: Rows) -> OwnVectors:
@@ -54,18 +54,18 @@ def _moved(vectors: OwnVectors, rows: Rows) -> OwnVectors:
     return vectors[: len(rows)].view(OwnVectors)
 
 
-def is_of_given(trailer: Trailer) -> bool:
-    """Return whether the file was made by `build_given`."""
+def is_nullable_index(trailer: Trailer) -> bool:
+    """Return whether the file was made by `build_nullable`."""
     return INNER_BYTES in trailer.params and GIVEN in trailer.sections
 
 
-class GivenIndex:
+class NullableIndex:
     """A memory-mapped index over the non-null rows of a column."""
 
     def __init__(self, data: memoryview, open_inner: Callable[[memoryview], VectorIndex]) -> None:
         """`open_inner` opens the inner index, whose file is at the start of `data`."""
         trailer = read_trailer(data)
-        inner, arrays = split_around(data, trailer)
+        inner, arrays = split_nested(data, trailer)
         self._inner = open_inner(inner)
         # Copied, so that an index loaded onto the heap does not keep the mapping alive.
         self._rows: Rows = read_array(arrays, trailer, GIVEN).copy()
@@ -78,7 +78,7 @@ class GivenIndex:
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the inner index and map its hits back to row numbers."""
-        answer = empty_answer(len(queries), k, self.metric)
+        answer = empty_best_rows(len(queries), k, self.metric)
         kept = None if mask is None else RowMask.of(mask.keep[self._rows])
         count = min(self._among_given(k) if kept is None else k, self._inner.row_count)
         found = self._inner.search(queries, count, kept, params)

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from elanus.base.parse_int import whole_number
+from elanus.base.parse_int import parse_int64
 from elanus.index.errors import IndexParameterError, SearchParameterError
 
 INT32_MAX: Final = 2**31 - 1
@@ -34,7 +34,7 @@ class IntegerParameter(msgspec.Struct, frozen=True, tag="integer"):
             raise IndexParameterError(f"invalid integer value, key: '{self.name}', value: '{text}': invalid parameter")
         if not INTEGER.fullmatch(text):
             raise IndexParameterError(f"wrong data type in json, key: '{self.name}', value: '{text}'")
-        value = whole_number(text.removeprefix("+"))
+        value = parse_int64(text.removeprefix("+"))
         if value is None or not self.low <= value <= self.high:
             raise IndexParameterError(self._out_of_range(text if value is None else value))
         return value

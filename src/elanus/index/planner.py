@@ -41,7 +41,7 @@ from elanus.index.scan.brute_force import (
     best_among,
     best_of,
     cost_us,
-    empty_answer,
+    empty_best_rows,
     pairs_cost_us,
     score_all,
     search_exact,
@@ -92,7 +92,7 @@ SearchRequest: TypeAlias = VectorSearch
 """An alias of `VectorSearch` that index plug-ins may use."""
 
 
-class Planned(NamedTuple):
+class VectorSearchPlan(NamedTuple):
     """A search plan: its estimated microseconds on one core, and a function that runs it on any thread.
 
     The plan is valid for any search that differs only in its query vectors and has the same number of them.
@@ -110,12 +110,12 @@ def search_planned(
     If `index` is None the search uses brute force; otherwise the index must cover all of `vectors`. With a `radius`
     parameter only rows within the range are hits, so results may be short.
     """
-    return planned(index, vectors, request, mask).run(request)
+    return plan_vector_search(index, vectors, request, mask).run(request)
 
 
-def planned(
+def plan_vector_search(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None = None
-) -> Planned:
+) -> VectorSearchPlan:
     """Plan `search_planned` without running it, so that the caller can choose a thread by its cost."""
     if index is not None:
         check(
@@ -126,25 +126,25 @@ def planned(
     if request.params.get(EXACT) and not isinstance(index, CompleteIndex):
         index = None
     if index is None and not isinstance(vectors, Vectors):
-        return Planned(scored_cost_us(vectors, request.queries), partial(_search_column, vectors, mask))
+        return VectorSearchPlan(scored_cost_us(vectors, request.queries), partial(_search_column, vectors, mask))
     if mask is not None:
         check(len(mask.keep) == len(vectors), "the mask and the vectors differ in length")
         mask = None if mask.count == len(vectors) else mask
     if isinstance(index, CompleteIndex):
-        return Planned(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
-    best = _planned_best(index, vectors, request, mask, codes)
+        return VectorSearchPlan(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
+    best = _plan_top_k(index, vectors, request, mask, codes)
     if "radius" not in request.params:
         return best
     if "range_filter" not in request.params:
-        return Planned(best.cost_us, partial(_search_radius, best))
-    return Planned(best.cost_us, partial(_search_ring, index, vectors, mask))
+        return VectorSearchPlan(best.cost_us, partial(_search_radius, best))
+    return VectorSearchPlan(best.cost_us, partial(_search_ring, index, vectors, mask))
 
 
 def estimate_us(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None = None
 ) -> float:
     """Estimate the microseconds of `search_planned` on one core, for callers that do not need the plan."""
-    return planned(index, vectors, request, mask).cost_us
+    return plan_vector_search(index, vectors, request, mask).cost_us
 
 
 def _search_complete(index: VectorIndex, mask: RowMask | None, request: VectorSearch) -> BestRows:
@@ -161,43 +161,43 @@ def _search_column(vectors: ScoredVectors, mask: RowMask | None, request: Vector
 # --- top k ----------------------------------------------------------------------------------------------------------
 
 
-def _planned_best(
+def _plan_top_k(
     index: VectorIndex | None,
     vectors: Vectors | ScoredVectors,
     request: VectorSearch,
     mask: RowMask | None,
     codes: ByteCodes | None,
-) -> Planned:
+) -> VectorSearchPlan:
     """Plan a top-k search, ignoring any range: with the index, or with a scan if that is cheaper."""
-    found = _planned_walk(index, vectors, request, mask, codes)
-    return _planned_scan(vectors, request, mask, codes) if found is None else found
+    found = _plan_index_search(index, vectors, request, mask, codes)
+    return _plan_scan(vectors, request, mask, codes) if found is None else found
 
 
-def _planned_walk(
+def _plan_index_search(
     index: VectorIndex | None,
     vectors: Vectors | ScoredVectors,
     request: VectorSearch,
     mask: RowMask | None,
     codes: ByteCodes | None,
-) -> Planned | None:
+) -> VectorSearchPlan | None:
     """Plan a search with the index; return None if scanning the passing rows is cheaper."""
     passing = len(vectors) if mask is None else mask.count
     if index is None or passing <= request.k:
         return None
     reach, count = _first_reach(index, request, mask), len(request.queries)
     index_us = _index_us(index, vectors, request, reach)
-    if count > 1 and _goes_alone(index, request, mask):
-        scan_us = count * _planned_scan(vectors, replace(request, queries=request.queries[:1]), mask, codes).cost_us
+    if count > 1 and _plans_per_query(index, request, mask):
+        scan_us = count * _plan_scan(vectors, replace(request, queries=request.queries[:1]), mask, codes).cost_us
     else:
-        scan_us = _planned_scan(vectors, request, mask, codes).cost_us
+        scan_us = _plan_scan(vectors, request, mask, codes).cost_us
     if index_us >= scan_us:
         return None
     if mask is None:
-        return Planned(index_us, partial(_search_whole, index, vectors))
-    return Planned(index_us, partial(_search_filtered, index, vectors, mask, reach))
+        return VectorSearchPlan(index_us, partial(_search_whole, index, vectors))
+    return VectorSearchPlan(index_us, partial(_search_filtered, index, vectors, mask, reach))
 
 
-def _goes_alone(index: VectorIndex, request: VectorSearch, mask: RowMask | None) -> bool:
+def _plans_per_query(index: VectorIndex, request: VectorSearch, mask: RowMask | None) -> bool:
     """Return whether each query of a batch must get the plan that it would get alone.
 
     A batched scan is far cheaper per query. But a user who sets search parameters has usually measured recall with
@@ -207,17 +207,17 @@ def _goes_alone(index: VectorIndex, request: VectorSearch, mask: RowMask | None)
     return takes_effort and _is_nearly_all(mask)
 
 
-def _planned_scan(
+def _plan_scan(
     vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None, codes: ByteCodes | None
-) -> Planned:
+) -> VectorSearchPlan:
     """Plan a scan of all passing rows, over the index's SQ8 codes or over the raw vectors."""
     exact_us = _exact_us(vectors, request, mask)
     passing = len(vectors) if mask is None else mask.count
     if codes is not None and isinstance(vectors, Vectors) and passing > request.k:
         coded_us = len(request.queries) * coded_cost_us(codes, vectors, request.k)
         if coded_us < exact_us:
-            return Planned(coded_us, partial(_search_coded, codes, vectors, mask))
-    return Planned(exact_us, partial(_exact, vectors, mask))
+            return VectorSearchPlan(coded_us, partial(_search_coded, codes, vectors, mask))
+    return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
 
 
 def _search_coded(codes: ByteCodes, vectors: Vectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
@@ -231,7 +231,7 @@ def _search_whole(index: VectorIndex, vectors: Vectors | ScoredVectors, request:
     found = nearest(index, vectors, request, request.k, request.params)
     if not found.is_full:
         _answer_exactly(found, np.flatnonzero(found.rows[:, -1] < 0), vectors, request, None)
-    return _ties_ordered(found, request.metric)
+    return _order_ties(found, request.metric)
 
 
 def _exact(vectors: Vectors | ScoredVectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
@@ -255,21 +255,29 @@ def nearest(
 
 
 def _search_filtered(
-    index: VectorIndex, vectors: Vectors | ScoredVectors, mask: RowMask, reach: _Reach, request: VectorSearch
+    index: VectorIndex,
+    vectors: Vectors | ScoredVectors,
+    mask: RowMask,
+    reach: _PostFilterAttempt,
+    request: VectorSearch,
 ) -> BestRows:
     step = max(1, WIDTH_ENTRIES_MAX // reach.width)
     if len(request.queries) <= step:
-        return _search_around(index, vectors, request, mask, reach)
+        return _post_filter(index, vectors, request, mask, reach)
     blocks = [request.queries[start : start + step] for start in range(0, len(request.queries), step)]
-    parts = [_search_around(index, vectors, replace(request, queries=block), mask, reach) for block in blocks]
+    parts = [_post_filter(index, vectors, replace(request, queries=block), mask, reach) for block in blocks]
     return BestRows(np.concatenate([part.scores for part in parts]), np.concatenate([part.rows for part in parts]))
 
 
-def _search_around(
-    index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask, reach: _Reach
+def _post_filter(
+    index: VectorIndex,
+    vectors: Vectors | ScoredVectors,
+    request: VectorSearch,
+    mask: RowMask,
+    reach: _PostFilterAttempt,
 ) -> BestRows:
     """Post-filter each query's nearest rows. Widen the search for queries with too few, then use brute force."""
-    answer = empty_answer(len(request.queries), request.k, request.metric)
+    answer = empty_best_rows(len(request.queries), request.k, request.metric)
     left, pending = request, np.arange(len(request.queries))
     for _ in range(ATTEMPTS_MAX):
         near = nearest(index, vectors, left, reach.width, reach.params)
@@ -279,14 +287,14 @@ def _search_around(
         _take_first(answer, pending[done], BestRows(near.scores[done], near.rows[done]), kept[done])
         pending = pending[~done]
         if not len(pending):
-            return _ties_ordered(answer, request.metric)
+            return _order_ties(answer, request.metric)
         left = replace(request, queries=request.queries[pending])
         reach = _wider(index, request, reach, float(counts[~done].mean()))
         is_dearer = _index_us(index, vectors, left, reach) >= _exact_us(vectors, left, mask)
         if is_dearer or len(pending) * reach.width > 2 * WIDTH_ENTRIES_MAX:
             break
     _answer_exactly(answer, pending, vectors, request, mask)
-    return _ties_ordered(answer, request.metric)
+    return _order_ties(answer, request.metric)
 
 
 def _take_first(answer: BestRows, places: Rows, near: BestRows, kept: Bools) -> None:
@@ -309,7 +317,7 @@ def _answer_exactly(
     answer.rows[places] = found.rows
 
 
-def _ties_ordered(found: BestRows, metric: Metric) -> BestRows:
+def _order_ties(found: BestRows, metric: Metric) -> BestRows:
     """Order equal scores by row; indexes return them in visit order."""
     if found.scores.size <= FEW_SCORES and len(set(found.scores.ravel().tolist())) == found.scores.size:
         return found
@@ -325,7 +333,7 @@ def _ties_ordered(found: BestRows, metric: Metric) -> BestRows:
 # --- costs ----------------------------------------------------------------------------------------------------------
 
 
-class _Reach(NamedTuple):
+class _PostFilterAttempt(NamedTuple):
     """One post-filtering attempt: fetch the `width` nearest rows with `params`.
 
     The parameters are calibrated for the average number of rows needed for k to pass; if not `is_calibrated`, they are
@@ -338,15 +346,15 @@ class _Reach(NamedTuple):
     is_calibrated: bool = True
 
 
-def _first_reach(index: VectorIndex, request: VectorSearch, mask: RowMask | None) -> _Reach:
+def _first_reach(index: VectorIndex, request: VectorSearch, mask: RowMask | None) -> _PostFilterAttempt:
     """Choose the first attempt, assuming that the mask is independent of the query."""
     k, params = request.k, request.params
     if mask is None:
-        return _Reach(k, params, is_calibrated=False)
+        return _PostFilterAttempt(k, params, is_calibrated=False)
     share = max(mask.count, 1) / len(mask.keep)
     if _is_nearly_all(mask):
-        return _Reach(_width(k, share), params, is_calibrated=False)
-    return _Reach(_width(k, share), index.params_for(k, math.ceil(k / share), params))
+        return _PostFilterAttempt(_width(k, share), params, is_calibrated=False)
+    return _PostFilterAttempt(_width(k, share), index.params_for(k, math.ceil(k / share), params))
 
 
 def _is_nearly_all(mask: RowMask | None) -> bool:
@@ -354,11 +362,11 @@ def _is_nearly_all(mask: RowMask | None) -> bool:
     return mask is None or mask.count > NEARLY_ALL * len(mask.keep)
 
 
-def _wider(index: VectorIndex, request: VectorSearch, reach: _Reach, passed: float) -> _Reach:
+def _wider(index: VectorIndex, request: VectorSearch, reach: _PostFilterAttempt, passed: float) -> _PostFilterAttempt:
     """Choose the next attempt after one where only `passed` rows passed. Passing rows may all be at the far end."""
     wanted = _width(request.k, (passed + 0.5) / reach.width)
     width = min(max(wanted, 2 * reach.width), WIDENING_MAX * reach.width)
-    return _Reach(width, index.params_for(request.k, width, request.params))
+    return _PostFilterAttempt(width, index.params_for(request.k, width, request.params))
 
 
 def _width(k: int, share: float) -> int:
@@ -373,7 +381,9 @@ def _exact_us(vectors: Vectors | ScoredVectors, request: VectorSearch, mask: Row
     return cost_us(vectors, passing, len(request.queries))
 
 
-def _index_us(index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch, reach: _Reach) -> float:
+def _index_us(
+    index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch, reach: _PostFilterAttempt
+) -> float:
     """Estimate an attempt's cost with rescoring; infinite if the width is most of the index or is unreachable."""
     count = index.candidates(reach.width, reach.params)
     if reach.is_calibrated and (2 * reach.width > index.row_count or count > index.row_count):
@@ -387,12 +397,12 @@ def _index_us(index: VectorIndex, vectors: Vectors | ScoredVectors, request: Vec
 # --- ranges ---------------------------------------------------------------------------------------------------------
 
 
-def _search_radius(best: Planned, request: VectorSearch) -> BestRows:
+def _search_radius(best: VectorSearchPlan, request: VectorSearch) -> BestRows:
     """Return the top k rows that are within the radius."""
     found = best.run(request)
     outside = ~in_range(found.scores, request.metric, request.params)
     found.rows[outside] = -1
-    found.scores[outside] = empty_answer(1, 1, request.metric).scores[0, 0]
+    found.scores[outside] = empty_best_rows(1, 1, request.metric).scores[0, 0]
     return found
 
 
@@ -406,7 +416,7 @@ def _search_ring(
     if not isinstance(vectors, Vectors):
         return search_scored(vectors, request.queries, request.k, request.metric, mask, request.params)
     rows = np.arange(len(vectors)) if mask is None else mask.rows
-    answer = empty_answer(len(request.queries), request.k, request.metric)
+    answer = empty_best_rows(len(request.queries), request.k, request.metric)
     for place, query in enumerate(request.queries):
         scores = score_all(vectors, query, request.metric, rows)
         inside = np.flatnonzero(in_range(scores, request.metric, request.params))
@@ -426,7 +436,7 @@ def _ring_nearby(
     radius_only = {name: value for name, value in request.params.items() if name != "range_filter"}
     for factor in RANGE_FACTORS:
         wider = replace(request, k=factor * request.k)
-        best = _planned_walk(index, vectors, wider, mask, None)
+        best = _plan_index_search(index, vectors, wider, mask, None)
         if best is None:
             return None
         found = best.run(wider)
@@ -438,7 +448,7 @@ def _ring_nearby(
 
 
 def _first_inside(found: BestRows, inside: Bools, request: VectorSearch) -> BestRows:
-    answer = empty_answer(len(found.rows), request.k, request.metric)
+    answer = empty_best_rows(len(found.rows), request.k, request.metric)
     rank = np.cumsum(inside, axis=1) - 1
     chosen = inside & (rank < request.k)
     place = np.nonzero(chosen)[0]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from elanus.base.chunked_numpy import copied
+from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.errors import ElanusError, InvariantError
 from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.autoindex import Auto, auto_metric
@@ -28,7 +28,7 @@ from elanus.index.contract import (
 from elanus.index.declaration import DENSE_TYPES, FLOAT_METRICS, FLOAT_TYPES
 from elanus.index.errors import IndexBuildError, IndexParameterError, IndexTypeNotServedError, SearchParameterError
 from elanus.index.extensions import find_extension
-from elanus.index.faiss_factory import FaissNamed
+from elanus.index.faiss_factory import FaissFactoryIndex
 from elanus.index.file import read_trailer
 from elanus.index.graphs.diskann import DiskAnn
 from elanus.index.graphs.hnsw import Hnsw
@@ -38,13 +38,13 @@ from elanus.index.inverted_file.ivf_types import IvfFlat, IvfPq, IvfRabitq, IvfS
 from elanus.index.inverted_file.scann import Scann
 from elanus.index.inverted_index.minhash_lsh import MinHashLsh
 from elanus.index.inverted_index.sparse_index import SparseInverted, SparseWand
-from elanus.index.nullable import GivenIndex, build_given, is_of_given
+from elanus.index.nullable import NullableIndex, build_nullable, is_nullable_index
 from elanus.index.parameters import NumberParameter
 from elanus.index.scalar_types import SCALAR_TYPES
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scan.flat import Flat
 from elanus.index.scan_only import SCAN_ONLY, ScanOnlyIndex, build_scan_only, overflows
-from elanus.index.vector_array_index import ListIndex, build_lists, is_of_lists
+from elanus.index.vector_array_index import VectorArrayIndex, build_vector_array_index, is_vector_array_index
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError
 from elanus.model.index import IndexDefinition
@@ -55,7 +55,7 @@ from elanus.model.types import DataType, Metric
 
 INDEX_ROWS_MIN: Final = 1024
 """Segments with fewer rows get no index file: scanning them is faster."""
-GIVEN_VERSIONS: Final = 1000
+NULLABLE_VERSION_OFFSET: Final = 1000
 """Added to the version of files that omit nulls (`nullable`), so that releases without that support rebuild them."""
 
 _FILE_TYPES: Final[tuple[FileIndexType, ...]] = (
@@ -76,7 +76,7 @@ _FILE_TYPES: Final[tuple[FileIndexType, ...]] = (
 )
 _OTHER_TYPES: Final[tuple[IndexType, ...]] = (
     Auto(),
-    FaissNamed(),
+    FaissFactoryIndex(),
     Flat(),
     BinFlat(),
     *SCALAR_TYPES,
@@ -87,7 +87,7 @@ _ALIASES: Final = {"MARISA-TRIE": "TRIE", "": "AUTOINDEX"}
 _BY_FILE: Final = {one.name: one for one in _FILE_TYPES}
 _SCALARS: Final = {one.name: one for one in SCALAR_TYPES}
 
-NOT_SERVED: Final[Mapping[str, frozenset[DataType]]] = {"AISAQ": FLOAT_TYPES}
+UNSUPPORTED_INDEX_TYPES: Final[Mapping[str, frozenset[DataType]]] = {"AISAQ": FLOAT_TYPES}
 """Unsupported index types, with the field types that each would accept."""
 GPU_TYPES: Final = frozenset({"GPU_BRUTE_FORCE", "GPU_IVF_FLAT", "GPU_IVF_PQ", "GPU_CAGRA"})
 
@@ -114,7 +114,7 @@ def find_index_type(name: str) -> IndexType:
     found = INDEX_TYPES.get(_ALIASES.get(upper, upper))
     if found is not None:
         return found
-    if upper in NOT_SERVED:
+    if upper in UNSUPPORTED_INDEX_TYPES:
         raise IndexTypeNotServedError(f"index type {name} is not served yet")
     foreign = find_extension(upper)
     if foreign is not None:
@@ -138,7 +138,7 @@ def validate_definition(params: Mapping[str, str], field: FieldSchema) -> dict[s
         raise IndexParameterError(
             f"dimension mismatch, dimension in schema: {field.dimension}, dimension: {stored['dim']}"
         )
-    check_switches(kind.name, stored)
+    check_index_properties(kind.name, stored)
     for parameter in kind.build_parameters:
         if parameter.name in stored:
             parameter.parse(stored[parameter.name])
@@ -188,13 +188,13 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, given: Bools | No
     try:
         if isinstance(vectors, MultiVectors):
             if resolved.metric in LIST_METRICS:
-                return build_lists(kind, resolved, vectors, threads)
+                return build_vector_array_index(kind, resolved, vectors, threads)
             vectors, given = vectors.flat, vectors.given
         if not kind.answers_alone and overflows(resolved, vectors):
             return build_scan_only(resolved, *vectors.shape)
         if given is None or kind.answers_alone:
             return kind.build(resolved, vectors, threads)
-        return build_given(kind, resolved, vectors, given, threads)
+        return build_nullable(kind, resolved, vectors, given, threads)
     except ElanusError:
         raise
     except Exception as error:
@@ -219,7 +219,7 @@ def is_scalar(index_type: str) -> bool:
 
 def load_scalar(index_type: str, data: memoryview, in_memory: bool = False) -> ScalarIndex:
     """Open a scalar index from a mapped file, like `load`."""
-    return _SCALARS[index_type].load(copied(data) if in_memory else data)
+    return _SCALARS[index_type].load(copy_to_heap(data) if in_memory else data)
 
 
 def file_version(index_type: str, *, has_nulls: bool = False) -> int:
@@ -231,7 +231,7 @@ def file_version(index_type: str, *, has_nulls: bool = False) -> int:
     if kind is None:
         return 0
     leaves_out = has_nulls and not is_scalar(index_type) and not answers_alone(index_type)
-    return kind.file_version + (GIVEN_VERSIONS if leaves_out else 0)
+    return kind.file_version + (NULLABLE_VERSION_OFFSET if leaves_out else 0)
 
 
 def is_readable(file: IndexFile) -> bool:
@@ -241,7 +241,7 @@ def is_readable(file: IndexFile) -> bool:
     searched without the index until it is rebuilt.
     """
     version = file_version(file.resolved_type)
-    return file.version in (version, version + GIVEN_VERSIONS)
+    return file.version in (version, version + NULLABLE_VERSION_OFFSET)
 
 
 def resident_bytes(index_type: str, file_bytes: int, params: Mapping[str, str]) -> int:
@@ -266,13 +266,13 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
     def open_one(inner: memoryview) -> VectorIndex:
         if file is not None and isinstance(kind, DiskIndexType):
             return kind.load_with(inner, file, in_memory)
-        return kind.load(copied(inner) if in_memory else inner)
+        return kind.load(copy_to_heap(inner) if in_memory else inner)
 
     if SCAN_ONLY in trailer.params:
         return ScanOnlyIndex(trailer, len(data))
-    if is_of_lists(trailer):
-        return ListIndex(data, open_one)
-    return GivenIndex(data, open_one) if is_of_given(trailer) else open_one(data)
+    if is_vector_array_index(trailer):
+        return VectorArrayIndex(data, open_one)
+    return NullableIndex(data, open_one) if is_nullable_index(trailer) else open_one(data)
 
 
 def lives_on_disk(index_type: str) -> bool:
@@ -282,7 +282,7 @@ def lives_on_disk(index_type: str) -> bool:
 
 def _find_for(name: str, field: FieldSchema) -> IndexType:
     """Find an index type. If it is both unsupported and unsuitable for the field, report the latter."""
-    fitting = NOT_SERVED.get(name.upper())
+    fitting = UNSUPPORTED_INDEX_TYPES.get(name.upper())
     if fitting is not None and field.data_type not in fitting:
         raise IndexParameterError(f"data type {field.data_type.label} can't build with this index {name}")
     return find_index_type(name)
@@ -353,7 +353,7 @@ def _checked_extension(kind: IndexType, metric: str, field: FieldSchema) -> str:
     return metric
 
 
-def check_switches(index_type: str, params: Mapping[str, str]) -> None:
+def check_index_properties(index_type: str, params: Mapping[str, str]) -> None:
     """Validate the alterable index properties, `mmap.enabled` and the offset cache.
 
     Raises IndexParameterError if this index type does not allow their values.

@@ -13,14 +13,14 @@ from typing import ClassVar, Final
 from elanus.index.contract import ResolvedIndex
 from elanus.index.declaration import Declaration
 from elanus.index.errors import IndexParameterError
-from elanus.index.scalars.contract import Indexed, ScalarIndex
+from elanus.index.scalars.contract import IndexedValues, ScalarIndex
 from elanus.index.scalars.extract import JSON_TYPES, LIST_PREFIX, Cast, column_values, path_values
 from elanus.index.scalars.file import is_of_documents
 from elanus.index.scalars.inverted import KeyedIndex, keyed_file
 from elanus.index.scalars.json_index import DocumentIndex, document_file
 from elanus.index.scalars.ngram import GramIndex, gram_file
 from elanus.index.scalars.rtree import BoxIndex, box_file
-from elanus.index.scalars.text_index import WORDS, WordIndex, words_file
+from elanus.index.scalars.text_index import WORDS, TextMatchIndex, words_file
 from elanus.model.columns import Column
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import FieldSchema
@@ -167,7 +167,7 @@ class RTree(ScalarType):
         return BoxIndex(data)
 
 
-class Words(ScalarType):
+class TextMatchIndexType(ScalarType):
     """The full-text index that fields with `enable_match` get automatically. Users cannot request it."""
 
     name = WORDS
@@ -181,10 +181,10 @@ class Words(ScalarType):
         return words_file(self.name, field, column)
 
     def load(self, data: memoryview) -> ScalarIndex:
-        return WordIndex(data)
+        return TextMatchIndex(data)
 
 
-SCALAR_TYPES: Final = (Inverted(), Bitmap(), Sorted(), Trie(), Ngram(), RTree(), Words())
+SCALAR_TYPES: Final = (Inverted(), Bitmap(), Sorted(), Trie(), Ngram(), RTree(), TextMatchIndexType())
 _BY_NAME: Final = {one.name: one for one in SCALAR_TYPES}
 
 
@@ -206,7 +206,7 @@ def auto_scalar(field: FieldSchema) -> ScalarType:
     raise IndexParameterError(f"create auto index on type:{field.data_type.label} is not supported")
 
 
-def indexed_values(definition: IndexDefinition, field: FieldSchema, column: Column) -> Indexed:
+def indexed_values(definition: IndexDefinition, field: FieldSchema, column: Column) -> IndexedValues:
     """Extract the values that a scalar index covers from a column."""
     if field.data_type is not DataType.JSON:
         return column_values(column, field)

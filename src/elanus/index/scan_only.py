@@ -14,7 +14,7 @@ import numpy as np
 
 from elanus.index.contract import BestRows, ResolvedIndex, RowMask, SearchParams
 from elanus.index.file import Trailer, write_parts
-from elanus.index.scan.brute_force import empty_answer
+from elanus.index.scan.brute_force import empty_best_rows
 from elanus.model.types import Metric
 
 SCAN_ONLY: Final = "scan_only"
@@ -51,7 +51,7 @@ class ScanOnlyIndex:
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Return no rows; the planner completes a short answer by a scan."""
-        return empty_answer(len(queries), k, self.metric)
+        return empty_best_rows(len(queries), k, self.metric)
 
     def candidates(self, k: int, params: SearchParams) -> int:
         return k

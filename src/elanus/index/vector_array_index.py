@@ -38,8 +38,8 @@ from elanus.index.contract import (
     VectorIndex,
 )
 from elanus.index.file import INNER_BYTES as INNER_BYTES
-from elanus.index.file import Trailer, read_array, read_trailer, split_around, write_around
-from elanus.index.scan.brute_force import empty_answer
+from elanus.index.file import Trailer, read_array, read_trailer, split_nested, write_nested
+from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.scan.refine import CANDIDATES
 
 RETRIEVAL_RATIO: Final = 3
@@ -50,7 +50,7 @@ QUERY_VECTORS: Final = 8
 """The number of vectors per query that cost estimates assume."""
 
 
-def build_lists(
+def build_vector_array_index(
     kind: FileIndexType, resolved: ResolvedIndex, lists: MultiVectors, threads: int
 ) -> Sequence[memoryview]:
     """Build the index file for row-level searches."""
@@ -58,15 +58,15 @@ def build_lists(
     assert metric is not None
     inner = kind.build(msgspec.structs.replace(resolved, metric=INNER_METRICS[metric]), lists.flat, threads)
     trailer = Trailer(resolved.index_type, metric, len(lists), lists.dimension)
-    return write_around(inner, {"bounds": lists.bounds}, trailer)
+    return write_nested(inner, {"bounds": lists.bounds}, trailer)
 
 
-def is_of_lists(trailer: Trailer) -> bool:
-    """Return whether the file was made by `build_lists`."""
+def is_vector_array_index(trailer: Trailer) -> bool:
+    """Return whether the file was made by `build_vector_array_index`."""
     return trailer.metric in LIST_METRICS
 
 
-class ListIndex:
+class VectorArrayIndex:
     """A memory-mapped row-level index over vector arrays."""
 
     scores_exactly = False
@@ -74,7 +74,7 @@ class ListIndex:
     def __init__(self, data: memoryview, open_inner: Callable[[memoryview], VectorIndex]) -> None:
         """`open_inner` opens the inner index, whose file is at the start of `data`."""
         trailer = read_trailer(data)
-        inner, arrays = split_around(data, trailer)
+        inner, arrays = split_nested(data, trailer)
         self._inner = open_inner(inner)
         # Copied, so that an index loaded onto the heap does not keep the mapping alive.
         self._bounds: Rows = read_array(arrays, trailer, "bounds").copy()
@@ -86,7 +86,7 @@ class ListIndex:
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Return the best rows by imputed score. Queries are packed as described in `columns.vector_arrays`."""
-        answer = empty_answer(len(queries), k, self.metric)
+        answer = empty_best_rows(len(queries), k, self.metric)
         for place, query in enumerate(queries):
             floats = query[~np.isnan(query)]
             check(len(floats) % self.dimension == 0, "the query length is not a multiple of the dimension")

@@ -17,9 +17,9 @@ from elanus.model.requests import CollectionReply, CollectionRequest, FieldOpera
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.types import DataType
-from elanus.nodes.coordinator.jobs.compaction_policy import unfolded
-from elanus.rows.field_ops import checked_updates
-from elanus.search.merging.reduce import best_rows, key_ranks, queries_of, taken
+from elanus.nodes.coordinator.jobs.compaction_policy import unapplied_deletes
+from elanus.rows.field_ops import validate_updates
+from elanus.search.merging.reduce import best_rows, key_ranks, queries_of, take_hits
 from elanus.wire.proto.messages import messages
 
 if TYPE_CHECKING:
@@ -102,7 +102,7 @@ def plan_clusterings(manifest: Manifest, field_id: int, segment_bytes_max: int) 
     plans: list[tuple[SegmentEntry, ...]] = []
     for partition_id in sorted({entry.partition_id for entry in manifest.segments}):
         entries = [entry for entry in manifest.segments if entry.partition_id == partition_id]
-        if all(entry.clustered_by == field_id and not unfolded(entry, manifest) for entry in entries):
+        if all(entry.clustered_by == field_id and not unapplied_deletes(entry, manifest) for entry in entries):
             continue
         group: list[SegmentEntry] = []
         size = 0
@@ -132,7 +132,7 @@ def drop_indexes(definitions: Sequence[IndexDefinition]) -> Callable[[Manifest],
 
 def checked_operations(entry: CollectionEntry, request: InsertRequest) -> Mapping[str, FieldOperation]:
     """Validate a partial update and return its operations by field name."""
-    return {name: change.operation for name, change in checked_updates(entry, request).items()}
+    return {name: change.operation for name, change in validate_updates(entry, request).items()}
 
 
 def grouped_field(entry: CollectionEntry, grouping: Grouping) -> FieldSchema:
@@ -166,7 +166,7 @@ def best_elements(hits: Hits) -> Hits:
         return hits
     queries = queries_of([hits], len(hits.counts))
     best = best_rows(queries, np.arange(len(queries), dtype=np.float64), key_ranks(hits.keys.values), len(queries))
-    return msgspec.structs.replace(taken(hits, queries, best), elements=None)
+    return msgspec.structs.replace(take_hits(hits, queries, best), elements=None)
 
 
 def encode_replicas(reply: CollectionReply, node_ids: Sequence[int]) -> bytes:

@@ -21,13 +21,13 @@ Report: TypeAlias = Callable[[BaseException], None]
 """Called with every unexpected exception."""
 Observe: TypeAlias = Callable[[str, int, float], None]
 """Called for every completed call with `Role.method`, the error code (0: success) and the duration in seconds."""
-Answer: TypeAlias = Callable[[bytes | memoryview], Awaitable[bytes]]
+CallHandler: TypeAlias = Callable[[bytes | memoryview], Awaitable[bytes]]
 
 ERROR_MARK: Final = b"\xc1"
 """Prefix of a reply that carries an error: the one byte that MessagePack never uses."""
 
 
-class Answers:
+class CallDispatcher:
     """Dispatches internal calls to roles, and limits and drains the calls in flight."""
 
     def __init__(self, runtime: Runtime, report: Report, observe: Observe) -> None:
@@ -39,9 +39,9 @@ class Answers:
         self._idle = asyncio.Event()
         self._idle.set()
 
-    def of(self, offered: Mapping[type, object]) -> dict[tuple[str, str], Answer]:
+    def of(self, offered: Mapping[type, object]) -> dict[tuple[str, str], CallHandler]:
         """Return the handler of each method of these roles, by (protocol name, method name)."""
-        found: dict[tuple[str, str], Answer] = {}
+        found: dict[tuple[str, str], CallHandler] = {}
         for protocol, role in offered.items():
             for name, method in methods(protocol).items():
                 call = partial(self._answer, f"{protocol.__name__}.{name}", getattr(role, name), method)
@@ -51,9 +51,9 @@ class Answers:
     def refusal(self) -> bytes | None:
         """Return an error reply if a new call must be rejected, else None. Such a reply proves that nothing ran."""
         if self._leaving:
-            return refused(UnavailableError("this node is leaving"))
+            return encode_error_reply(UnavailableError("this node is leaving"))
         if self._running >= INTERNAL_CALLS_MAX:
-            return refused(OverloadedError("this node has too many calls under way"))
+            return encode_error_reply(OverloadedError("this node has too many calls under way"))
         return None
 
     def __enter__(self) -> None:
@@ -87,18 +87,18 @@ class Answers:
         except InvariantError as error:
             code = error.code
             self._report(error)
-            return refused(ReplyLostError(f"{name} failed at the peer: {error.message}"))
+            return encode_error_reply(ReplyLostError(f"{name} failed at the peer: {error.message}"))
         except ElanusError as error:
             code = error.code
-            return refused(error)
+            return encode_error_reply(error)
         except Exception as error:
             code = ReplyLostError.code
             self._report(error)
-            return refused(ReplyLostError(f"{name} failed at the peer"))
+            return encode_error_reply(ReplyLostError(f"{name} failed at the peer"))
         finally:
             self._observe(name, code, self._runtime.clock.monotonic_s() - started)
 
 
-def refused(error: ElanusError) -> bytes:
+def encode_error_reply(error: ElanusError) -> bytes:
     """Encode an error reply."""
     return ERROR_MARK + encode_error(error)

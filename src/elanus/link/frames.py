@@ -29,7 +29,7 @@ JOINED_BYTES_MAX: Final = 16 * KIB
 WAITING_BYTES_MAX: Final = 4 * MIB
 """High-water mark of the send buffer, above which `room` blocks."""
 SILENT_MAX: Final = 4
-STRANGE_BYTES_MAX: Final = 32 * KIB
+UNTRUSTED_FRAME_BYTES_MAX: Final = 32 * KIB
 """Frame size limit for an untrusted peer."""
 
 Body = bytes | memoryview
@@ -160,7 +160,7 @@ class Connection(asyncio.BufferedProtocol):
         while end - start >= HEAD.size:
             self._head = HEAD.unpack_from(scratch, start)
             length = self._head[0]
-            if length > (INTERNAL_MESSAGE_BYTES_MAX if self._trusted else STRANGE_BYTES_MAX):
+            if length > (INTERNAL_MESSAGE_BYTES_MAX if self._trusted else UNTRUSTED_FRAME_BYTES_MAX):
                 self.abort()
                 return
             body_at = start + HEAD.size

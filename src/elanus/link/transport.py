@@ -33,8 +33,8 @@ import msgspec
 from elanus.base.errors import InUseError, OverloadedError, ReplyLostError, UnavailableError
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX
 from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.base.runtime.tasks import open_outcome, settle
-from elanus.link.dispatch import ERROR_MARK, Answers, Observe, Report
+from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.link.dispatch import ERROR_MARK, CallDispatcher, Observe, Report
 from elanus.link.frames import Body, Connection, FrameKind
 from elanus.nodes.protocols.codec import RoleCall, decode_error, methods
 from elanus.nodes.protocols.transport import NotOfferedError
@@ -117,7 +117,7 @@ class StreamTransport:
 
     async def serve(self, offered: Mapping[type, object]) -> str:
         """Start serving these roles and return the address for peers. Raises InUseError if it cannot listen."""
-        answers = Answers(self._runtime, self._report, self._observe)
+        answers = CallDispatcher(self._runtime, self._report, self._observe)
         self._server = _Server(self._link, self._runtime, answers, {**offered, **self._also})
         return await self._server.start()
 
@@ -137,7 +137,7 @@ class StreamTransport:
 
 
 # --- serving --------------------------------------------------------------------------------------------------------
-class _Serving:
+class _ServerConnection:
     """The server-side state of one connection."""
 
     def __init__(self) -> None:
@@ -150,7 +150,7 @@ class _Serving:
 class _Server:
     """The listening side."""
 
-    def __init__(self, link: Link, runtime: Runtime, answers: Answers, offered: Mapping[type, object]) -> None:
+    def __init__(self, link: Link, runtime: Runtime, answers: CallDispatcher, offered: Mapping[type, object]) -> None:
         self._link = link
         self._runtime = runtime
         self._answers = answers
@@ -159,7 +159,7 @@ class _Server:
         self._names = tuple(found)
         self._reads = [methods(protocol)[name].traits.reads for protocol in offered for name in methods(protocol)]
         self._hello = Hello(format=FORMAT, cluster_id=link.cluster_id, token=runtime.random.token())
-        self._open: dict[Connection, _Serving] = {}
+        self._open: dict[Connection, _ServerConnection] = {}
         self._stopped = False
         self._server: asyncio.AbstractServer | None = None
 
@@ -188,7 +188,7 @@ class _Server:
                     job.cancel()
 
     def _take(self, connection: Connection, kind: FrameKind, method: int, number: int, body: Body) -> None:
-        serving = self._open.setdefault(connection, _Serving())
+        serving = self._open.setdefault(connection, _ServerConnection())
         if kind is FrameKind.HELLO and not serving.greeted and not self._stopped:
             self._greet(connection, serving, body)
         elif kind is FrameKind.CALL and self._may_begin(serving, method, number):
@@ -203,11 +203,11 @@ class _Server:
         else:
             connection.abort()
 
-    def _may_begin(self, serving: _Serving, method: int, number: int) -> bool:
+    def _may_begin(self, serving: _ServerConnection, method: int, number: int) -> bool:
         known = serving.greeted and method < len(self._calls) and number > serving.last_begun
         return known and len(serving.under_way) < UNANSWERED_MAX
 
-    def _greet(self, connection: Connection, serving: _Serving, body: Body) -> None:
+    def _greet(self, connection: Connection, serving: _ServerConnection, body: Body) -> None:
         """Send our identity, and accept calls only if the peer asked for exactly this server."""
         greeting = Welcome(hello=self._hello, calls=self._names)
         connection.send(FrameKind.HELLO, 0, msgspec.msgpack.encode(greeting))
@@ -220,7 +220,9 @@ class _Server:
         else:
             connection.close()
 
-    async def _serve(self, connection: Connection, serving: _Serving, method: int, number: int, body: Body) -> None:
+    async def _serve(
+        self, connection: Connection, serving: _ServerConnection, method: int, number: int, body: Body
+    ) -> None:
         refusal = self._answers.refusal()
         if refusal is None:
             with self._answers:
@@ -267,7 +269,7 @@ class _Call(NamedTuple):
     until_s: float
 
 
-class _Line:
+class _ClientConnection:
     """A client connection and its pending calls. Deadlines are checked at each ping, which is cheaper than timers."""
 
     def __init__(self, target: str, link: Link, runtime: Runtime, mine: Hello) -> None:
@@ -276,7 +278,7 @@ class _Line:
         self._clock = runtime.clock
         self.connection = Connection(runtime, link.keep_alive_s, self._take, self._lost, self._give_up)
         self.waiting: dict[int, _Call] = {}
-        self.greeting: asyncio.Future[Welcome] = open_outcome()
+        self.greeting: asyncio.Future[Welcome] = create_detached_future()
         self.methods: dict[tuple[str, str], int] = {}
         self._next = 0
 
@@ -340,8 +342,8 @@ class _Peer:
         self._link = link
         self._runtime = runtime
         self._hello = Hello(format=FORMAT, cluster_id=link.cluster_id, token=token)
-        self._line: _Line | None = None
-        self._attempt: asyncio.Future[_Line] | None = None
+        self._line: _ClientConnection | None = None
+        self._attempt: asyncio.Future[_ClientConnection] | None = None
         self._closed = False
 
     async def call(self, name: tuple[str, str], data: bytes, seconds: float) -> Body:
@@ -366,17 +368,17 @@ class _Peer:
             if line.waiting.pop(number, None) is not None:
                 line.connection.send(FrameKind.CANCEL, number)
 
-    async def _connected(self) -> _Line:
+    async def _connected(self) -> _ClientConnection:
         """Return an open connection; concurrent callers share one attempt. Raises UnavailableError before sending."""
         if self._closed:
             raise UnavailableError(f"{self._target} cannot be reached: this process is leaving")
         if self._attempt is None:
-            self._attempt = open_outcome()
+            self._attempt = create_detached_future()
             self._runtime.tasks.spawn(self._try(self._attempt), name=f"connect to {self._target}")
         return await asyncio.shield(self._attempt)
 
-    async def _try(self, attempt: asyncio.Future[_Line]) -> None:
-        line = _Line(self._target, self._link, self._runtime, self._hello)
+    async def _try(self, attempt: asyncio.Future[_ClientConnection]) -> None:
+        line = _ClientConnection(self._target, self._link, self._runtime, self._hello)
         try:
             await self._runtime.tasks.timeout(CONNECT_S_MAX, self._open(line))
             if not self._closed:
@@ -392,7 +394,7 @@ class _Peer:
             if self._line is not line:
                 line.connection.abort()
 
-    async def _open(self, line: _Line) -> None:
+    async def _open(self, line: _ClientConnection) -> None:
         loop, tls = asyncio.get_running_loop(), self._link.tls
         host, _, port = self._target.rpartition(":")
         context = None if tls is None else tls.calling

@@ -14,37 +14,37 @@ import msgspec
 
 from elanus.access.policy import FIRST_POLICY, Policy
 from elanus.base.errors import CorruptedError
-from elanus.meta.catalog import Stored, create_or_replace, fetch
+from elanus.meta.catalog import StoredRecord, create_or_replace, fetch
 from elanus.meta.records import ACCESS, AccessRecord
 from elanus.meta.store import MetaStore, Transaction
 
 
-class KnownPolicy(NamedTuple):
+class StoredPolicy(NamedTuple):
     """The RBAC policy and the record that it was read from."""
 
     policy: Policy
-    stored: Stored[AccessRecord] | None
+    stored: StoredRecord[AccessRecord] | None
 
     def changed(self, new: Policy) -> Transaction:
         """Return the compare-and-set transaction that stores `new`; it is empty if nothing changes."""
         if new == self.policy:
             return Transaction()
         numbered = msgspec.structs.replace(new, version=self.policy.version + 1)
-        return create_or_replace(self.stored, AccessRecord(packed=_packed(numbered)))
+        return create_or_replace(self.stored, AccessRecord(packed=_encode_policy(numbered)))
 
 
-async def fetch_policy(store: MetaStore) -> KnownPolicy:
+async def fetch_policy(store: MetaStore) -> StoredPolicy:
     """Read the current policy. Linearizable."""
     stored = await fetch(store, AccessRecord, ACCESS)
-    return KnownPolicy(FIRST_POLICY if stored is None else unpacked(stored.record.packed), stored)
+    return StoredPolicy(FIRST_POLICY if stored is None else decode_policy(stored.record.packed), stored)
 
 
-def _packed(policy: Policy) -> bytes:
+def _encode_policy(policy: Policy) -> bytes:
     return zlib.compress(msgspec.msgpack.encode(policy), level=1)
 
 
 @lru_cache(maxsize=2)
-def unpacked(data: bytes) -> Policy:
+def decode_policy(data: bytes) -> Policy:
     """Decode a stored policy and cache the result. Raises CorruptedError if it is malformed."""
     try:
         return msgspec.msgpack.decode(zlib.decompress(data), type=Policy)

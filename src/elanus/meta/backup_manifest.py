@@ -1,4 +1,4 @@
-"""The backup manifest (`Moment`): the content of a store at one timestamp, the backup point.
+"""The backup manifest (`BackupManifest`): the content of a store at one timestamp, the backup point.
 
 A backup consists of this manifest and the files that it lists. The manifest is the object
 `backup/<time>-<token>.moment`, and the files are stored next to it under their original keys.
@@ -26,7 +26,7 @@ _KIND: Final = "elanus moment"
 _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
 
-class CollectionMoment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class CollectionBackupManifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A collection and its shard manifests, in vchannel order. `load` is its load configuration, if it was loaded."""
 
     database: str
@@ -41,13 +41,13 @@ class CollectionMoment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
         return sum(entry.row_count for manifest in self.manifests for entry in manifest.segments)
 
 
-class Moment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class BackupManifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A backup manifest. `access` holds users, roles and grants; it is None if they were never changed."""
 
     cluster_id: str = ""
     timestamp: int
     databases: tuple[Database, ...] = ()
-    collections: tuple[CollectionMoment, ...] = ()
+    collections: tuple[CollectionBackupManifest, ...] = ()
     access: AccessRecord | None = None
 
     @property
@@ -57,12 +57,12 @@ class Moment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return {file.key: file for manifest in manifests for file in manifest.files}
 
 
-def backup_name(moment: Moment, token: str) -> str:
+def backup_name(point: BackupManifest, token: str) -> str:
     """Return a backup name that sorts by time, with a random `token` as its suffix.
 
     The name includes milliseconds, because it identifies the newest backup and several may be made within a second.
     """
-    seconds, milliseconds = divmod(physical_ms(moment.timestamp), 1000)
+    seconds, milliseconds = divmod(physical_ms(point.timestamp), 1000)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y%m%dT%H%M%S}.{milliseconds:03d}Z-{token[:8]}"
 
 
@@ -76,12 +76,12 @@ def parse_backup_key(key: str) -> str:
     return key.removeprefix(BACKUPS_PREFIX).removesuffix(BACKUP_ENDING)
 
 
-def encode_moment(moment: Moment) -> bytes:
+def encode_backup_manifest(point: BackupManifest) -> bytes:
     """Encode a backup manifest as the MessagePack array [format version, kind, manifest]."""
-    return msgspec.msgpack.encode((FORMAT_VERSION, _KIND, moment))
+    return msgspec.msgpack.encode((FORMAT_VERSION, _KIND, point))
 
 
-def decode_moment(data: bytes | memoryview, where: str) -> Moment:
+def decode_backup_manifest(data: bytes | memoryview, where: str) -> BackupManifest:
     """Decode a backup manifest. Raises CorruptedError or NewerFormatError, with `where` in the message."""
     try:
         version, kind, fields = _ENVELOPE.decode(data)
@@ -91,6 +91,6 @@ def decode_moment(data: bytes | memoryview, where: str) -> Moment:
             raise NewerFormatError(
                 f"{where}: format {version} is too new; this Elanus reads up to format {FORMAT_VERSION}"
             )
-        return msgspec.msgpack.decode(fields, type=Moment)
+        return msgspec.msgpack.decode(fields, type=BackupManifest)
     except msgspec.MsgspecError as error:
         raise CorruptedError(f"{where}: {error}") from error

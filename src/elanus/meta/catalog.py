@@ -18,8 +18,8 @@ from elanus.base.errors import Action, CorruptedError, ElanusError, FencedError,
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.records import (
     ELECTION,
+    CatalogCheckpoint,
     CatalogRecord,
-    CatalogSnapshot,
     Collection,
     Intent,
     Pchannel,
@@ -65,7 +65,7 @@ class ConflictError(ElanusError):
 
 
 @dataclass(frozen=True)
-class Stored(Generic[R]):
+class StoredRecord(Generic[R]):
     """A record with the revisions of its key."""
 
     record: R
@@ -74,18 +74,18 @@ class Stored(Generic[R]):
 
 
 # --- reading --------------------------------------------------------------------------------------------------------
-def stored(kind: type[R], item: Item) -> Stored[R]:
+def stored(kind: type[R], item: Item) -> StoredRecord[R]:
     """Decode the record in an item. Raises CorruptedError or NewerFormatError."""
-    return Stored(decode(kind, item.value, f"meta key {item.key}"), item.create_revision, item.mod_revision)
+    return StoredRecord(decode(kind, item.value, f"meta key {item.key}"), item.create_revision, item.mod_revision)
 
 
-async def fetch(store: MetaStore, kind: type[R], key: str) -> Stored[R] | None:
+async def fetch(store: MetaStore, kind: type[R], key: str) -> StoredRecord[R] | None:
     """Read the record under a key. Linearizable."""
     item = await store.get(key)
     return None if item is None else stored(kind, item)
 
 
-async def fetch_all(store: MetaStore, kind: type[R], prefix: str) -> list[Stored[R]]:
+async def fetch_all(store: MetaStore, kind: type[R], prefix: str) -> list[StoredRecord[R]]:
     """Read all records under a prefix at one revision, in key order. Linearizable."""
     return [stored(kind, item) for item in await store.range(prefix)]
 
@@ -93,8 +93,8 @@ async def fetch_all(store: MetaStore, kind: type[R], prefix: str) -> list[Stored
 class ChannelRecords(NamedTuple):
     """Both records of a pchannel, read at one revision."""
 
-    owner: Stored[Pchannel]
-    replay_from: Stored[ReplayFrom]
+    owner: StoredRecord[Pchannel]
+    replay_from: StoredRecord[ReplayFrom]
 
 
 async def fetch_channel(store: MetaStore, name: str) -> ChannelRecords | None:
@@ -111,7 +111,7 @@ def elected(term: int) -> Compare:
     return created_at(ELECTION, term)
 
 
-def owns(owner: Stored[Pchannel]) -> Compare:
+def owns(owner: StoredRecord[Pchannel]) -> Compare:
     """Return the guard that the pchannel still has the owner and term of this record."""
     return unchanged(owner.record.key, owner.mod_revision)
 
@@ -122,22 +122,22 @@ def create(record: CatalogRecord, lease: int = NO_LEASE) -> Transaction:
     return Transaction((absent(record.key),), (Put(record.key, encode(record), lease),))
 
 
-def replace(old: Stored[R], new: R) -> Transaction:
+def replace(old: StoredRecord[R], new: R) -> Transaction:
     """Build a transaction that replaces `old` with `new` if `old` is unchanged since it was read."""
     check(old.record.key == new.key, f"{new.key} cannot replace {old.record.key}")
     return Transaction((unchanged(new.key, old.mod_revision),), (Put(new.key, encode(new)),))
 
 
-def create_or_replace(old: Stored[R] | None, new: R) -> Transaction:
+def create_or_replace(old: StoredRecord[R] | None, new: R) -> Transaction:
     return create(new) if old is None else replace(old, new)
 
 
-def remove(old: Stored[R]) -> Transaction:
+def remove(old: StoredRecord[R]) -> Transaction:
     """Build a transaction that deletes a record if it is unchanged since it was read."""
     return Transaction((unchanged(old.record.key, old.mod_revision),), (Delete(old.record.key),))
 
 
-def remove_all(records: Sequence[Stored[R]]) -> list[Transaction]:
+def remove_all(records: Sequence[StoredRecord[R]]) -> list[Transaction]:
     """Build as many transactions as are needed to delete all these records."""
     parts = [records[start : start + REMOVALS_MAX] for start in range(0, len(records), REMOVALS_MAX)]
     return [combine(remove(record) for record in part) for part in parts]
@@ -155,7 +155,7 @@ def combine(transactions: Iterable[Transaction]) -> Transaction:
 
 # --- several records ------------------------------------------------------------------------------------------------
 def create_collection(
-    collection: Collection, pointers: Sequence[ShardPointer], intent: Stored[Intent] | None
+    collection: Collection, pointers: Sequence[ShardPointer], intent: StoredRecord[Intent] | None
 ) -> Transaction:
     """Build a transaction that stores a collection, its first schema and its shard pointers, and ends the intent."""
     check(
@@ -167,14 +167,14 @@ def create_collection(
     return combine(parts if intent is None else [*parts, remove(intent)])
 
 
-def alter_schema(old: Stored[Collection], new: Collection, intent: Stored[Intent] | None) -> Transaction:
+def alter_schema(old: StoredRecord[Collection], new: Collection, intent: StoredRecord[Intent] | None) -> Transaction:
     """Build a transaction that stores a new schema version of a collection and ends the intent."""
     check(new.schema.version > old.record.schema.version, f"{new.name}: schema version {new.schema.version} is not new")
     parts = [replace(old, new), create(SchemaVersion(collection_id=new.collection_id, schema=new.schema))]
     return combine(parts if intent is None else [*parts, remove(intent)])
 
 
-def tombstone(pointers: Iterable[Stored[ShardPointer]]) -> Transaction:
+def tombstone(pointers: Iterable[StoredRecord[ShardPointer]]) -> Transaction:
     """Build a transaction that marks these shards as dropped, so that they reject further commits."""
     return combine(replace(old, msgspec.structs.replace(old.record, dropped=True)) for old in pointers)
 
@@ -222,25 +222,28 @@ async def check_guards(store: MetaStore, guards: Iterable[Compare]) -> None:
 
 
 # --- catalog checkpoints --------------------------------------------------------------------------------------------
-async def write_snapshot(runtime: Runtime, meta: MetaStore, objects: ObjectStore, intent_id: int) -> FileRef:
+async def write_catalog_checkpoint(runtime: Runtime, meta: MetaStore, objects: ObjectStore, intent_id: int) -> FileRef:
     """Write a catalog checkpoint: an object with the whole catalog, from which the meta store can be rebuilt."""
     taken = await meta.snapshot("")
     values = tuple((item.key, item.value) for item in taken.items if item.lease == NO_LEASE)
     key = paths.catalog_snapshot(intent_id, runtime.random.token())
     return await write_file(
-        runtime, objects, key, encode(CatalogSnapshot(taken.revision, values, checksum(msgspec.msgpack.encode(values))))
+        runtime,
+        objects,
+        key,
+        encode(CatalogCheckpoint(taken.revision, values, checksum(msgspec.msgpack.encode(values)))),
     )
 
 
-async def read_snapshot(runtime: Runtime, objects: ObjectStore, ref: FileRef) -> CatalogSnapshot:
+async def read_catalog_checkpoint(runtime: Runtime, objects: ObjectStore, ref: FileRef) -> CatalogCheckpoint:
     """Read a catalog checkpoint. Raises CorruptedError, ObjectNotFoundError or NewerFormatError."""
     return decode_snapshot(await read_verified(runtime, objects, ref), ref.key)
 
 
-def decode_snapshot(data: bytes, key: str) -> CatalogSnapshot:
+def decode_snapshot(data: bytes, key: str) -> CatalogCheckpoint:
     """Decode a catalog checkpoint and verify its checksum. Raises CorruptedError or NewerFormatError."""
     try:
-        snapshot = decode(CatalogSnapshot, data, key)
+        snapshot = decode(CatalogCheckpoint, data, key)
     except UnicodeDecodeError as error:
         raise CorruptedError(f"{key}: {error}") from error
     if snapshot.checksum and snapshot.checksum != checksum(msgspec.msgpack.encode(snapshot.values)):

@@ -45,7 +45,7 @@ from elanus.base.errors import (
 from elanus.base.protobuf import chunk, integer
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.etcd_client import BACKOFF_MAX_S, BACKOFF_S, Client, Dial, Options, Silence
 from elanus.meta.etcd_wire import (
     LEASE_GRANT,
@@ -115,12 +115,12 @@ class _Receipt:
     """The key's last known mod revision."""
 
 
-def unknown(reason: object) -> OutcomeUnknownError:
+def unknown_outcome(reason: object) -> OutcomeUnknownError:
     """Return the error for a transaction with puts whose outcome is unknown."""
     return OutcomeUnknownError(f"the meta transaction may or may not be stored: {reason}")
 
 
-def _told_by(receipt: Item | None, name: bytes, revision: int) -> TransactionResult | None:
+def _outcome_from_receipt(receipt: Item | None, name: bytes, revision: int) -> TransactionResult | None:
     """Return the outcome of the call if one of its attempts wrote the receipt, else None."""
     if receipt is not None and receipt.value == name:
         return TransactionResult(True, receipt.mod_revision)
@@ -141,7 +141,7 @@ class EtcdMetaStore:
         self._receipt_space = KeySpace(root + b"receipt/")
         self._session = 0
         self._session_lock = asyncio.Lock()
-        self._session_loop = Loop(runtime, "etcd session", self._keep_session, Pace(SESSION_TTL_S / 4))
+        self._session_loop = Loop(runtime, "etcd session", self._keep_session, LoopSchedule(SESSION_TTL_S / 4))
         self._has_begun = False
         self._receipts: list[_Receipt] = []
         self._receipt_count = 0
@@ -240,12 +240,12 @@ class EtcdMetaStore:
             except Silence as silence:
                 silent = True
                 if self._client.closed or self._runtime.clock.monotonic_s() >= deadline_s:
-                    raise unknown(silence) from None
+                    raise unknown_outcome(silence) from None
                 await self._runtime.clock.sleep(pauses.next_s())
                 continue
             except UnavailableError as error:
                 if silent:
-                    raise unknown(error) from None
+                    raise unknown_outcome(error) from None
                 raise
             except ElanusError as refusal:
                 if silent or isinstance(refusal, DiskFullError):
@@ -268,15 +268,15 @@ class EtcdMetaStore:
             page = decode_range(self._receipt_space, await self._client.read(RANGE, request, READ_WITHIN_S))
             is_gone = not page.items and not await self._is_alive(receipt.lease)
         except ElanusError:
-            raise unknown(refusal) from None
+            raise unknown_outcome(refusal) from None
         if is_gone:
-            raise unknown("its receipt is gone")
+            raise unknown_outcome("its receipt is gone")
         found = page.items[0] if page.items else None
         moved_at = found.mod_revision if found else 0
         if silent and moved_at == receipt.revision:
-            raise unknown(refusal)
+            raise unknown_outcome(refusal)
         receipt.revision = moved_at
-        result = _told_by(found, name, page.revision)
+        result = _outcome_from_receipt(found, name, page.revision)
         if result is None:
             raise refusal
         return result
@@ -312,9 +312,9 @@ class EtcdMetaStore:
                 receipt.revision = answer.revision
             return TransactionResult(False, answer.revision)
         if silent and found is None:
-            raise unknown("its receipt is gone")
+            raise unknown_outcome("its receipt is gone")
         receipt.revision = moved_at
-        return _told_by(found, name, answer.revision)
+        return _outcome_from_receipt(found, name, answer.revision)
 
     def _take_receipt(self, session: int) -> _Receipt:
         if self._receipts:

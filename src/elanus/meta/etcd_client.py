@@ -19,7 +19,7 @@ from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.limits import MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.etcd_errors import NO_AUTHENTICATION, Proof, meaning_of
+from elanus.meta.etcd_errors import NO_AUTHENTICATION, Proof, classify_error
 from elanus.meta.etcd_wire import AUTHENTICATE, authenticate_request, decode_token
 
 ATTEMPT_TIMEOUT_S: Final = 2.0
@@ -206,7 +206,7 @@ class Client:
         if self._streams is not None:
             self._streams.discard(stream)
 
-    async def next_of(self, call: Any, way: Way) -> bytes:
+    async def next_of(self, call: Any, way: CallRoute) -> bytes:
         """Return the next message of a stream.
 
         Raises Silence if the stream broke, UnavailableError if the client is closed, or etcd's own error.
@@ -240,7 +240,7 @@ class Client:
                 await self._runtime.tasks.timeout(max(0.01, min(left_s, ATTEMPT_TIMEOUT_S)), channel.channel_ready())
                 return channel
             except TimeoutError:
-                self.move_on(channel)
+                self.fail_over(channel)
                 if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise UnavailableError(f"etcd cannot be reached at {endpoint}") from None
             except (asyncio.CancelledError, grpc.aio.UsageError):
@@ -253,16 +253,16 @@ class Client:
         task = asyncio.current_task()
         return self._streams is None and task is not None and not task.cancelling()
 
-    def move_on(self, channel: grpc.aio.Channel) -> None:
+    def fail_over(self, channel: grpc.aio.Channel) -> None:
         """Fail over to the next endpoint, if `channel` belongs to the current one."""
         if self._channels.get(self._options.endpoints[self._current]) is channel:
             self._current = (self._current + 1) % len(self._options.endpoints)
 
     # --- authentication ---------------------------------------------------------------------------------------------
-    async def _way(self, channel: grpc.aio.Channel) -> Way:
+    async def _way(self, channel: grpc.aio.Channel) -> CallRoute:
         """Pair the channel with an auth token. Raises NotTaken, or StorageError if etcd rejects the user."""
         token = self._token if self._options.user else ""
-        return Way(channel, await self._new_token(channel) if token is None else token)
+        return CallRoute(channel, await self._new_token(channel) if token is None else token)
 
     async def _new_token(self, channel: grpc.aio.Channel) -> str:
         is_asked_for = self._authenticating.locked()
@@ -280,34 +280,34 @@ class Client:
         except grpc.aio.AioRpcError as error:
             if NO_AUTHENTICATION in (error.details() or ""):
                 return ""
-            found = self._judge(error, Way(channel, ""))
+            found = self._judge(error, CallRoute(channel, ""))
             if isinstance(found, Silence):  # the request that needs the token has not been sent yet
                 raise NotTaken(UnavailableError(f"could not authenticate with etcd: {found}")) from None
             raise found from None
 
-    def distrust(self, way: Way) -> None:
+    def distrust(self, way: CallRoute) -> None:
         """Invalidate this auth token, unless it was already replaced."""
         if self._token == way.token:
             self._token = None
 
-    def _judge(self, error: grpc.aio.AioRpcError, way: Way) -> ElanusError | Silence:
+    def _judge(self, error: grpc.aio.AioRpcError, way: CallRoute) -> ElanusError | Silence:
         """Classify a failed call, and fail over or invalidate the token as needed."""
         details = error.details() or ""
-        meaning = meaning_of(error.code(), details)
+        meaning = classify_error(error.code(), details)
         told = meaning.kind(meaning.message(details))
         if meaning.proof is Proof.TOKEN and self._options.user:
             self.distrust(way)
             return NotTaken(told)
         if meaning.proof is Proof.AGAIN:
-            self.move_on(way.channel)
+            self.fail_over(way.channel)
             return NotTaken(told)
         if meaning.proof is Proof.OPEN:
-            self.move_on(way.channel)
+            self.fail_over(way.channel)
             return Silence(f"{error.code().name}: {details}")
         return told
 
 
-class Way(NamedTuple):
+class CallRoute(NamedTuple):
     """The channel and auth token that a request uses."""
 
     channel: grpc.aio.Channel
@@ -322,7 +322,7 @@ class Way(NamedTuple):
 class Stream:
     """A bidirectional gRPC stream. Close it with `cancel`."""
 
-    def __init__(self, client: Client, call: Any, way: Way) -> None:
+    def __init__(self, client: Client, call: Any, way: CallRoute) -> None:
         self._client = client
         self._call = call
         self._way = way
@@ -333,7 +333,7 @@ class Stream:
 
     def give_up(self) -> None:
         """Fail over to another member because this one does not respond."""
-        self._client.move_on(self._way.channel)
+        self._client.fail_over(self._way.channel)
 
     def distrust(self) -> None:
         """Invalidate the auth token because the member rejected it."""

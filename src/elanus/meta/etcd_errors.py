@@ -30,7 +30,7 @@ class Proof(Enum):
     OPEN = "It was executed, will be, or never will be."
 
 
-class Meaning(NamedTuple):
+class ErrorClassification(NamedTuple):
     """One etcd error: its text (`words`), what it proves and why, the error class to raise, and advice to add."""
 
     words: str
@@ -55,35 +55,41 @@ _PROPOSED: Final = "the member stopped waiting for a request that it had propose
 NO_AUTHENTICATION: Final = "authentication is not enabled"
 """etcd's reply to an authentication request when it accepts all requests without a token."""
 
-MEANINGS: Final = (
-    Meaning("database space exceeded", Proof.SETTLED, DiskFullError, "see the module docstring", _NO_SPACE),
+CLASSIFICATIONS: Final = (
+    ErrorClassification("database space exceeded", Proof.SETTLED, DiskFullError, "see the module docstring", _NO_SPACE),
     # Checked before the request is proposed, or by every member before it changes anything.
-    Meaning("requested lease not found", Proof.REFUSED, LeaseGoneError, "leases are looked up before the first put"),
-    Meaning("required revision has been compacted", Proof.REFUSED, CompactedError, "a read"),
-    Meaning("request is too large", Proof.REFUSED, MetaLimitError, "measured before it is proposed"),
-    Meaning("grpc: received message", Proof.REFUSED, MetaLimitError, "too large for the member to receive"),
-    Meaning("too many operations", Proof.REFUSED, MetaLimitError, "counted before it is proposed"),
-    Meaning("corrupt cluster", Proof.REFUSED, StorageError, "no member executes anything", _CORRUPT),
-    Meaning("too many requests", Proof.AGAIN, OverloadedError, "the member lags behind and proposes nothing new"),
-    Meaning("no leader", Proof.AGAIN, UnavailableError, "checked first, because of the 'hasleader' header"),
-    Meaning(
+    ErrorClassification(
+        "requested lease not found", Proof.REFUSED, LeaseGoneError, "leases are looked up before the first put"
+    ),
+    ErrorClassification("required revision has been compacted", Proof.REFUSED, CompactedError, "a read"),
+    ErrorClassification("request is too large", Proof.REFUSED, MetaLimitError, "measured before it is proposed"),
+    ErrorClassification("grpc: received message", Proof.REFUSED, MetaLimitError, "too large for the member to receive"),
+    ErrorClassification("too many operations", Proof.REFUSED, MetaLimitError, "counted before it is proposed"),
+    ErrorClassification("corrupt cluster", Proof.REFUSED, StorageError, "no member executes anything", _CORRUPT),
+    ErrorClassification(
+        "too many requests", Proof.AGAIN, OverloadedError, "the member lags behind and proposes nothing new"
+    ),
+    ErrorClassification("no leader", Proof.AGAIN, UnavailableError, "checked first, because of the 'hasleader' header"),
+    ErrorClassification(
         "proposal dropped", Proof.AGAIN, UnavailableError, "there is no leader, or leadership is being transferred"
     ),
-    Meaning("not capable", Proof.AGAIN, UnavailableError, "the member has just started"),
-    Meaning("not supported for learner", Proof.AGAIN, UnavailableError, "the member is not a voter yet"),
+    ErrorClassification("not capable", Proof.AGAIN, UnavailableError, "the member has just started"),
+    ErrorClassification("not supported for learner", Proof.AGAIN, UnavailableError, "the member is not a voter yet"),
     # Checked before the request is proposed, and by every member before it evaluates the compares.
-    Meaning("invalid auth token", Proof.TOKEN, StorageError, "simple tokens do not survive a member's restart"),
-    Meaning(
+    ErrorClassification(
+        "invalid auth token", Proof.TOKEN, StorageError, "simple tokens do not survive a member's restart"
+    ),
+    ErrorClassification(
         "revision of auth store is old", Proof.TOKEN, StorageError, "users or roles changed after the token was issued"
     ),
-    Meaning("user name is empty", Proof.TOKEN, StorageError, "no token, and authentication is on", _USER),
-    Meaning("authentication failed", Proof.REFUSED, StorageError, "unknown user or wrong password", _USER),
-    Meaning("permission denied", Proof.REFUSED, StorageError, "the user's roles do not allow it", _USER),
+    ErrorClassification("user name is empty", Proof.TOKEN, StorageError, "no token, and authentication is on", _USER),
+    ErrorClassification("authentication failed", Proof.REFUSED, StorageError, "unknown user or wrong password", _USER),
+    ErrorClassification("permission denied", Proof.REFUSED, StorageError, "the user's roles do not allow it", _USER),
     # Returned after the request was proposed. A read-only request can still be retried.
-    Meaning("request timed out", Proof.OPEN, UnavailableError, _PROPOSED),
-    Meaning("request canceled", Proof.OPEN, UnavailableError, _PROPOSED),
-    Meaning("server stopped", Proof.OPEN, UnavailableError, _PROPOSED),
-    Meaning("leader changed", Proof.OPEN, UnavailableError, "the quorum did not confirm a read"),
+    ErrorClassification("request timed out", Proof.OPEN, UnavailableError, _PROPOSED),
+    ErrorClassification("request canceled", Proof.OPEN, UnavailableError, _PROPOSED),
+    ErrorClassification("server stopped", Proof.OPEN, UnavailableError, _PROPOSED),
+    ErrorClassification("leader changed", Proof.OPEN, UnavailableError, "the quorum did not confirm a read"),
 )
 """Every error that etcd 3.4, 3.5 and 3.6 return for a transaction, read, lease or watch."""
 
@@ -96,11 +102,11 @@ _REFUSING_CODES: Final = (
 """Status codes that etcd uses only for validation failures. They cover the remaining invalid requests."""
 
 
-def meaning_of(code: grpc.StatusCode, details: str) -> Meaning:
+def classify_error(code: grpc.StatusCode, details: str) -> ErrorClassification:
     """Return the classification of an error, falling back on its status code if its text is not listed."""
-    for meaning in MEANINGS:
+    for meaning in CLASSIFICATIONS:
         if meaning.words in details:
             return meaning
     if code in _REFUSING_CODES:
-        return Meaning(details, Proof.REFUSED, StorageError, "rejected by validation")
-    return Meaning(details, Proof.OPEN, UnavailableError, "nothing is known")
+        return ErrorClassification(details, Proof.REFUSED, StorageError, "rejected by validation")
+    return ErrorClassification(details, Proof.OPEN, UnavailableError, "nothing is known")

@@ -1,8 +1,8 @@
 """etcd maintenance: version safety checks, size reporting and history compaction.
 
 etcd retains every revision until it is compacted, and rejects all writes once its database file reaches a quota.
-`History` compacts it. The leading coordinator runs it, and concurrent runs are harmless. Readers need history for the
-duration of a paginated list or of a watch's disconnection; a reader that falls further behind lists again.
+`HistoryCompactor` compacts it. The leading coordinator runs it, and concurrent runs are harmless. Readers need history
+for the duration of a paginated list or of a watch's disconnection; a reader that falls further behind lists again.
 
 Compaction frees pages for reuse but does not shrink the file. So the file stays below the sum of the live data, the
 retained history and `HISTORY_BYTES_MAX`. Defragmentation shrinks the file but blocks the member meanwhile. It is never
@@ -19,7 +19,7 @@ from elanus.base.errors import Action, ElanusError, UnavailableError
 from elanus.base.limits import MIB
 from elanus.base.protobuf import content, contents, fields, integer, number
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.telemetry.events import Events
 from elanus.meta.etcd_client import Client, Options
 from elanus.meta.etcd_wire import revision_of
@@ -29,12 +29,12 @@ COMPACT: Final = "/etcdserverpb.KV/Compact"
 STATUS: Final = "/etcdserverpb.Maintenance/Status"
 ANSWER_WITHIN_S: Final = 5.0
 
-LOOK_S: Final = 10.0
+CHECK_INTERVAL_S: Final = 10.0
 CHANGES_MIN: Final = 1000
 """Fewer revisions are not worth a compaction, which scans every key."""
 HISTORY_BYTES_MAX: Final = 64 * MIB
-"""If etcd uses more space than this, only `HURRIED_S` of history is retained."""
-HURRIED_S: Final = 30.0
+"""If etcd uses more space than this, only `REDUCED_RETENTION_S` of history is retained."""
+REDUCED_RETENTION_S: Final = 30.0
 
 FIRST_DURABLE: Final = ((3, 4, 21), (3, 5, 5))
 """The first safe patch release of each minor version.
@@ -51,7 +51,7 @@ class UnsafeEtcdError(ElanusError):
     action = Action.UNSUPPORTED
 
 
-def unsafe(version: str) -> str:
+def unsafe_version_message(version: str) -> str:
     """Return an error message if this etcd version acknowledges writes before syncing them, else "".
 
     Unrecognized version strings are accepted, because other servers implement the etcd API too.
@@ -71,7 +71,7 @@ def unsafe(version: str) -> str:
 
 def check_version(version: str) -> None:
     """Raise UnsafeEtcdError if this version can lose acknowledged writes."""
-    if told := unsafe(version):
+    if told := unsafe_version_message(version):
         raise UnsafeEtcdError(told)
 
 
@@ -90,13 +90,13 @@ class EtcdStatus(NamedTuple):
     alarms: tuple[str, ...]
 
 
-class EtcdUpkeep:
+class EtcdMaintenanceClient:
     """A dedicated etcd connection for maintenance calls. Use it as an async context manager."""
 
     def __init__(self, runtime: Runtime, options: Options) -> None:
         self._client = Client(runtime, options)
 
-    async def __aenter__(self) -> EtcdUpkeep:
+    async def __aenter__(self) -> EtcdMaintenanceClient:
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -120,7 +120,7 @@ class EtcdUpkeep:
             return  # already compacted by another client
 
 
-class History:
+class HistoryCompactor:
     """Compacts etcd's history, retaining the last `kept_s` seconds."""
 
     def __init__(self, kept_s: float) -> None:
@@ -129,7 +129,7 @@ class History:
         """Samples of (time, current revision), oldest first."""
         self._forgotten = 0
 
-    async def look(self, upkeep: EtcdUpkeep, now_s: float) -> None:
+    async def look(self, upkeep: EtcdMaintenanceClient, now_s: float) -> None:
         """Compact if it is due. Any failure raises UnavailableError, because the cluster can run without this."""
         try:
             revision = self.due(now_s, await upkeep.status())
@@ -144,7 +144,7 @@ class History:
             self._seen.clear()
             self._forgotten = 0
         self._seen.append((now_s, status.revision))
-        kept_s = self._kept_s if status.used_bytes <= HISTORY_BYTES_MAX else min(self._kept_s, HURRIED_S)
+        kept_s = self._kept_s if status.used_bytes <= HISTORY_BYTES_MAX else min(self._kept_s, REDUCED_RETENTION_S)
         while len(self._seen) > 1 and self._seen[1][0] <= now_s - kept_s:
             self._seen.popleft()
         seen_s, revision = self._seen[0]
@@ -154,11 +154,15 @@ class History:
         return revision
 
 
-async def keep_history(runtime: Runtime, events: Events, upkeep: EtcdUpkeep, kept_s: float) -> None:
-    """Compact etcd's history as needed, checking every `LOOK_S` until cancelled."""
-    history = History(kept_s)
+async def compact_history_periodically(
+    runtime: Runtime, events: Events, upkeep: EtcdMaintenanceClient, kept_s: float
+) -> None:
+    """Compact etcd's history as needed, checking every `CHECK_INTERVAL_S` until cancelled."""
+    history = HistoryCompactor(kept_s)
 
     async def look() -> None:
         await history.look(upkeep, runtime.clock.monotonic_s())
 
-    await Loop(runtime, "history of etcd", look, Pace(LOOK_S, LOOK_S, LOOK_S), events).run()
+    await Loop(
+        runtime, "history of etcd", look, LoopSchedule(CHECK_INTERVAL_S, CHECK_INTERVAL_S, CHECK_INTERVAL_S), events
+    ).run()

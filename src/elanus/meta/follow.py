@@ -13,7 +13,7 @@ from elanus.base.errors import OverloadedError, UnavailableError
 from elanus.base.runtime.interfaces import Clock
 from elanus.meta.store import CompactedError, MetaStore, Snapshot, WatchBatch
 
-AGAIN_S: Final = 0.5
+RETRY_DELAY_S: Final = 0.5
 
 
 async def follow(clock: Clock, store: MetaStore, prefix: str) -> AsyncIterator[Snapshot | WatchBatch]:
@@ -25,4 +25,4 @@ async def follow(clock: Clock, store: MetaStore, prefix: str) -> AsyncIterator[S
             async for batch in store.watch(prefix, taken.revision):
                 yield batch
         except (CompactedError, OverloadedError, UnavailableError):
-            await clock.sleep(AGAIN_S)
+            await clock.sleep(RETRY_DELAY_S)

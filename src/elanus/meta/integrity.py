@@ -10,7 +10,7 @@ import msgspec
 
 from elanus.base.errors import CorruptedError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.catalog import Stored, fetch
+from elanus.meta.catalog import StoredRecord, fetch
 from elanus.meta.manifests import Manifests
 from elanus.meta.records import ShardPointer, shard_key
 from elanus.model.segment import FileRef
@@ -76,7 +76,7 @@ async def file_fault(runtime: Runtime, objects: ObjectStore, file: FileRef) -> s
 
 async def named_files(manifests: Manifests, vchannel: str) -> Mapping[FileRef, FileKind]:
     """Return the files that the shard's pointer names now, directly or through its manifest."""
-    pointer: Stored[ShardPointer] | None = await fetch(manifests.meta, ShardPointer, shard_key(vchannel))
+    pointer: StoredRecord[ShardPointer] | None = await fetch(manifests.meta, ShardPointer, shard_key(vchannel))
     if pointer is None or pointer.record.dropped:
         return {}
     record = pointer.record

@@ -38,13 +38,13 @@ from elanus.base.errors import (
     check,
 )
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.catalog import ConflictError, Stored, combine, fetch, replace
+from elanus.meta.catalog import ConflictError, StoredRecord, combine, fetch, replace
 from elanus.meta.records import ShardPointer, decode, encode, shard_key
 from elanus.meta.store import Compare, MetaStore, Transaction, unchanged
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified, write_file
-from elanus.objects.paths import Right
+from elanus.objects.paths import FencingToken
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 
 COMMIT_ATTEMPTS_MAX: Final = 32
@@ -53,13 +53,13 @@ RECENT_HEADS_MAX: Final = 1024
 """Number of shards whose latest manifest is cached."""
 
 
-class Refused(msgspec.Struct, frozen=True):
+class EditRefusal(msgspec.Struct, frozen=True):
     """The result of an edit whose preconditions fail on the newest manifest. Nothing was committed."""
 
     reason: str
 
 
-Edit = Callable[[Manifest], Manifest | Refused]
+Edit = Callable[[Manifest], Manifest | EditRefusal]
 """A pure function that returns the next manifest, or its argument itself if there is nothing to do.
 
 `Manifests.write` sets `version` and `token`.
@@ -77,11 +77,11 @@ class ShardEdit(msgspec.Struct, frozen=True):
 class Head:
     """A shard's committed manifest and the pointer to it."""
 
-    pointer: Stored[ShardPointer]
+    pointer: StoredRecord[ShardPointer]
     manifest: Manifest
 
 
-class Committed(msgspec.Struct, frozen=True):
+class CommitResult(msgspec.Struct, frozen=True):
     """The manifests and pointers of the edited shards after a commit, in the order of the edits."""
 
     manifests: tuple[Manifest, ...]
@@ -91,7 +91,7 @@ class Committed(msgspec.Struct, frozen=True):
 class _Attempt(msgspec.Struct, frozen=True):
     """A transaction that was sent: its result if it commits, and the manifests written for it."""
 
-    result: Committed
+    result: CommitResult
     written: tuple[Manifest, ...]
 
 
@@ -102,7 +102,7 @@ class _Attempts:
     tried: list[_Attempt] = field(default_factory=list)
     unknown: bool = False
 
-    def landed(self, heads: Sequence[Head | None]) -> Committed | None:
+    def landed(self, heads: Sequence[Head | None]) -> CommitResult | None:
         """Return the result of the attempt that committed, if any.
 
         Raises OutcomeUnknownError if the pointers' lineage does not reach back far enough to tell.
@@ -142,7 +142,7 @@ class RecentHeads:
         self._heads: dict[str, Head] = {}
         self._moved: dict[str, int] = {}
 
-    def manifest(self, pointer: Stored[ShardPointer]) -> Manifest | None:
+    def manifest(self, pointer: StoredRecord[ShardPointer]) -> Manifest | None:
         """Return the pointer's manifest if it is cached."""
         known = self._heads.get(pointer.record.vchannel)
         return known.manifest if known is not None and known.pointer.mod_revision == pointer.mod_revision else None
@@ -183,7 +183,7 @@ class Manifests:
     runtime: Runtime
     meta: MetaStore
     objects: ObjectStore
-    right: Right | None = None
+    right: FencingToken | None = None
     recent: RecentHeads = field(default_factory=RecentHeads)
 
     async def read(self, vchannel: str) -> Head | None:
@@ -204,7 +204,7 @@ class Manifests:
                     raise
                 seen = pointer.mod_revision
 
-    async def named(self, pointer: Stored[ShardPointer]) -> Manifest:
+    async def named(self, pointer: StoredRecord[ShardPointer]) -> Manifest:
         """Return the manifest that the pointer refers to. Raises CorruptedError or ObjectNotFoundError."""
         known = self.recent.manifest(pointer)
         if known is not None:
@@ -248,7 +248,7 @@ class Manifests:
 
     async def commit(
         self, edits: Sequence[ShardEdit], guards: Sequence[Compare], also: Transaction | None = None
-    ) -> Committed | Refused:
+    ) -> CommitResult | EditRefusal:
         """Run the edits on the newest manifests and commit all of them, together with `also`, atomically.
 
         Return Refused if an edit refuses or a shard is missing or dropped. Raises FencedError if a guard fails,
@@ -275,7 +275,7 @@ class Manifests:
 
     async def _attempt(
         self, edits: Sequence[ShardEdit], guards: Sequence[Compare], also: Transaction, attempts: _Attempts
-    ) -> Committed | Refused | None:
+    ) -> CommitResult | EditRefusal | None:
         """Make one commit attempt. Return None if it lost its race or its outcome is unknown."""
         broken = await self._broken(guards, also)
         heads = await asyncio.gather(*(self.read(edit.vchannel) for edit in edits))
@@ -285,7 +285,7 @@ class Manifests:
         if broken is not None:
             raise broken
         planned = _plan(edits, heads)
-        if isinstance(planned, Refused):
+        if isinstance(planned, EditRefusal):
             return planned
         attempt = await self._write_all(planned)
         if not attempt.written and not also.operations:
@@ -317,17 +317,17 @@ class Manifests:
             for one in lost:
                 await self.objects.delete(paths.manifest(one.collection_id, one.vchannel, one.version, one.token))
 
-    def _remember(self, planned: Sequence[tuple[Head, Manifest]], result: Committed, revision: int) -> None:
+    def _remember(self, planned: Sequence[tuple[Head, Manifest]], result: CommitResult, revision: int) -> None:
         for (head, _), manifest, pointer in zip(planned, result.manifests, result.pointers, strict=True):
             if manifest is not head.manifest:
-                self.recent.keep(Head(Stored(pointer, head.pointer.create_revision, revision), manifest))
+                self.recent.keep(Head(StoredRecord(pointer, head.pointer.create_revision, revision), manifest))
 
     async def _write_all(self, planned: Sequence[tuple[Head, Manifest]]) -> _Attempt:
         """Write the manifests of the shards that change."""
         written = await asyncio.gather(*(self.write(new, head) for head, new in planned if new is not head.manifest))
         by_shard = {manifest.vchannel: (manifest, pointer) for manifest, pointer in written}
         pairs = [by_shard.get(head.manifest.vchannel, (head.manifest, head.pointer.record)) for head, _ in planned]
-        result = Committed(tuple(manifest for manifest, _ in pairs), tuple(pointer for _, pointer in pairs))
+        result = CommitResult(tuple(manifest for manifest, _ in pairs), tuple(pointer for _, pointer in pairs))
         return _Attempt(result, tuple(manifest for manifest, _ in written))
 
     async def _broken(self, guards: Sequence[Compare], also: Transaction) -> ElanusError | None:
@@ -354,15 +354,15 @@ def without_index_files(files: Container[FileRef]) -> Callable[[Manifest], Manif
     return edit
 
 
-def _plan(edits: Sequence[ShardEdit], heads: Sequence[Head | None]) -> list[tuple[Head, Manifest]] | Refused:
+def _plan(edits: Sequence[ShardEdit], heads: Sequence[Head | None]) -> list[tuple[Head, Manifest]] | EditRefusal:
     """Apply each edit to its shard's newest manifest. Return the results, or the first refusal."""
     check(len({edit.vchannel for edit in edits}) == len(edits), "a commit edits a shard twice")
     planned = []
     for edit, head in zip(edits, heads, strict=True):
         if head is None or head.pointer.record.dropped:
-            return Refused(f"{edit.vchannel} is dropped")
+            return EditRefusal(f"{edit.vchannel} is dropped")
         new = edit.edit(head.manifest)
-        if isinstance(new, Refused):
+        if isinstance(new, EditRefusal):
             return new
         _check_successor(head.manifest, new)
         planned.append((head, new))

@@ -26,15 +26,15 @@ from elanus.model.requests import PartitionInfo
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import FileRef, Manifest
-from elanus.model.snapshots import KeptSnapshot, SnapshotRestore
+from elanus.model.snapshots import SnapshotMetadata, SnapshotRestore
 from elanus.model.types import ConsistencyLevel
 
 R = TypeVar("R", bound=msgspec.Struct)
 
 FORMAT_VERSION: Final = 1
-KEPT_BYTES_MAX: Final = 8 * KIB
-KEPT_RECORDS_MAX: Final = 1024
-"""Number of decoded records to cache, each at most `KEPT_BYTES_MAX` long."""
+CACHED_RECORD_BYTES_MAX: Final = 8 * KIB
+CACHED_RECORDS_MAX: Final = 1024
+"""Number of decoded records to cache, each at most `CACHED_RECORD_BYTES_MAX` long."""
 
 CLUSTER: Final = "cluster"
 PROMOTED: Final = "promoted"
@@ -54,14 +54,14 @@ LAST_DEFINITION: Final = "definitions/last"
 SAVED_DEFINITION: Final = "definitions/saved"
 DROPPED: Final = "dropped/"
 IMPORTS: Final = "import/"
-MOMENTS: Final = "moment/"
+BACKUP_POINTS: Final = "moment/"
 RESTORES: Final = "restore/"
 GROUP_CONFIGS: Final = "resource_groups/configs"
 GROUPED_NODES: Final = "resource_groups/nodes"
 PCHANNELS: Final = "pchannel/"
 SHARDS: Final = "shard/"
 NODES: Final = "node/"
-DEFINED: Final = (ACCESS, DATABASES, COLLECTIONS, SCHEMAS, ALIASES, LOADS, IMPORTS, GROUP_CONFIGS, MOMENTS)
+DDL_PREFIXES: Final = (ACCESS, DATABASES, COLLECTIONS, SCHEMAS, ALIASES, LOADS, IMPORTS, GROUP_CONFIGS, BACKUP_POINTS)
 """Key prefixes of the records that DDL creates."""
 
 
@@ -92,7 +92,7 @@ class Cluster(CatalogRecord, frozen=True, kw_only=True):
         return CLUSTER
 
 
-class Promoted(CatalogRecord, frozen=True, kw_only=True):
+class PromotionRecord(CatalogRecord, frozen=True, kw_only=True):
     """Marks a store that was migrated to `target` under a new cluster id. It no longer starts here."""
 
     target: str
@@ -324,7 +324,7 @@ class GroupedNodes(CatalogRecord, frozen=True, kw_only=True):
         return GROUPED_NODES
 
 
-class Dropped(CatalogRecord, frozen=True, kw_only=True):
+class DroppedCollection(CatalogRecord, frozen=True, kw_only=True):
     """Tombstone of a fully dropped collection. Any file that still appears in its directory is garbage."""
 
     collection_id: int
@@ -395,17 +395,17 @@ class ImportJob(CatalogRecord, frozen=True, kw_only=True):
 
 
 # --- backups --------------------------------------------------------------------------------------------------------
-class MomentRecord(CatalogRecord, frozen=True, kw_only=True):
+class BackupPointRecord(CatalogRecord, frozen=True, kw_only=True):
     """A pinned backup point. `file` is its manifest (`meta.backup_manifest`), whose files are pinned too."""
 
     moment_id: int
     file: FileRef
     kept_until_ms: int
-    snapshot: KeptSnapshot | None = None
+    snapshot: SnapshotMetadata | None = None
 
     @property
     def key(self) -> str:
-        return moment_key(self.moment_id)
+        return backup_point_key(self.moment_id)
 
 
 class RestoreState(StrEnum):
@@ -518,8 +518,8 @@ def import_key(job_id: int) -> str:
     return f"{IMPORTS}{job_id:020d}"
 
 
-def moment_key(moment_id: int) -> str:
-    return f"{MOMENTS}{moment_id:020d}"
+def backup_point_key(moment_id: int) -> str:
+    return f"{BACKUP_POINTS}{moment_id:020d}"
 
 
 def restore_key(restore_id: int) -> str:
@@ -547,7 +547,7 @@ def shard_key(vchannel: str) -> str:
 
 
 # --- encoding -------------------------------------------------------------------------------------------------------
-class CatalogSnapshot(msgspec.Struct, frozen=True):
+class CatalogCheckpoint(msgspec.Struct, frozen=True):
     """A catalog checkpoint: all keys and values at `revision`, except leased keys."""
 
     revision: int
@@ -558,7 +558,7 @@ class CatalogSnapshot(msgspec.Struct, frozen=True):
 
 _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     Cluster: "cluster",
-    Promoted: "promoted",
+    PromotionRecord: "promoted",
     LogRecord: "log",
     Election: "election",
     NodeRecord: "node",
@@ -571,20 +571,20 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     SchemaVersion: "schema_version",
     Alias: "alias",
     LoadRecord: "load",
-    Dropped: "dropped",
+    DroppedCollection: "dropped",
     GroupConfigs: "group_configs",
     GroupedNodes: "grouped_nodes",
     Intent: "intent",
     LastDefinition: "last_definition",
     SavedDefinition: "saved_definition",
     ImportJob: "import_job",
-    MomentRecord: "moment",
+    BackupPointRecord: "moment",
     RestoreRecord: "restore",
     Pchannel: "pchannel",
     ReplayFrom: "replay_from",
     ShardPointer: "shard_pointer",
     Manifest: "manifest",
-    CatalogSnapshot: "catalog_snapshot",
+    CatalogCheckpoint: "catalog_snapshot",
 }
 _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
@@ -600,8 +600,8 @@ def decode(kind: type[R], data: bytes | memoryview, where: str) -> R:
     Small records are cached, because readers and watchers decode the same bytes repeatedly.
     """
     try:
-        if type(data) is bytes and len(data) <= KEPT_BYTES_MAX:
-            return cast("R", _kept(kind, data))
+        if type(data) is bytes and len(data) <= CACHED_RECORD_BYTES_MAX:
+            return cast("R", _decode_cached(kind, data))
         return _decoded(kind, data)
     except msgspec.MsgspecError as error:
         raise CorruptedError(f"{where}: {error}") from error
@@ -618,4 +618,4 @@ def _decoded(kind: type[R], data: bytes | memoryview) -> R:
     return msgspec.msgpack.decode(fields, type=kind)
 
 
-_kept = lru_cache(maxsize=KEPT_RECORDS_MAX)(_decoded)
+_decode_cached = lru_cache(maxsize=CACHED_RECORDS_MAX)(_decoded)

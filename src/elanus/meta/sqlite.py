@@ -74,7 +74,7 @@ _DELETE: Final = "DELETE FROM item WHERE key = ?"
 _MOVE_HEAD: Final = "UPDATE head SET revision = ?, item_count = ?, checksums = ?"
 
 
-class _Opened(NamedTuple):
+class _OpenDatabase(NamedTuple):
     connection: sqlite3.Connection
     revision: int
     items: list[Item]
@@ -101,7 +101,9 @@ class SqliteJournal:
     that write, which would be a use-after-free in sqlite.
     """
 
-    def __init__(self, runtime: Runtime, path: str, opened: _Opened, make_room: Callable[[], bool] = bool) -> None:
+    def __init__(
+        self, runtime: Runtime, path: str, opened: _OpenDatabase, make_room: Callable[[], bool] = bool
+    ) -> None:
         self._make_room = make_room
         self._runtime = runtime
         self._path = path
@@ -111,10 +113,10 @@ class SqliteJournal:
         self._digest = _digest(self._checksums.values())
 
     async def write(self, change: WatchBatch) -> None:
-        await self._runtime.compute.run_io(_typed, self._path, self._write, change)
+        await self._runtime.compute.run_io(_translate_errors, self._path, self._write, change)
 
     async def close(self) -> None:
-        await self._runtime.compute.run_io(_typed, self._path, self._close)
+        await self._runtime.compute.run_io(_translate_errors, self._path, self._close)
 
     def _close(self) -> None:
         with self._in_use:
@@ -162,7 +164,7 @@ class SqliteJournal:
 
 
 # --- opening --------------------------------------------------------------------------------------------------------
-def _open(runtime: Runtime, path: str, bytes_max: int) -> _Opened:
+def _open(runtime: Runtime, path: str, bytes_max: int) -> _OpenDatabase:
     """Open the file. Blocking. Its directory entry is durable on return."""
     folder = path.rpartition("/")[0]
     runtime.files.make_directory(folder)
@@ -171,13 +173,13 @@ def _open(runtime: Runtime, path: str, bytes_max: int) -> _Opened:
         raise CorruptedError(f"{path}: the file is truncated")  # sqlite would treat it as new
     journal = f"{path}-wal"
     commits = commit_frames(runtime.files.read(journal)) if runtime.files.exists(journal) else []
-    opened = _typed(path, _open_file, path, bytes_max, commits)
+    opened = _translate_errors(path, _open_file, path, bytes_max, commits)
     if fresh:
         runtime.files.sync_directory(folder)
     return opened
 
 
-def _open_file(path: str, bytes_max: int, commits: list[int]) -> _Opened:
+def _open_file(path: str, bytes_max: int, commits: list[int]) -> _OpenDatabase:
     connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False, cached_statements=16)
     try:
         for pragma in _PRAGMAS:
@@ -192,7 +194,7 @@ def _open_file(path: str, bytes_max: int, commits: list[int]) -> _Opened:
     except BaseException:
         connection.close()
         raise
-    return _Opened(connection, revision, items)
+    return _OpenDatabase(connection, revision, items)
 
 
 def _check_recovery(connection: sqlite3.Connection, path: str, commits: list[int]) -> None:
@@ -259,7 +261,7 @@ def _digest(checksums: Iterable[int]) -> int:
 
 
 # --- errors ---------------------------------------------------------------------------------------------------------
-def _typed(path: str, function: Callable[..., T], *arguments: Any) -> T:
+def _translate_errors(path: str, function: Callable[..., T], *arguments: Any) -> T:
     """Call `function`, translating sqlite errors to Elanus errors."""
     try:
         return function(*arguments)

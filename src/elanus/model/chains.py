@@ -21,7 +21,7 @@ class Combine(msgspec.Struct, frozen=True):
     weights: tuple[float, ...] = ()
 
 
-class Fall(msgspec.Struct, frozen=True, kw_only=True):
+class DecayFactor(msgspec.Struct, frozen=True, kw_only=True):
     """A decay factor that falls with a value's distance from `origin`; see `functions.rankers.Decay`."""
 
     input: str
@@ -39,7 +39,7 @@ class RoundTo(msgspec.Struct, frozen=True):
     decimals: int
 
 
-class Judge(msgspec.Struct, frozen=True):
+class ModelRelevance(msgspec.Struct, frozen=True):
     """A rerank model's relevance score for a text. `queries` has each query's text; `params` selects the model."""
 
     input: str
@@ -47,14 +47,14 @@ class Judge(msgspec.Struct, frozen=True):
     params: dict[str, str]
 
 
-Expression: TypeAlias = Combine | Fall | RoundTo | Judge
+Expression: TypeAlias = Combine | DecayFactor | RoundTo | ModelRelevance
 
 
 class Map(msgspec.Struct, frozen=True):
     """A step that writes an expression's result to the column `output`."""
 
     output: str
-    expression: Combine | Fall | RoundTo | Judge
+    expression: Combine | DecayFactor | RoundTo | ModelRelevance
 
 
 class Sort(msgspec.Struct, frozen=True):

@@ -22,9 +22,9 @@ from elanus.base.errors import InvariantError
 from elanus.model.types import DataType
 
 Values: TypeAlias = "npt.NDArray[Any] | pa.Array"
-TAKEN_ROWS: Final = 4096
+TAKE_BLOCK_ROWS: Final = 4096
 """Rows that `take_across` copies at once."""
-STREAMED: Final = pa.ipc.IpcWriteOptions()
+IPC_OPTIONS: Final = pa.ipc.IpcWriteOptions()
 """Arrow's default IPC options, created once so that each write does not consult the environment."""
 Mask: TypeAlias = npt.NDArray[np.bool_]
 Rows: TypeAlias = npt.NDArray[np.int64]
@@ -135,8 +135,8 @@ def take_across(columns: Sequence[Column], rows: Rows) -> Column:
     values = np.empty((len(rows), *first.shape[1:]), first.dtype)
     has_nulls = any(column.valid is not None for column in columns)
     valid = np.ones(len(rows), np.bool_) if has_nulls else None
-    for start in range(0, len(rows), TAKEN_ROWS):
-        block = rows[start : start + TAKEN_ROWS]
+    for start in range(0, len(rows), TAKE_BLOCK_ROWS):
+        block = rows[start : start + TAKE_BLOCK_ROWS]
         owners = np.searchsorted(ends, block, side="right")
         for number, column in enumerate(columns):
             places = np.flatnonzero(owners == number)
@@ -235,7 +235,7 @@ def encode_batch(batch: Batch) -> pa.Buffer:
     names = [str(field_id) for field_id in batch.columns]
     record = pa.RecordBatch.from_arrays([to_arrow(column) for column in batch.columns.values()], names=names)
     sink = pa.BufferOutputStream()
-    with pa.ipc.new_stream(sink, record.schema, options=STREAMED) as writer:
+    with pa.ipc.new_stream(sink, record.schema, options=IPC_OPTIONS) as writer:
         if names:
             writer.write_batch(record)
     return sink.getvalue()

@@ -49,12 +49,12 @@ def element_counts(field: FieldSchema, values: pa.Array) -> npt.NDArray[np.int64
     return np.asarray(pc.binary_length(values)).astype(np.int64, copy=False) // vector_bytes(field)
 
 
-def given(elements: pa.Array) -> Mask | None:
+def non_null_mask(elements: pa.Array) -> Mask | None:
     """Return the mask of non-null array elements, or None if there are no nulls."""
     return np.asarray(elements.is_valid()) if elements.null_count else None
 
 
-def filled(elements: pa.Array) -> pa.Array:
+def fill_null_elements(elements: pa.Array) -> pa.Array:
     """Replace null elements with 0, false or an empty string."""
     if not elements.null_count:
         return elements
@@ -66,7 +66,7 @@ def with_nulls(present: pa.Array, is_given: Mask) -> pa.Array:
     return present.take(pa.array(np.cumsum(is_given) - 1, mask=~is_given))
 
 
-def given_vectors(vectors: npt.NDArray[Any]) -> Mask | None:
+def non_null_vector_mask(vectors: npt.NDArray[Any]) -> Mask | None:
     """Return the mask of non-null vectors in a (vectors, dimension) array, or None if there are no nulls."""
     is_given: Mask = ~is_nan(vectors[:, 0])
     return None if is_given.all() else is_given

@@ -62,7 +62,7 @@ NESTED: Final = "params"
 _ALWAYS_APART: Final = frozenset(("index_type", "metric_type"))
 
 
-def flattened(given: Mapping[str, str]) -> dict[str, str]:
+def flatten_params(given: Mapping[str, str]) -> dict[str, str]:
     """Merge the members of the JSON object under `NESTED` into the top level, where they take precedence.
 
     Raises BadParameterError if it is not a JSON object.
@@ -72,8 +72,8 @@ def flattened(given: Mapping[str, str]) -> dict[str, str]:
     return {**others, **_members(text), NESTED: text} if text else others
 
 
-def as_given(params: Mapping[str, str]) -> dict[str, str]:
-    """Undo `flattened` for reporting: return the parameters as the client gave them, plus later alterations.
+def unflatten_params(params: Mapping[str, str]) -> dict[str, str]:
+    """Undo `flatten_params` for reporting: return the parameters as the client gave them, plus later alterations.
 
     The index type and metric always appear at the top level.
     """

@@ -52,7 +52,7 @@ class Boost(msgspec.Struct, frozen=True, kw_only=True):
     random_field_id: int = 0
 
 
-class Boosting(msgspec.Struct, frozen=True, kw_only=True):
+class BoostSet(msgspec.Struct, frozen=True, kw_only=True):
     """A set of boosts.
 
     They are multiplied (or added) together, and the result multiplies (or is added to) the score.
@@ -80,7 +80,7 @@ class VectorQuery(msgspec.Struct, frozen=True, kw_only=True):
     radius: float | None = None
     range_filter: float | None = None
     grouping: Grouping | None = None
-    boosting: Boosting | None = None
+    boosting: BoostSet | None = None
     segment_chain: Chain | None = None
     node_chain: Chain | None = None
     refusal: str = ""
@@ -91,14 +91,14 @@ class VectorQuery(msgspec.Struct, frozen=True, kw_only=True):
         return not (self.grouping or self.boosting or self.segment_chain or self.node_chain)
 
     @property
-    def is_scored_anew(self) -> bool:
+    def is_rescored(self) -> bool:
         """Whether a function chain replaces the scores."""
         return any(chain is not None and chain.writes_score for chain in (self.segment_chain, self.node_chain))
 
     @property
     def larger_is_better(self) -> bool:
         """Whether a larger final score is better."""
-        return self.is_scored_anew or Metric(self.metric).larger_is_better
+        return self.is_rescored or Metric(self.metric).larger_is_better
 
 
 class OrderKey(msgspec.Struct, frozen=True):
@@ -124,7 +124,7 @@ class Aggregation(msgspec.Struct, frozen=True):
     aggregates: tuple[Aggregate, ...]
 
 
-class TermQuestion(msgspec.Struct, frozen=True):
+class TermStatisticsRequest(msgspec.Struct, frozen=True):
     """A request for the statistics of these terms (uint32, ascending) in a BM25 field."""
 
     field_id: int
@@ -178,7 +178,7 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     count_only: bool = False
     order: tuple[OrderKey, ...] = ()
     aggregation: Aggregation | None = None
-    terms: TermQuestion | None = None
+    terms: TermStatisticsRequest | None = None
     corpus: Corpus | None = None
     output_field_ids: tuple[int, ...] = ()
     ignore_growing: bool = False
@@ -246,7 +246,7 @@ class Hits(msgspec.Struct, frozen=True, kw_only=True):
         return int(sum(one.nbytes for one in (*arrays, *columns)))
 
 
-class Found(msgspec.Struct, frozen=True, kw_only=True):
+class QueryResult(msgspec.Struct, frozen=True, kw_only=True):
     """Query results: rows in ascending key order or the requested order. A count query sets only `row_count`.
 
     For an element-level filter on a struct array, `fields[ELEMENT_PLACES_ID]` holds the indexes of each row's matching

@@ -16,7 +16,7 @@ from types import ModuleType
 import pyarrow as pa
 
 
-class _Hidden(MetaPathFinder):
+class _PandasBlocker(MetaPathFinder):
     """A meta path finder that reports pandas as missing."""
 
     def find_spec(
@@ -27,11 +27,11 @@ class _Hidden(MetaPathFinder):
         return None
 
 
-def leave_pandas_out() -> None:
+def prevent_pandas_import() -> None:
     """Trigger pyarrow's check with pandas hidden. Call before the first conversion; a no-op if pandas is imported."""
     if "pandas" in sys.modules:
         return
-    finder = _Hidden()
+    finder = _PandasBlocker()
     sys.meta_path.insert(0, finder)
     try:
         pa.array([0]).to_numpy()

@@ -139,7 +139,7 @@ class SnapshotExport(msgspec.Struct, frozen=True, kw_only=True):
         return SnapshotExportState.FAILED if self.reason else SnapshotExportState.COMPLETED
 
 
-class KeptSnapshot(msgspec.Struct, frozen=True, kw_only=True):
+class SnapshotMetadata(msgspec.Struct, frozen=True, kw_only=True):
     """The metadata that makes a retained backup point a snapshot. Names are as of its creation.
 
     `pins` maps a pin id to its expiry in Unix milliseconds. `exports` maps a job id to its export.

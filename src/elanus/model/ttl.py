@@ -34,7 +34,7 @@ def expiry_of_rows(properties: Mapping[str, str], schema: CollectionSchema, now_
     return None if field is None else Expiry(field.field_id, now_ms * 1000)
 
 
-def living(column: Column, now_us: int) -> Mask:
+def unexpired_mask(column: Column, now_us: int) -> Mask:
     """Return the mask of unexpired rows, given the column of expiry times."""
     mask = np.asarray(column.values) > now_us
     return mask if column.valid is None else mask | ~column.valid

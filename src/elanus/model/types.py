@@ -126,12 +126,12 @@ class Metric(StrEnum):
             raise UnknownMetricError(name)
         made = str.__new__(cls, name)
         made._name_ = made._value_ = name
-        return _FOREIGN.setdefault(name, made)
+        return _PLUGIN_METRICS.setdefault(name, made)
 
     @property
     def extension(self) -> MetricExtension | None:
         """The plug-in that implements the metric, or None for a built-in metric."""
-        return find_metric_extension(self.value) if self.value in _FOREIGN else None
+        return find_metric_extension(self.value) if self.value in _PLUGIN_METRICS else None
 
     @property
     def larger_is_better(self) -> bool:
@@ -152,7 +152,7 @@ class UnknownMetricError(BadParameterError):
         super().__init__(f"metric type {name} is not known, and no installed package provides it")
 
 
-_FOREIGN: dict[str, Metric] = {}
+_PLUGIN_METRICS: dict[str, Metric] = {}
 """Interned plug-in metrics, because metrics are compared by identity."""
 _SIMILARITIES = frozenset(
     {

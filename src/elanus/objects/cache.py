@@ -37,7 +37,7 @@ from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError, StorageError, check
 from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.tasks import open_outcome, settle
+from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.segment import FileRef
 from elanus.objects.store import Content, ObjectInfo, ObjectNotFoundError, ObjectStore, check_key, check_readable_key
 
@@ -50,7 +50,7 @@ _FETCH_BYTES: Final = 4 * MIB
 _FETCHES_AT_ONCE: Final = 4
 """Concurrent range requests per object. Each range is buffered in memory until it is written."""
 _CHECK_BYTES: Final = 8 * MIB
-_LENT_SHARE: Final = 15 / 16
+_PINNED_SHARE: Final = 15 / 16
 """Fraction of the limit that may be pinned. The rest is for occasional reads."""
 
 
@@ -86,7 +86,7 @@ class CachedObjectStore:
         self._limits = limits
         self._copies: OrderedDict[str, _Copy] = OrderedDict()
         """Cached files by key hash, least recently used first."""
-        self._lent: Counter[str] = Counter()
+        self._pins: Counter[str] = Counter()
         """Pin counts by key hash."""
         self._verified: set[str] = set()
         self._small: OrderedDict[str, bytes] = OrderedDict()
@@ -161,7 +161,7 @@ class CachedObjectStore:
         fetching = self._fetching.get(name)
         if fetching is None:
             self.misses += 1
-            fetching = self._fetching[name] = open_outcome()
+            fetching = self._fetching[name] = create_detached_future()
             self._runtime.tasks.spawn(self._fetch_into(fetching, key, name), name=f"fetch {key}")
         return await asyncio.shield(fetching)
 
@@ -174,12 +174,12 @@ class CachedObjectStore:
     # --- pinning ----------------------------------------------------------------------------------------------------
     @property
     def lent_bytes_max(self) -> int:
-        return int(_LENT_SHARE * self._limits.disk_bytes_max)
+        return int(_PINNED_SHARE * self._limits.disk_bytes_max)
 
     async def lend(self, file: FileRef) -> memoryview:
         """Pin, verify and map the object. If the disk has no space for it, return it in memory."""
         name = _name(file.key)
-        self._lent[name] += 1
+        self._pins[name] += 1
         try:
             data = await self.map(file.key)
             copy = self._copies.get(name)
@@ -188,20 +188,20 @@ class CachedObjectStore:
                 await self._drop(name)
                 raise CorruptedError(f"{file.key} is damaged: its checksum is {found:08x}, not {file.checksum:08x}")
         except BaseException:
-            self._end_loan(name)
+            self._unpin(name)
             raise
         return data
 
     def give_back(self, file: FileRef) -> None:
         name = _name(file.key)
-        self._end_loan(name)
+        self._unpin(name)
         if name in self._copies:
             self._copies.move_to_end(name)
 
-    def _end_loan(self, name: str) -> None:
-        self._lent[name] -= 1
-        if self._lent[name] <= 0:
-            del self._lent[name]
+    def _unpin(self, name: str) -> None:
+        self._pins[name] -= 1
+        if self._pins[name] <= 0:
+            del self._pins[name]
 
     # --- fetching ---------------------------------------------------------------------------------------------------
     async def _fetch_into(self, result: asyncio.Future[memoryview], key: str, name: str) -> None:
@@ -287,7 +287,7 @@ class CachedObjectStore:
     def _make_room(self) -> Iterator[str]:
         """Evict unpinned copies in LRU order until the limit holds, and yield their paths for removal."""
         while self.disk_bytes > self._limits.disk_bytes_max:
-            name = next((one for one in self._copies if one not in self._lent), None)
+            name = next((one for one in self._copies if one not in self._pins), None)
             if name is None:
                 return
             copy = self._copies.pop(name)

@@ -84,7 +84,7 @@ async def verify_file(runtime: Runtime, store: ObjectStore, ref: FileRef, bytes_
     _check_checksum(ref, state)
 
 
-async def read_own(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
+async def read_private_copy(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
     """Return a verified, private, writable copy of the object. Raises CorruptedError or ObjectNotFoundError."""
     _check_size(ref, len(await store.map(ref.key)))  # also pulls a remote object into the cache
     own, state = np.empty(ref.size_bytes, np.uint8), 0

@@ -27,7 +27,7 @@ class OpenStore(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class ExportLocation:
     """A directory of an object store. `folder` ends with '/', or is empty for the whole store."""
 
     objects: ObjectStore
@@ -38,7 +38,7 @@ class Place:
         return msgspec.structs.replace(file, key=self.folder + file.key) if self.folder else file
 
 
-class Places:
+class ExportLocations:
     """The allowlist of export locations."""
 
     def __init__(self, own: ObjectStore, allowed: Sequence[str], open_store: OpenStore) -> None:
@@ -51,10 +51,10 @@ class Places:
         """Raise BadParameterError if the address is not an allowed location."""
         self._parts(address)
 
-    async def open(self, address: str, *, writes: bool) -> Place:
+    async def open(self, address: str, *, writes: bool) -> ExportLocation:
         """Open a location. Raises BadParameterError if it is not allowed, or the errors of opening its store."""
         url, folder = self._parts(address)
-        return Place(await self._open_store(url, writes=writes) if url else self._own, folder)
+        return ExportLocation(await self._open_store(url, writes=writes) if url else self._own, folder)
 
     def _parts(self, address: str) -> tuple[str, str]:
         """Split an address into the allowed URL (empty for the server's own store) and the directory below it."""

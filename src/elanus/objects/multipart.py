@@ -26,7 +26,7 @@ from elanus.objects import paths
 PART_BYTES: Final = 8 * MIB
 PARTS_AT_ONCE: Final = 4
 PART_RETRIES_MAX: Final = 10
-PASSING_MS: Final = 24 * 3600 * 1000
+TEMPORARY_KEY_TTL_MS: Final = 24 * 3600 * 1000
 """Lifetime of a temporary key, long enough for an upload in progress."""
 
 
@@ -34,7 +34,7 @@ class CopiesUnsafeError(StorageError):
     """The store cannot copy, or its copies overwrite existing keys. Nothing was stored under the object's key."""
 
 
-class PartsSender:
+class MultipartUploader:
     """Makes multipart uploads through `store`, an obstore store that retries each request itself."""
 
     def __init__(self, runtime: Runtime, library: Any, store: Any) -> None:
@@ -50,7 +50,7 @@ class PartsSender:
         """
         if not self._proven:
             await self._prove()
-        passing = self._passing_name()
+        passing = self._temporary_key()
         how = {"use_multipart": True, "chunk_size": PART_BYTES, "max_concurrency": PARTS_AT_ONCE}
         await self._library.put_async(self._store, passing, content, **how)
         return passing
@@ -62,7 +62,7 @@ class PartsSender:
 
     async def _prove(self) -> None:
         """Raise CopiesUnsafeError unless the store rejects a conditional copy onto an existing key."""
-        names = [self._passing_name(), self._passing_name()]
+        names = [self._temporary_key(), self._temporary_key()]
         for name in names:
             await self._library.put_async(self._store, name, name.encode(), use_multipart=False)
         try:
@@ -76,5 +76,5 @@ class PartsSender:
         finally:
             await self.forget(*names)
 
-    def _passing_name(self) -> str:
-        return paths.spill(self._runtime.clock.now_ms() + PASSING_MS, self._runtime.random.token())
+    def _temporary_key(self) -> str:
+        return paths.spill(self._runtime.clock.now_ms() + TEMPORARY_KEY_TTL_MS, self._runtime.random.token())

@@ -84,7 +84,7 @@ class Committer(StrEnum):
     COORDINATOR = "l"
 
 
-class Right(NamedTuple):
+class FencingToken(NamedTuple):
     """A fencing token: the term of the channel owner or coordinator under which a file may be committed."""
 
     committer: Committer
@@ -95,14 +95,14 @@ class Right(NamedTuple):
         return _token(f"{self.committer}{self.number}_{unique}")
 
 
-def owner_of_term(term: int) -> Right:
+def owner_of_term(term: int) -> FencingToken:
     """Return the fencing token of a channel's owner."""
-    return Right(Committer.OWNER, term)
+    return FencingToken(Committer.OWNER, term)
 
 
-def coordinator_of_lead(lead: int) -> Right:
+def coordinator_of_term(lead: int) -> FencingToken:
     """Return the fencing token of a coordinator."""
-    return Right(Committer.COORDINATOR, lead)
+    return FencingToken(Committer.COORDINATOR, lead)
 
 
 def imported(name: str) -> str | None:
@@ -278,10 +278,10 @@ def token_of(key: str) -> str | None:
     return match[1] if match and not key.startswith(LOG_PREFIX) else None
 
 
-def right_of(token: str) -> Right | None:
+def fencing_token_of(token: str) -> FencingToken | None:
     """Return the fencing token embedded in a writer token, if any."""
     match = _WRITER.fullmatch(token)
-    return Right(Committer(match[1]), int(match[2])) if match else None
+    return FencingToken(Committer(match[1]), int(match[2])) if match else None
 
 
 def _word(text: str) -> str:

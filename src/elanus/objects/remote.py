@@ -9,7 +9,7 @@ A read is resumable. If a request is interrupted or stalls, the next one asks fo
 continues as long as it makes progress.
 
 A read's timeout restarts with every chunk received, which distinguishes a slow link from a dead one. A put reports no
-progress, so its timeout is the time that its bytes take at an adaptive minimum throughput (`_Pace`).
+progress, so its timeout is the time that its bytes take at an adaptive minimum throughput (`_MinimumThroughput`).
 
 `_judge` classifies each error as a conflict, a permanent failure or a retryable failure. At most `REQUESTS_MAX`
 requests are in flight; the rest wait.
@@ -29,7 +29,7 @@ from elanus.base.limits import GIB, KIB, MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects import paths
-from elanus.objects.multipart import PART_BYTES, PART_RETRIES_MAX, PARTS_AT_ONCE, CopiesUnsafeError, PartsSender
+from elanus.objects.multipart import PART_BYTES, PART_RETRIES_MAX, PARTS_AT_ONCE, CopiesUnsafeError, MultipartUploader
 from elanus.objects.store import (
     Content,
     ObjectExistsError,
@@ -97,7 +97,7 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
     options: Mapping[str, Any] = {}
 
 
-class _Pace:
+class _MinimumThroughput:
     """Adaptive estimate of the minimum throughput of a put, from which put timeouts are computed.
 
     Concurrent puts share a link of unknown bandwidth. Timing out too early is the worse mistake, because the abandoned
@@ -122,7 +122,7 @@ class _Pace:
             self.bytes_per_s = min(self._most, max(self.bytes_per_s, size / took_s / PUTS_SHARING))
 
 
-class _Received:
+class _ResumableRead:
     """State of a resumable read of the bytes [place, stop). `place` advances; `stop` is None for the object's end."""
 
     def __init__(self, place: int, stop: int | None) -> None:
@@ -149,13 +149,13 @@ class RemoteObjectStore:
 
     def __init__(self, runtime: Runtime, location: Location, patience: StoreTimeouts) -> None:
         self._runtime = runtime
-        self._patience = patience
+        self._timeouts = patience
         self._name = f"{location.scheme}://{location.bucket}"
         self._library, self._store = connect_library(location)
         self._location = location
-        self._sender: PartsSender | None = None
-        self._turns = asyncio.Semaphore(REQUESTS_MAX)
-        self._pace = _Pace(patience.bytes_per_s_min)
+        self._sender: MultipartUploader | None = None
+        self._request_slots = asyncio.Semaphore(REQUESTS_MAX)
+        self._pace = _MinimumThroughput(patience.bytes_per_s_min)
 
     # --- operations -------------------------------------------------------------------------------------------------
     async def put(self, key: str, data: Content) -> None:
@@ -178,7 +178,7 @@ class RemoteObjectStore:
 
         attempt: Callable[[], Awaitable[None]]
         attempt, in_parts = whole, self._in_parts(key, parts, size)
-        patience_s = self._patience.calls_s + size / self._pace.bytes_per_s
+        patience_s = self._timeouts.calls_s + size / self._pace.bytes_per_s
         pauses = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         deadline_s = self._runtime.clock.monotonic_s() + patience_s
         while True:
@@ -215,8 +215,10 @@ class RemoteObjectStore:
             nonlocal passing
             if self._sender is None:
                 # The concurrent parts share the link.
-                part_s = self._patience.attempt_s + PARTS_AT_ONCE * PART_BYTES / self._patience.bytes_per_s_min
-                self._sender = PartsSender(self._runtime, *connect_library(self._location, repeats_after_s=part_s))
+                part_s = self._timeouts.attempt_s + PARTS_AT_ONCE * PART_BYTES / self._timeouts.bytes_per_s_min
+                self._sender = MultipartUploader(
+                    self._runtime, *connect_library(self._location, repeats_after_s=part_s)
+                )
             passing = passing or await self._sender.send(parts)
             try:
                 await self._in_time(key, self._library.copy_async(self._store, passing, key, overwrite=False), size)
@@ -229,13 +231,13 @@ class RemoteObjectStore:
 
     async def get(self, key: str) -> bytes:
         check_readable_key(key)
-        return await self._read(key, _Received(0, None))
+        return await self._read(key, _ResumableRead(0, None))
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
         check_readable_key(key)
         if length > 0:
             try:
-                return await self._read(key, _Received(offset, offset + length))
+                return await self._read(key, _ResumableRead(offset, offset + length))
             except _RangeError:
                 pass  # the range is past the end, or the object is missing
         if await self.stat(key) is None:
@@ -289,7 +291,7 @@ class RemoteObjectStore:
         return None
 
     # --- calls ------------------------------------------------------------------------------------------------------
-    async def _read(self, key: str, received: _Received) -> bytes:
+    async def _read(self, key: str, received: _ResumableRead) -> bytes:
         """Read the requested bytes, resuming as often as needed."""
 
         async def attempt() -> None:
@@ -312,7 +314,7 @@ class RemoteObjectStore:
 
         An attempt that advances `place` restarts the deadline.
         """
-        clock, calls_s = self._runtime.clock, self._patience.calls_s
+        clock, calls_s = self._runtime.clock, self._timeouts.calls_s
         pauses = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         deadline_s, reached = clock.monotonic_s() + calls_s, place()
         while True:
@@ -330,7 +332,7 @@ class RemoteObjectStore:
 
     async def _call(self, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
         """Make one attempt. Raises ObjectNotFoundError, ObjectExistsError, StorageError, or `_Trouble` if retryable."""
-        async with self._turns:
+        async with self._request_slots:
             try:
                 return await attempt()
             except FileNotFoundError:
@@ -340,7 +342,7 @@ class RemoteObjectStore:
 
     async def _in_time(self, key: str, answer: Awaitable[T], size: int = 0) -> T:
         """Await a response, or its next chunk, to a request that sends `size` bytes. Raises `_TimeOut`."""
-        limit_s = self._patience.attempt_s + size / self._pace.bytes_per_s
+        limit_s = self._timeouts.attempt_s + size / self._pace.bytes_per_s
 
         async def wait() -> T:
             return await answer

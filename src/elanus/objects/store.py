@@ -34,7 +34,7 @@ Content = Buffer | Sequence[Buffer]
 
 KEY_LENGTH_MAX: Final = 1024
 COMPONENT_BYTES_MAX: Final = 255
-KEYS_KEPT_MAX: Final = 4096
+CACHED_KEYS_MAX: Final = 4096
 """Size of the cache of key validation results."""
 _KEY: Final = re.compile(r"(?:[A-Za-z0-9_-]+/)*[A-Za-z0-9_-][A-Za-z0-9._-]*")
 
@@ -136,7 +136,7 @@ def is_foreign_key(key: str) -> bool:
     )
 
 
-@lru_cache(maxsize=KEYS_KEPT_MAX)
+@lru_cache(maxsize=CACHED_KEYS_MAX)
 def is_key(key: str) -> bool:
     """Return whether the key is well-formed."""
     return len(key) <= KEY_LENGTH_MAX and _KEY.fullmatch(key) is not None
@@ -157,7 +157,7 @@ def size_of(data: Content) -> int:
 
 
 @runtime_checkable
-class Lender(Protocol):
+class PinningStore(Protocol):
     """An `ObjectStore` with a size-limited cache whose files can be pinned."""
 
     @property

@@ -78,11 +78,11 @@ _PROPERTIES: Final[Mapping[Quota, str]] = {
     Quota.QUERY: "collection.queryRate.max.qps",
 }
 """Milvus's per-collection rate limit properties."""
-LIMITING: Final = frozenset(_PROPERTIES.values())
+RATE_LIMIT_PROPERTIES: Final = frozenset(_PROPERTIES.values())
 """All collection properties that set a rate limit."""
 
 
-def rates_of_text(quota: str, text: str) -> LevelRates:
+def parse_rates(quota: str, text: str) -> LevelRates:
     """Parse a setting such as `100` (for the cluster) or `cluster=100 collection=10`. Raises ValueError if invalid."""
     rates: dict[QuotaLevel, float] = {}
     for part in text.replace(",", " ").split():

@@ -18,7 +18,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 
 
-def operated(field: FieldSchema, operation: FieldOperation, current: Column, payload: Column) -> Column:
+def apply_array_operation(field: FieldSchema, operation: FieldOperation, current: Column, payload: Column) -> Column:
     """Apply APPEND or REMOVE row by row. `current` and `payload` are ARRAY columns of equal length."""
     if operation is FieldOperation.APPEND:
         result = _appended(current.values, payload.values)
@@ -30,7 +30,7 @@ def operated(field: FieldSchema, operation: FieldOperation, current: Column, pay
     return Column(result, _either(current.valid, payload.valid))
 
 
-def with_elements(field: FieldSchema, index: int, current: Column, payload: Column) -> Column:
+def replace_elements(field: FieldSchema, index: int, current: Column, payload: Column) -> Column:
     """Replace element `index` of each array or vector array with that row's single `payload` element.
 
     Every row must have an element at `index`.

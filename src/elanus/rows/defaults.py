@@ -34,7 +34,7 @@ def complete(schema: CollectionSchema, columns: Mapping[str, Column], row_count:
         if column is None:
             if (field.is_primary and field.auto_id) or field.is_function_output:
                 continue
-            column = absent(field, row_count)
+            column = omitted_column(field, row_count)
         result[field.field_id] = column
     return result
 
@@ -70,7 +70,7 @@ def missing_part(schema: CollectionSchema, part: FieldSchema, columns: Mapping[s
     return all_null(part, like, columns[like.name])
 
 
-def absent(field: FieldSchema, row_count: int) -> Column:
+def omitted_column(field: FieldSchema, row_count: int) -> Column:
     """Return the column for an omitted field. Raises BadParameterError if the field is required."""
     if field.is_dynamic:
         return constant(field, EMPTY_OBJECT, row_count)
@@ -100,7 +100,7 @@ def filler(field: FieldSchema, row_count: int) -> Any:
     return pa.repeat(pa.scalar(empty, arrow_type(field.data_type, field.element_type)), row_count)
 
 
-def filled(field: FieldSchema, column: Column, value: Any) -> Column:
+def fill_nulls(field: FieldSchema, column: Column, value: Any) -> Column:
     """Replace the column's nulls with `value`."""
     if column.valid is None:
         return column

@@ -16,7 +16,7 @@ from elanus.model.errors import BadParameterError
 from elanus.model.requests import FieldOperation, FieldUpdate, IncomingField, InsertRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.array_operations import operated, with_elements
+from elanus.rows.array_operations import apply_array_operation, replace_elements
 from elanus.rows.json_paths import INDEX, Steps, json_steps, with_values
 from elanus.rows.rules import RowRules
 
@@ -37,7 +37,7 @@ class Change(NamedTuple):
     steps: Steps = ()
 
 
-def checked_updates(rules: RowRules, request: InsertRequest) -> Mapping[str, Change]:
+def validate_updates(rules: RowRules, request: InsertRequest) -> Mapping[str, Change]:
     """Validate the request's operations and return them by field name, or by sub-field for a struct array.
 
     Fields that are simply replaced are omitted.
@@ -154,10 +154,10 @@ def check_replacements(rules: RowRules, changes: Mapping[str, Change], sent: Map
             )
 
 
-def changed(field: FieldSchema, change: Change, keys: Column, current: Column, payload: Column) -> Column:
+def apply_field_change(field: FieldSchema, change: Change, keys: Column, current: Column, payload: Column) -> Column:
     """Apply a change to a field. The rows of `keys`, `current` and `payload` correspond."""
     if change.operation is not FieldOperation.REPLACE_AT:
-        return operated(field, change.operation, current, payload)
+        return apply_array_operation(field, change.operation, current, payload)
     if current.valid is not None and not current.valid.all():
         key = key_at(keys, int(np.argmin(current.valid)))
         raise BadParameterError(f'PATH_REPLACE needs a value to change: field "{field.name}" of row {key!r} is null')
@@ -171,7 +171,7 @@ def changed(field: FieldSchema, change: Change, keys: Column, current: Column, p
         raise BadParameterError(
             f'field "{field.name}" of row {key_at(keys, row)!r} has {lengths[row]} elements, and none at [{index}]'
         )
-    return with_elements(field, index, current, payload)
+    return replace_elements(field, index, current, payload)
 
 
 def key_at(keys: Column, row: int) -> Any:

@@ -50,7 +50,7 @@ class FileKind(StrEnum):
     NUMPY = "npy"
 
 
-USED_IN_PLACE: Final = frozenset((FileKind.ARROW, FileKind.NUMPY))
+ZERO_COPY_KINDS: Final = frozenset((FileKind.ARROW, FileKind.NUMPY))
 """Formats whose columns may be zero-copy views, which need the file for as long as they are referenced."""
 _ENDINGS: Final = {kind.value: kind for kind in FileKind} | {"ndjson": FileKind.JSON_LINES, "feather": FileKind.ARROW}
 _ONE_ONLY: Final = {
@@ -72,7 +72,7 @@ class CsvFormat(NamedTuple):
 PLAIN: Final = CsvFormat()
 
 
-class FilePiece(NamedTuple):
+class FileChunk(NamedTuple):
     """A chunk of rows, in the form of a request's columns."""
 
     fields: tuple[IncomingField, ...]
@@ -90,9 +90,9 @@ def kind_of(names: Sequence[str]) -> FileKind:
     return kind
 
 
-def pieces_of(
+def read_file_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat = PLAIN, threads: int = 1
-) -> Iterator[FilePiece]:
+) -> Iterator[FileChunk]:
     """Yield the rows of a file group in order, reading with several threads if the format allows.
 
     Raises ImportFailedError, naming the file and row, if the data is invalid.
@@ -137,15 +137,15 @@ def _rows_within(byte_count: int, row_count: int) -> int:
     return max(1, TABLE_PIECE_BYTES * row_count // max(1, byte_count))
 
 
-def _table_pieces(schema: CollectionSchema, tables: Iterable[pa.RecordBatch]) -> Iterator[FilePiece]:
+def _table_pieces(schema: CollectionSchema, tables: Iterable[pa.RecordBatch]) -> Iterator[FileChunk]:
     for table in tables:
         if table.num_rows:
-            yield FilePiece(table_columns(schema, table), table.num_rows)
+            yield FileChunk(table_columns(schema, table), table.num_rows)
 
 
 def _parquet_pieces(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
-) -> Iterator[FilePiece]:
+) -> Iterator[FileChunk]:
     (data,) = files.values()
     metadata = open_parquet(data).metadata
     byte_count = sum(metadata.row_group(number).total_byte_size for number in range(metadata.num_row_groups))
@@ -155,7 +155,7 @@ def _parquet_pieces(
 
 def _arrow_pieces(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
-) -> Iterator[FilePiece]:
+) -> Iterator[FileChunk]:
     """Read an Arrow file. Uncompressed columns are not copied."""
     (data,) = files.values()
     for table in _arrow_batches(data):
@@ -180,7 +180,7 @@ def _arrow_batches(data: memoryview, columns: list[int] | None = None) -> Iterat
 
 def _numpy_pieces(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
-) -> Iterator[FilePiece]:
+) -> Iterator[FileChunk]:
     arrays = {name.rpartition("/")[2].rpartition(".")[0]: _array(data) for name, data in files.items()}
     lengths = {name: len(array) for name, array in arrays.items()}
     if len(arrays) < len(files) or len(set(lengths.values())) != 1:
@@ -190,7 +190,7 @@ def _numpy_pieces(
     for start in range(0, row_count, step):
         columns = [_arrow(array[start : start + step]) for array in arrays.values()]
         table = pa.RecordBatch.from_arrays(columns, names=list(arrays))
-        yield FilePiece(table_columns(schema, table), table.num_rows)
+        yield FileChunk(table_columns(schema, table), table.num_rows)
 
 
 def _array(data: memoryview) -> np.ndarray:
@@ -217,15 +217,15 @@ def _arrow(array: np.ndarray) -> pa.Array:
 # --- text formats ---------------------------------------------------------------------------------------------------
 def _json_pieces(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
-) -> Iterator[FilePiece]:
+) -> Iterator[FileChunk]:
     ((name, data),) = files.items()
     for rows in json_objects_of(data, are_lines=kind_of([name]) is FileKind.JSON_LINES):
-        yield FilePiece(columns_of(schema, rows, takes_meta=True), len(rows))
+        yield FileChunk(columns_of(schema, rows, takes_meta=True), len(rows))
 
 
 def _csv_pieces(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
-) -> Iterator[FilePiece]:
+) -> Iterator[FileChunk]:
     """Read every CSV value as a string, then convert it by its field's type."""
     (data,) = files.values()
     head = bytes(data[:_HEADER_BYTES_MAX]).decode("utf-8-sig", errors="ignore")
@@ -249,7 +249,7 @@ def _csv_pieces(
                 if row.get(name, "") is None:
                     row[name] = form.null
         if rows:
-            yield FilePiece(columns_of(schema, rows, takes_meta=True), len(rows))
+            yield FileChunk(columns_of(schema, rows, takes_meta=True), len(rows))
 
 
 def _takes_null_key_as_text(field: FieldSchema) -> bool:
@@ -257,7 +257,7 @@ def _takes_null_key_as_text(field: FieldSchema) -> bool:
     return field.data_type.is_string and not field.nullable and field.default is None
 
 
-_Reader = Callable[[CollectionSchema, Mapping[str, memoryview], CsvFormat, int], Iterator[FilePiece]]
+_Reader = Callable[[CollectionSchema, Mapping[str, memoryview], CsvFormat, int], Iterator[FileChunk]]
 _READERS: Final[Mapping[FileKind, _Reader]] = {
     FileKind.PARQUET: _parquet_pieces,
     FileKind.ARROW: _arrow_pieces,

@@ -19,7 +19,14 @@ from elanus.model.requests import IncomingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.defaults import filler
-from elanus.rows.from_json import SPARSE_ENTRY, WrittenValueError, dynamic_field, incoming, refuse_names, undeclared
+from elanus.rows.from_json import (
+    SPARSE_ENTRY,
+    WrittenValueError,
+    build_dynamic_field,
+    dynamic_field,
+    incoming_field_of,
+    reject_undeclared_keys,
+)
 
 SPARSE_TYPE: Final = pa.struct([("indices", pa.large_list(pa.uint32())), ("values", pa.large_list(pa.float32()))])
 """The Arrow type for exchanging sparse vectors with other libraries."""
@@ -45,7 +52,7 @@ def table_columns(schema: CollectionSchema, table: pa.RecordBatch) -> tuple[Inco
         elif not _PANDAS_INDEX.fullmatch(name):
             others[name] = array
     if schema.dynamic is None:
-        refuse_names(others)
+        reject_undeclared_keys(others)
     else:
         columns.append(_dynamic(others, table.num_rows))
     return tuple(columns)
@@ -56,7 +63,7 @@ def _dynamic(others: dict[str, pa.Array], row_count: int) -> IncomingField:
     if len(others) == 1 and documents is not None and _is_text(documents.type):
         return dynamic_field(from_arrow(documents.cast(pa.large_string()).cast(pa.large_binary())))
     rows = pa.RecordBatch.from_pydict(others).to_pylist() if others else [{}] * row_count
-    return undeclared(rows, others.keys(), takes_meta=True)
+    return build_dynamic_field(rows, others.keys(), takes_meta=True)
 
 
 def table_column(field: FieldSchema, array: pa.Array) -> IncomingField:
@@ -70,7 +77,7 @@ def table_column(field: FieldSchema, array: pa.Array) -> IncomingField:
     if column is None:
         if not _is_text(array.type) and not pa.types.is_nested(array.type):
             raise WrittenValueError(f"field {field.name} takes {field.data_type.label}, and the file has {array.type}")
-        return incoming(field, array.to_pylist())
+        return incoming_field_of(field, array.to_pylist())
     return IncomingField(
         name=field.name,
         data_type=field.data_type,
@@ -150,7 +157,7 @@ def _part(field: FieldSchema, array: pa.Array) -> IncomingField:
         if not _is_text(array.type):
             raise WrittenValueError(f"field {field.struct_name} takes a list of structs, and the file has {array.type}")
         rows = [None if text is None else msgspec.json.decode(text) for text in array.to_pylist()]
-        return incoming(field, [None if row is None else [one.get(name) for one in row] for row in rows])
+        return incoming_field_of(field, [None if row is None else [one.get(name) for one in row] for row in rows])
     elements = array.flatten()
     is_there = array.type.value_type.get_field_index(name) >= 0
     if (array.null_count and not field.nullable) or elements.null_count or not (is_there or field.element_nullable):

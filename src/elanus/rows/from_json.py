@@ -49,23 +49,23 @@ def columns_of(
     for field in fields:
         values = [row.get(field.name, _MISSING) for row in rows]
         if _is_sent(field, values, partial=partial):
-            columns.append(incoming(field, values))
+            columns.append(incoming_field_of(field, values))
     if schema.dynamic is not None:
         if unknown or not partial:
-            columns.append(undeclared(rows, unknown, takes_meta=takes_meta))
+            columns.append(build_dynamic_field(rows, unknown, takes_meta=takes_meta))
     else:
-        refuse_names(unknown)
+        reject_undeclared_keys(unknown)
     return tuple(columns)
 
 
-def refuse_names(unknown: Iterable[str]) -> None:
+def reject_undeclared_keys(unknown: Iterable[str]) -> None:
     """Reject undeclared keys, for a collection without a dynamic field."""
     names = ", ".join(sorted(unknown))
     if names:
         raise WrittenValueError(f"has pass more field without dynamic schema, please check it: {names}")
 
 
-def undeclared(rows: Sequence[Mapping[str, Any]], unknown: Set[str], *, takes_meta: bool) -> IncomingField:
+def build_dynamic_field(rows: Sequence[Mapping[str, Any]], unknown: Set[str], *, takes_meta: bool) -> IncomingField:
     """Build the dynamic field from the `unknown` keys of each row."""
     encoded = pa.array([_undeclared(row, unknown, takes_meta) for row in rows], pa.large_binary())
     return dynamic_field(Column(encoded))
@@ -124,7 +124,7 @@ def _is_sent(field: FieldSchema, values: list[Any], *, partial: bool) -> bool:
     raise WrittenValueError(f"row {row} has no field {field.name}")
 
 
-def incoming(field: FieldSchema, values: list[Any]) -> IncomingField:
+def incoming_field_of(field: FieldSchema, values: list[Any]) -> IncomingField:
     """Convert one field's values, where None is null. Raises WrittenValueError if one does not fit."""
     absent = np.fromiter((value is None or value is _MISSING for value in values), np.bool_, len(values))
     given = [value for value, missing in zip(values, absent, strict=True) if not missing]

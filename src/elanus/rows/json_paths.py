@@ -15,7 +15,7 @@ import pyarrow as pa
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
 from elanus.model.schema import FieldSchema
-from elanus.rows.validate_column import checked_values
+from elanus.rows.validate_column import validate_column_values
 
 Steps: TypeAlias = tuple[str | int, ...]
 """A path as object keys and array indexes."""
@@ -48,7 +48,7 @@ def with_values(field: FieldSchema, steps: Steps, keys: Column, current: Column,
     """Replace the value at `steps` in each document with that row's `payload`."""
     rows = zip(*(column.values.tolist() for column in (keys, current, payload)), strict=True)
     changed = [_Change(field.name, steps, key, value).of(document, 0) for key, document, value in rows]
-    return checked_values(field, Column(pa.array(changed, pa.large_binary())))
+    return validate_column_values(field, Column(pa.array(changed, pa.large_binary())))
 
 
 class _Change:

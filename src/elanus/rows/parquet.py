@@ -10,7 +10,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from elanus.base.limits import MIB
-from elanus.base.runtime.thread_pools import outcomes_in_threads
+from elanus.base.runtime.thread_pools import gather_in_threads
 
 READERS_MAX: Final = 4
 """The maximum number of threads that read one file."""
@@ -49,7 +49,7 @@ def parquet_batches(file: str | memoryview, rows: int, threads: int) -> Iterator
 
     spans = _spans(row_counts, rows)
     for start in range(0, len(spans), threads):
-        for batches in outcomes_in_threads([partial(read, span) for span in spans[start : start + threads]]):
+        for batches in gather_in_threads([partial(read, span) for span in spans[start : start + threads]]):
             if isinstance(batches, BaseException):
                 raise batches
             yield from batches

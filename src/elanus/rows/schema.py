@@ -79,7 +79,7 @@ def check_schema(schema: CollectionSchema) -> None:
     check_text_fields(schema)
 
 
-def numbered(schema: CollectionSchema) -> CollectionSchema:
+def assign_field_ids(schema: CollectionSchema) -> CollectionSchema:
     """Return the schema with field and function ids assigned, and the dynamic field added if enabled."""
     fields = tuple(
         msgspec.structs.replace(field, field_id=FIRST_USER_FIELD_ID + index)
@@ -105,7 +105,7 @@ def numbered(schema: CollectionSchema) -> CollectionSchema:
     return msgspec.structs.replace(schema, fields=fields, structs=structs, functions=functions)
 
 
-def checked_added_field(schema: CollectionSchema, field: FieldSchema, zone: str) -> FieldSchema:
+def validate_added_field(schema: CollectionSchema, field: FieldSchema, zone: str) -> FieldSchema:
     """Validate a field to be added to an existing collection, and return it with its default in stored form.
 
     `zone` is the collection's time zone.

@@ -57,7 +57,7 @@ def time_form_of(params: Mapping[str, str], zone: str) -> TimeForm:
 
 
 # --- in -------------------------------------------------------------------------------------------------------------
-def stored_times(values: Any, valid: npt.NDArray[np.bool_] | None, zone: str) -> npt.NDArray[np.int64] | None:
+def stored_timestamps(values: Any, valid: npt.NDArray[np.bool_] | None, zone: str) -> npt.NDArray[np.int64] | None:
     """Convert a timestamp column to microseconds; return None if it has another type."""
     if isinstance(values, np.ndarray):
         return values.astype(np.int64, copy=False) if values.dtype.kind == "i" and values.ndim == 1 else None
@@ -72,7 +72,7 @@ def stored_times(values: Any, valid: npt.NDArray[np.bool_] | None, zone: str) ->
     return parsed.values
 
 
-def stored_shapes(values: Any, valid: npt.NDArray[np.bool_] | None) -> pa.Array | None:
+def stored_geometries(values: Any, valid: npt.NDArray[np.bool_] | None) -> pa.Array | None:
     """Convert a geometry column to WKB; return None if it has another type."""
     if not isinstance(values, pa.Array) or values.type not in (pa.large_string(), pa.large_binary()):
         return None
@@ -123,7 +123,7 @@ def _shown_default(field: FieldSchema, zone: str) -> FieldSchema:
     return msgspec.structs.replace(field, default=text[0].as_py())
 
 
-def shown(field: FieldSchema, column: Column, time_form: TimeForm) -> OutgoingField:
+def to_output_field(field: FieldSchema, column: Column, time_form: TimeForm) -> OutgoingField:
     """Convert a result column to the form that clients receive."""
     values = column.values
     if field.data_type is DataType.GEOMETRY:

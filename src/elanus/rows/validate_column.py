@@ -18,13 +18,13 @@ import pyarrow.compute as pc
 
 from elanus.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX
 from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Values, arrow_type
-from elanus.model.elements import element_vectors, given, is_nan, vector_bytes, with_nulls
+from elanus.model.elements import element_vectors, is_nan, non_null_mask, vector_bytes, with_nulls
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.nesting import first_too_deep
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.schema import INTEGER_RANGES
-from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, stored_shapes, stored_times
+from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, stored_geometries, stored_timestamps
 
 Numbers = npt.NDArray[Any]
 _ANY_JSON: Final = msgspec.json.Decoder(msgspec.Raw)
@@ -58,7 +58,7 @@ _VECTOR_WORDS: Final[Mapping[DataType, str]] = {
 }
 
 
-def checked_values(field: FieldSchema, column: Column, zone: str = DEFAULT_TIMEZONE) -> Column:
+def validate_column_values(field: FieldSchema, column: Column, zone: str = DEFAULT_TIMEZONE) -> Column:
     """Validate a column and return it in its storage dtype, with the same `valid` mask.
 
     The placeholders of null rows are not checked. `zone` applies to timestamps without an offset.
@@ -83,7 +83,11 @@ def checked_values(field: FieldSchema, column: Column, zone: str = DEFAULT_TIMEZ
 
 def _converted(field: FieldSchema, column: Column, zone: str) -> Values:
     is_time = field.data_type is DataType.TIMESTAMPTZ
-    stored = stored_times(column.values, column.valid, zone) if is_time else stored_shapes(column.values, column.valid)
+    stored = (
+        stored_timestamps(column.values, column.valid, zone)
+        if is_time
+        else stored_geometries(column.values, column.valid)
+    )
     if stored is None:
         type_mismatch(field)
     return stored
@@ -280,7 +284,7 @@ def _arrays(field: FieldSchema, column: Column) -> pa.Array:
             actual="array length exceeds max capacity",
         )
     flat = values.flatten()
-    is_given = given(flat)
+    is_given = non_null_mask(flat)
     if is_given is not None and not field.element_nullable:
         raise BadParameterError(f"array field {field.name} contains null elements")
     checked = _elements(field, flat) if is_given is None else _elements(field, flat.drop_null())

@@ -9,13 +9,13 @@ from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.requests import IncomingField, InsertRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.defaults import EMPTY_OBJECT, filled
+from elanus.rows.defaults import EMPTY_OBJECT, fill_nulls
 from elanus.rows.rules import RowRules
 from elanus.rows.structs import check_lengths
-from elanus.rows.validate_column import check_dynamic_keys, checked_values, type_mismatch
+from elanus.rows.validate_column import check_dynamic_keys, type_mismatch, validate_column_values
 
 
-def sent_columns(rules: RowRules, request: InsertRequest, *, is_upsert: bool) -> dict[str, Column]:
+def validate_request_columns(rules: RowRules, request: InsertRequest, *, is_upsert: bool) -> dict[str, Column]:
     """Validate the request's columns and return them by field name. Omitted fields are absent.
 
     Nulls in fields that have a default are replaced by it.
@@ -92,14 +92,14 @@ def _checked(field: FieldSchema, incoming: IncomingField, row_count: int, zone: 
         type_mismatch(field)
     valid = column.valid
     if valid is not None and field.is_dynamic:
-        column = filled(field, column, EMPTY_OBJECT)
+        column = fill_nulls(field, column, EMPTY_OBJECT)
     elif valid is not None and not field.nullable and field.default is None:
         raise BadParameterError(
             f"the length of valid_data of field({field.name}) is wrong", expected=0, actual=len(valid)
         )
-    checked = checked_values(field, column, zone)
+    checked = validate_column_values(field, column, zone)
     if checked.valid is None:
         return checked
     if field.default is not None:
-        return filled(field, checked, field.default)
+        return fill_nulls(field, checked, field.default)
     return Column(checked.values) if checked.valid.all() else checked

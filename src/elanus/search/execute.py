@@ -19,19 +19,19 @@ import numpy as np
 
 from elanus.base.errors import check
 from elanus.base.runtime.interfaces import Compute, Random
-from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX, LoopTime, run_weighed
-from elanus.expr import Filter, element_places, evaluate, named_values, parse_filter, parse_weighed
-from elanus.index.columns.custom_metric import as_compared
+from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX, LoopBudget, run_or_offload
+from elanus.expr import Filter, element_places, evaluate, named_values, parse_filter, parse_filter_offloaded
+from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, RowMask
-from elanus.index.planner import VectorSearch, planned, search_planned
+from elanus.index.planner import VectorSearch, plan_vector_search, search_planned
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Column, Rows
-from elanus.model.reads import ELEMENT_PLACES_ID, Found, Hits, ShardRead, TermQuestion, VectorQuery
+from elanus.model.reads import ELEMENT_PLACES_ID, Hits, QueryResult, ShardRead, TermStatisticsRequest, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
-from elanus.search.fulltext.bm25_stats import counted_at_once, counted_terms, summed
+from elanus.search.fulltext.bm25_stats import count_segment_terms, count_terms_inline, sum_statistics
 from elanus.search.fulltext.postings import SegmentPostings, postings_of, search_postings
 from elanus.search.grouping.keys import row_groups_us, rows_among
 from elanus.search.grouping.reduce import group_positions, merge_searched
@@ -39,21 +39,21 @@ from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HI
 from elanus.search.key_order_scan import first_matching_rows, scans_in_key_order
 from elanus.search.masks import (
     MaskCache,
-    Masking,
+    MaskContext,
     among_elements,
+    cache_mask,
     counted_rows,
-    keep_mask,
     matching_rows,
     row_mask,
-    unknown_masks,
+    uncached_masks,
 )
 from elanus.search.merging.aggregate import no_groups, partial_groups
 from elanus.search.merging.order_by import ordered_rows
-from elanus.search.merging.query_results import merged
+from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import empty_hits, key_ranks, merge_hits, merging_us, newest_rows
 from elanus.search.parallel import Lanes
-from elanus.search.ranking.boost import boosted
-from elanus.search.ranking.function_chain import chained
+from elanus.search.ranking.boost import apply_boosts
+from elanus.search.ranking.function_chain import apply_chain
 from elanus.search.sizing import (
     HIT_BYTES,
     SMALL_ROWS,
@@ -89,7 +89,7 @@ class SegmentSearch(NamedTuple):
     mask: RowMask | None
     boosts: Sequence[Filter]
     lists: MultiVectors | None
-    loop_time: LoopTime
+    loop_time: LoopBudget
 
     @property
     def passing(self) -> int:
@@ -147,7 +147,7 @@ class SegmentSearch(NamedTuple):
         )
 
 
-class Execution:
+class SegmentExecutor:
     """Searches and queries segments on at most `threads` threads, and owns the mask cache."""
 
     def __init__(self, compute: Compute, chance: Random, threads: int) -> None:
@@ -155,7 +155,7 @@ class Execution:
         self._threads = threads
         self._lanes = Lanes(threads)
         self.masks = MaskCache()
-        self._masking = Masking(self.masks, chance)
+        self._masking = MaskContext(self.masks, chance)
 
     @staticmethod
     def larger_is_better(vector: VectorQuery) -> bool:
@@ -170,7 +170,9 @@ class Execution:
         assert read.vector is not None
         vector, metric = _as_searched(read.vector, schema), Metric(read.vector.metric)
         visibility = _with_expiry(visibility, read)
-        filter_ = await parse_weighed(self._compute, read.filter, schema, read.templates, read.timezone, read.casts)
+        filter_ = await parse_filter_offloaded(
+            self._compute, read.filter, schema, read.templates, read.timezone, read.casts
+        )
         boosts = _boost_filters(vector, schema, read)
         _hold(readers, read, (filter_, *boosts), schema)
         await self._make_masks(readers, filter_)
@@ -180,19 +182,19 @@ class Execution:
             found = search_postings(asked, read, with_range(vector))
             if found is not None:
                 return found
-        loop_time = LoopTime()
+        loop_time = LoopBudget()
 
         async def hits_of(reader: SegmentReader) -> Hits | None:
             mask, grouping = self.mask(reader, filter_, visibility, vector.field_id), vector.grouping
             if grouping is not None and grouping.among is not None:
                 cost_us = row_groups_us(reader, grouping)
-                mask = await run_weighed(self._compute, cost_us, rows_among, reader, grouping, grouping.among, mask)
+                mask = await run_or_offload(self._compute, cost_us, rows_among, reader, grouping, grouping.among, mask)
             if mask is not None and not mask.count:
                 return None
             vectors = reader.vectors(vector.field_id)
             lists = vectors if isinstance(vectors, MultiVectors) and not metric.compares_lists else None
             if lists is None:
-                vectors = as_compared(vectors, metric, vector.params)
+                vectors = column_for_metric(vectors, metric, vector.params)
             else:
                 vectors, mask = lists.elements, among_elements(reader, filter_, lists.elements_in(mask), self.masks)
             one = SegmentSearch(reader, vector, metric, vectors, mask, boosts, lists, loop_time)
@@ -212,12 +214,12 @@ class Execution:
             return without_hits(readers, len(vector.queries), read.output_field_ids, visibility.timestamp)
         if len(parts) == 1 and vector.node_chain is None:
             return parts[0]
-        return await run_weighed(self._compute, merging_us(parts), merged_on_node, parts, vector)
+        return await run_or_offload(self._compute, merging_us(parts), merged_on_node, parts, vector)
 
     async def _make_masks(self, readers: Sequence[SegmentReader], filter_: Filter) -> None:
         """Compute expensive filter masks on a compute thread and cache them."""
-        for unknown in unknown_masks(readers, filter_, self.masks, INLINE_US_MAX):
-            keep_mask(unknown, await self._compute.run(evaluate, filter_, unknown.source), self.masks)
+        for unknown in uncached_masks(readers, filter_, self.masks, INLINE_US_MAX):
+            cache_mask(unknown, await self._compute.run(evaluate, filter_, unknown.source), self.masks)
 
     def mask(self, reader: SegmentReader, filter_: Filter, visibility: Visibility, field_id: int) -> RowMask | None:
         """Return the rows that are visible, match the filter and have a non-null vector. None means all."""
@@ -271,7 +273,7 @@ class Execution:
         while True:
             nearest = await self._nearest(one, k)
             cost_us = nearest.rows.size * (HIT_US + BYTE_US * row_bytes(one.reader, read.output_field_ids))
-            hits = await run_weighed(self._compute, cost_us, _owners_of, one, nearest, read, k == passing)
+            hits = await run_or_offload(self._compute, cost_us, _owners_of, one, nearest, read, k == passing)
             if k == passing:
                 return hits
             queries = np.repeat(np.arange(len(hits.counts)), hits.counts)
@@ -293,7 +295,7 @@ class Execution:
                 found = nearest.rows[nearest.rows >= 0]
                 rows = found if one.lists is None else one.lists.rows_of(found)
                 check_answer(read, taken_bytes(one.reader, read.output_field_ids, rows))
-            hits = await run_weighed(
+            hits = await run_or_offload(
                 self._compute, cost_us, self.as_hits, one, nearest, read.output_field_ids, read.at_timestamp
             )
             k = one.next_k(k, nearest, hits)
@@ -313,10 +315,10 @@ class Execution:
             return one.hits(nearest, field_ids, timestamp)
         larger = self.larger_is_better(vector)
         if vector.boosting is not None:
-            nearest = boosted(nearest, one.reader, vector.boosting, one.boosts, self._masking.chance, larger)
+            nearest = apply_boosts(nearest, one.reader, vector.boosting, one.boosts, self._masking.chance, larger)
         hits = one.hits(nearest, field_ids, timestamp)
         if vector.segment_chain is not None:
-            hits = chained(hits, vector.segment_chain, turned=not larger)
+            hits = apply_chain(hits, vector.segment_chain, turned=not larger)
             larger |= vector.segment_chain.writes_score
         return merge_hits([hits], len(vector.queries), vector.k, larger)
 
@@ -326,7 +328,7 @@ class Execution:
         request = VectorSearch(vector.queries, k, one.metric, params)
         if index is not None and index.metric is not one.metric:
             index = None
-        search = planned(index, vectors, request, mask)
+        search = plan_vector_search(index, vectors, request, mask)
         if one.loop_time.covers(search.cost_us + HIT_US * k * len(vector.queries)):
             return search.run(request)
         count = len(vector.queries)
@@ -341,19 +343,21 @@ class Execution:
     # --- query ------------------------------------------------------------------------------------------------------
     async def query(
         self, readers: Sequence[SegmentReader], read: ShardRead, schema: CollectionSchema, visibility: Visibility
-    ) -> Found:
+    ) -> QueryResult:
         """Return at most `read.limit` matching rows in key order, or the count, aggregates or statistics requested."""
         visibility = _with_expiry(visibility, read)
         if read.terms is not None:
             return await self._count_terms(readers, read.terms, schema, visibility)
-        filter_ = await parse_weighed(self._compute, read.filter, schema, read.templates, read.timezone, read.casts)
+        filter_ = await parse_filter_offloaded(
+            self._compute, read.filter, schema, read.templates, read.timezone, read.casts
+        )
         keys = named_values(filter_, schema.primary.field_id)
         scans = keys is None and scans_in_key_order(read, filter_)
         if keys is None and not scans:
             await self._make_masks(readers, filter_)
         if read.count_only and keys is None and filter_.elements is None:
             count = sum(counted_rows(reader, filter_, visibility, schema, self._masking) for reader in readers)
-            return Found(row_count=count, read_timestamp=visibility.timestamp)
+            return QueryResult(row_count=count, read_timestamp=visibility.timestamp)
         _hold(readers, read, (filter_,), schema)
 
         async def rows_of(reader: SegmentReader) -> Rows:
@@ -364,15 +368,17 @@ class Execution:
                     return first
                 await self._make_masks((reader,), filter_)
             cost_us = 0.0 if keys is None else HIT_US * len(keys)
-            return await run_weighed(compute, cost_us, matching_rows, reader, filter_, visibility, schema, masking)
+            return await run_or_offload(compute, cost_us, matching_rows, reader, filter_, visibility, schema, masking)
 
-        partials = Partials[Found](self._compute, read, partial(merged, read=read))
+        partials = Partials[QueryResult](self._compute, read, partial(merge_query_results, read=read))
 
         async def add_found(place: int) -> None:
             reader = readers[place]
             rows = await rows_of(reader)
-            cost_us = _answering_us(reader, len(rows), read)
-            found = await run_weighed(self._compute, cost_us, _found, reader, rows, read, filter_, visibility.timestamp)
+            cost_us = _result_cost_us(reader, len(rows), read)
+            found = await run_or_offload(
+                self._compute, cost_us, _query_result, reader, rows, read, filter_, visibility.timestamp
+            )
             await partials.add(place, found, 0 if read.count_only else found.row_count)
 
         await self._lanes.each(range(len(readers)), add_found)
@@ -381,22 +387,30 @@ class Execution:
         if not parts and read.aggregation is not None:
             return no_groups(schema, read.aggregation, timestamp)
         if not parts:
-            return Found(row_count=0, read_timestamp=timestamp)
+            return QueryResult(row_count=0, read_timestamp=timestamp)
         if read.count_only:
-            return Found(row_count=sum(part.row_count for part in parts), read_timestamp=timestamp)
-        return parts[0] if len(parts) == 1 else await run_weighed(self._compute, merging_us(parts), merged, parts, read)
+            return QueryResult(row_count=sum(part.row_count for part in parts), read_timestamp=timestamp)
+        return (
+            parts[0]
+            if len(parts) == 1
+            else await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
+        )
 
     async def _count_terms(
-        self, readers: Sequence[SegmentReader], asked: TermQuestion, schema: CollectionSchema, visibility: Visibility
-    ) -> Found:
+        self,
+        readers: Sequence[SegmentReader],
+        asked: TermStatisticsRequest,
+        schema: CollectionSchema,
+        visibility: Visibility,
+    ) -> QueryResult:
         """Return the BM25 statistics of these terms over all visible rows."""
         everything = parse_filter("", schema)
         masks = [self.mask(reader, everything, visibility, asked.field_id) for reader in readers]
-        parts = counted_at_once(readers, asked, masks)
+        parts = count_terms_inline(readers, asked, masks)
         if parts is None:
             each = list(zip(readers, masks, strict=True))
-            parts = await self._lanes.each(each, lambda one: counted_terms(self._compute, one[0], asked, one[1]))
-        return Found(row_count=0, terms=summed(parts, asked), read_timestamp=visibility.timestamp)
+            parts = await self._lanes.each(each, lambda one: count_segment_terms(self._compute, one[0], asked, one[1]))
+        return QueryResult(row_count=0, terms=sum_statistics(parts, asked), read_timestamp=visibility.timestamp)
 
 
 def _owners_of(one: SegmentSearch, nearest: BestRows, read: ShardRead, is_last: bool) -> Hits:
@@ -422,7 +436,7 @@ def merged_on_node(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
     hits = parts[0] if len(parts) == 1 else merge_searched(parts, before)
     if vector.node_chain is None:
         return hits
-    hits = chained(hits, vector.node_chain, turned=not before.larger_is_better)
+    hits = apply_chain(hits, vector.node_chain, turned=not before.larger_is_better)
     return merge_hits([hits], len(vector.queries), vector.k, vector.larger_is_better)
 
 
@@ -450,11 +464,11 @@ def _last_scores(hits: Hits) -> np.ndarray:
     return np.append(hits.scores, np.nan)[np.where(hits.counts > 0, np.cumsum(hits.counts) - 1, -1)]
 
 
-def _found(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, timestamp: int) -> Found:
+def _query_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, timestamp: int) -> QueryResult:
     """Build one segment's query result from its matching rows."""
     if read.count_only:
         count = len(rows) if filter_.elements is None else len(element_places(filter_.elements, reader, rows).values)
-        return Found(row_count=count, read_timestamp=timestamp)
+        return QueryResult(row_count=count, read_timestamp=timestamp)
     if read.aggregation is not None:
         return partial_groups(reader, rows, read.aggregation, timestamp)
     if reader.may_repeat_keys:
@@ -469,7 +483,7 @@ def _found(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, 
     fields = {field_id: reader.column(field_id).take(rows) for field_id in read.output_field_ids}
     if filter_.elements is not None:
         fields[ELEMENT_PLACES_ID] = Column(element_places(filter_.elements, reader, rows))
-    return Found(
+    return QueryResult(
         row_count=len(rows),
         keys=Column(reader.keys).take(rows),
         timestamps=reader.timestamps[rows],
@@ -478,14 +492,15 @@ def _found(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, 
     )
 
 
-def _answering_us(reader: SegmentReader, row_count: int, read: ShardRead) -> float:
-    """Estimate the cost of `_found`: sorting or aggregating touches all rows, otherwise only the returned ones."""
+def _result_cost_us(reader: SegmentReader, row_count: int, read: ShardRead) -> float:
+    """Estimate the cost of `_query_result`: sorting or aggregating touches all rows, otherwise only the returned
+    ones."""
     is_sorted = reader.may_repeat_keys or read.order or read.aggregation is not None
     returned = row_count if read.limit < 0 or read.aggregation is not None else min(row_count, read.limit)
-    return HIT_US * row_count * bool(is_sorted) + BYTE_US * returned * row_bytes(reader, _wanted(read))
+    return HIT_US * row_count * bool(is_sorted) + BYTE_US * returned * row_bytes(reader, _result_fields(read))
 
 
-def _wanted(read: ShardRead) -> tuple[int, ...]:
+def _result_fields(read: ShardRead) -> tuple[int, ...]:
     """Return the ids of the fields that the result is built from."""
     if read.aggregation is None:
         return read.output_field_ids
@@ -493,9 +508,9 @@ def _wanted(read: ShardRead) -> tuple[int, ...]:
     return (*read.aggregation.group_field_ids, *aggregated)
 
 
-def _looked_at(read: ShardRead, filters: Sequence[Filter], schema: CollectionSchema) -> set[int]:
+def _accessed_fields(read: ShardRead, filters: Sequence[Filter], schema: CollectionSchema) -> set[int]:
     """Return the ids of all fields that the read may access."""
-    fields = {schema.primary.field_id, *_wanted(read)}
+    fields = {schema.primary.field_id, *_result_fields(read)}
     if read.expiry is not None:
         fields.add(read.expiry.field_id)
     for filter_ in filters:
@@ -511,7 +526,7 @@ def _hold(
     """Materialize the growing segments' columns that threads will read, since rows may be appended meanwhile."""
     for reader in readers:
         if isinstance(reader, GrowingReader):
-            reader.held(_looked_at(read, filters, schema))
+            reader.held(_accessed_fields(read, filters, schema))
 
 
 def row_bytes(reader: SegmentReader, field_ids: Sequence[int]) -> float:

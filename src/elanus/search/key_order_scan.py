@@ -13,12 +13,12 @@ from typing import Final
 import numpy as np
 
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import HIT_US, run_weighed
+from elanus.base.runtime.offload import HIT_US, run_or_offload
 from elanus.expr import Filter, effort, lowest_key
 from elanus.expr.binding.bound_tree import cost
 from elanus.model.columns import Rows
 from elanus.model.reads import ShardRead
-from elanus.search.masks import COMPARISON_US, Masking, matching_among
+from elanus.search.masks import COMPARISON_US, MaskContext, matching_among
 from elanus.search.merging.reduce import key_ranks
 from elanus.segment.pk_index import Key, KeyBound, take_values
 from elanus.segment.reader import SegmentReader, Visibility
@@ -40,7 +40,7 @@ async def first_matching_rows(
     filter_: Filter,
     limit: int,
     visibility: Visibility,
-    masking: Masking,
+    masking: MaskContext,
 ) -> Rows | None:
     """Return, in ascending order, all visible matching rows of at least the first `limit` keys that have any.
 
@@ -60,7 +60,7 @@ async def first_matching_rows(
     found, missing, count = list[Rows](), limit, limit
     while (budget := budget - count) >= 0:
         cost_us = count * (HIT_US + COMPARISON_US * row_cost)
-        rows, key_count, last = await run_weighed(compute, cost_us, scan, start, count)
+        rows, key_count, last = await run_or_offload(compute, cost_us, scan, start, count)
         found.append(rows)
         missing -= key_count
         if missing <= 0 or last is None:

@@ -21,7 +21,7 @@ from elanus.expr import Filter, Source, effort, element_mask, evaluate, named_va
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows
 from elanus.model.schema import CollectionSchema
-from elanus.search.ttl import LivingRows
+from elanus.search.ttl import LiveRowCache
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
@@ -36,7 +36,7 @@ class MaskCache:
     """LRU cache of row masks, bounded in bytes and entries."""
 
     def __init__(self) -> None:
-        self.living = LivingRows()
+        self.living = LiveRowCache()
         self._masks: OrderedDict[tuple[object, ...], RowMask] = OrderedDict()
         self._bytes = 0
 
@@ -83,14 +83,14 @@ class MaskCache:
 
 
 @dataclass(frozen=True, slots=True)
-class Masking:
+class MaskContext:
     """What computing a mask needs: the cache for sealed segments and the random source for `random_sample`."""
 
     cache: MaskCache
     chance: Random
 
 
-def row_mask(reader: SegmentReader, filter_: Filter, visibility: Visibility, masking: Masking) -> RowMask | None:
+def row_mask(reader: SegmentReader, filter_: Filter, visibility: Visibility, masking: MaskContext) -> RowMask | None:
     """Return the rows that are visible and match the filter. None means all."""
     if isinstance(reader, SealedSegment) and filter_.cache_key is not None:
         found, living = (
@@ -188,7 +188,7 @@ def filter_mask(segment: SealedSegment, filter_: Filter) -> RowMask:
     return RowMask.of(evaluate(filter_, segment))
 
 
-class UnknownMask(NamedTuple):
+class UncachedMask(NamedTuple):
     """Rows for which the filter `key` has no cached mask: a sealed segment, or a growing one from `start` on.
 
     `source` is immutable, so any thread may evaluate the filter over it.
@@ -200,9 +200,9 @@ class UnknownMask(NamedTuple):
     start: int
 
 
-def unknown_masks(
+def uncached_masks(
     readers: Sequence[SegmentReader], filter_: Filter, cache: MaskCache, us_max: float
-) -> list[UnknownMask]:
+) -> list[UncachedMask]:
     """Return the uncached masks that cost more than `us_max` to compute."""
     return [one for one, cost_us in _unknown(readers, filter_, cache) if cost_us > us_max]
 
@@ -214,21 +214,21 @@ def masks_us(readers: Sequence[SegmentReader], filter_: Filter, cache: MaskCache
 
 def _unknown(
     readers: Sequence[SegmentReader], filter_: Filter, cache: MaskCache
-) -> Sequence[tuple[UnknownMask, float]]:
+) -> Sequence[tuple[UncachedMask, float]]:
     """Return the uncached masks, each with its estimated cost."""
     key = filter_.cache_key
     if filter_.root is None or key is None:
         return ()
-    unknown: list[UnknownMask] = []
+    unknown: list[UncachedMask] = []
     for reader in readers:
         if isinstance(reader, SealedSegment) and cache.get(_key(reader, filter_)) is None:
-            unknown.append(UnknownMask(reader, key, reader, 0))
+            unknown.append(UncachedMask(reader, key, reader, 0))
         elif isinstance(reader, GrowingReader) and (start := reader.segment.masks.row_count(key)) < reader.row_count:
-            unknown.append(UnknownMask(reader, key, _Tail(reader.held(filter_.field_ids), start), start))
+            unknown.append(UncachedMask(reader, key, _Tail(reader.held(filter_.field_ids), start), start))
     return [(one, effort(filter_, one.source) * COMPARISON_US) for one in unknown]
 
 
-def keep_mask(unknown: UnknownMask, mask: Mask, cache: MaskCache) -> None:
+def cache_mask(unknown: UncachedMask, mask: Mask, cache: MaskCache) -> None:
     """Cache the computed mask."""
     if isinstance(unknown.reader, SealedSegment):
         cache.put((unknown.reader.entry.segment_id, unknown.key), RowMask.of(mask))
@@ -250,7 +250,7 @@ def among_elements(reader: SegmentReader, filter_: Filter, mask: RowMask | None,
 
 
 def counted_rows(
-    reader: SegmentReader, filter_: Filter, visibility: Visibility, schema: CollectionSchema, masking: Masking
+    reader: SegmentReader, filter_: Filter, visibility: Visibility, schema: CollectionSchema, masking: MaskContext
 ) -> int:
     """Return the number of rows that `matching_rows` would return."""
     if named_values(filter_, schema.primary.field_id) is not None:
@@ -260,7 +260,7 @@ def counted_rows(
 
 
 def matching_rows(
-    reader: SegmentReader, filter_: Filter, visibility: Visibility, schema: CollectionSchema, masking: Masking
+    reader: SegmentReader, filter_: Filter, visibility: Visibility, schema: CollectionSchema, masking: MaskContext
 ) -> Rows:
     """Return the visible rows that match, in ascending order. Uses key lookup if the filter lists primary keys."""
     keys = named_values(filter_, schema.primary.field_id)
@@ -271,7 +271,7 @@ def matching_rows(
 
 
 def matching_among(
-    reader: SegmentReader, rows: Rows, filter_: Filter, visibility: Visibility, masking: Masking
+    reader: SegmentReader, rows: Rows, filter_: Filter, visibility: Visibility, masking: MaskContext
 ) -> Rows:
     """Return those of `rows` that are visible and match."""
     if len(rows) == 0:

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TypeVar
 
-from elanus.base.runtime.tasks import look_at
+from elanus.base.runtime.tasks import mark_retrieved
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -38,7 +38,7 @@ class Lanes:
                 self._busy -= 1
         left, found = iter(enumerate(work)), dict[int, R]()
         lanes = asyncio.gather(*(self._further_lane(left, do, found) for _ in range(further)), return_exceptions=True)
-        lanes.add_done_callback(look_at)
+        lanes.add_done_callback(mark_retrieved)
         try:
             await self._own_lane(left, do, found)
             for error in await lanes if len(found) < len(work) else ():

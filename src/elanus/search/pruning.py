@@ -49,7 +49,7 @@ _OPPOSITES: Final = {"==": "!=", "!=": "==", "<": ">=", ">=": "<", ">": "<=", "<
 _LOOSE: Final = {"<": "<=", ">": ">="}
 _TEXTS_MAX: Final = 4096
 """For a larger set of strings, only its minimum and maximum are checked."""
-FILTERS_KEPT_MAX: Final = 64
+CACHED_FILTERS_MAX: Final = 64
 """Number of filters whose pruning result a view caches."""
 
 
@@ -123,7 +123,7 @@ class SegmentRanges:
         mask = self._may_be_true(filter_.root)
         found = self._entries if mask.all() else [self._entries[place] for place in np.flatnonzero(mask).tolist()]
         if filter_.cache_key is not None:
-            if len(self._needed) >= FILTERS_KEPT_MAX:
+            if len(self._needed) >= CACHED_FILTERS_MAX:
                 self._needed.clear()
             self._needed[filter_.cache_key] = found
         return found

@@ -20,14 +20,14 @@ import pyarrow as pa
 
 from elanus.base.limits import MIB, OUTPUT_BYTES_MAX
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.offload import run_or_offload
 from elanus.model.columns import Column, Rows
 from elanus.model.errors import RequestError
-from elanus.model.reads import Found, Hits, ShardRead
-from elanus.search.merging.reduce import joined, merging_us
+from elanus.model.reads import Hits, QueryResult, ShardRead
+from elanus.search.merging.reduce import concatenate_hits, merging_us
 from elanus.segment.reader import SegmentReader
 
-P = TypeVar("P", Hits, Found)
+P = TypeVar("P", Hits, QueryResult)
 
 SMALL_ROWS: Final = 64
 CHUNK_BYTES: Final = 16 * MIB
@@ -72,7 +72,7 @@ def query_chunks(queries: np.ndarray, query_bytes: float) -> list[np.ndarray]:
 def of_all_chunks(chunks: Sequence[Hits]) -> Hits:
     """Return the hits of consecutive chunks of queries as the hits of one search."""
     counts = np.concatenate([chunk.counts for chunk in chunks])
-    stacked = joined([msgspec.structs.replace(chunk, counts=counts[:0]) for chunk in chunks])
+    stacked = concatenate_hits([msgspec.structs.replace(chunk, counts=counts[:0]) for chunk in chunks])
     return msgspec.structs.replace(
         stacked,
         counts=counts,
@@ -99,7 +99,7 @@ class Partials(Generic[P]):
         self._room -= part.nbytes
         if self._room < 0 and len(self._parts) > 1:
             parts, self._parts = self.parts, {}
-            merged = await run_weighed(self._compute, merging_us(parts), self._merge, parts)
+            merged = await run_or_offload(self._compute, merging_us(parts), self._merge, parts)
             check_answer(self._read, sum(column.nbytes for column in merged.fields.values()))
             self._parts[place] = merged
             self._room = max(CHUNK_BYTES, merged.nbytes)

@@ -11,15 +11,15 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from elanus.model.columns import Column, Mask
-from elanus.model.ttl import Expiry, living
+from elanus.model.ttl import Expiry, unexpired_mask
 from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
 _NEVER: Final = np.iinfo(np.int64).max
-KEPT_BYTES_MAX: Final = 64 * 1024 * 1024
+CACHE_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
-class _Living(NamedTuple):
+class _LiveMask(NamedTuple):
     """A mask of live rows, valid in [since, until) in microseconds. None means that no row has expired."""
 
     since: int
@@ -27,14 +27,14 @@ class _Living(NamedTuple):
     mask: Mask | None
 
 
-class LivingRows:
+class LiveRowCache:
     """Computes masks of unexpired rows and caches those of sealed segments, bounded in bytes.
 
     Each access to the cache is a single dictionary operation, so threads may share it.
     """
 
     def __init__(self) -> None:
-        self._known: dict[tuple[int, int], _Living] = {}
+        self._known: dict[tuple[int, int], _LiveMask] = {}
 
     def of(self, reader: SegmentReader, expiry: Expiry) -> Mask | None:
         """Return the mask of unexpired rows. None means all."""
@@ -58,7 +58,7 @@ class LivingRows:
     def _make_room(self) -> None:
         """Evict the oldest masks down to the limit. Entries without a mask take no space."""
         masks = {key: one.mask.nbytes for key, one in list(self._known.items()) if one.mask is not None}
-        excess = sum(masks.values()) - KEPT_BYTES_MAX
+        excess = sum(masks.values()) - CACHE_BYTES_MAX
         for key, size_bytes in masks.items():
             if excess <= 0:
                 return
@@ -66,10 +66,10 @@ class LivingRows:
             self._known.pop(key, None)
 
 
-def _living(column: Column, now_us: int) -> _Living:
-    times, mask = np.asarray(column.values), living(column, now_us)
+def _living(column: Column, now_us: int) -> _LiveMask:
+    times, mask = np.asarray(column.values), unexpired_mask(column, now_us)
     gone, coming = times[~mask], times[mask if column.valid is None else mask & column.valid]
-    return _Living(
+    return _LiveMask(
         since=int(gone.max(initial=-_NEVER)),
         until=int(coming.min(initial=_NEVER)),
         mask=None if len(gone) == 0 else mask,

@@ -23,12 +23,12 @@ from typing import Final, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from elanus.index.clustering.bounding_spheres import Balls
+from elanus.index.clustering.bounding_spheres import BoundingSpheres
 from elanus.index.declaration import FLOAT_METRICS
 from elanus.index.planner import EXACT
 from elanus.index.vectors import as_float32
 from elanus.model.columns import Mask
-from elanus.model.reads import Found, Hits, VectorQuery
+from elanus.model.reads import Hits, QueryResult, VectorQuery
 from elanus.model.segment import SegmentEntry
 from elanus.model.types import Metric
 from elanus.search.grouping.reduce import merge_searched
@@ -46,7 +46,7 @@ A large batch of queries needs nearly all segments anyway.
 """
 
 
-class _Trials:
+class _ProbeBackoff:
     """Exponential backoff of probes that prune nothing."""
 
     def __init__(self) -> None:
@@ -65,7 +65,7 @@ class _Trials:
 
 
 @dataclass(frozen=True)
-class Look:
+class PruningPlan:
     """The two-phase plan of a search.
 
     `wanted` has the search's segments by node. `others` are the segments deferred to the second phase. `bounds`, of
@@ -77,7 +77,7 @@ class Look:
     others: npt.NDArray[np.int64]
     bounds: npt.NDArray[np.float64]
     near: Mask
-    trials: _Trials
+    trials: _ProbeBackoff
 
     @property
     def first(self) -> ByNode:
@@ -85,7 +85,7 @@ class Look:
         others = set(self.others.tolist())
         return self._those(lambda segment_id: segment_id not in others)
 
-    def left(self, parts: Sequence[Hits | Found], vector: VectorQuery) -> ByNode:
+    def left(self, parts: Sequence[Hits | QueryResult], vector: VectorQuery) -> ByNode:
         """Return the segments to search in the second phase, given the hits of the first."""
         found = [part for part in parts if isinstance(part, Hits)]
         hits = found[0] if len(found) == 1 else merge_searched(found, vector)
@@ -109,8 +109,8 @@ class _Field:
     """The segments of a view that have bounding spheres for one field."""
 
     segment_ids: npt.NDArray[np.int64]
-    balls: Balls
-    trials: _Trials
+    balls: BoundingSpheres
+    trials: _ProbeBackoff
 
 
 class SegmentRegions:
@@ -120,7 +120,7 @@ class SegmentRegions:
         self._entries = [entry for entry in entries if entry.regions]
         self._fields: dict[int, _Field | None] = {}
 
-    def look(self, vector: VectorQuery, wanted: ByNode, segment_ratio: float = 0.0) -> Look | None:
+    def look(self, vector: VectorQuery, wanted: ByNode, segment_ratio: float = 0.0) -> PruningPlan | None:
         """Plan a two-phase search of these segments. Return None to search all of them at once."""
         if not self._entries or not (vector.is_plain and Metric(vector.metric) in FLOAT_METRICS):
             return None
@@ -147,12 +147,12 @@ class SegmentRegions:
         is_near[order[: math.ceil(segment_ratio * math.sqrt(len(order))) or len(order)]] = True
         if not is_other.any():
             return None
-        return Look(wanted, segment_ids[is_other], bounds[is_other], is_near[is_other], field.trials)
+        return PruningPlan(wanted, segment_ids[is_other], bounds[is_other], is_near[is_other], field.trials)
 
 
 def _field(entries: Sequence[SegmentEntry], field_id: int) -> _Field | None:
     known = [entry for entry in entries if field_id in entry.regions and entry.regions[field_id].counts]
     if not known:
         return None
-    balls = Balls.of([entry.regions[field_id] for entry in known])
-    return _Field(np.array([entry.segment_id for entry in known]), balls, _Trials())
+    balls = BoundingSpheres.of([entry.regions[field_id] for entry in known])
+    return _Field(np.array([entry.segment_id for entry in known]), balls, _ProbeBackoff())

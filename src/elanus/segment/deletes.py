@@ -23,7 +23,7 @@ from elanus.base.errors import CorruptedError
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Rows, Values, concatenate, from_arrow, to_arrow
 from elanus.model.timestamp import TIMESTAMP_MAX
-from elanus.segment.cache.small_file_cache import once_if_small
+from elanus.segment.cache.small_file_cache import cache_small_files
 
 ALL_PARTITIONS: Final = 0
 RECORD_OVERHEAD_BYTES: Final = 600
@@ -43,7 +43,7 @@ class Deletes:
         return len(self.timestamps)
 
 
-def never(row_count: int) -> Timestamps:
+def never_deleted(row_count: int) -> Timestamps:
     """Return a `deleted_at` array in which no row is deleted."""
     return np.full(row_count, TIMESTAMP_MAX, np.uint64)
 
@@ -98,7 +98,7 @@ def decode_deletes(data: bytes | memoryview, name: str) -> Deletes:
         raise CorruptedError(f"{name}: not a delete file: {error}") from error
 
 
-@once_if_small
+@cache_small_files
 def _decoded(data: bytes | memoryview) -> Deletes:
     # Avoid `read_table`, which spends 7 ms on dataset discovery.
     table = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data))).read(use_threads=False)

@@ -27,7 +27,7 @@ from elanus.segment.deletes import Deletes, Timestamps, hide
 from elanus.segment.growing_columns import GrowingArray, GrowingColumn
 from elanus.segment.interim_index import InterimHeads
 from elanus.segment.pk_index import Key, KeyBound, KeyRuns
-from elanus.segment.reader import Visibility, filled_in, visible_rows
+from elanus.segment.reader import Visibility, backfill_column, visible_rows
 from elanus.segment.vector_columns import searchable
 from elanus.segment.virtual_columns import VirtualColumn, is_large_virtual
 
@@ -37,7 +37,7 @@ COMPARED_MAX: Final = 8
 """Up to this many partition ids are compared one by one; larger sets use `np.isin`."""
 ROW_OVERHEAD_BYTES: Final = 44
 """Memory per row beyond its values: two timestamps, the partition, the key index entry and a squared norm."""
-TAKEN_BYTE_US: Final = 0.002
+APPEND_BYTE_US: Final = 0.002
 """Cost of copying one byte into memory that is not yet committed, including page faults."""
 _NO_ROWS: Final = np.zeros(0, np.bool_)
 
@@ -101,7 +101,7 @@ class GrowingSegment:
             self.first_position = position
         count = batch.row_count
         for field in self.schema.fields:
-            column = batch.columns.get(field.field_id) or filled_in(self.schema, field, count, batch.columns.get)
+            column = batch.columns.get(field.field_id) or backfill_column(self.schema, field, count, batch.columns.get)
             self._add_column(field, column, self.row_count)
         self._timestamps.extend(np.full(count, timestamp, np.uint64))
         self._deleted_at.extend(np.full(count, TIMESTAMP_MAX, np.uint64))
@@ -144,7 +144,7 @@ class GrowingSegment:
         if count:
             for field in schema.fields:
                 if field.field_id not in known:
-                    column = filled_in(schema, field, count, lambda field_id: self.column(field_id, count))
+                    column = backfill_column(schema, field, count, lambda field_id: self.column(field_id, count))
                     self._add_column(field, column, 0)
 
     def _add_column(self, field: FieldSchema, column: Column, rows_before: int) -> None:

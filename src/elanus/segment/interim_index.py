@@ -21,7 +21,7 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 
-def built_head(
+def build_interim_head(
     vectors: Vectors | ScoredVectors,
     metric: Metric,
     params: Mapping[str, object],

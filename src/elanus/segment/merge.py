@@ -23,10 +23,10 @@ from elanus.model.columns import Batch, Column, Rows, Values, take_across
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Cells
 from elanus.model.timestamp import TIMESTAMP_MAX
-from elanus.model.ttl import Expiry, living
-from elanus.segment.deletes import Timestamps, never
+from elanus.model.ttl import Expiry, unexpired_mask
+from elanus.segment.deletes import Timestamps, never_deleted
 from elanus.segment.formats.files import SegmentData
-from elanus.segment.formats.text_files import PlacedTexts, joined
+from elanus.segment.formats.text_files import TextLocatorColumn, concatenate_texts
 from elanus.segment.growing import GrowingReader
 from elanus.segment.pk_index import sort_order
 from elanus.segment.sealed import SealedSegment
@@ -64,9 +64,9 @@ class OrderedRows:
         is_marked = not (marks == TIMESTAMP_MAX).all()
         return SegmentData(Batch(len(rows), columns), self.timestamps[chosen], marks if is_marked else None)
 
-    def dealt_out(self, field_id: int, count: int) -> list[Rows]:
+    def split_by_field(self, field_id: int, count: int) -> list[Rows]:
         """Split the positions into at most `count` equal-sized ranges of a scalar field."""
-        return dealt_out(take_across([part[field_id] for part in self.parts], self.rows).values, count)
+        return split_by_value(take_across([part[field_id] for part in self.parts], self.rows).values, count)
 
     def cell_numbers(self, field_id: int, cells: Cells) -> Rows:
         """Return the k-means cell of each row's vector."""
@@ -74,7 +74,7 @@ class OrderedRows:
         return np.concatenate([cell_numbers(cells, column) for column in columns])[self.rows]
 
 
-def dealt_out(values: Values, count: int) -> list[Rows]:
+def split_by_value(values: Values, count: int) -> list[Rows]:
     """Split the positions of `values` into at most `count` equal-sized groups of adjacent values."""
     return [np.sort(places) for places in np.array_split(sort_order(values), count) if len(places)]
 
@@ -82,8 +82,8 @@ def dealt_out(values: Values, count: int) -> list[Rows]:
 def _taken(columns: Sequence[Column], rows: Rows, runs: Sequence[Run] | None) -> Column:
     if isinstance(columns[0], VirtualColumn) and all(isinstance(column, VirtualColumn) for column in columns):
         return VirtualColumn(columns[0].one, len(rows)).unless_small()
-    if any(isinstance(column, PlacedTexts) for column in columns):
-        return joined(columns).placed(rows)
+    if any(isinstance(column, TextLocatorColumn) for column in columns):
+        return concatenate_texts(columns).placed(rows)
     return take_across(columns, rows) if runs is None else stacked(columns, runs)
 
 
@@ -130,7 +130,7 @@ def merged_rows(
             {field.field_id: part.column(field.field_id) for field in schema.fields},
             np.arange(part.row_count),
             part.timestamps,
-            never(part.row_count) if part.deleted_at is None else part.deleted_at,
+            never_deleted(part.row_count) if part.deleted_at is None else part.deleted_at,
         )
         for part in parts
     ]
@@ -153,7 +153,7 @@ def _ordered(
     deleted_at = np.concatenate([part.deleted_at for part in parts])
     kept = (deleted_at > np.uint64(purge_before)) & (timestamps >= np.uint64(expire_before))
     if expiry is not None:
-        kept &= living(take_across([part.columns[expiry.field_id] for part in parts], rows), expiry.now_us)
+        kept &= unexpired_mask(take_across([part.columns[expiry.field_id] for part in parts], rows), expiry.now_us)
     order = sort_order(take_across(keys, rows).values)
     order = order[kept[order]]
     if len(order) == 0:

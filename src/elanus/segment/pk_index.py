@@ -17,7 +17,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.sorted_search import search_sorted
 from elanus.model.columns import Rows, Values
 
@@ -85,9 +85,9 @@ def find_rows(sorted_keys: Values, probes: Values) -> tuple[Rows, Rows]:
         probe_rows = counts.nonzero()[0]
         return probe_rows, left[probe_rows]
     total = int(counts.sum())
-    probe_rows = repeated(np.arange(len(counts)), counts)
-    within = np.arange(total) - repeated(np.cumsum(counts) - counts, counts)
-    return probe_rows, within + repeated(left, counts)
+    probe_rows = repeat_in_chunks(np.arange(len(counts)), counts)
+    within = np.arange(total) - repeat_in_chunks(np.cumsum(counts) - counts, counts)
+    return probe_rows, within + repeat_in_chunks(left, counts)
 
 
 def next_ranges(runs: Sequence[Values], start: KeyBound | None, count: int) -> tuple[list[slice], Key | None]:

@@ -107,7 +107,7 @@ def visible_rows(
     return mask
 
 
-def filled_in(
+def backfill_column(
     schema: CollectionSchema, field: FieldSchema, row_count: int, column_of: Callable[[int], Column | None]
 ) -> Column:
     """Return the column for rows written before the field existed. `column_of` returns their stored columns."""
@@ -118,7 +118,7 @@ def filled_in(
 
 
 def missing_column(field: FieldSchema, row_count: int) -> Column:
-    """Return a column of the field's default, or of nulls. For added struct sub-fields, use `filled_in`."""
+    """Return a column of the field's default, or of nulls. For added struct sub-fields, use `backfill_column`."""
     valid = None if field.default is not None else np.zeros(row_count, np.bool_)
     if field.data_type in NUMPY_DTYPES:
         dtype = np.dtype(NUMPY_DTYPES[field.data_type])

@@ -20,16 +20,16 @@ from elanus.model.segment import FileRef, IndexFile, SegmentEntry, TextFile
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.objects import paths
 from elanus.objects.store import Content
-from elanus.segment.deletes import Deletes, Timestamps, hide, never
-from elanus.segment.formats.files import ScalarFile, marked_anew
-from elanus.segment.formats.storage import SegmentPlace
+from elanus.segment.deletes import Deletes, Timestamps, hide, never_deleted
+from elanus.segment.formats.files import ScalarFile, replace_deleted_at
+from elanus.segment.formats.storage import SegmentDestination
 from elanus.segment.pk_index import find_rows
 
 HIDDEN: Final = 1
 """A `deleted_at` that hides a row from every read."""
 
 
-class Carrier(Protocol):
+class FileCopier(Protocol):
     """Copies files from the source of a restore to the destination store."""
 
     async def read(self, file: FileRef) -> bytes | memoryview:
@@ -60,7 +60,7 @@ class SourceShard:
     def marks(self, scalars: ScalarFile, entry: SegmentEntry) -> Timestamps:
         """Return each row's `deleted_at` as of the restore timestamp."""
         timestamps, folded = scalars.timestamps(), scalars.deleted_at()
-        marks = never(scalars.row_count) if folded is None else folded
+        marks = never_deleted(scalars.row_count) if folded is None else folded
         for through, deletes in self.deletes:
             if through > entry.deletes_through and len(deletes):
                 found = find_rows(scalars.column(self.primary_id).values, deletes.keys.values)
@@ -70,12 +70,12 @@ class SourceShard:
         return marks
 
 
-async def adopted(
+async def restore_segment(
     runtime: Runtime,
-    carrier: Carrier,
+    carrier: FileCopier,
     entry: SegmentEntry,
     origin: SourceShard,
-    place: SegmentPlace,
+    place: SegmentDestination,
     index_ids: Mapping[int, int],
 ) -> SegmentEntry | None:
     """Copy a segment to `place` and return its new entry, or None if it has no visible row.
@@ -116,16 +116,16 @@ def _marked(data: bytes | memoryview, entry: SegmentEntry, origin: SourceShard) 
     """Return the new `deleted_at` and the rewritten scalar file, or None for the file if it is unchanged."""
     scalars = ScalarFile(data, entry.scalars.key)
     marks, before = origin.marks(scalars, entry), scalars.deleted_at()
-    if np.array_equal(marks, never(len(marks)) if before is None else before):
+    if np.array_equal(marks, never_deleted(len(marks)) if before is None else before):
         return marks, None
     is_marked = bool((marks != TIMESTAMP_MAX).any())
-    return marks, memoryview(marked_anew(data, marks if is_marked else None))
+    return marks, memoryview(replace_deleted_at(data, marks if is_marked else None))
 
 
-async def _texts(carrier: Carrier, texts: TextFile, key: str) -> TextFile:
+async def _texts(carrier: FileCopier, texts: TextFile, key: str) -> TextFile:
     return msgspec.structs.replace(texts, file=await carrier.copy(texts.file, key))
 
 
-async def _index(carrier: Carrier, index: IndexFile, folder: str, token: str, index_id: int) -> IndexFile:
+async def _index(carrier: FileCopier, index: IndexFile, folder: str, token: str, index_id: int) -> IndexFile:
     key = paths.index(folder, index_id, token, index.resolved_type)
     return msgspec.structs.replace(index, index_id=index_id, file=await carrier.copy(index.file, key))

@@ -25,43 +25,43 @@ from elanus.model.channel import Position
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import IndexFile, SegmentEntry
-from elanus.segment.cache.lazy_vectors import FiledColumn, FiledVectors
-from elanus.segment.cache.remote_rows import FarRows
-from elanus.segment.deletes import Deletes, Timestamps, hide, never
+from elanus.segment.cache.lazy_vectors import LazyVectorColumn, LazyVectors
+from elanus.segment.cache.remote_rows import RemoteRows
+from elanus.segment.deletes import Deletes, Timestamps, hide, never_deleted
 from elanus.segment.formats.files import ScalarFile
-from elanus.segment.formats.open_files import Opened, VectorFile
-from elanus.segment.formats.text_files import PlacedTexts, Texts
+from elanus.segment.formats.open_files import FileHandle, VectorFile
+from elanus.segment.formats.text_files import TextLocatorColumn, TextSource
 from elanus.segment.interim_index import InterimHeads
 from elanus.segment.pk_index import Key, KeyBound, find_rows, has_duplicates, next_ranges
-from elanus.segment.reader import Visibility, filled_in, visible_rows
+from elanus.segment.reader import Visibility, backfill_column, visible_rows
 from elanus.segment.vector_columns import searchable
 
-NO_ROWS: Final[Mapping[int, FarRows]] = {}
-NO_TEXTS: Final[Mapping[int, Sequence[Texts]]] = {}
+NO_ROWS: Final[Mapping[int, RemoteRows]] = {}
+NO_TEXTS: Final[Mapping[int, Sequence[TextSource]]] = {}
 
 
 class BuiltScalar(NamedTuple):
     """A scalar index and the file it was mapped from."""
 
     file: IndexFile
-    built: Opened[ScalarIndex]
+    built: FileHandle[ScalarIndex]
 
 
 class SealedSegment:
     """A loaded segment, which is also its own `SegmentReader`.
 
-    If its files can be evicted, callers must read it inside `ShelvedFiles.read`. `far_rows` has the range readers of
-    vector fields, and `texts` the source files of TEXT fields, both by field id.
+    If its files can be evicted, callers must read it inside `CachedSegmentFiles.read`. `far_rows` has the range readers
+    of vector fields, and `texts` the source files of TEXT fields, both by field id.
     """
 
     def __init__(
         self,
         entry: SegmentEntry,
         schema: CollectionSchema,
-        scalars: Opened[ScalarFile],
-        vectors: Mapping[int, Opened[VectorFile]],
-        far_rows: Mapping[int, FarRows] = NO_ROWS,
-        texts: Mapping[int, Sequence[Texts]] = NO_TEXTS,
+        scalars: FileHandle[ScalarFile],
+        vectors: Mapping[int, FileHandle[VectorFile]],
+        far_rows: Mapping[int, RemoteRows] = NO_ROWS,
+        texts: Mapping[int, Sequence[TextSource]] = NO_TEXTS,
     ) -> None:
         opened = scalars.get()
         if opened.row_count != entry.row_count:
@@ -71,7 +71,7 @@ class SealedSegment:
         self.deletes_through = entry.deletes_through
         self.delete_version = 0
         self.delete_timestamp_max = 0
-        self.indexes: Mapping[int, Opened[VectorIndex]] = {}
+        self.indexes: Mapping[int, FileHandle[VectorIndex]] = {}
         self.interim = InterimHeads()
         self.scalar_indexes: tuple[BuiltScalar, ...] = ()
         self.shreds = ShredCache()
@@ -79,7 +79,7 @@ class SealedSegment:
         self.index_ids: tuple[int, ...] = ()
         self._scalars = scalars
         self._vectors = vectors
-        self._far_rows = far_rows
+        self._remote_rows = far_rows
         self._texts = texts
         keys = opened.column(schema.primary.field_id)
         self._kept = {schema.primary.field_id: keys}
@@ -138,12 +138,16 @@ class SealedSegment:
         file = self._vectors.get(field_id)
         if file is None and self._is_stored(field_id):
             stored, texts = self._scalars.get().column(field_id), self._texts.get(field_id)
-            return stored if texts is None else PlacedTexts(texts, stored)
+            return stored if texts is None else TextLocatorColumn(texts, stored)
         field = self._field(field_id)
         if file is None:
-            column = filled_in(self.schema, field, self.row_count, self.column)
+            column = backfill_column(self.schema, field, self.row_count, self.column)
         else:
-            column = FiledColumn(file, field, self.row_count, self._far_rows) if file.may_leave else file.get().column
+            column = (
+                LazyVectorColumn(file, field, self.row_count, self._remote_rows)
+                if file.may_leave
+                else file.get().column
+            )
         return self._kept.setdefault(field_id, column)
 
     def value_bytes(self, field_id: int) -> float:
@@ -176,23 +180,23 @@ class SealedSegment:
         known = self._searchable.get(field_id)
         if known is None:
             column, field = self.column(field_id), self._field(field_id)
-            if isinstance(column, FiledColumn) and not column.is_dense:
+            if isinstance(column, LazyVectorColumn) and not column.is_dense:
                 return column.file.get().searchable(field)
-            known = FiledVectors(column) if isinstance(column, FiledColumn) else searchable(column.values, field)
+            known = LazyVectors(column) if isinstance(column, LazyVectorColumn) else searchable(column.values, field)
             self._searchable[field_id] = known
         return known
 
     def index(self, field_id: int) -> VectorIndex | None:
         built = self.indexes.get(field_id)
-        if built is None or (built.value is None and self.can_do_without(field_id)):
+        if built is None or (built.value is None and self.can_search_without_index(field_id)):
             if built is not None:
                 built.ask()
             return self.interim.index(field_id, self.vectors(field_id))
         return built.get()
 
-    def can_do_without(self, field_id: int) -> bool:
+    def can_search_without_index(self, field_id: int) -> bool:
         """Return whether the interim index and range reads can serve the field while its index is not resident."""
-        return field_id in self._far_rows and self.interim.has(field_id)
+        return field_id in self._remote_rows and self.interim.has(field_id)
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
         """Return the cheapest scalar index lookup for the leaf; see `index_lookup.IndexedSource`."""
@@ -207,7 +211,7 @@ class SealedSegment:
         """Apply a batch of deletes that directly follows `deletes_through`."""
         found = find_rows(self.keys, deletes.keys.values) if len(deletes) else None
         if found is not None and len(found[1]):
-            deleted_at = never(self.row_count) if self._deleted_at is None else self._deleted_at
+            deleted_at = never_deleted(self.row_count) if self._deleted_at is None else self._deleted_at
             if hide(deletes, found, self.timestamps, deleted_at, self.entry.partition_id):
                 self._deleted_at = deleted_at
                 self.delete_version += 1

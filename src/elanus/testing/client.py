@@ -96,7 +96,7 @@ def sent(field: FieldSchema, values: Sequence[Any]) -> IncomingField:
     )
 
 
-class Place(Protocol):
+class ClientEnvironment(Protocol):
     """What a client needs from its environment: a proxy and a clock."""
 
     @property
@@ -112,7 +112,7 @@ class Place(Protocol):
 class Client:
     """Makes calls on one collection through the environment's current proxy."""
 
-    def __init__(self, world: Place, name: str = "c", fields: tuple[FieldSchema, ...] = FIELDS) -> None:
+    def __init__(self, world: ClientEnvironment, name: str = "c", fields: tuple[FieldSchema, ...] = FIELDS) -> None:
         self.world = world
         self.name = name
         self.fields = fields

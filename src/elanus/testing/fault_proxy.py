@@ -33,7 +33,7 @@ class Outage(msgspec.Struct, frozen=True, kw_only=True):
 CALM: Final = Outage()
 
 
-class Front:
+class FaultProxy:
     """Listens on its own port and forwards to the server at `behind`, injecting faults."""
 
     def __init__(self) -> None:

@@ -19,18 +19,18 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
-from elanus.app.admin.catalog_replay import Draft
+from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.meta.catalog import fetch, fetch_all
 from elanus.meta.manifests import Head, Manifests
 from elanus.meta.records import (
+    BACKUP_POINTS,
     COLLECTIONS,
-    DEFINED,
+    DDL_PREFIXES,
     IMPORTS,
     INTENTS,
     LAST_DEFINITION,
     LOADS,
-    MOMENTS,
-    CatalogSnapshot,
+    CatalogCheckpoint,
     Collection,
     CollectionState,
     LastDefinition,
@@ -170,7 +170,7 @@ def _values(column: Column) -> list[Any]:
     return values
 
 
-def truths(history: LogHistory, collections: Iterable[Collection] = ()) -> dict[str, ShardTruth]:
+def shard_histories(history: LogHistory, collections: Iterable[Collection] = ()) -> dict[str, ShardTruth]:
     """Return the history of every shard, checking T2. `collections` determine which rows have a per-row TTL."""
     found: dict[str, ShardTruth] = {}
     primaries: dict[str, int] = {}
@@ -281,7 +281,7 @@ async def check_all(world: World, *, comes_to_rest: bool = True) -> None:
     if not world.running:
         return
     collections = [stored.record for stored in await fetch_all(world.meta, Collection, COLLECTIONS)]
-    known = truths(world.log_history, collections)
+    known = shard_histories(world.log_history, collections)
     if comes_to_rest:
         await check_quiet(world)
     loads = {one.record.collection_id: one.record for one in await fetch_all(world.meta, LoadRecord, LOADS)}
@@ -397,7 +397,7 @@ async def check_definitions(world: World, records: Iterable[Record]) -> None:
         return
     if not name:
         raise Violation("T10: there are definitions, and no snapshot of the catalog")
-    draft = Draft(dict(decode(CatalogSnapshot, await objects.get(name), name).values), name)
+    draft = CatalogDraft(dict(decode(CatalogCheckpoint, await objects.get(name), name).values), name)
     for record in records:
         draft.saw(record)
     draft.take_changes(last.record.number)
@@ -418,8 +418,8 @@ def defined(values: Mapping[str, bytes]) -> dict[str, bytes]:
         for key, data in values.items()
         if key.startswith(COLLECTIONS) and (value := decode(Collection, data, key)).state is CollectionState.DROPPING
     }
-    gone = (*map(collection_key, dropping), *map(schemas_prefix, dropping), IMPORTS, MOMENTS)
-    return {key: value for key, value in values.items() if key.startswith(DEFINED) and not key.startswith(gone)}
+    gone = (*map(collection_key, dropping), *map(schemas_prefix, dropping), IMPORTS, BACKUP_POINTS)
+    return {key: value for key, value in values.items() if key.startswith(DDL_PREFIXES) and not key.startswith(gone)}
 
 
 async def check_answers(

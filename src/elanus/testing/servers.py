@@ -17,7 +17,7 @@ import msgspec
 from elanus.app.config.settings import LoggingSettings, ServerSettings, Settings, StorageSettings
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError
-from elanus.testing.fault_proxy import CALM, Front, Outage
+from elanus.testing.fault_proxy import CALM, FaultProxy, Outage
 
 
 class Command(msgspec.Struct, frozen=True):
@@ -36,11 +36,11 @@ class Answer(msgspec.Struct, frozen=True):
     error: str = ""
 
 
-class Kept:
+class ManagedServer:
     """A server on a data directory, behind a fault proxy whose address survives restarts."""
 
     def __init__(self, folder: str) -> None:
-        self.front = Front()
+        self.front = FaultProxy()
         self._settings = Settings(
             server=ServerSettings(host="127.0.0.1", port=0, metrics_port=-1),
             storage=StorageSettings(data=folder),
@@ -91,17 +91,17 @@ class Kept:
             await self.front.close()
 
 
-class Keeper:
+class ServerPool:
     """All servers of this process."""
 
     def __init__(self) -> None:
-        self._kept: dict[str, Kept] = {}
+        self._kept: dict[str, ManagedServer] = {}
 
     async def obey(self, command: Command) -> Answer:
         """Execute a command."""
         match command.do:
             case "start":
-                kept = Kept(command.folder)
+                kept = ManagedServer(command.folder)
                 await kept.front.start()
                 await kept.start()
                 self._kept[kept.front.address] = kept
@@ -127,7 +127,7 @@ async def main() -> None:
     reader = asyncio.StreamReader()
     loop = asyncio.get_running_loop()
     transport, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-    keeper = Keeper()
+    keeper = ServerPool()
     try:
         while line := await reader.readline():
             try:

@@ -17,7 +17,7 @@ from elanus.text.extensions import find_tokenizer
 from elanus.text.filters import (
     TokenFilter,
     arabic_normalized,
-    chained,
+    chain_filters,
     chinese_alphanumeric,
     decimal_digits,
     lowercase,
@@ -33,7 +33,7 @@ from elanus.text.splitting import SHORT_BYTES
 from elanus.text.tokenizers import STANDARD, WHITESPACE, Tokenizer, char_group
 from elanus.text.tokens import Tokens, check_expansion
 
-WORDS_KEPT_MAX: Final = 1 << 14
+WORD_CACHE_MAX: Final = 1 << 14
 """The size of each analyzer's cache of filtered words from short texts."""
 ANALYZERS_MAX: Final = 128
 """The size of the cache of analyzers by parameters."""
@@ -45,7 +45,7 @@ class Analyzer:
     def __init__(self, tokenizer: Tokenizer, filters: Sequence[TokenFilter], parameters: str) -> None:
         """`parameters` distinguishes this analyzer from others built from the same components."""
         self._tokenizer = tokenizer
-        self._filter = chained(filters) if filters else None
+        self._filter = chain_filters(filters) if filters else None
         self._parameters = parameters
         self.waits = tokenizer.waits
         self._known: dict[str, list[str]] = {}
@@ -84,7 +84,7 @@ class Analyzer:
         made: dict[str, list[str]] = {word: [] for word in words}
         for term, source in zip(changed.terms.to_pylist(), changed.sources.tolist(), strict=True):
             made[words[source]].append(term)
-        if len(self._known) + len(words) > WORDS_KEPT_MAX:
+        if len(self._known) + len(words) > WORD_CACHE_MAX:
             self._known = {}
         self._known.update(made)
         return made
@@ -102,11 +102,11 @@ def make_analyzer(parameters: Parameters | str | None = None) -> Analyzer:
 
     Equal parameters return the same object. Raises AnalyzerError if they are invalid.
     """
-    return _kept(msgspec.json.encode(decoded(parameters), order="deterministic").decode())
+    return _cached_analyzer(msgspec.json.encode(decoded(parameters), order="deterministic").decode())
 
 
 @lru_cache(maxsize=ANALYZERS_MAX)
-def _kept(parameters: str) -> Analyzer:
+def _cached_analyzer(parameters: str) -> Analyzer:
     described = decoded(parameters)
     tokenizer, filters = _whole(described) if "type" in described or not described else _custom(described)
     return Analyzer(tokenizer, filters, parameters)

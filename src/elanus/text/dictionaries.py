@@ -15,7 +15,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.model.columns import Rows
 from elanus.text.characters import alphanumeric
 from elanus.text.errors import AnalyzerError
@@ -23,7 +23,7 @@ from elanus.text.optional_imports import library
 from elanus.text.parameters import Parameters, words
 from elanus.text.splitting import BLOCK_BYTES, Utf8, byte_spans, cut_out
 from elanus.text.tokenizers import Tokenizer
-from elanus.text.tokens import Rewritten, Tokens, joined, numbered
+from elanus.text.tokens import FilteredTerms, Tokens, concatenate_tokens, dictionary_encode_terms
 
 _PARAGRAPH: Final = "\u2029"
 """Separates texts that are segmented together; no word spans it."""
@@ -58,7 +58,7 @@ def _in_blocks(tokenize: Callable[[pa.Array], Tokens]) -> Callable[[pa.Array], T
     def tokenize_all(texts: pa.Array) -> Tokens:
         blocks = Utf8.of(texts).offsets // BLOCK_BYTES
         cuts = [0, *np.flatnonzero(np.diff(blocks[:-1])) + 1, len(texts)]
-        return joined([tokenize(texts[int(first) : int(last)]) for first, last in pairwise(cuts)])
+        return concatenate_tokens([tokenize(texts[int(first) : int(last)]) for first, last in pairwise(cuts)])
 
     return tokenize_all
 
@@ -72,8 +72,8 @@ def _of_bytes(texts: pa.Array, counts: Sequence[int], spans: Rows, positions: Ro
     """Build tokens from byte `spans` and the range of `positions` (words, 2) that each word covers."""
     text = Utf8.of(texts)
     offsets = np.cumsum([0, *counts])
-    first_bytes = repeated(text.offsets[:-1], np.array(counts, np.int64))
-    numbers, terms = numbered(cut_out(text.data, first_bytes + spans[:, 0], first_bytes + spans[:, 1]))
+    first_bytes = repeat_in_chunks(text.offsets[:-1], np.array(counts, np.int64))
+    numbers, terms = dictionary_encode_terms(cut_out(text.data, first_bytes + spans[:, 0], first_bytes + spans[:, 1]))
     starts, ends = spans.astype(np.int32).T
     firsts, lasts = positions.astype(np.int32).T
     return Tokens(terms, numbers, firsts, lasts - firsts, starts, ends, offsets)
@@ -218,6 +218,6 @@ def thai(parameters: Parameters) -> Tokenizer:
         found = every.tokenize(texts)
         spoken = [any(alphanumeric()[ord(one)] for one in term) for term in found.terms.to_pylist()]
         places = np.flatnonzero(np.array(spoken, np.bool_))
-        return found.rewritten(Rewritten(found.terms.take(pa.array(places)), places))
+        return found.rewritten(FilteredTerms(found.terms.take(pa.array(places)), places))
 
     return Tokenizer(tokenize, every.packages)

@@ -20,7 +20,7 @@ from elanus.text.errors import AnalyzerError
 from elanus.text.parameters import Parameters
 from elanus.text.splitting import byte_spans
 from elanus.text.tokenizers import Tokenizer
-from elanus.text.tokens import Tokens, numbered
+from elanus.text.tokens import Tokens, dictionary_encode_terms
 
 GROUP: Final = "elanus.analyzers"
 
@@ -66,7 +66,7 @@ def find_tokenizer(name: str, parameters: Parameters) -> Tokenizer | None:
         counts = np.array([len(of_text) for of_text in found], np.int64)
         _check(name, given, counts, terms, spans)
         offsets = np.cumsum([0, *counts.tolist()])
-        numbers, distinct = numbered(terms)
+        numbers, distinct = dictionary_encode_terms(terms)
         starts, ends = byte_spans(texts, counts, spans).astype(np.int32).T
         positions = (np.arange(len(numbers)) - np.repeat(offsets[:-1], counts)).astype(np.int32)
         return Tokens(distinct, numbers, positions, np.ones(len(numbers), np.int32), starts, ends, offsets)

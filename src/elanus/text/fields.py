@@ -37,7 +37,7 @@ def _analyzer(parameters: str, files: str) -> Analyzer:
     return make_analyzer(with_files(parameters, files))
 
 
-def several_analyzers(field: FieldSchema) -> MultiAnalyzer | None:
+def multi_analyzer_of(field: FieldSchema) -> MultiAnalyzer | None:
     """Return the field's multi-analyzer, which another field selects from per row, or None."""
     parameters = field.type_params.get("multi_analyzer_params")
     return None if parameters is None else _multi_analyzer(parameters, field.type_params.get(ANALYZER_FILES, ""))
@@ -50,13 +50,13 @@ def _multi_analyzer(parameters: str, files: str) -> MultiAnalyzer:
 
 def deciding_field(field: FieldSchema) -> str:
     """Return the name of the field that selects each row's analyzer, or an empty string."""
-    several = several_analyzers(field)
+    several = multi_analyzer_of(field)
     return "" if several is None else several.by_field
 
 
 def analysis_waits(field: FieldSchema) -> bool:
     """Return whether analyzing the field's texts calls a remote server."""
-    return is_analyzed(field) and (several_analyzers(field) or field_analyzer(field)).waits
+    return is_analyzed(field) and (multi_analyzer_of(field) or field_analyzer(field)).waits
 
 
 def check_text_fields(schema: CollectionSchema) -> None:

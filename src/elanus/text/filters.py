@@ -23,9 +23,9 @@ from elanus.text.optional_imports import library
 from elanus.text.parameters import Parameters, words
 from elanus.text.patterns import compiled_pattern
 from elanus.text.synonyms import synonym_table
-from elanus.text.tokens import Rewritten, check_expansion
+from elanus.text.tokens import FilteredTerms, check_expansion
 
-Change: TypeAlias = Callable[[pa.Array], Rewritten]
+Change: TypeAlias = Callable[[pa.Array], FilteredTerms]
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,41 +57,41 @@ PATTERN_WITHIN_S: Final = 0.05
 # --- the kinds of filters -------------------------------------------------------------------------------------------
 def mapping(change: Callable[[pa.Array], pa.Array]) -> TokenFilter:
     """Build a filter that maps each term to one term."""
-    return TokenFilter(lambda terms: Rewritten(change(terms), np.arange(len(terms))))
+    return TokenFilter(lambda terms: FilteredTerms(change(terms), np.arange(len(terms))))
 
 
-def keeping(passes: Callable[[pa.Array], pa.Array], packages: tuple[str, ...] = ()) -> TokenFilter:
+def predicate_filter(passes: Callable[[pa.Array], pa.Array], packages: tuple[str, ...] = ()) -> TokenFilter:
     """Build a filter that removes the terms that fail `passes`."""
 
-    def apply(terms: pa.Array) -> Rewritten:
+    def apply(terms: pa.Array) -> FilteredTerms:
         places = np.flatnonzero(passes(terms).to_numpy(zero_copy_only=False))
-        return Rewritten(terms.take(pa.array(places)), places)
+        return FilteredTerms(terms.take(pa.array(places)), places)
 
     return TokenFilter(apply, packages)
 
 
-def expanding(parts: Callable[[str], Sequence[str]], packages: tuple[str, ...] = ()) -> TokenFilter:
+def expansion_filter(parts: Callable[[str], Sequence[str]], packages: tuple[str, ...] = ()) -> TokenFilter:
     """Build a filter that maps each term to any number of terms."""
 
-    def apply(terms: pa.Array) -> Rewritten:
+    def apply(terms: pa.Array) -> FilteredTerms:
         found = [parts(term) for term in terms.to_pylist()]
         counts = np.array([len(part) for part in found], np.int64)
         check_expansion(len(found), int(counts.sum()))
         sources = np.repeat(np.arange(len(found)), counts)
-        return Rewritten(pa.array([term for part in found for term in part], pa.large_string()), sources)
+        return FilteredTerms(pa.array([term for part in found for term in part], pa.large_string()), sources)
 
     return TokenFilter(apply, packages)
 
 
-def chained(filters: Sequence[TokenFilter]) -> TokenFilter:
+def chain_filters(filters: Sequence[TokenFilter]) -> TokenFilter:
     """Build a filter that applies `filters` in order."""
 
-    def apply(terms: pa.Array) -> Rewritten:
-        found = Rewritten(terms, np.arange(len(terms)))
+    def apply(terms: pa.Array) -> FilteredTerms:
+        found = FilteredTerms(terms, np.arange(len(terms)))
         for filter in filters:
             new = filter.apply(found.terms)
             check_expansion(len(terms), len(new.terms))
-            found = Rewritten(new.terms, found.sources[new.sources])
+            found = FilteredTerms(new.terms, found.sources[new.sources])
         return found
 
     return TokenFilter(apply, tuple(package for filter in filters for package in filter.packages))
@@ -107,7 +107,7 @@ def by_tantivy(make: Callable[[Any], Any]) -> TokenFilter:
         analyzer = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.raw()).filter(make(tantivy.Filter)).build()
         return cast("Callable[[str], list[str]]", analyzer.analyze)
 
-    return expanding(lambda term: analyze()(term), ("tantivy",))
+    return expansion_filter(lambda term: analyze()(term), ("tantivy",))
 
 
 # --- filters that are named by a string -----------------------------------------------------------------------------
@@ -123,7 +123,7 @@ def _matching(pattern: str, *, removed: bool = False) -> TokenFilter:
         found = pc.match_substring_regex(terms, pattern)
         return pc.invert(found) if removed else found
 
-    return keeping(passes)
+    return predicate_filter(passes)
 
 
 def _with_ascii_digits(term: str) -> str:
@@ -136,8 +136,8 @@ _ARABIC_MARKS: Final = dict.fromkeys([0x640, *range(0x64B, 0x660)])
 
 lowercase: Final = mapping(_lowered)
 chinese_alphanumeric: Final = _matching(r"[\p{Han}0-9A-Za-z]")
-decimal_digits: Final = expanding(lambda term: (_with_ascii_digits(term),))
-arabic_normalized: Final = expanding(lambda term: (term.translate(_ARABIC_LETTERS | _ARABIC_MARKS),))
+decimal_digits: Final = expansion_filter(lambda term: (_with_ascii_digits(term),))
+arabic_normalized: Final = expansion_filter(lambda term: (term.translate(_ARABIC_LETTERS | _ARABIC_MARKS),))
 
 NAMED: Final[Mapping[str, TokenFilter]] = {
     "lowercase": lowercase,
@@ -157,7 +157,9 @@ def stop(stop_words: Sequence[str]) -> TokenFilter:
     known = STOP_LISTS.union(MORE_STOP_LISTS)
     languages = [word[1:-1] for word in stop_words if word[:1] == word[-1:] == "_" and word[1:-1] in known]
     plain = pa.array(set(stop_words) - {f"_{language}_" for language in languages}, pa.large_string())
-    return chained([keeping(lambda terms: pc.invert(pc.is_in(terms, plain))), *map(stop_list, languages)])
+    return chain_filters(
+        [predicate_filter(lambda terms: pc.invert(pc.is_in(terms, plain))), *map(stop_list, languages)]
+    )
 
 
 def stop_list(language: str) -> TokenFilter:
@@ -166,7 +168,7 @@ def stop_list(language: str) -> TokenFilter:
         return by_tantivy(lambda library: library.stopword(language))
     listed = library("stopwordsiso", "stopwordsiso", f"the list of {language} stop words").stopwords
     plain = pa.array(sorted(listed(MORE_STOP_LISTS[language])), pa.large_string())
-    return keeping(lambda terms: pc.invert(pc.is_in(terms, plain)), ("stopwordsiso",))
+    return predicate_filter(lambda terms: pc.invert(pc.is_in(terms, plain)), ("stopwordsiso",))
 
 
 def stemmer(language: str) -> TokenFilter:
@@ -184,7 +186,7 @@ def _length(parameters: Parameters) -> TokenFilter:
     length_max = parameters.get("max")
     if not isinstance(length_max, int) or isinstance(length_max, bool) or length_max < 0:
         raise AnalyzerError("lenth max param was none or not uint")
-    return keeping(lambda terms: pc.less_equal(pc.binary_length(terms), min(length_max, TEXT_BYTES_MAX)))
+    return predicate_filter(lambda terms: pc.less_equal(pc.binary_length(terms), min(length_max, TEXT_BYTES_MAX)))
 
 
 def _decompounder(parameters: Parameters) -> TokenFilter:
@@ -216,7 +218,9 @@ def _regex(parameters: Parameters) -> TokenFilter:
         except TimeoutError:
             raise AnalyzerError(f"regex filter expr {expression} takes too long on a term; make it simpler") from None
 
-    return keeping(lambda terms: pa.array([passes(term) for term in terms.to_pylist()], pa.bool_()), ("regex",))
+    return predicate_filter(
+        lambda terms: pa.array([passes(term) for term in terms.to_pylist()], pa.bool_()), ("regex",)
+    )
 
 
 def _synonym(parameters: Parameters) -> TokenFilter:
@@ -224,7 +228,7 @@ def _synonym(parameters: Parameters) -> TokenFilter:
     if not isinstance(expands, bool):
         raise AnalyzerError("create synonym filter failed, `expand` must be bool")
     table = synonym_table(words(parameters.get("synonyms", []), "synonym filter synonyms"), expands)
-    return expanding(lambda term: table.get(term) or (term,))
+    return expansion_filter(lambda term: table.get(term) or (term,))
 
 
 def _pinyin(parameters: Parameters) -> TokenFilter:
@@ -246,7 +250,7 @@ def _pinyin(parameters: Parameters) -> TokenFilter:
             found.append("".join(sound[0] for sound in sounds))
         return found
 
-    return expanding(forms, ("pypinyin",))
+    return expansion_filter(forms, ("pypinyin",))
 
 
 _DESCRIBED: Final[Mapping[str, Callable[[Parameters], TokenFilter]]] = {

@@ -1,9 +1,9 @@
 """The `grpc` tokenizer: calls a remote server that implements Milvus's `milvus.proto.tokenizer.Tokenizer` service.
 
 Any user who can create a collection or run an analyzer can supply the address, so only addresses that the operator
-allows (`Callees`) are called. Analyzers run on the event loop and on compute threads, and neither may block on a
-server. So a remote analyzer sets `Tokenizer.waits` and runs through `run_analysis`. Filters analyze text wherever they
-run, so they cannot use it (`fields.check_text_fields`).
+allows (`TokenizerAllowlist`) are called. Analyzers run on the event loop and on compute threads, and neither may block
+on a server. So a remote analyzer sets `Tokenizer.waits` and runs through `run_analysis`. Filters analyze text wherever
+they run, so they cannot use it (`fields.check_text_fields`).
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from elanus.base.addresses import Address, is_loopback, parse_address
 from elanus.base.errors import CorruptedError
 from elanus.base.protobuf import chunk, content, contents, fields, number
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.offload import run_or_offload
 from elanus.base.runtime.thread_pools import ThreadPool
 from elanus.model.errors import FunctionUnavailableError
 from elanus.text.errors import AnalyzerError
 from elanus.text.parameters import Parameters, words
 from elanus.text.tokenizers import Tokenizer
-from elanus.text.tokens import Tokens, numbered
+from elanus.text.tokens import Tokens, dictionary_encode_terms
 
 T = TypeVar("T")
 
@@ -41,7 +41,7 @@ THREADS: Final = 8
 _THREADS: Final = ThreadPool("tokenizers", THREADS)
 
 
-class Callees:
+class TokenizerAllowlist:
     """The allowlist of tokenizer servers, as `Address.origin` values. The composition root sets it."""
 
     allowed: frozenset[str] = frozenset()
@@ -53,10 +53,10 @@ async def run_waiting(function: Callable[..., T], *arguments: Any) -> T:
 
 
 async def run_analysis(compute: Compute, waits: bool, cost_us: float, function: Callable[..., T], *arguments: Any) -> T:
-    """Run a text analysis like `run_weighed`, or on the blocking pool if the analyzer `waits`."""
+    """Run a text analysis like `run_or_offload`, or on the blocking pool if the analyzer `waits`."""
     if waits:
         return await run_waiting(function, *arguments)
-    return await run_weighed(compute, cost_us, function, *arguments)
+    return await run_or_offload(compute, cost_us, function, *arguments)
 
 
 async def run_first_analysis(compute: Compute, waits: bool, function: Callable[..., T], *arguments: Any) -> T:
@@ -71,7 +71,7 @@ def remote(parameters: Parameters) -> Tokenizer:
         raise AnalyzerError(
             "grpc tokenizer: files for tls cannot be named; https:// uses the server's system trust store"
         )
-    return Tokenizer(lambda texts: _tokens(texts, _asked(address, options, texts.to_pylist())), waits=True)
+    return Tokenizer(lambda texts: _tokens(texts, _call_tokenizer(address, options, texts.to_pylist())), waits=True)
 
 
 def _address(endpoint: object) -> Address:
@@ -83,7 +83,7 @@ def _address(endpoint: object) -> Address:
         address = None
     if address is None or address.target.strip("/"):
         raise AnalyzerError(f"grpc tokenizer endpoint [{endpoint}] is not an address such as http://127.0.0.1:50051")
-    if address.origin not in Callees.allowed:
+    if address.origin not in TokenizerAllowlist.allowed:
         raise AnalyzerError(
             f"grpc tokenizer endpoint [{endpoint}] may not be called: the setting models.tokenizers of the server does "
             f"not list {address.origin}"
@@ -104,7 +104,7 @@ def _options(described: object) -> Iterator[bytes]:
 
 
 # --- calls ----------------------------------------------------------------------------------------------------------
-def _asked(address: Address, options: bytes, texts: Sequence[str]) -> list[bytes]:
+def _call_tokenizer(address: Address, options: bytes, texts: Sequence[str]) -> list[bytes]:
     """Call the server for each text and return the responses."""
     import grpc
 
@@ -162,7 +162,7 @@ def _tokens(texts: pa.Array, answers: Sequence[bytes]) -> Tokens:
         raise FunctionUnavailableError(
             "the tokenizer returned an invalid response: a token's offsets lie outside its text"
         )
-    numbers, terms = numbered(pa.array([token.term for token in every], pa.large_string()))
+    numbers, terms = dictionary_encode_terms(pa.array([token.term for token in every], pa.large_string()))
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
     one = np.ones(len(every), np.int32)
     return Tokens(

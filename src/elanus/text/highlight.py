@@ -17,7 +17,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.limits import MIB, OUTPUT_BYTES_MAX
-from elanus.base.parse_int import whole_number
+from elanus.base.parse_int import parse_int64
 from elanus.model.errors import BadParameterError
 from elanus.text.splitting import character_starts
 from elanus.text.tokens import Tokens
@@ -32,7 +32,7 @@ class HighlightQuery(msgspec.Struct, frozen=True):
     text: str
 
 
-class Highlighting(msgspec.Struct, frozen=True):
+class HighlightOptions(msgspec.Struct, frozen=True):
     """Highlighting options.
 
     `marks_search_text` also highlights the words of a full-text search. Successive highlights cycle through the tags.
@@ -47,12 +47,12 @@ class Highlighting(msgspec.Struct, frozen=True):
     fragment_count_max: int = 5
 
 
-def highlighting(params: Mapping[str, str]) -> Highlighting:
+def parse_highlight_options(params: Mapping[str, str]) -> HighlightOptions:
     """Parse the parameters of a lexical highlighter. Raises BadParameterError if they are invalid."""
     marks = params.get("highlight_search_text", "false")
     if marks.lower() not in ("true", "false", "1", "0", "t", "f"):
         raise BadParameterError(f"unmarshal highlight_search_text as bool failed: {marks}")
-    return Highlighting(
+    return HighlightOptions(
         tuple(_query(one) for one in _list(params, "highlight_query", [], "highlight queries as json array")),
         marks.lower() in ("true", "1", "t"),
         _tags(params, "pre_tags", "<em>"),
@@ -81,7 +81,7 @@ def _tags(params: Mapping[str, str], key: str, default: str) -> tuple[str, ...]:
 
 def _integer(params: Mapping[str, str], key: str, default: int, *, least: int) -> int:
     text = params.get(key, str(default))
-    number = whole_number(text)
+    number = parse_int64(text)
     if number is None or number < least:
         raise BadParameterError(f"invalid {key}: {text}")
     return number
@@ -110,7 +110,9 @@ class _Span:
     end: int
 
 
-def marked(texts: pa.Array, tokens: Tokens, wanted: Sequence[Collection[str]], how: Highlighting) -> list[list[str]]:
+def highlight_fragments(
+    texts: pa.Array, tokens: Tokens, wanted: Sequence[Collection[str]], how: HighlightOptions
+) -> list[list[str]]:
     """Return each text's fragments, highlighting those of its `tokens` whose terms are in its `wanted` set."""
     terms = tokens.terms.to_pylist()
     numbers = tokens.term_numbers.tolist()
@@ -153,7 +155,7 @@ def _joined(spans: Iterable[tuple[int, int]]) -> list[_Span]:
     return joined
 
 
-def _fragments(spans: deque[_Span], how: Highlighting) -> list[tuple[_Span, list[_Span]]]:
+def _fragments(spans: deque[_Span], how: HighlightOptions) -> list[tuple[_Span, list[_Span]]]:
     """Return each fragment's extent and the marks in it."""
     fragments: list[tuple[_Span, list[_Span]]] = []
     while spans and len(fragments) < how.fragment_count_max:
@@ -167,7 +169,7 @@ def _fragments(spans: deque[_Span], how: Highlighting) -> list[tuple[_Span, list
     return fragments
 
 
-def _written(text: str, fragment: _Span, marks: Sequence[_Span], how: Highlighting) -> str:
+def _written(text: str, fragment: _Span, marks: Sequence[_Span], how: HighlightOptions) -> str:
     parts, at = [], fragment.start
     for number, mark in enumerate(marks):
         before, after = how.pre_tags[number % len(how.pre_tags)], how.post_tags[number % len(how.post_tags)]

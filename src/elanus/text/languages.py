@@ -13,7 +13,7 @@ from elanus.text.errors import AnalyzerError
 from elanus.text.optional_imports import library
 from elanus.text.parameters import Parameters
 from elanus.text.tokenizers import Tokenizer
-from elanus.text.tokens import Tokens, joined
+from elanus.text.tokens import Tokens, concatenate_tokens
 
 Identify: TypeAlias = Callable[[str], str]
 
@@ -38,7 +38,7 @@ _NAMES: Final = {code: name for _, code, name in _SPELLINGS}
 """The name that Milvus's `whatlang` gives each language. Analyzers are keyed by this name or by the code."""
 
 
-class Analyzes(Protocol):
+class AnalyzerLike(Protocol):
     """The part of `analyzer.Analyzer` that this module uses."""
 
     @property
@@ -54,7 +54,7 @@ class Analyzes(Protocol):
     def tokens(self, texts: Sequence[str] | pa.Array) -> Tokens: ...
 
 
-def by_choice(texts: pa.Array, choices: Rows, analyzers: Sequence[Analyzes]) -> Tokens:
+def by_choice(texts: pa.Array, choices: Rows, analyzers: Sequence[AnalyzerLike]) -> Tokens:
     """Tokenize each text with the analyzer at its index in `choices`."""
     order = np.argsort(choices, kind="stable")
     cuts = np.searchsorted(choices[order], np.arange(len(analyzers) + 1))
@@ -65,10 +65,10 @@ def by_choice(texts: pa.Array, choices: Rows, analyzers: Sequence[Analyzes]) -> 
     ]
     places: Rows = np.empty(len(order), np.int64)
     places[order] = np.arange(len(order))
-    return joined(parts).take(places) if parts else analyzers[0].tokens(texts)
+    return concatenate_tokens(parts).take(places) if parts else analyzers[0].tokens(texts)
 
 
-def language_identifier(parameters: Parameters, make: Callable[[Mapping[str, Any]], Analyzes]) -> Tokenizer:
+def language_identifier(parameters: Parameters, make: Callable[[Mapping[str, Any]], AnalyzerLike]) -> Tokenizer:
     """Build the tokenizer, using `make` to build the per-language analyzers."""
     identify, packages = _identifier(parameters.get("identifier", "whatlang"))
     if "analyzers" not in parameters:

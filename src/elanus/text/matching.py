@@ -11,7 +11,7 @@ import numpy.typing as npt
 
 from elanus.model.columns import Mask
 from elanus.text.analyzer import Analyzer
-from elanus.text.compiled.phrases import Asked, Stands, texts_with_phrase
+from elanus.text.compiled.phrases import PhraseOccurrences, PhraseQuery, texts_with_phrase
 from elanus.text.positions import Occurrences
 
 COMPILED_MIN: Final = 1 << 18
@@ -43,7 +43,7 @@ def passing(test: TextTest, occurrences: Occurrences) -> Mask:
 
 
 @dataclass(frozen=True, slots=True)
-class SomeWords:
+class TermMatch:
     """Matches texts that contain at least `count_min` of the terms. A repeated query term counts each time."""
 
     terms: tuple[str, ...]
@@ -82,13 +82,13 @@ class Phrase:
         if len(spans) <= 1:
             return occurrences.mask(spans)
         order = sorted(range(len(spans)), key=lambda place: spans[place].stop - spans[place].start)
-        asked = Asked(
+        asked = PhraseQuery(
             np.array([spans[place].start for place in order]),
             np.array([spans[place].stop for place in order]),
             np.array([self.positions[place] for place in order]),
             self.slop,
         )
-        stands = Stands(_read_only(occurrences.texts), _read_only(occurrences.positions))
+        stands = PhraseOccurrences(_read_only(occurrences.texts), _read_only(occurrences.positions))
         if len(stands.texts) < COMPILED_MIN or stands.positions.dtype != np.uint16:
             return texts_with_phrase.reference(stands, asked, occurrences.text_count).view(np.bool_)
         return texts_with_phrase.soon(stands, asked, occurrences.text_count).view(np.bool_)
@@ -101,9 +101,9 @@ def _read_only(values: npt.NDArray[Any]) -> npt.NDArray[Any]:
     return view
 
 
-def some_words(analyzer: Analyzer, text: str, count_min: int = 1) -> SomeWords:
+def term_match(analyzer: Analyzer, text: str, count_min: int = 1) -> TermMatch:
     """Build a `text_match` predicate from the query text."""
-    return SomeWords(tuple(analyzer.terms(text)), count_min)
+    return TermMatch(tuple(analyzer.terms(text)), count_min)
 
 
 def phrase(analyzer: Analyzer, text: str, slop: int = 0) -> Phrase:

@@ -13,7 +13,7 @@ from elanus.text.analyzer import Analyzer, as_texts, make_analyzer
 from elanus.text.errors import AnalyzerError
 from elanus.text.languages import DEFAULT, by_choice
 from elanus.text.parameters import Parameters, decoded
-from elanus.text.tokens import Tokens, numbered
+from elanus.text.tokens import Tokens, dictionary_encode_terms
 
 
 class MultiAnalyzer:
@@ -40,7 +40,7 @@ class MultiAnalyzer:
     def tokens(self, texts: Sequence[str] | pa.Array, names: Sequence[str | None] | pa.Array) -> Tokens:
         """Tokenize each text with the analyzer named at the same index."""
         given = names if isinstance(names, pa.Array) else pa.array(names, pa.large_string())
-        numbers, distinct = numbered(pc.fill_null(given, DEFAULT))
+        numbers, distinct = dictionary_encode_terms(pc.fill_null(given, DEFAULT))
         analyzers = [self.analyzer(name) for name in distinct.to_pylist()]
         return by_choice(as_texts(texts), numbers.astype(np.int64), analyzers or [self.analyzer(None)])
 

@@ -14,10 +14,10 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.chunked_numpy import repeated, stable_order
+from elanus.base.chunked_numpy import repeat_in_chunks, stable_order
 from elanus.base.sorted_search import search_sorted
 from elanus.model.columns import Mask, Rows
-from elanus.text.tokens import Tokens, numbered
+from elanus.text.tokens import Tokens, dictionary_encode_terms
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class Occurrences:
         """Merge one or more indexes, concatenating their texts. Only the terms need sorting."""
         if len(parts) == 1:
             return parts[0]
-        numbers, words = numbered(pa.concat_arrays([part.terms for part in parts]))
+        numbers, words = dictionary_encode_terms(pa.concat_arrays([part.terms for part in parts]))
         order = np.asarray(pc.array_sort_indices(words)).astype(np.int64)
         ranks = np.empty(len(order), np.int64)
         ranks[order] = np.arange(len(order))
@@ -73,7 +73,7 @@ class Occurrences:
         positions = np.empty(int(starts[-1]), np.result_type(*(part.positions for part in parts)))
         free, text_count = starts[:-1].copy(), 0
         for part, place, length in zip(parts, places, lengths, strict=True):
-            to = np.arange(len(part.texts)) + repeated(free[place] - part.starts[:-1], length)
+            to = np.arange(len(part.texts)) + repeat_in_chunks(free[place] - part.starts[:-1], length)
             texts[to] = part.texts + np.uint32(text_count)
             positions[to] = part.positions
             free[place] += length

@@ -12,9 +12,9 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.model.columns import Mask, Rows
-from elanus.text.tokens import Tokens, numbered
+from elanus.text.tokens import Tokens, dictionary_encode_terms
 
 BLOCK_BYTES: Final = 1 << 18
 """Bytes of text processed per block, so that intermediate data stays in the CPU cache and the GIL is held briefly."""
@@ -57,9 +57,9 @@ def split(texts: pa.Array, inside: Mask) -> Tokens:
     text = Utf8.of(texts)
     runs = _runs(text, inside)
     offsets = np.searchsorted(runs.starts, text.offsets).astype(np.int64)
-    owners = repeated(np.arange(len(texts)), np.diff(offsets))
+    owners = repeat_in_chunks(np.arange(len(texts)), np.diff(offsets))
     lengths = runs.ends - runs.starts
-    numbers, terms = numbered(strings(runs.data, lengths))
+    numbers, terms = dictionary_encode_terms(strings(runs.data, lengths))
     starts = (runs.starts - text.offsets[owners]).astype(np.int32)
     return Tokens(
         terms,
@@ -104,7 +104,7 @@ def cut_out(data: npt.NDArray[np.uint8], starts: Rows, ends: Rows) -> pa.Array:
     """Return the strings at these byte ranges, which may overlap."""
     lengths = ends - starts
     stops = np.cumsum(lengths)
-    places = np.arange(int(stops[-1]) if len(stops) else 0) + repeated(starts - stops + lengths, lengths)
+    places = np.arange(int(stops[-1]) if len(stops) else 0) + repeat_in_chunks(starts - stops + lengths, lengths)
     return strings(data[places], lengths)
 
 
@@ -117,7 +117,7 @@ def byte_spans(texts: pa.Array, counts: Rows, spans: Rows) -> Rows:
     """Convert character `spans` (words, 2) to byte spans within their texts. Text i has counts[i] words."""
     text = Utf8.of(texts)
     places = np.append(character_starts(text.data), len(text.data))
-    owners = repeated(np.arange(len(texts)), counts)
+    owners = repeat_in_chunks(np.arange(len(texts)), counts)
     firsts = np.searchsorted(places, text.offsets[:-1])[owners]
     found: Rows = places[firsts[:, None] + spans] - text.offsets[owners][:, None]
     return found

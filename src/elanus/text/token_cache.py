@@ -39,7 +39,7 @@ class _Piece(NamedTuple):
         return self.first + self.row_count
 
 
-class KeptTexts:
+class AnalyzedTextCache:
     """The cached chunks of one column.
 
     They are replaced in a single assignment, so threads may share the cache; at worst rows are analyzed twice.

@@ -11,7 +11,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.model.columns import Rows
 from elanus.text.errors import TextError
 
@@ -30,7 +30,7 @@ def check_expansion(before: int, after: int) -> None:
         )
 
 
-class Rewritten(NamedTuple):
+class FilteredTerms(NamedTuple):
     """A filter's output: terms[j] came from input term sources[j], and `sources` is ascending.
 
     An input term that does not appear was removed; one that appears several times was expanded.
@@ -69,19 +69,19 @@ class Tokens:
     @property
     def text_numbers(self) -> Rows:
         """The index of each token's text."""
-        return repeated(np.arange(self.text_count), np.diff(self.offsets))
+        return repeat_in_chunks(np.arange(self.text_count), np.diff(self.offsets))
 
     def take(self, texts: Rows) -> Tokens:
         """Return the tokens of these texts, in this order."""
         starts = self.offsets[texts]
         counts = self.offsets[texts + 1] - starts
         offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
-        chosen = np.arange(int(offsets[-1])) + repeated(starts - offsets[:-1], counts)
+        chosen = np.arange(int(offsets[-1])) + repeat_in_chunks(starts - offsets[:-1], counts)
         return self._chosen(self.terms, self.term_numbers[chosen], chosen, offsets)
 
-    def rewritten(self, new: Rewritten) -> Tokens:
+    def rewritten(self, new: FilteredTerms) -> Tokens:
         """Apply a filter's output. A token whose term was expanded becomes several tokens at the same position."""
-        numbers, terms = numbered(new.terms)
+        numbers, terms = dictionary_encode_terms(new.terms)
         counts = np.bincount(new.sources, minlength=len(self.terms))
         if len(counts) and counts.min() == counts.max() == 1:
             return replace(self, terms=terms, term_numbers=numbers[self.term_numbers])
@@ -90,8 +90,8 @@ class Tokens:
         total = int(ends[-1]) if len(ends) else 0
         check_expansion(len(self), total)
         firsts = (np.cumsum(counts) - counts)[self.term_numbers]
-        places = np.arange(total) + repeated(firsts - ends + token_counts, token_counts)
-        chosen = repeated(np.arange(len(self)), token_counts)
+        places = np.arange(total) + repeat_in_chunks(firsts - ends + token_counts, token_counts)
+        chosen = repeat_in_chunks(np.arange(len(self)), token_counts)
         return self._chosen(terms, numbers[places], chosen, np.concatenate((np.zeros(1, np.int64), ends))[self.offsets])
 
     def _chosen(self, terms: pa.Array, numbers: Numbers, chosen: Rows, offsets: Rows) -> Tokens:
@@ -107,17 +107,17 @@ class Tokens:
         )
 
 
-def numbered(words: pa.Array) -> tuple[Numbers, pa.Array]:
+def dictionary_encode_terms(words: pa.Array) -> tuple[Numbers, pa.Array]:
     """Dictionary-encode words: return each word's index, and the distinct words."""
     encoded = pc.dictionary_encode(words)
     return np.asarray(encoded.indices), encoded.dictionary
 
 
-def joined(parts: Sequence[Tokens]) -> Tokens:
+def concatenate_tokens(parts: Sequence[Tokens]) -> Tokens:
     """Concatenate the texts of one or more `Tokens`."""
     if len(parts) == 1:
         return parts[0]
-    numbers, terms = numbered(pa.concat_arrays([part.terms for part in parts]))
+    numbers, terms = dictionary_encode_terms(pa.concat_arrays([part.terms for part in parts]))
     firsts = np.cumsum([0, *(len(part.terms) for part in parts)])
     ends = np.cumsum([0, *(len(part) for part in parts)])
     return Tokens(

@@ -96,7 +96,7 @@ class LogWriter(Protocol):
         ...
 
 
-APART_BYTES_MIN: Final = 64 * KIB
+BY_REFERENCE_BYTES_MIN: Final = 64 * KIB
 """For smaller batches, sending the records to a read worker is faster than having it read the file."""
 
 

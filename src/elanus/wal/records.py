@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.errors import CorruptedError, InvariantError
-from elanus.model.columns import STREAMED, Batch, Column, decode_batch, encode_batch, from_arrow, to_arrow
+from elanus.model.columns import IPC_OPTIONS, Batch, Column, decode_batch, encode_batch, from_arrow, to_arrow
 from elanus.model.wal_records import ChangeRecord, Definition, DefinitionRecord, Record, ShardChange, WriteRecord
 
 RECORD_VERSION: Final = 1
@@ -69,7 +69,7 @@ def _stream(head: _Head, columns: dict[str, pa.Array]) -> pa.Buffer:
     batch = pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
     batch = batch.replace_schema_metadata({_HEAD_KEY: _ENCODER.encode(head)})
     sink = pa.BufferOutputStream()
-    with pa.ipc.new_stream(sink, batch.schema, options=STREAMED) as writer:
+    with pa.ipc.new_stream(sink, batch.schema, options=IPC_OPTIONS) as writer:
         if columns:
             writer.write_batch(batch)
     return sink.getvalue()

@@ -42,9 +42,9 @@ class StoredRecord(msgspec.Struct, frozen=True):
 if TYPE_CHECKING:
     Entry: TypeAlias = tuple[Position, Payload | StoredRecord]
 
-KEPT_BYTES_MAX: Final = 32 * MIB
+BUFFERED_BYTES_MAX: Final = 32 * MIB
 """Limit on a channel's buffered records. A single record may exceed it."""
-PIECE_BYTES_MAX: Final = 32 * MIB
+CATCH_UP_BYTES_MAX: Final = 32 * MIB
 """Limit on one catch-up read from the log."""
 
 
@@ -85,7 +85,7 @@ class _Feed:
             if first > self.last:
                 self._keep(first, records, place)
         self.last = max(self.last, through)
-        while self._size_bytes > KEPT_BYTES_MAX and len(self._kept) > 1:
+        while self._size_bytes > BUFFERED_BYTES_MAX and len(self._kept) > 1:
             self._drop_first()
         self._tell()
 
@@ -175,7 +175,7 @@ class _FedWriter:
         await self._writer.close()
 
 
-class FedLog:
+class FeedingLog:
     """A `Log` wrapper that also serves followers connected to this process.
 
     Follower names must never be reused. A follower must not request records again that it has reported as received.
@@ -233,7 +233,7 @@ class FedLog:
         found: list[Entry] = []
         size_bytes = 0
         async for position, data in self._log.read(pchannel, after):
-            if position > through or size_bytes > PIECE_BYTES_MAX:
+            if position > through or size_bytes > CATCH_UP_BYTES_MAX:
                 break
             found.append((position, data))
             size_bytes += data.nbytes

@@ -1,7 +1,8 @@
 """Runs the calls of `wire.rpc_table`: access control, quotas, metrics and error handling.
 
 - Every error is returned as a `Status` in the call's own response type. Only an unparsable request gets none.
-- `Calls.answer` is the one place that catches every exception. The client gets a generic message with code 5, and the
+- `RpcDispatcher.answer` is the one place that catches every exception. The client gets a generic message with code 5,
+and the
   exception goes to the `report` callback, whose owner decides whether the role keeps running. A broken invariant is
   reported too, but its message also goes to the client.
 - A mutating call runs to completion once it has started, even if its client disconnects.
@@ -18,7 +19,7 @@ from google.protobuf.message import DecodeError
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import BYTE_US, run_weighed
+from elanus.base.runtime.offload import BYTE_US, run_or_offload
 from elanus.model.caller import Caller
 from elanus.model.errors import BadParameterError, CallerError, ReadTimeoutError, RequestError
 from elanus.model.requests import MutationReply, QueryReply, SearchReply
@@ -57,7 +58,7 @@ class Gate(Protocol):
         ...
 
 
-class Calls:
+class RpcDispatcher:
     """The RPC table bound to a `Frontend`. Without a gate there is no authentication or authorization."""
 
     def __init__(self, frontend: Frontend, runtime: Runtime, *, report: Report, observe: Observe) -> None:
@@ -92,9 +93,9 @@ class Calls:
         try:
             compute = self._runtime.compute
             user = await self.identify(caller)
-            request = await run_weighed(compute, _DECODED_BYTE_US * len(data), call.decode, data, caller.database)
+            request = await run_or_offload(compute, _DECODED_BYTE_US * len(data), call.decode, data, caller.database)
             reply = await self._handle(call, request, user)
-            response = await run_weighed(compute, BYTE_US * _column_bytes(reply), call.encode, request, reply)
+            response = await run_or_offload(compute, BYTE_US * _column_bytes(reply), call.encode, request, reply)
             if len(response) > RESPONSE_BYTES_MAX:
                 raise AnswerTooLargeError(len(response))
             return response
@@ -147,7 +148,7 @@ class Calls:
         try:
             user = await self.identify(caller)
             handling = self._handle(call, request, user)
-            reply = await (self.to_its_end(call.name, handling) if call.mutates else handling)
+            reply = await (self.run_shielded(call.name, handling) if call.mutates else handling)
             code = 0
             return reply
         except ElanusError as error:
@@ -167,7 +168,7 @@ class Calls:
         request = call.decode(message.SerializeToString(), database)
         return method.response.FromString(call.encode(request, await self.perform(caller, name, request)))
 
-    async def to_its_end(self, name: str, work: Coroutine[Any, Any, T]) -> T:
+    async def run_shielded(self, name: str, work: Coroutine[Any, Any, T]) -> T:
         """Return the result of `work`, which is shielded from the caller's cancellation."""
         outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._running.add(outcome)

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-from elanus.access.authorize import Rights
+from elanus.access.authorize import Authorizer
 from elanus.base.errors import ElanusError
 from elanus.model.requests import CollectionReply, DatabaseReply
 from elanus.nodes.protocols.contracts import Frontend
@@ -15,7 +15,7 @@ from elanus.quotas.storage import StoredSize
 
 
 @dataclass(frozen=True, slots=True)
-class Need:
+class RequiredPrivilege:
     """The privilege that a call requires.
 
     `privilege` is Milvus's name for it; if it is empty, any authenticated user may call. `fields` are the request
@@ -30,26 +30,28 @@ class Need:
     """Whether a request that names no collection needs no privilege."""
 
 
-ANYBODY: Final = Need()
-DESCRIBE_IF_NAMED: Final = Need("DescribeCollection", ("collection",), is_open_otherwise=True)
+ANYBODY: Final = RequiredPrivilege()
+DESCRIBE_IF_NAMED: Final = RequiredPrivilege("DescribeCollection", ("collection",), is_open_otherwise=True)
 
 
-def needs(privilege: str, *fields: str, into: str = "") -> Need:
-    """Return the `Need` for a row of the RPC table."""
-    return Need(privilege, fields, into)
+def needs(privilege: str, *fields: str, into: str = "") -> RequiredPrivilege:
+    """Return the `RequiredPrivilege` for a row of the RPC table."""
+    return RequiredPrivilege(privilege, fields, into)
 
 
-def seen_collections(rights: Rights, user: str, replies: tuple[CollectionReply, ...]) -> tuple[CollectionReply, ...]:
+def visible_collections(
+    rights: Authorizer, user: str, replies: tuple[CollectionReply, ...]
+) -> tuple[CollectionReply, ...]:
     """Return the collections on which the user has some grant."""
     return tuple([reply for reply in replies if rights.sees_collection(user, reply.database, reply.name)])
 
 
-def seen_databases(rights: Rights, user: str, replies: tuple[DatabaseReply, ...]) -> tuple[DatabaseReply, ...]:
+def visible_databases(rights: Authorizer, user: str, replies: tuple[DatabaseReply, ...]) -> tuple[DatabaseReply, ...]:
     """Return the databases in which the user has some grant."""
     return tuple([reply for reply in replies if rights.sees_database(user, reply.name)])
 
 
-def seen_sizes(rights: Rights, user: str, sizes: tuple[StoredSize, ...] | None) -> tuple[StoredSize, ...] | None:
+def visible_sizes(rights: Authorizer, user: str, sizes: tuple[StoredSize, ...] | None) -> tuple[StoredSize, ...] | None:
     """Return the sizes of the collections on which the user has some grant. None is passed through."""
     if sizes is None:
         return None
@@ -60,7 +62,7 @@ Decode: TypeAlias = Callable[[bytes, str], Any]
 Handle: TypeAlias = Callable[[Frontend, Any], Awaitable[Any]]
 Encode: TypeAlias = Callable[[Any, Any], bytes]
 Refuse: TypeAlias = Callable[[Any, ElanusError], bytes]
-Seen: TypeAlias = Callable[[Rights, str, Any], Any]
+ReplyFilter: TypeAlias = Callable[[Authorizer, str, Any], Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,13 +75,13 @@ class Call:
     """
 
     name: str
-    need: Need
+    need: RequiredPrivilege
     quota: Quota
     decode: Decode
     handle: Handle
     encode: Encode
     mutates: bool = False
     refuse: Refuse | None = None
-    seen: Seen | None = None
+    seen: ReplyFilter | None = None
     sign: Callable[[Any, str], Any] | None = None
     is_served: bool = True

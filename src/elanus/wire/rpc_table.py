@@ -38,11 +38,11 @@ from elanus.wire.rpc_spec import (
     Call,
     Decode,
     Encode,
-    Need,
+    RequiredPrivilege,
     needs,
-    seen_collections,
-    seen_databases,
-    seen_sizes,
+    visible_collections,
+    visible_databases,
+    visible_sizes,
 )
 from elanus.wire.status import describe_status_of, in_response, status_of
 
@@ -122,7 +122,7 @@ _COLLECTIONS: Final = (
     ),
     Call(
         "HasCollection", needs("DescribeCollection", "collection"), Quota.NONE, _collection("HasCollectionRequest"),
-        handlers.has_collection, _of_reply(encode.truth),
+        handlers.has_collection, _of_reply(encode.bool_response),
     ),
     Call(
         "DescribeCollection", needs("DescribeCollection", "collection"), Quota.NONE,
@@ -137,7 +137,7 @@ _COLLECTIONS: Final = (
     Call(
         "ShowCollections", ANYBODY, Quota.NONE, decode.show_collections,
         lambda frontend, request: frontend.list_collections(request),
-        lambda request, reply: encode.collections(reply, request.only_loaded), seen=seen_collections,
+        lambda request, reply: encode.collections(reply, request.only_loaded), seen=visible_collections,
     ),
     Call(
         "RenameCollection", needs("RenameCollection", "collection", into="new_database"), Quota.COLLECTION,
@@ -158,7 +158,7 @@ _COLLECTIONS: Final = (
     ),
     Call(
         "AlterCollectionSchema", needs("AlterCollectionSchema", "collection"), Quota.COLLECTION,
-        schema_changes.changed, schema_changes.change, _constant(encode.success_alone), mutates=True,
+        schema_changes.changed, schema_changes.change, _constant(encode.status_only), mutates=True,
     ),
     Call(
         "AddCollectionStructField", needs("AddCollectionField", "collection"), Quota.COLLECTION,
@@ -175,7 +175,7 @@ _COLLECTIONS: Final = (
     Call(
         "TruncateCollection", needs("DropCollection", "collection"), Quota.COLLECTION,
         _collection("TruncateCollectionRequest"),
-        lambda frontend, request: frontend.truncate_collection(request), _constant(encode.success_alone), mutates=True,
+        lambda frontend, request: frontend.truncate_collection(request), _constant(encode.status_only), mutates=True,
     ),
     Call(
         "GetCollectionStatistics", needs("GetStatistics", "collection"), Quota.NONE,
@@ -217,7 +217,7 @@ _PARTITIONS: Final = (
     Call(
         "HasPartition", needs("HasPartition", "collection"), Quota.NONE,
         partial(decode.partition, "HasPartitionRequest"),
-        handlers.has_partition, _of_reply(encode.truth),
+        handlers.has_partition, _of_reply(encode.bool_response),
     ),
     Call(
         "ShowPartitions", needs("ShowPartitions", "collection"), Quota.NONE, decode.show_partitions,
@@ -279,7 +279,7 @@ _PARTITIONS: Final = (
     ),
     Call(
         "ListDatabases", ANYBODY, Quota.NONE, decode.list_databases,
-        lambda frontend, request: frontend.list_databases(), _of_reply(encode.databases), seen=seen_databases,
+        lambda frontend, request: frontend.list_databases(), _of_reply(encode.databases), seen=visible_databases,
     ),
 )  # fmt: skip
 
@@ -466,7 +466,7 @@ _MAINTENANCE: Final = (
     ),
     Call(
         "GetMetrics", ANYBODY, Quota.NONE, decode.metrics, handlers.metrics, _of_reply(encode.metrics),
-        refuse=_refuse_metrics, seen=seen_sizes,
+        refuse=_refuse_metrics, seen=visible_sizes,
     ),
     Call(
         "GetComponentStates", ANYBODY, Quota.NONE, decode.nothing, handlers.nothing, _constant(encode.component_states),
@@ -585,7 +585,7 @@ ABSENT: Final = frozenset(
 """Calls of the 2.6 protocol that return UNIMPLEMENTED, as do all later calls that are not in `CALLS`."""
 
 
-def _unserved(name: str, need: Need, quota: Quota) -> Call:
+def _unserved(name: str, need: RequiredPrivilege, quota: Quota) -> Call:
     async def refuse(frontend: Frontend, request: Any) -> None:
         raise UnsupportedError(name)
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from pymilvus import MilvusClient
 
-from tests.support.filled import create, stored_words, worded_rows
+from tests.support.filled import create, stored_words, word_rows
 from tests.support.servers import LocalServer, elanus, wait_for_address
 from tests.support.services import BUCKET, Radosgw, Service, s3_environment, start_etcd
 
@@ -45,7 +45,7 @@ def store_url(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytes
 def fill(client: MilvusClient) -> None:
     index = {"index_type": "AUTOINDEX", "metric_type": "L2"}
     create(client, "things", DIM, index, vector="vector", text="word")
-    client.insert("things", worded_rows(0, ROWS, DIM))
+    client.insert("things", word_rows(0, ROWS, DIM))
     client.delete("things", ids=list(range(0, ROWS, 10)))
     client.create_alias("things", "other")
 
@@ -90,7 +90,7 @@ def test_promote_and_demote_keep_all_rows(
         address = wait_for_address(up)
         client = MilvusClient(f"http://{address}")
         assert stored(client) == EXPECTED
-        client.insert("things", worded_rows(ROWS, ROWS + 50, DIM))
+        client.insert("things", word_rows(ROWS, ROWS + 50, DIM))
         assert len(stored(client)) == len(EXPECTED) + 50
         busy = elanus("demote", str(tmp_path / "back"), *urls)
         assert busy.returncode != 0 and "is running" in busy.stderr, busy.stderr
@@ -104,7 +104,7 @@ def test_promote_and_demote_keep_all_rows(
     server = serve(folder=tmp_path / "back")
     client = MilvusClient(f"http://{server.address}")
     assert stored(client) == EXPECTED | {number: f"w{number}" for number in range(ROWS, ROWS + 50)}
-    client.insert("things", worded_rows(ROWS + 50, ROWS + 60, DIM))
+    client.insert("things", word_rows(ROWS + 50, ROWS + 60, DIM))
     assert len(stored(client)) == len(EXPECTED) + 60
     client.close()
 
@@ -156,7 +156,7 @@ def test_damaged_file_aborts_promote_and_source_stays_usable(
     server = serve(folder=folder)
     client = MilvusClient(f"http://{server.address}")
     assert stored(client) == EXPECTED
-    client.insert("things", worded_rows(ROWS, ROWS + 5, DIM))
+    client.insert("things", word_rows(ROWS, ROWS + 5, DIM))
     client.close()
     server.stop()
     assert elanus("promote", str(folder), *urls).returncode == 0

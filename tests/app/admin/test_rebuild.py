@@ -12,7 +12,7 @@ import msgspec
 import pytest
 from pymilvus import MilvusClient
 
-from elanus.app.admin.catalog_replay import Draft
+from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.rebuild import rebuild_meta
 from elanus.app.admin.store_migration import TransferError
 from elanus.base.errors import CorruptedError, UnavailableError
@@ -28,8 +28,8 @@ from elanus.meta.records import (
     LAST_DEFINITION,
     TIMESTAMP_BOUND,
     Alias,
+    CatalogCheckpoint,
     CatalogRecord,
-    CatalogSnapshot,
     Cluster,
     Collection,
     CollectionState,
@@ -62,7 +62,7 @@ from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.fakes.virtual_time import run
 from elanus.wal.object_store.log import ObjectLog
 from elanus.wal.records import encode_record
-from tests.support.filled import create, stored_words, worded_rows
+from tests.support.filled import create, stored_words, word_rows
 from tests.support.servers import cluster, elanus
 from tests.support.services import start_etcd
 
@@ -91,16 +91,16 @@ def pointer(number: int, version: int = 0) -> ShardPointer:
 
 
 # --- DDL operations that only the WAL holds ---
-def draft(*more: CatalogRecord) -> Draft:
+def draft(*more: CatalogRecord) -> CatalogDraft:
     records = [collection(7), pointer(7), LoadRecord(collection_id=7), *more]
-    return Draft({record.key: encode(record) for record in records}, "catalog/1")
+    return CatalogDraft({record.key: encode(record) for record in records}, "catalog/1")
 
 
 def changed(kind: ChangeKind, intent_id: int, number: int = 7, **more: Any) -> ShardChange:
     return ShardChange(vchannel="", collection_id=number, kind=kind, intent_id=intent_id, **more)
 
 
-def after(changes: Sequence[ShardChange | Definition], *more: CatalogRecord) -> Draft:
+def after(changes: Sequence[ShardChange | Definition], *more: CatalogRecord) -> CatalogDraft:
     made = draft(*more)
     for change in changes:
         for _ in range(2):  # it appears in every shard's WAL
@@ -117,7 +117,7 @@ def defined(number: int, after: int, *records: CatalogRecord, removed: Sequence[
     return Definition(vchannel="", number=number, after=after, values=values, removed=tuple(removed))
 
 
-def names_of(made: Draft) -> dict[str, int]:
+def names_of(made: CatalogDraft) -> dict[str, int]:
     """Return the target of each alias."""
     found = [made.get(Alias, key) for key in made.values if key.startswith("alias/")]
     return {one.name: one.collection_id for one in found if one is not None}
@@ -127,7 +127,7 @@ def alias(name: str, number: int = 7) -> Alias:
     return Alias(database_id=1, name=name, collection_id=number)
 
 
-def partitions_of(made: Draft) -> dict[int, str]:
+def partitions_of(made: CatalogDraft) -> dict[int, str]:
     (found,) = made.collections()
     return {one.partition_id: one.name for one in found.partitions}
 
@@ -256,7 +256,7 @@ async def store_of_a_lost_cluster(runtime: Runtime) -> MemoryObjectStore:
     records = [Cluster(cluster_id="old"), collection(7), pointer(7), collection(8), pointer(8)]
     records += [Pchannel(name=PCHANNEL, term=2, owner=5), ReplayFrom(name=PCHANNEL), IdBound(value=50)]
     values = tuple((record.key, encode(record)) for record in records)
-    await store.put(paths.catalog_snapshot(1, "ab"), encode(CatalogSnapshot(9, values)))
+    await store.put(paths.catalog_snapshot(1, "ab"), encode(CatalogCheckpoint(9, values)))
     await store.put(paths.catalog_snapshot(2, "ab"), b"\x93damaged")
     there, gone = FileRef("collection/7/there", 1, 0), FileRef("collection/7/gone", 1, 0)
     await store.put(there.key, b"x")
@@ -335,7 +335,7 @@ def test_rebuild_rejects_wrong_wal_url() -> None:
         store = MemoryObjectStore()
         records = [Cluster(cluster_id="old"), LogRecord(url="kafka://broker/prod"), ReplayFrom(name=PCHANNEL)]
         values = tuple((record.key, encode(record)) for record in records)
-        await store.put(paths.catalog_snapshot(1, "ab"), encode(CatalogSnapshot(9, values)))
+        await store.put(paths.catalog_snapshot(1, "ab"), encode(CatalogCheckpoint(9, values)))
         with pytest.raises(TransferError, match="was on kafka://broker/prod, not on store://"):
             await rebuild_meta(
                 runtime, open_memory(runtime), store, ObjectLog(runtime, store), print, log_url="store://"
@@ -364,7 +364,7 @@ def wait_for_snapshot(objects: Path, key: str) -> None:
     while True:
         newest = max(objects.glob("catalog/*.snapshot*"), key=lambda path: path.name, default=None)
         if newest is not None:
-            taken = decode(CatalogSnapshot, newest.read_bytes(), newest.name)
+            taken = decode(CatalogCheckpoint, newest.read_bytes(), newest.name)
             if any(name.startswith(key) for name, _ in taken.values):
                 return
         assert time.monotonic() < end_s, f"no snapshot has {key}"
@@ -391,7 +391,7 @@ def test_etcd_is_wiped_and_every_row_is_there(tmp_path: Path) -> None:
         # From here on the checkpoint is stale: pointers move, the WAL is truncated, and rows are deleted and moved.
         expected = {}
         for turn in range(6):
-            some = worded_rows(500 * turn, 500 * turn + 500, DIM)
+            some = word_rows(500 * turn, 500 * turn + 500, DIM)
             client.insert("things", some, partition_name="p" if turn == 2 else "_default")
             expected |= {row["id"]: row["word"] for row in some}
             client.delete("things", ids=list(range(500 * turn, 500 * turn + 500, 7)))
@@ -423,11 +423,11 @@ def test_etcd_is_wiped_and_every_row_is_there(tmp_path: Path) -> None:
             assert stored_words(client, "other", partition_names=["p"]) == {
                 n: w for n, w in expected.items() if 1000 <= n < 1500
             }
-            client.insert("things", worded_rows(3000, 3100, DIM))
+            client.insert("things", word_rows(3000, 3100, DIM))
             client.flush("things")
             client.delete("things", ids=[3000])
             assert len(stored_words(client, "other")) == len(expected) + 99
-            probe = worded_rows(0, 4, DIM)[3]
+            probe = word_rows(0, 4, DIM)[3]
             (hits,) = client.search("things", [probe["vector"]], limit=1, consistency_level="Strong")
             assert hits[0]["id"] == 3
     finally:

@@ -31,7 +31,7 @@ from elanus.objects import paths
 from elanus.objects.checksums import write_file
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.store import ObjectStore
-from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
+from elanus.testing.fakes.faulty_broker import FaultRates, HostileBroker, StoredTopics
 from elanus.testing.fakes.virtual_time import run
 from elanus.wal.local.log import FileLog
 from elanus.wal.log import Log, SharedLog
@@ -45,7 +45,7 @@ TERM, RECORDS = 3, 6
 
 
 def broker_log(runtime: Runtime, _: ObjectStore) -> Log:
-    return BrokerLog(runtime, HostileBroker(runtime, StoredTopics(), Trouble(copies=0.3, delay_s=0.003)))
+    return BrokerLog(runtime, HostileBroker(runtime, StoredTopics(), FaultRates(copies=0.3, delay_s=0.003)))
 
 
 def file_log(runtime: Runtime, _: ObjectStore) -> Log:

@@ -15,7 +15,7 @@ from elanus.app.cli import main
 from elanus.app.commands import demo
 from elanus.app.commands.demo import BY_WORDS_TOO, QUESTIONS
 from elanus.app.commands.demo_model import find_model
-from tests.support.servers import unhurried
+from tests.support.servers import without_lag_warnings
 
 SAMPLE_BYTES_MAX = 6 * 1024 * 1024
 FEW_ROWS = 300
@@ -36,7 +36,7 @@ def test_bundled_questions(tmp_path: Path) -> None:
         env={"TMPDIR": str(tmp_path), "PATH": "/usr/bin:/bin", "PYTHONPATH": ":".join(sys.path)},
     )
     assert ended.returncode == 0, ended.stderr
-    assert not unhurried(ended.stderr)
+    assert not without_lag_warnings(ended.stderr)
     assert not list(tmp_path.iterdir())
     for text, _ in QUESTIONS:
         assert text in ended.stdout

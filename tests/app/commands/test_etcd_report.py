@@ -18,7 +18,7 @@ from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.system import real_runtime
 from elanus.meta.etcd import open_etcd
 from elanus.meta.etcd_client import Options
-from elanus.meta.etcd_maintenance import EtcdStatus, EtcdUpkeep
+from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, EtcdStatus
 from elanus.meta.store import Put
 from tests.support.services import free_port, start_etcd
 
@@ -68,7 +68,7 @@ def test_suggested_commands_recover_a_full_etcd(tmp_path: Path) -> None:
         with pytest.raises((DiskFullError, OutcomeUnknownError)):
             while True:
                 revision = (await store.transact((), [Put("a", b"x" * MIB)])).revision
-        async with EtcdUpkeep(runtime, options) as upkeep:  # as the active coordinator does
+        async with EtcdMaintenanceClient(runtime, options) as upkeep:  # as the active coordinator does
             await upkeep.compact(revision)
         for command in re.findall(r"`(etcdctl [^`]*)`", (await ask()).warning):
             await runtime.compute.run_io(run, shlex.split(command))

@@ -15,7 +15,7 @@ from elanus.app.config.store_urls import StoreUrlError
 from elanus.app.distributed import supervisor
 from elanus.app.distributed.supervisor import Child, Plan, children, holds_sockets, supervise
 from elanus.app.server.cluster_id import ForeignStoreError, MovedError
-from elanus.app.server.serve import COMPLAINT, EXIT_FAILED, EXIT_IN_USE, EXIT_WRONG_SETTINGS, exit_code
+from elanus.app.server.serve import ERROR_PREFIX, EXIT_FAILED, EXIT_IN_USE, EXIT_WRONG_SETTINGS, exit_code
 from elanus.base.errors import CorruptedError, ElanusError, InUseError, StorageError, UnavailableError
 from elanus.meta.etcd_maintenance import UnsafeEtcdError
 from elanus.objects.conditional_put_check import UnsafeStoreError
@@ -42,7 +42,7 @@ def child(program: str, said: list[str]) -> Child:
 
 
 def ends(code: int, words: str) -> str:
-    return f"print({COMPLAINT + words!r}); sys.exit({code})"
+    return f"print({ERROR_PREFIX + words!r}); sys.exit({code})"
 
 
 def keep_until_started(one: Child, starts: int) -> None:
@@ -82,7 +82,7 @@ def test_misconfigured_child_stops_the_other_children(tmp_path: Path, monkeypatc
 def test_role_reports_startup_error_to_supervisor(tmp_path: Path) -> None:
     ended = elanus("run", "query", "--supervised", "--meta", "nothing://a/b", "--store", f"file://{tmp_path}")
     assert (ended.returncode, ended.stderr) == (EXIT_WRONG_SETTINGS, "")
-    assert ended.stdout.startswith(COMPLAINT + "nothing://a/b: "), ended.stdout
+    assert ended.stdout.startswith(ERROR_PREFIX + "nothing://a/b: "), ended.stdout
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ import pytest
 SCRIPT = """
 import os, signal, sys, time
 from pathlib import Path
-from elanus.app.prefork.process_pool import ProcessKeeper, KeptProcess
+from elanus.app.prefork.process_pool import ProcessPool, KeptProcess
 
 ended = Path(sys.argv[1])
 
@@ -29,7 +29,7 @@ def second():
     ended.with_name("killed").touch()
     os.kill(os.getpid(), signal.SIGKILL)
 
-keeper = ProcessKeeper(lambda _: [KeptProcess("2", second)])
+keeper = ProcessPool(lambda _: [KeptProcess("2", second)])
 keeper.run(KeptProcess("1", first))
 """
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import mmap
 
-from elanus.app.prefork.shared_metrics import PAGE_BYTES_MAX, SILENCE_S_MAX, Seat, seats
+from elanus.app.prefork.shared_metrics import PAGE_BYTES_MAX, SILENCE_S_MAX, MetricsSlot, seats
 
 
 def test_written_metrics_are_read_by_other_processes() -> None:
@@ -20,7 +20,7 @@ def test_written_metrics_are_read_by_other_processes() -> None:
 
 def test_partially_written_page_is_ignored() -> None:
     pages = {number: mmap.mmap(-1, PAGE_BYTES_MAX) for number in (1, 2)}
-    reader, writer = Seat(1, pages), Seat(2, pages)
+    reader, writer = MetricsSlot(1, pages), MetricsSlot(2, pages)
     writer.write(b"a 1\n", 1.0)
     pages[2][17:18] = b"b"
     assert reader.others(1.0) == {"2": b""}

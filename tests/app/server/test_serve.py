@@ -15,7 +15,15 @@ import pytest
 
 from elanus.app.config.settings import ServerSettings, Settings, SettingsError
 from elanus.app.server.health import bind
-from elanus.app.server.serve import EXIT_FAILED, EXIT_WRONG_SETTINGS, Companion, Running, forever, run, run_and_leave
+from elanus.app.server.serve import (
+    EXIT_FAILED,
+    EXIT_WRONG_SETTINGS,
+    Companion,
+    ServerAddresses,
+    forever,
+    run,
+    run_and_exit,
+)
 from elanus.base.errors import InUseError, StorageError
 from tests.app.server.test_health import get
 
@@ -61,9 +69,9 @@ async def at_once() -> None:
 
 
 def test_stops_cleanly_when_companion_finishes() -> None:
-    server, told = MemoryServer(QUIET), list[Running]()
+    server, told = MemoryServer(QUIET), list[ServerAddresses]()
     play(server, QUIET, Companion(told.append, at_once))
-    assert told == [Running("127.0.0.1:19530", -1)]
+    assert told == [ServerAddresses("127.0.0.1:19530", -1)]
     assert server.stopped_with == [QUIET.server.stop_grace_s]
 
 
@@ -88,7 +96,7 @@ def test_settings_error_is_permanent_only_during_startup(serves: bool, monkeypat
     monkeypatch.setattr("elanus.app.server.serve.leave", sys.exit)  # exiting would also end the test run
     told = io.StringIO()
     with pytest.raises(SystemExit) as ended:
-        run_and_leave(start, QUIET, Companion(lambda _: None, forever), told)
+        run_and_exit(start, QUIET, Companion(lambda _: None, forever), told)
     assert ended.value.code == (EXIT_FAILED if serves else EXIT_WRONG_SETTINGS)
     assert told.getvalue() == "elanus: the bucket is gone\n"
 
@@ -124,7 +132,7 @@ def test_metrics_port_in_use_fails_before_startup() -> None:
 
 def test_metrics_port_is_released_on_shutdown() -> None:
     settings = msgspec.structs.replace(QUIET, server=ServerSettings(metrics_port=0))
-    told: list[Running] = []
+    told: list[ServerAddresses] = []
     play(MemoryServer(settings), settings, Companion(told.append, at_once))
     assert told[0].metrics_port > 0
     with contextlib.closing(socket.create_server(("127.0.0.1", told[0].metrics_port))):

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from elanus.base.runtime.tasks import side_by_side
+from elanus.base.runtime.tasks import run_concurrently
 
 
 def test_no_step_starts_after_a_failure_and_those_in_flight_finish() -> None:
@@ -20,5 +20,5 @@ def test_no_step_starts_after_a_failure_and_those_in_flight_finish() -> None:
         finished.append(number)
 
     with pytest.raises(ValueError, match="first"):
-        asyncio.run(side_by_side((partial(step, number) for number in range(20)), 3))
+        asyncio.run(run_concurrently((partial(step, number) for number in range(20)), 3))
     assert (started, finished) == ([0, 1, 2], [1, 2])

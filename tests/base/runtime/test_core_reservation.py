@@ -39,7 +39,7 @@ def test_cgroup_quota_limits_core_count(
 ) -> None:
     (tmp_path / "limit").write_text(f"{quota}\n")
     (tmp_path / cores._PERIOD).write_text(f"{period}\n")
-    monkeypatch.setattr(cores, "group_files", lambda names: (tmp_path / "limit", tmp_path / "none"))
+    monkeypatch.setattr(cores, "cgroup_files", lambda names: (tmp_path / "limit", tmp_path / "none"))
     monkeypatch.setattr(os, "sched_getaffinity", lambda thread: set(range(8)))
     assert available_cores() == count
 
@@ -95,7 +95,7 @@ def test_background_work_leaves_one_core_free_while_serving(
     if len(everywhere) < 2:
         pytest.skip("there is one core")
     monkeypatch.setattr(cores, "available_cores", lambda: len(everywhere))
-    monkeypatch.setattr(cores, "CALM_S", float("inf"))
+    monkeypatch.setattr(cores, "IDLE_AFTER_S", float("inf"))
     work = LongWork(spared_cores=1)
     calls.append(LongCall(work))
     work.look(0)
@@ -108,7 +108,7 @@ def test_background_work_leaves_one_core_free_while_serving(
     assert calls[1].cores() == kept
     work.look(1)
     assert calls[0].cores() == kept
-    monkeypatch.setattr(cores, "CALM_S", 0.0)
+    monkeypatch.setattr(cores, "IDLE_AFTER_S", 0.0)
     work.look(1)
     assert calls[0].cores() == calls[1].cores() == everywhere and work.share(4) == 4
     assert os.sched_getaffinity(0) == everywhere
@@ -132,8 +132,8 @@ def test_threads_set_their_scheduler_time_slice() -> None:
     usual_ns, seen = turn_ns(), list[int]()
 
     def choose() -> None:
-        for turn_s in (cores.SHORT_TURN_S, 0):
-            cores.take_turns(turn_s)
+        for turn_s in (cores.SHORT_TIME_SLICE_S, 0):
+            cores.set_time_slice(turn_s)
             seen.append(turn_ns())
 
     thread = threading.Thread(target=choose)
@@ -142,7 +142,7 @@ def test_threads_set_their_scheduler_time_slice() -> None:
     version = tuple(int(part) for part in os.uname().release.split(".")[:2])
     if usual_ns == 0 or version < (6, 12) or os.sched_getscheduler(0) != os.SCHED_OTHER:
         pytest.skip("this system tells of no turns")
-    assert seen[0] == round(1e9 * cores.SHORT_TURN_S) < seen[1]
+    assert seen[0] == round(1e9 * cores.SHORT_TIME_SLICE_S) < seen[1]
     assert turn_ns() == usual_ns
 
 
@@ -177,7 +177,7 @@ def test_work_continues_when_scheduler_calls_are_denied(error: int) -> None:
             return
         with pytest.raises(OSError) as refused:
             os.sched_setaffinity(0, everywhere)
-        cores.take_turns(cores.SHORT_TURN_S)
+        cores.set_time_slice(cores.SHORT_TIME_SLICE_S)
         long_work = LongWork(spared_cores=1)
         long_work.look(1)
         long_work.run(lambda: seen.append((refused.value.errno, os.sched_getaffinity(0))))

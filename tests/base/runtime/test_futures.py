@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from elanus.base.errors import UnavailableError
-from elanus.base.runtime.tasks import open_outcome, settle
+from elanus.base.runtime.tasks import create_detached_future, settle
 
 
 def test_first_outcome_wins_and_unobserved_error_is_not_logged() -> None:
@@ -17,7 +17,7 @@ def test_first_outcome_wins_and_unobserved_error_is_not_logged() -> None:
 
     async def main() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context))
-        told, failed, left, unseen = (open_outcome() for _ in range(4))
+        told, failed, left, unseen = (create_detached_future() for _ in range(4))
         settle(told, 1)
         settle(told, UnavailableError("late"))
         assert await told == 1

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from elanus.base.runtime.offload import INLINE_US_MAX, run_weighed
+from elanus.base.runtime.offload import INLINE_US_MAX, run_or_offload
 from elanus.base.runtime.thread_pools import PoolCompute
 
 
@@ -17,8 +17,8 @@ def test_the_estimate_decides_where_work_runs() -> None:
 
     async def both() -> list[int]:
         with pytest.raises(ZeroDivisionError):
-            await run_weighed(compute, INLINE_US_MAX + 1, divmod, 1, 0)
-        return [await run_weighed(compute, cost, threading.get_ident) for cost in (INLINE_US_MAX, INLINE_US_MAX + 1)]
+            await run_or_offload(compute, INLINE_US_MAX + 1, divmod, 1, 0)
+        return [await run_or_offload(compute, cost, threading.get_ident) for cost in (INLINE_US_MAX, INLINE_US_MAX + 1)]
 
     in_place, on_a_thread = asyncio.run(both())
     compute.close()

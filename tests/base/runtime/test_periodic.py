@@ -8,7 +8,7 @@ import pytest
 
 from elanus.base.errors import CorruptedError, UnavailableError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.telemetry.events import Events, discard
 from elanus.base.telemetry.metrics import METRICS
 from elanus.testing.fakes.virtual_time import run
@@ -37,7 +37,7 @@ def metric(name: str, loop: str) -> float | None:
 def test_step_runs_when_due_and_when_woken() -> None:
     async def main(runtime: Runtime) -> None:
         steps = Steps(runtime)
-        loop = Loop(runtime, "due", steps.take, Pace(10.0))
+        loop = Loop(runtime, "due", steps.take, LoopSchedule(10.0))
         loop.start()
         await runtime.clock.sleep(25)
         loop.wake()
@@ -59,7 +59,7 @@ def test_loop_without_interval_runs_only_when_woken() -> None:
             begun += 1
             await runtime.clock.sleep(5)
 
-        loop = Loop(runtime, "woken", step, Pace())
+        loop = Loop(runtime, "woken", step, LoopSchedule())
         loop.start()
         await runtime.clock.sleep(100)
         assert begun == 0
@@ -77,7 +77,7 @@ def test_transient_failure_is_logged_once_counted_and_retried_with_backoff() -> 
     async def main(runtime: Runtime) -> None:
         events = Events(runtime.clock.now_ms, sink=discard)
         steps = Steps(runtime, *(UnavailableError("not now") for _ in range(4)))
-        loop = Loop(runtime, "failing", steps.take, Pace(1000.0, retry_s=1.0, retry_s_max=4.0), events)
+        loop = Loop(runtime, "failing", steps.take, LoopSchedule(1000.0, retry_s=1.0, retry_s_max=4.0), events)
         loop.start(at_once=True)
         await runtime.clock.sleep(0.1)
         assert metric("elanus_loop_success_seconds", "failing") is None
@@ -97,7 +97,7 @@ def test_transient_failure_is_logged_once_counted_and_retried_with_backoff() -> 
 def test_other_errors_fail_the_loop_task() -> None:
     async def main(runtime: Runtime) -> None:
         steps = Steps(runtime, CorruptedError("broken"))
-        loop = Loop(runtime, "broken", steps.take, Pace(1.0))
+        loop = Loop(runtime, "broken", steps.take, LoopSchedule(1.0))
         loop.start()
         await runtime.clock.sleep(100)
         assert steps.at_s == [1]
@@ -117,7 +117,7 @@ def test_stop_cancels_running_step() -> None:
             finally:
                 ended.set()
 
-        loop = Loop(runtime, "slow", step, Pace(1.0))
+        loop = Loop(runtime, "slow", step, LoopSchedule(1.0))
         loop.start(at_once=True)
         await runtime.clock.sleep(1)
         await loop.stop()

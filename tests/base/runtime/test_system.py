@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from elanus.base.errors import InUseError, OverloadedError, StorageError, UnavailableError
-from elanus.base.process.directory_lock import FolderLock
+from elanus.base.process.directory_lock import DirectoryLock
 from elanus.base.runtime.system import RealRuntime, real_runtime
 from elanus.base.runtime.tasks import TaskScope
 from elanus.base.runtime.thread_pools import (
@@ -24,7 +24,7 @@ from elanus.base.runtime.thread_pools import (
     BACKGROUND_THREADS,
     LOWEST_NICENESS,
     ThreadPool,
-    outcomes_in_threads,
+    gather_in_threads,
     run_at_lowest_priority,
     run_in_threads,
 )
@@ -69,11 +69,11 @@ def test_outcomes_of_concurrent_calls_keep_their_order() -> None:
         others_end.set()
         raise KeyError("last")
 
-    one, two, three = outcomes_in_threads([first, lambda: 2, last])
+    one, two, three = gather_in_threads([first, lambda: 2, last])
     assert (type(one), two, type(three)) == (ValueError, 2, KeyError)
     with pytest.raises(ValueError, match="first"):
         run_in_threads([first, last])
-    assert outcomes_in_threads([]) == []
+    assert gather_in_threads([]) == []
 
 
 def test_calls_run_on_bounded_threads_and_propagate_errors() -> None:
@@ -175,25 +175,25 @@ def test_a_task_that_dies_is_reported_once_and_a_cancelled_one_is_not() -> None:
 
 
 def test_directory_lock_is_exclusive_and_names_its_holder(tmp_path: Path) -> None:
-    lock = FolderLock.acquire(str(tmp_path))
+    lock = DirectoryLock.acquire(str(tmp_path))
     assert lock.held()
     with pytest.raises(InUseError, match=str(os.getpid())):
-        FolderLock.acquire(str(tmp_path))
+        DirectoryLock.acquire(str(tmp_path))
     lock.release()
     lock.release()
     assert not lock.held()
     with pytest.raises(InUseError):
         lock.check()
-    FolderLock.acquire(str(tmp_path)).release()
+    DirectoryLock.acquire(str(tmp_path)).release()
     assert (tmp_path / "LOCK").exists()
     with pytest.raises(StorageError):
-        FolderLock.acquire(str(tmp_path / "missing"))
+        DirectoryLock.acquire(str(tmp_path / "missing"))
 
 
 HOLD = """
 import os, sys
-from elanus.base.process.directory_lock import FolderLock
-lock = FolderLock.acquire(sys.argv[1])
+from elanus.base.process.directory_lock import DirectoryLock
+lock = DirectoryLock.acquire(sys.argv[1])
 child = os.fork()
 if child == 0:
     os.write(1, b"child holds\\n" if lock.held() else b"child does not\\n")
@@ -206,11 +206,11 @@ os._exit(0)
 
 
 def test_unwritable_directory_error_suggests_remedy(tmp_path: Path) -> None:
-    FolderLock.acquire(str(tmp_path / "new" / "folder"), make=True).release()
+    DirectoryLock.acquire(str(tmp_path / "new" / "folder"), make=True).release()
     (tmp_path / "file").touch()
     for wrong in (tmp_path / "file", tmp_path / "file" / "folder", Path("/proc/folder")):
         with pytest.raises(StorageError, match="choose another"):
-            FolderLock.acquire(str(wrong), make=True)
+            DirectoryLock.acquire(str(wrong), make=True)
 
 
 @pytest.mark.parametrize("number", [errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS])
@@ -222,7 +222,7 @@ def test_unlockable_directory_error_suggests_remedy(
 
     monkeypatch.setattr(fcntl, "flock", flock)
     with pytest.raises(StorageError, match=r"cannot lock files.*local disk"):
-        FolderLock.acquire(str(tmp_path))
+        DirectoryLock.acquire(str(tmp_path))
 
 
 def test_a_fork_neither_holds_nor_keeps_the_lock(tmp_path: Path) -> None:
@@ -234,10 +234,10 @@ def test_a_fork_neither_holds_nor_keeps_the_lock(tmp_path: Path) -> None:
     lines = {holder.stdout.readline(), holder.stdout.readline()}
     assert lines == {b"child does not\n", b"parent holds\n"}
     with pytest.raises(InUseError, match=str(holder.pid)):
-        FolderLock.acquire(str(tmp_path))
+        DirectoryLock.acquire(str(tmp_path))
     holder.kill()
     holder.wait()
-    FolderLock.acquire(str(tmp_path)).release()
+    DirectoryLock.acquire(str(tmp_path)).release()
     holder.stdin.close()
     holder.stdout.close()
 

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from elanus.base.runtime import offload
-from elanus.base.telemetry.loop_lag import LoopWatch, place_of
+from elanus.base.telemetry.loop_lag import LoopWatch, format_stack
 
 HELD_S = 0.1
 
@@ -56,8 +56,8 @@ def test_reported_location_is_in_elanus_code() -> None:
     frames = []
 
     def told() -> None:
-        frames.append(place_of(__import__("sys")._getframe()))
+        frames.append(format_stack(__import__("sys")._getframe()))
 
-    asyncio.run(offload.run_weighed(None, 0.0, told))  # type: ignore[arg-type]
+    asyncio.run(offload.run_or_offload(None, 0.0, told))  # type: ignore[arg-type]
     assert frames[0].startswith("elanus.base.runtime.offload:")
     assert frames[0].endswith(" run_weighed")

@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from elanus.index.clustering import kmeans_order
-from elanus.index.clustering.bounding_spheres import BALLS_MAX, Balls, centres_of, region_of
+from elanus.index.clustering.bounding_spheres import SPHERES_MAX, BoundingSpheres, centres_of, region_of
 from elanus.index.clustering.kmeans_order import cell_numbers, cells_of
 from elanus.index.scan.brute_force import search_exact
 from elanus.index.vectors import Vectors
@@ -51,7 +51,7 @@ def test_no_vector_scores_better_than_its_bound(
     queries = np.concatenate(
         (values[:3].astype(np.float32), length * topics(seed + 1, 4, dimension, 1.0), 0 * values[:1])
     )
-    balls = Balls.of([region_of(vectors), region_of(Vectors(values[: count // 2 + 1]))])
+    balls = BoundingSpheres.of([region_of(vectors), region_of(Vectors(values[: count // 2 + 1]))])
     if not np.abs(queries).max() < 1e15:
         return
     for metric in METRICS:
@@ -62,7 +62,7 @@ def test_no_vector_scores_better_than_its_bound(
 
 def test_spheres_separate_distant_clusters() -> None:
     near, far = topics(1, 2000, 32, 0.05), 3 + topics(2, 2000, 32, 0.05)
-    balls = Balls.of([region_of(Vectors(near)), region_of(Vectors(far))])
+    balls = BoundingSpheres.of([region_of(Vectors(near)), region_of(Vectors(far))])
     for metric in METRICS:
         found = search_exact(Vectors(near), near[:9], 10, metric).scores[:, -1]
         bound = balls.scores(near[:9], metric)[1][1]
@@ -72,7 +72,7 @@ def test_spheres_separate_distant_clusters() -> None:
 def test_empty_and_identical_vectors() -> None:
     assert region_of(Vectors(np.empty((0, 4), np.float32))) == Region()
     same = region_of(Vectors(np.ones((50, 4), np.float32)))
-    assert sum(same.counts) == 50 and len(same.counts) <= BALLS_MAX and max(same.radii) < 1e-2
+    assert sum(same.counts) == 50 and len(same.counts) <= SPHERES_MAX and max(same.radii) < 1e-2
 
 
 def test_neighbours_are_in_neighbouring_cells() -> None:
@@ -89,6 +89,6 @@ def test_neighbours_are_in_neighbouring_cells() -> None:
 def test_cell_count_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kmeans_order, "CELLS_MAX", 30)
     regions = [region_of(Vectors(topics(seed, 500, 8, 1.0))) for seed in range(4)]
-    assert sum(len(centres_of(region)) for region in regions) == 4 * BALLS_MAX
+    assert sum(len(centres_of(region)) for region in regions) == 4 * SPHERES_MAX
     assert len(cells_of(regions, 8, 1).centres) == 4 * 8 * 30
     assert len(cells_of([Region()], 8, 1).centres) == 4 * 8

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from elanus.index import registry
 from elanus.index.columns.binary import BinaryVectors
-from elanus.index.columns.custom_metric import as_compared
+from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.columns.minhash import search_params
 from elanus.index.contract import RowMask
 from elanus.index.errors import IndexParameterError
@@ -61,7 +61,7 @@ def test_signature_search_matches_reference(
     stored = table.view(np.uint8)
     index = registry.load(memoryview(b"".join(registry.build(registry.resolve(given, field), stored, 1))))
     asked = VectorSearch(query.view(np.uint8), k, Metric.MHJACCARD, ranged)
-    column = as_compared(BinaryVectors(stored), Metric.MHJACCARD, params)
+    column = column_for_metric(BinaryVectors(stored), Metric.MHJACCARD, params)
     for way in (index, None):
         scores, rows = search_planned(way, column, asked, RowMask.of(keep))
         found = [(row, score) for row, score in zip(rows[0].tolist(), scores[0].tolist(), strict=True) if row >= 0]

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from elanus.index.columns.vector_arrays import MULTI_METRICS, MultiVectors, padded_lists
+from elanus.index.columns.vector_arrays import MULTI_METRICS, MultiVectors, pack_vector_array_queries
 from elanus.index.contract import RowMask
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.model.types import Metric
@@ -46,7 +46,7 @@ def test_scores_match_reference(
 ) -> None:
     column = pa.array([b"", *map(encoded, rows)], pa.large_binary())[1:]
     keep = np.arange(len(rows)) % 3 != 1
-    request = VectorSearch(padded_lists(list(map(encoded, queries))), len(rows), metric)
+    request = VectorSearch(pack_vector_array_queries(list(map(encoded, queries))), len(rows), metric)
     found = search_planned(None, MultiVectors(column, DIMENSION), request, RowMask.of(keep))
     for place, query in enumerate(queries):
         wanted = {at: score(metric, row, query) for at, row in enumerate(rows) if row and keep[at]}

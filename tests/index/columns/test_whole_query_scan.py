@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.index.columns.binary import BinaryVectors
-from elanus.index.columns.sparse import SparseVectors, packed_queries
+from elanus.index.columns.sparse import SparseVectors, pack_sparse_queries
 from elanus.index.contract import RowMask
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.vectors import as_float32
@@ -91,7 +91,7 @@ def encoded(row: dict[int, float]) -> bytes:
 @given(st.lists(entries, min_size=1, max_size=30), st.lists(entries, min_size=1, max_size=3), st.integers(1, 12))
 def test_sparse_search_matches_reference(rows: list[dict[int, float]], queries: list[dict[int, float]], k: int) -> None:
     column = pa.array([b"skipped", *map(encoded, rows)], pa.large_binary())[1:]
-    asked = packed_queries(list(map(encoded, queries)))
+    asked = pack_sparse_queries(list(map(encoded, queries)))
     keep = np.arange(len(rows)) % 4 != 3
     found = search_planned(None, SparseVectors(column), VectorSearch(asked, k, Metric.IP), RowMask.of(keep))
     for place, query in enumerate(queries):
@@ -107,7 +107,7 @@ def test_unindexed_sparse_search_retains_no_copy() -> None:
     """The segment's memory estimate counts the column once, so a search must not retain a copy."""
     rows = [encoded(dict.fromkeys(range(row % 7, 2000, 7), 1.0)) for row in range(500)]
     column = pa.array(rows, pa.large_binary())
-    vectors, asked = SparseVectors(column), packed_queries(rows[:1])
+    vectors, asked = SparseVectors(column), pack_sparse_queries(rows[:1])
     tracemalloc.start()
     try:
         search_planned(None, vectors, VectorSearch(asked, 5, Metric.IP))

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 
 from elanus.base.runtime.posix_files import PosixFiles
 from elanus.index import registry
-from elanus.index.compiled.beam import Asked, Records, begun, step
-from elanus.index.compiled.vamana import Adjacency, Shape, link, link_back, thin
+from elanus.index.compiled.beam import BeamQueries, Records, start_beam_search, step
+from elanus.index.compiled.vamana import Adjacency, VamanaParams, link, link_back, thin
 from elanus.index.contract import RowMask
 from elanus.index.errors import SearchParameterError
 from elanus.index.graphs.diskann import DiskAnn, Layout, pack
@@ -47,7 +47,7 @@ def whole_numbers(rows: int, dimension: int, seed: int) -> np.ndarray:
     return np.ascontiguousarray(points[random.permutation(len(points))])
 
 
-def graph_by(points: np.ndarray, shape: Shape, kernels: tuple[Callable[..., Any], ...]) -> Adjacency:
+def graph_by(points: np.ndarray, shape: VamanaParams, kernels: tuple[Callable[..., Any], ...]) -> Adjacency:
     """Build the graph in batches with the given implementations of the three kernels."""
     link_, link_back_, thin_ = kernels
     count = len(points)
@@ -74,7 +74,7 @@ def graph_by(points: np.ndarray, shape: Shape, kernels: tuple[Callable[..., Any]
 def test_graph_build_matches_numpy_fallback() -> None:
     pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
     for seed in range(3):
-        points, shape = whole_numbers(200, 6, seed), Shape(0, 20, 8, 1.2)
+        points, shape = whole_numbers(200, 6, seed), VamanaParams(0, 20, 8, 1.2)
         kernels = (link, link_back, thin)
         ours = graph_by(points, shape, tuple(one.compiled for one in kernels))
         reference = graph_by(points, shape, tuple(one.reference for one in kernels))
@@ -99,8 +99,8 @@ def test_graph_search_matches_numpy_fallback(
     words = pack(Layout(4, 6), points, graph).reshape(-1)
     codes = random.integers(0, 256, (len(points), 3)).astype(np.uint8)
     queries = whole_numbers(3, 4, seed)
-    asked = Asked(queries, random.integers(-50, 50, (len(queries), 3, 256)).astype(np.float32), is_distance)
-    walks = [begun(len(queries), len(points), capacity, beam) for _ in range(2)]
+    asked = BeamQueries(queries, random.integers(-50, 50, (len(queries), 3, 256)).astype(np.float32), is_distance)
+    walks = [start_beam_search(len(queries), len(points), capacity, beam) for _ in range(2)]
     for _ in range(200):
         groups, places = np.divmod(walks[0].frontier.astype(np.int64), placing.group_nodes)
         starts = groups * placing.group_words + places * placing.record_words

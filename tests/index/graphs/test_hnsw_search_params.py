@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from elanus.index.contract import RowMask
-from elanus.index.graphs.hnsw_search_params import WIDE_EF, walk
+from elanus.index.graphs.hnsw_search_params import WIDE_EF, hnsw_search_parameters
 from elanus.index.scan.faiss_kernels import library, selector
 
 ROWS, DIMENSION = 2 * WIDE_EF, 16
@@ -39,7 +39,7 @@ def test_unbounded_queue_matches_bounded_queue(kind: str) -> None:
         for chosen in (None, selector(mask)):
             usual = library().SearchParametersHNSW(efSearch=ef, sel=chosen)
             assert usual.bounded_queue
-            scores, rows = graph.search(queries, 50, params=walk(ef, chosen))
+            scores, rows = graph.search(queries, 50, params=hnsw_search_parameters(ef, chosen))
             expected, _ = graph.search(queries, 50, params=usual)
             assert scores.tolist() == expected.tolist()
             assert chosen is None or np.isin(rows, np.flatnonzero(mask.keep)).all()
@@ -50,11 +50,13 @@ def test_graph_with_fewer_rows_than_k() -> None:
     graph, wanted = graph_over("METRIC_L2", values), WIDE_EF
     for chosen in (None, selector(RowMask.of(np.arange(30) % 3 == 0))):
         usual = library().SearchParametersHNSW(efSearch=wanted, sel=chosen)
-        found, reference = (graph.search(values[:3], wanted, params=one) for one in (walk(wanted, chosen), usual))
+        found, reference = (
+            graph.search(values[:3], wanted, params=one) for one in (hnsw_search_parameters(wanted, chosen), usual)
+        )
         assert found[1].tolist() == reference[1].tolist()
         assert found[0].tolist() == reference[0].tolist()
 
 
 def test_only_large_ef_uses_unbounded_queue() -> None:
-    assert walk(WIDE_EF - 1).bounded_queue
-    assert not walk(WIDE_EF).bounded_queue
+    assert hnsw_search_parameters(WIDE_EF - 1).bounded_queue
+    assert not hnsw_search_parameters(WIDE_EF).bounded_queue

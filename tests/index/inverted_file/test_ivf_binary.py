@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.base.jit import Kernel, kernel
-from elanus.index.compiled.bits import BitLists, BitsWanted, nearest_bits
+from elanus.index.compiled.bits import BitLists, BitSearchOptions, nearest_bits
 
 
 def lists_of(rows: int, width: int, seed: int) -> BitLists:
@@ -39,7 +39,7 @@ def test_kernel_matches_numpy_fallback(
     lists, random = lists_of(rows, width, seed), np.random.default_rng(seed)
     keep = np.empty(0, np.uint8) if share is None else (random.random(rows) < share).view(np.uint8)
     queries = np.concatenate((lists.vectors[:2], np.zeros_like(lists.vectors[:1]), lists.vectors[-1:]))
-    wanted = BitsWanted(min(k, rows), list_count, is_jaccard, keep)
+    wanted = BitSearchOptions(min(k, rows), list_count, is_jaccard, keep)
     mine, reference = (run(lists, queries, wanted) for run in (nearest_bits.compiled, nearest_bits.reference))
     assert mine[2].tolist() == reference[2].tolist()
     for place, count in enumerate(reference[2]):

@@ -11,7 +11,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from elanus.index import registry
-from elanus.index.columns.sparse import SparseVectors, packed_queries
+from elanus.index.columns.sparse import SparseVectors, pack_sparse_queries
 from elanus.index.compiled.postings import best_rows
 from elanus.index.contract import RowMask, VectorIndex
 from elanus.index.errors import IndexParameterError
@@ -51,7 +51,7 @@ def test_postings_scores_match_column_scan(seed: int, growth: float, k1: float, 
     column, index = texts(seed % 3)
     random = np.random.default_rng(seed)
     terms = np.sort(random.choice(TERMS, random.integers(1, 12), replace=False))
-    packed = packed_queries([entries(terms, random.random(len(terms)) + 0.1)])
+    packed = pack_sparse_queries([entries(terms, random.random(len(terms)) + 0.1)])
     params: dict[str, object] = {K1: k1, B: b, MEAN_LENGTH: 28 * growth}
     calls: list[tuple[object, ...]] = []
 
@@ -91,7 +91,7 @@ def test_index_of_first_rows_plus_scan_covers_all_rows(seed: int, known: int, me
         params["radius"] = 1.0
     index = SparseInterim(build_postings(SparseVectors(column.values[:known]), metric, params), column)
     terms = np.unique(random.integers(0, TERMS, 6)).astype(np.uint32)
-    packed = packed_queries([entries(terms, random.random(len(terms)) + 0.1)] * 2)
+    packed = pack_sparse_queries([entries(terms, random.random(len(terms)) + 0.1)] * 2)
     for mask in (None, RowMask.of(random.random(ROWS) < 0.5)):
         request = VectorSearch(packed, 7, metric, params)
         with pytest.MonkeyPatch.context() as patch:

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import CorruptedError
 from elanus.index import registry
-from elanus.index.columns.sparse import SparseVectors, packed_queries
+from elanus.index.columns.sparse import SparseVectors, pack_sparse_queries
 from elanus.index.compiled.postings import WINDOW, best_rows
 from elanus.index.contract import RowMask, VectorIndex
 from elanus.index.inverted_index.sparse_index import ALGORITHMS
@@ -63,7 +63,7 @@ def zipf_queries(count: int, terms: int, seed: int) -> tuple[np.ndarray, np.ndar
     dense = np.zeros((count, 500), np.float32)
     for query in dense:
         query[random.choice(500, terms, replace=False)] = random.random(terms) + 0.1
-    packed = packed_queries([entries_of(row) for row in dense])
+    packed = pack_sparse_queries([entries_of(row) for row in dense])
     return packed, dense
 
 
@@ -90,7 +90,7 @@ def test_every_algorithm_matches_plain_inner_product(
     index = opened(column, algorithm)
     keep = np.arange(len(rows)) % 4 != 3
     params = {} if radius is None else {"radius": radius, "range_filter": radius + 5.0}
-    request = VectorSearch(packed_queries(list(map(encoded, queries))), k, Metric.IP, params)
+    request = VectorSearch(pack_sparse_queries(list(map(encoded, queries))), k, Metric.IP, params)
     for mask in (None, RowMask.of(keep)):
         found = search_planned(index, SparseVectors(column), request, mask)
         plain = search_planned(None, SparseVectors(column), request, mask)

@@ -14,9 +14,9 @@ from elanus.access.policy import ADMIN, User
 from elanus.app.server.roles import Roles
 from elanus.base.errors import ElanusError, ReplyLostError, UnavailableError
 from elanus.nodes.coordinator.api import rbac
-from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyHolders
-from elanus.nodes.protocols.contracts import UNHEARD_S_MAX, Coordinator
-from elanus.nodes.proxy.access import KnownAccess
+from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyPropagator
+from elanus.nodes.protocols.contracts import POLICY_TTL_S, Coordinator
+from elanus.nodes.proxy.access import PolicyCache
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 
@@ -51,7 +51,7 @@ async def revoke(world: ClusterWorld, trouble: Trouble) -> None:
     await change(world, CreateUser(user=ADA))
     while not all(allows(proxy) for proxy in proxies(world).values()):
         await world.sleep(0.1)
-    await world.sleep(UNHEARD_S_MAX + 1.0)  # After this long, a leader waits only for the proxies it knows.
+    await world.sleep(POLICY_TTL_S + 1.0)  # After this long, a leader waits only for the proxies it knows.
     allowed_s: dict[str, float] = {}
 
     async def look() -> None:
@@ -65,7 +65,7 @@ async def revoke(world: ClusterWorld, trouble: Trouble) -> None:
     await trouble(world)
     await change(world, DropUser(user="ada"))
     answered_s = world.clock.monotonic_s()
-    await world.sleep(2 * UNHEARD_S_MAX)
+    await world.sleep(2 * POLICY_TTL_S)
     looking.cancel()
     late = {name: at_s - answered_s for name, at_s in allowed_s.items() if at_s > answered_s}
     assert not late, f"still allowed, in seconds after the answer: {late}"
@@ -165,7 +165,7 @@ class Trusting(Roles):
 
     def proxy(self, *arguments: Any, **named: Any) -> Proxy:
         made = super().proxy(*arguments, **named)
-        made.access = KnownAccess(self.context.runtime.clock, made.access.coordinator, inf)
+        made.access = PolicyCache(self.context.runtime.clock, made.access.coordinator, inf)
         return made
 
 
@@ -175,9 +175,9 @@ def test_mutant_proxy_without_policy_expiry_is_detected() -> None:
 
 
 FORGETFUL: dict[str, tuple[Trouble, Any, str, Any]] = {
-    "waits for nobody": (cut_off, rbac, "takes_away", lambda change: False),
-    "forgets who asked": (unlisted, PolicyHolders, "asks", lambda self, *who: None),
-    "trusts the one before": (another_leads, PolicyHolders, "_is_young", lambda self: False),
+    "waits for nobody": (cut_off, rbac, "revokes_access", lambda change: False),
+    "forgets who asked": (unlisted, PolicyPropagator, "asks", lambda self, *who: None),
+    "trusts the one before": (another_leads, PolicyPropagator, "_is_young", lambda self: False),
 }
 
 
@@ -198,10 +198,10 @@ def test_resumed_proxy_does_not_use_stale_policy() -> None:
 
         class Late:
             async def lend_policy(self, *who: Any) -> Any:
-                await world.sleep(UNHEARD_S_MAX + 1.0)
+                await world.sleep(POLICY_TTL_S + 1.0)
                 return answer
 
-        frozen = KnownAccess(world.clock, cast("Coordinator", Late()))
+        frozen = PolicyCache(world.clock, cast("Coordinator", Late()))
         await frozen.ask(99)
         with pytest.raises(UnavailableError, match="has not heard from the coordinator"):
             frozen.rights()

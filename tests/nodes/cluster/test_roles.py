@@ -13,9 +13,9 @@ import pytest
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import Action, ElanusError, FencedError, UnavailableError
 from elanus.base.telemetry.events import Event, Events, Level
-from elanus.meta.catalog import Stored, assign, fetch_channel, stored
+from elanus.meta.catalog import StoredRecord, assign, fetch_channel, stored
 from elanus.meta.catalog import run as run_transaction
-from elanus.meta.records import COLLECTIONS, PCHANNELS, SHARDS, CatalogSnapshot, Pchannel, decode
+from elanus.meta.records import COLLECTIONS, PCHANNELS, SHARDS, CatalogCheckpoint, Pchannel, decode
 from elanus.meta.store import Put, Transaction
 from elanus.model.channel import pchannel_of
 from elanus.model.columns import Column
@@ -456,7 +456,7 @@ async def terms_of(world: ClusterWorld) -> dict[str, int]:
     return {one.record.name: one.record.term for one in await owners_of(world)}
 
 
-async def owners_of(world: ClusterWorld) -> list[Stored[Pchannel]]:
+async def owners_of(world: ClusterWorld) -> list[StoredRecord[Pchannel]]:
     items = await world.meta.range(PCHANNELS)
     return [stored(Pchannel, item) for item in items if item.key.endswith("/owner")]
 
@@ -922,7 +922,7 @@ def test_new_leader_writes_pending_catalog_checkpoint(clustered: Callable[..., N
 async def collections_in_snapshot(world: ClusterWorld) -> int:
     """Return the number of collections in the newest catalog checkpoint, which must match the catalog."""
     newest = (await world.objects.list(paths.CATALOG_PREFIX))[-1]
-    snapshot = decode(CatalogSnapshot, await world.objects.get(newest), newest)
+    snapshot = decode(CatalogCheckpoint, await world.objects.get(newest), newest)
     stored_now = {item.key: item.value for item in await world.meta.range(COLLECTIONS)}
     assert {key: value for key, value in snapshot.values if key.startswith(COLLECTIONS)} == stored_now
     return len(stored_now)

@@ -21,7 +21,7 @@ from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import ShardTarget, ShardWrite
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.node import StreamingLimits, StreamingNode
-from elanus.search.execute import Execution
+from elanus.search.execute import SegmentExecutor
 from elanus.testing.harness.standalone import Options, World, outcome
 from tests.nodes.node_calls import Client, refused, row, rows, run
 
@@ -38,7 +38,7 @@ async def second_owner(world: World, pchannel: str) -> StreamingNode:
     )
     free_bytes = partial(process.runtime.files.free_bytes, world.backend.folder)
     storage = Storage(process.runtime, process.meta, process.objects, free_bytes)
-    execution = Execution(process.runtime.compute, process.runtime.random, 1)
+    execution = SegmentExecutor(process.runtime.compute, process.runtime.random, 1)
     node = StreamingNode(2, storage, process.log, execution, limits, process.events)
     node.connect(process.coordinator, dict(process.query))
     channel = await fetch_channel(process.meta, pchannel)

@@ -15,8 +15,8 @@ from elanus.nodes.coordinator.jobs.clustering_compaction import (
     GROUP_SEGMENTS_MAX,
     PASSES_MAX,
     Order,
+    overlapping_segments,
     plan_pass,
-    sharing,
 )
 
 FIELD_ID = 100
@@ -66,7 +66,7 @@ class Store:
             made.append(entry(number, share, FIELD_ID))
         kept = [one for one in self.manifest.segments if one.segment_id not in names]
         self.indexed_in_vain += len(self.indexed.intersection(names))
-        self.indexed |= {one.segment_id for one in made} - sharing(made, kept, Order(FIELD_ID))
+        self.indexed |= {one.segment_id for one in made} - overlapping_segments(made, kept, Order(FIELD_ID))
         self.manifest = msgspec.structs.replace(self.manifest, segments=(*kept, *made))
 
     def opened(self, share: float) -> float:

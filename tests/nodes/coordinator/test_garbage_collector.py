@@ -16,7 +16,7 @@ from elanus.meta.records import (
     DROPPED,
     SHARDS,
     Collection,
-    Dropped,
+    DroppedCollection,
     Manifest,
     ShardPointer,
     decode,
@@ -26,7 +26,7 @@ from elanus.meta.store import Delete, Put
 from elanus.model.channel import ORIGIN, pchannel_of
 from elanus.model.segment import SegmentEntry
 from elanus.nodes.coordinator.jobs import garbage_collector
-from elanus.nodes.coordinator.jobs.garbage_collector import Stock, files_of
+from elanus.nodes.coordinator.jobs.garbage_collector import FencingState, files_of
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import CompactTask
 from elanus.objects import paths
@@ -57,14 +57,14 @@ async def unnamed(world: ClusterWorld) -> list[str]:
 
 
 # --- fencing tokens in file names ---
-def file_of(right: paths.Right | None, unique: str = "ab") -> str:
+def file_of(right: paths.FencingToken | None, unique: str = "ab") -> str:
     token = unique if right is None else right.token(unique)
     return paths.scalars(paths.segment_folder(7, SHARD, 1, token))
 
 
 def test_file_is_garbage_only_after_its_fencing_token_is_stale() -> None:
-    owner, lead = paths.owner_of_term, paths.coordinator_of_lead
-    stock = Stock(term=5, lead=9, version=3, given_up={lead(9).token("cd")})
+    owner, lead = paths.owner_of_term, paths.coordinator_of_term
+    stock = FencingState(term=5, lead=9, version=3, given_up={lead(9).token("cd")})
     gone = [file_of(owner(4)), file_of(owner(1)), file_of(lead(8)), file_of(lead(9), "cd")]
     index = paths.index(paths.folder_of(file_of(owner(5))), 3, lead(8).token("ef"), "HNSW")
     living = [file_of(owner(5)), file_of(lead(9)), file_of(None)]
@@ -222,7 +222,7 @@ async def dropped_under_a_later_lead(world: ClusterWorld) -> list[str]:
 def test_late_task_output_for_collection_dropped_by_new_leader_is_collected(codec: bool) -> None:
     async def scenario(world: ClusterWorld) -> None:
         await dropped_under_a_later_lead(world)
-        foreign = paths.scalars(paths.segment_folder(3, SHARD, 1, paths.coordinator_of_lead(1).token("ab")))
+        foreign = paths.scalars(paths.segment_folder(3, SHARD, 1, paths.coordinator_of_term(1).token("ab")))
         await world.objects.put(foreign, b"of a collection that nobody knows, and that nobody dropped")
         await world.kill(world.active)
         await world.sleep(80)
@@ -264,7 +264,7 @@ def test_nothing_is_collected_if_meta_store_is_older_than_files(sign: str) -> No
         old = paths.scalars(paths.segment_folder(collection_id, vchannel, 1, paths.owner_of_term(0).token("ab")))
         newer = {
             "term": paths.deletes(collection_id, vchannel, ORIGIN, paths.owner_of_term(99).token("ab")),
-            "lead": paths.deletes(collection_id, vchannel, ORIGIN, paths.coordinator_of_lead(1 << 62).token("ab")),
+            "lead": paths.deletes(collection_id, vchannel, ORIGIN, paths.coordinator_of_term(1 << 62).token("ab")),
             "version": paths.manifest(collection_id, vchannel, 99, "ab"),
         }[sign]
         await world.objects.put(old, b"old")
@@ -286,10 +286,10 @@ def test_nothing_is_collected_if_meta_store_is_older_than_files(sign: str) -> No
 def test_dropped_collection_is_not_collected_if_meta_store_is_older(sign: str) -> None:
     async def scenario(world: ClusterWorld) -> None:
         left = set(await dropped_under_a_later_lead(world))
-        (mark,) = await fetch_all(world.meta, Dropped, DROPPED)
+        (mark,) = await fetch_all(world.meta, DroppedCollection, DROPPED)
         collection_id = mark.record.collection_id
         if sign == "lead":
-            token = paths.coordinator_of_lead(1 << 62).token("ab")
+            token = paths.coordinator_of_term(1 << 62).token("ab")
             newer = paths.deletes(collection_id, SHARD, ORIGIN, token)
             await world.objects.put(newer, b"new")
             left.add(newer)
@@ -297,7 +297,7 @@ def test_dropped_collection_is_not_collected_if_meta_store_is_older(sign: str) -
             other = Client(cast("Any", world), "d")
             await other.create()
             (known,) = await fetch_all(world.meta, Collection, COLLECTIONS)
-            again = Dropped(collection_id=known.record.collection_id)
+            again = DroppedCollection(collection_id=known.record.collection_id)
             await world.meta.transact((), (Put(again.key, encode(again)), Delete(mark.record.key)))
             left |= set(await world.objects.list(paths.COLLECTIONS_PREFIX))
         await world.kill(world.active)

@@ -36,15 +36,15 @@ from elanus.model.types import CompactionStatus, DataType, IndexStatus
 from elanus.nodes import task_cost
 from elanus.nodes.coordinator.jobs.compaction_policy import (
     CompactionPolicy,
-    Defined,
+    LiveDefinitions,
     drop_files,
     merged_soon,
     plan_compactions,
     plan_rewrites,
     replace_segments,
 )
-from elanus.nodes.coordinator.jobs.manual_compaction import Compactions, Merge
-from elanus.nodes.coordinator.jobs.task_slots import Workers
+from elanus.nodes.coordinator.jobs.manual_compaction import ManualCompactions, Merge
+from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data
@@ -137,7 +137,7 @@ def test_a_small_index_is_built_beside_long_work(composed: Any, monkeypatch: pyt
 def test_short_tasks_overtake_without_starving_long_ones() -> None:
     async def scenario(world: World) -> None:
         leader = world.process.leader
-        workers = Workers(leader.context, leader.peers, lambda shard, token: None)
+        workers = TaskSlots(leader.context, leader.peers, lambda shard, token: None)
         done: list[str] = []
 
         async def task(name: str, lasts_s: float) -> None:
@@ -210,7 +210,7 @@ def test_a_merged_segment_has_its_index_before_it_replaces_others() -> None:
 @pytest.mark.slow
 def test_sealed_rows_have_an_interim_index_until_theirs_is_built(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interim, "EXACT_US_MIN", 0.0)  # Build one even for small segments, where a scan is faster.
-    monkeypatch.setattr(query_node, "built_head", lambda vectors, metric, params: CoarseCodes(vectors, metric))
+    monkeypatch.setattr(query_node, "build_interim_head", lambda vectors, metric, params: CoarseCodes(vectors, metric))
     wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "32"})
     vectors = np.random.default_rng(3).normal(size=(ROWS, 32)).astype(np.float32)
 
@@ -522,7 +522,7 @@ def test_manual_compaction_includes_output_of_running_merge(composed: Any) -> No
 
 
 def test_successors_of_merged_segments_are_resolved_in_one_step() -> None:
-    compactions = Compactions(MIB)
+    compactions = ManualCompactions(MIB)
     made = [_manifest(np.random.default_rng(turn), 8).segments for turn in range(12)]
     made = [
         tuple(msgspec.structs.replace(entry, segment_id=8 * turn + entry.segment_id) for entry in entries)
@@ -653,7 +653,7 @@ def test_merge_omits_text_files_of_concurrently_dropped_field() -> None:
     output = msgspec.structs.replace(inputs[0], segment_id=9)
     schema = CollectionSchema("c", (key, first, second)).without({102})
     before = msgspec.structs.replace(old, segments=tuple(inputs))
-    meanwhile = drop_files(Defined(schema, ()))(before)
+    meanwhile = drop_files(LiveDefinitions(schema, ()))(before)
     assert isinstance(meanwhile, Manifest)
     for manifest, expected in ((before, texts[0]), (meanwhile, {101: (kept,)})):
         after = replace_segments(inputs, [output], 0)(manifest)

@@ -24,7 +24,7 @@ from elanus.model.errors import (
     PartitionNotFoundError,
     RequestError,
 )
-from elanus.model.index import flattened
+from elanus.model.index import flatten_params
 from elanus.model.requests import (
     AliasRequest,
     CollectionRequest,
@@ -505,7 +505,7 @@ def test_index_parameters_are_described_as_given(composed: Any) -> None:
 
         async def told(**given: str) -> dict[str, str]:
             await world.proxy.drop_index(IndexRequest(collection="c"))
-            await client.index("vector", flattened(given))
+            await client.index("vector", flatten_params(given))
             (index,) = await world.proxy.describe_index(IndexRequest(collection="c"))
             return index.params
 

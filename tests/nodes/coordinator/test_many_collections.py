@@ -17,7 +17,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.leader import PLACEMENTS_MAX
-from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogSnapshots
+from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogCheckpoints
 from elanus.testing.client import ID, VECTOR, Client, rows
 from elanus.testing.harness.standalone import Options, World, play
 
@@ -57,7 +57,7 @@ async def add_collections(world: World, numbers: range, *, flushed: bool) -> Non
 @pytest.mark.extended
 def test_work_per_collection_does_not_grow_with_their_number(monkeypatch: pytest.MonkeyPatch) -> None:
     work: dict[str, list[float]] = {"life of one": [], "start, for each": []}
-    monkeypatch.setattr(CatalogSnapshots, "mark", lambda self: None)  # Checkpoints are limited by rate instead.
+    monkeypatch.setattr(CatalogCheckpoints, "mark", lambda self: None)  # Checkpoints are limited by rate instead.
 
     async def scenario(world: World) -> None:
         async def life() -> None:

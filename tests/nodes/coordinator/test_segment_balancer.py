@@ -10,15 +10,15 @@ from hypothesis import strategies as st
 
 from elanus.nodes.coordinator.balance.channel_assignment import plan_followers, plan_owners
 from elanus.nodes.coordinator.balance.segment_balancer import (
+    COLOCATED_BYTES,
     SCATTERED,
     SEGMENT_WEIGHT,
-    TOGETHER_BYTES,
     UNEVEN,
     Groups,
     SegmentNodes,
     plan_groups,
-    plan_places,
     plan_replicas,
+    plan_segment_locations,
     replicas_by_holders,
 )
 
@@ -94,7 +94,7 @@ class Cluster:
             for shard in self.shards:
                 others = {one: size for one, size in self.sizes.items() if one not in shard}
                 loads = loads_of(self.sizes, self.places)
-                self.places |= plan_places(shard, self.places, groups, loads, others)
+                self.places |= plan_segment_locations(shard, self.places, groups, loads, others)
             if self.places == before:
                 return
         raise AssertionError("segments never come to rest")
@@ -121,7 +121,7 @@ def test_shards_stay_colocated_as_nodes_join_and_leave(
     shards: list[dict[int, int]], members: list[list[int]], count: int
 ) -> None:
     cluster = Cluster([{100 * place + one: size for one, size in sizes.items()} for place, sizes in enumerate(shards)])
-    largest = max([TOGETHER_BYTES, *(size + SEGMENT_WEIGHT for size in cluster.sizes.values())])
+    largest = max([COLOCATED_BYTES, *(size + SEGMENT_WEIGHT for size in cluster.sizes.values())])
     groups: Groups = ()
     for nodes in members:
         groups = plan_groups(groups, nodes, count)
@@ -133,7 +133,7 @@ def test_shards_stay_colocated_as_nodes_join_and_leave(
             evened = loads_of(cluster.sizes, evened_out(cluster.sizes, group))
             assert max(loads.get(node, 0) for node in group) <= UNEVEN * max(evened.values(), default=0) + 2 * largest
             for shard, width in zip(cluster.shards, cluster.widths(group), strict=True):
-                if sum(loads_of(shard, dict.fromkeys(shard, (0,))).values()) <= TOGETHER_BYTES:
+                if sum(loads_of(shard, dict.fromkeys(shard, (0,))).values()) <= COLOCATED_BYTES:
                     assert width <= 1
 
 
@@ -161,7 +161,7 @@ def test_shards_of_a_large_cluster_share_its_nodes() -> None:
 def test_small_nodes_share_a_shard() -> None:
     sizes = dict.fromkeys(range(4), 50 << 20)
     widths = [
-        len(set(plan_places(sizes, {}, ((1, 2),), {}, rooms={1: room, 2: room}).values()))
+        len(set(plan_segment_locations(sizes, {}, ((1, 2),), {}, rooms={1: room, 2: room}).values()))
         for room in (0, 1 << 30, 400 << 20)
     ]
     assert widths == [1, 1, 2]

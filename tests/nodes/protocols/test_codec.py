@@ -18,7 +18,7 @@ from elanus.model import errors as model_errors
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import Batch, Column
 from elanus.model.errors import CollectionNotFoundError
-from elanus.model.reads import Found, Hits, ShardRead, VectorQuery
+from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import DeleteFile, FileRef, IndexFile, Manifest, SegmentEntry
 from elanus.model.types import ConsistencyLevel, DataType
@@ -118,8 +118,10 @@ def test_reads_round_trip(templates: dict[str, Any], timestamp: int) -> None:
         vector=vector,
     )
     assert same(decode(encode(read), ShardRead), read)
-    found = Found(row_count=1, keys=Column(np.ones(1, np.int64)), fields={7: Column(np.zeros(1))}, read_position=ORIGIN)
-    assert same(decode(encode(found), Found), found)
+    found = QueryResult(
+        row_count=1, keys=Column(np.ones(1, np.int64)), fields={7: Column(np.zeros(1))}, read_position=ORIGIN
+    )
+    assert same(decode(encode(found), QueryResult), found)
 
 
 def test_default_fields_are_omitted_but_accepted() -> None:
@@ -212,7 +214,7 @@ def test_errors_keep_class_and_message() -> None:
 
 
 def test_batched_read_results_round_trip_with_errors() -> None:
-    found = Found(row_count=1, keys=Column(np.ones(1, np.int64)))
+    found = QueryResult(row_count=1, keys=Column(np.ones(1, np.int64)))
     hits = Hits(counts=np.ones(1, np.int64), keys=Column(np.ones(1, np.int64)), scores=np.ones(1, np.float32))
     kind = tuple[ReadAnswer, ...]
     one, error, other = decode_as(encode_as((hits, CollectionNotFoundError("d", "c"), found), kind), kind)

@@ -11,7 +11,7 @@ import pytest
 from elanus.base.errors import OverloadedError, ReplyLostError, StorageError, UnavailableError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.columns import Column
-from elanus.model.reads import Found, Hits
+from elanus.model.reads import Hits, QueryResult
 from elanus.nodes.coordinator.leader import TIDY_S
 from elanus.nodes.protocols.codec import encode
 from elanus.nodes.protocols.spill import Spills, collect_expired
@@ -78,8 +78,10 @@ class Failing(MemoryObjectStore):
         await super().delete(key)
 
 
-def found(count: int) -> Found:
-    return Found(row_count=count, keys=Column(np.arange(count)), fields={7: Column(np.ones(count))}, read_timestamp=5)
+def found(count: int) -> QueryResult:
+    return QueryResult(
+        row_count=count, keys=Column(np.arange(count)), fields={7: Column(np.ones(count))}, read_timestamp=5
+    )
 
 
 def hits(count: int) -> Hits:

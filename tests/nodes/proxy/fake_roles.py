@@ -29,7 +29,7 @@ from elanus.model.errors import (
     WriteConflictError,
 )
 from elanus.model.index import IndexDefinition
-from elanus.model.reads import Found, Hits, ShardRead
+from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import (
     AliasReply,
     AliasRequest,
@@ -68,7 +68,7 @@ from elanus.nodes.protocols.contracts import (
     ShardWrite,
     WriteReply,
 )
-from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, asked_each
+from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, run_reads_singly
 from elanus.nodes.proxy.proxy import Proxy
 
 
@@ -282,14 +282,14 @@ class FakeStreaming:
             searched_row_count=len(rows),
         )
 
-    async def query(self, read: ShardRead) -> Found:
+    async def query(self, read: ShardRead) -> QueryResult:
         shard = self._reading(read)
         rows = self._visible(shard, read)
         at = read.at_timestamp or shard.last_timestamp
         if read.count_only:
-            return Found(row_count=len(rows), read_timestamp=at)
+            return QueryResult(row_count=len(rows), read_timestamp=at)
         rows = rows if read.limit < 0 else rows[: read.limit]
-        return Found(
+        return QueryResult(
             row_count=len(rows),
             keys=column_of(shard.schema.primary, [row.key for row in rows]),
             timestamps=np.array([row.timestamp for row in rows], np.uint64),
@@ -299,7 +299,7 @@ class FakeStreaming:
         )
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
-        return await asked_each(self, reads)
+        return await run_reads_singly(self, reads)
 
     def _fields(self, shard: ReferenceShard, rows: list[Row], field_ids: tuple[int, ...]) -> dict[int, Column]:
         found = {field_id: shard.schema.field_by_id(field_id) for field_id in field_ids}

@@ -15,7 +15,7 @@ from elanus.model.errors import RequestError
 from elanus.model.requests import FieldOperation
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.array_operations import operated
+from elanus.rows.array_operations import apply_array_operation
 
 ELEMENTS: dict[DataType, st.SearchStrategy[Any]] = {
     DataType.INT64: st.integers(-3, 3),
@@ -49,7 +49,7 @@ def test_array_operations_match_python_lists(data: st.DataObject, element: DataT
     rows = data.draw(st.lists(lists, max_size=12))
     payload = data.draw(st.lists(lists, min_size=len(rows), max_size=len(rows)))
     field = FieldSchema(100, "a", DataType.ARRAY, element_type=element, type_params={"max_capacity": "12"})
-    changed = operated(field, operation, column(rows, element), column(payload, element))
+    changed = apply_array_operation(field, operation, column(rows, element), column(payload, element))
     valid = np.ones(len(rows), np.bool_) if changed.valid is None else changed.valid
     found = [row if ok else None for row, ok in zip(changed.values.to_pylist(), valid, strict=True)]
     assert found == [reference(operation, *pair) for pair in zip(rows, payload, strict=True)]
@@ -60,4 +60,4 @@ def test_arrays_do_not_grow_beyond_their_capacity() -> None:
     field = FieldSchema(100, "a", DataType.ARRAY, element_type=DataType.INT64, type_params={"max_capacity": "4"})
     two, three = column([[1, 2]], DataType.INT64), column([[3, 4, 5]], DataType.INT64)
     with pytest.raises(RequestError, match="array length 5 exceeds max_capacity 4"):
-        operated(field, FieldOperation.APPEND, two, three)
+        apply_array_operation(field, FieldOperation.APPEND, two, three)

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from elanus.model.columns import Column
-from elanus.model.reads import Found, Hits, ShardRead, VectorQuery
+from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.proxy.reads.reduce import cut_found, merge_parts, page_of, reduce_hits, rounded
 from tests.nodes.proxy.fake_roles import python_values
@@ -84,7 +84,7 @@ def test_merged_query_rows_match_global_sort(data: Any, shards: int, text: bool)
     limit, offset = data.draw(st.integers(-1, 6)), data.draw(st.integers(0, 4))
     limit = -1 if limit == 0 else limit
     parts = [
-        Found(
+        QueryResult(
             row_count=len(one),
             keys=keys_column(sorted(one), text),
             timestamps=np.array([one[key] for key in sorted(one)], np.uint64),

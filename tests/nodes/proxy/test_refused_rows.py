@@ -20,7 +20,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import FieldSchema, FunctionSchema
 from elanus.model.types import DataType
-from elanus.rows.validate_column import checked_values
+from elanus.rows.validate_column import validate_column_values
 from tests.nodes.proxy.fake_roles import Bench
 from tests.nodes.proxy.requests import (
     AUTO_ID,
@@ -240,7 +240,7 @@ def sparse(*rows: list[tuple[int, float]]) -> tuple[FieldSchema, Column]:
 )
 def test_bad_columns(made: tuple[FieldSchema, Column], text: str) -> None:
     with pytest.raises(ElanusError, match=r".*") as caught:
-        checked_values(*made)
+        validate_column_values(*made)
     assert text in caught.value.message
 
 
@@ -254,7 +254,7 @@ def test_bad_columns(made: tuple[FieldSchema, Column], text: str) -> None:
     ],
 )
 def test_good_columns(made: tuple[FieldSchema, Column]) -> None:
-    assert len(checked_values(*made)) == len(made[1])
+    assert len(validate_column_values(*made)) == len(made[1])
 
 
 # --- schemas ------------------------------------------------------------------------------------------------------

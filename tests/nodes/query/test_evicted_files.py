@@ -96,7 +96,7 @@ def test_release_frees_all_cached_files() -> None:
         await world.settle()
         node = world.process.query[1]
         assert isinstance(node, QueryNode) and not node.held
-        assert node._file_cache.near_bytes == 0 and not node._decoded._held
+        assert node._file_cache.resident_bytes == 0 and not node._decoded._held
 
     run(scenario, parts=CachingRoles)
 
@@ -245,7 +245,7 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
         (held,) = node.held
         for steps in range(0, 60, 2):
             await node.release((held,), load.coordinator_term)
-            assert node._file_cache.near_bytes == 0
+            assert node._file_cache.resident_bytes == 0
             first = asyncio.ensure_future(node.load(load))
             for _ in range(steps):
                 await asyncio.sleep(0)
@@ -276,7 +276,7 @@ def test_search_works_without_index_that_does_not_fit_cache() -> None:
         node = world.process.query[1]
         segments = list(node._segments.values())
         (field_id,) = segments[0].entry.vectors
-        assert sum(segment.can_do_without(field_id) for segment in segments) >= 2
+        assert sum(segment.can_search_without_index(field_id) for segment in segments) >= 2
         for _ in range(3):
             for number in range(0, len(vectors), 500):
                 found = await client.search_rows(vectors[number].tolist(), 5, output_fields=("vector",))
@@ -284,7 +284,7 @@ def test_search_works_without_index_that_does_not_fit_cache() -> None:
                 assert [one["id"] for one in found] == np.argsort(squares, kind="stable")[:5].tolist()
                 assert found[0]["vector"] == vectors[number].tolist()
             await world.sleep(2)
-        assert node._file_cache.kept_pieces.nbytes, "rows were read alone"
+        assert node._file_cache.chunk_cache.nbytes, "rows were read alone"
         assert any(segment.indexes[field_id].value is not None for segment in segments)
 
     run(scenario, Options(compacts=False), parts=RoomyRoles)

@@ -92,7 +92,7 @@ def test_tied_rows_are_returned_once_each(
             assert list(chain.from_iterable(pages)) == nearest
             assert {len(page) for page in pages[:-1]} <= {batch}
 
-    forgets = patch.object(search_iterator.Stretches, "before", lambda *_: None)
+    forgets = patch.object(search_iterator.StretchCache, "before", lambda *_: None)
     with patch.object(search_iterator, "STRETCH_ROWS", stretch):
         if knows:
             run(scenario, Options())

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import ElanusError
 from elanus.index.contract import BestRows
-from elanus.index.planner import Planned, VectorSearch, planned
+from elanus.index.planner import VectorSearch, VectorSearchPlan, plan_vector_search
 from elanus.index.scan import interim
 from elanus.model.reads import Hits, ShardRead
 from elanus.model.requests import AddFieldRequest, Consistency
@@ -20,7 +20,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.prepared_search import collection, segments
-from elanus.nodes.prepared_search.contract import ShardRepeat
+from elanus.nodes.prepared_search.contract import PreparedShardSearch
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads
 from elanus.nodes.query import node as query_node
 from elanus.testing.harness.standalone import Options, World
@@ -150,7 +150,7 @@ class Calls:
             self.reads += 1
             return await read_shards(reads)
 
-        def again(read: ShardRead) -> ShardRepeat | None:
+        def again(read: ShardRead) -> PreparedShardSearch | None:
             self.repeats += 1
             return usual_repeat(read)
 
@@ -223,14 +223,14 @@ def test_search_over_inline_budget_is_not_started(shard_count: int, monkeypatch:
     """This holds even if its first segment is cheap."""
     searched: list[VectorSearch] = []
 
-    def noted(*asked: Any) -> Planned:
-        way = planned(*asked)
+    def noted(*asked: Any) -> VectorSearchPlan:
+        way = plan_vector_search(*asked)
 
         def search(request: VectorSearch) -> BestRows:
             searched.append(request)
             return way.run(request)
 
-        return Planned(way.cost_us, search)
+        return VectorSearchPlan(way.cost_us, search)
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -244,12 +244,12 @@ def test_search_over_inline_budget_is_not_started(shard_count: int, monkeypatch:
         assert len(searched) > 1  # one per segment
         searched.clear()
         calls = Calls(world, monkeypatch)
-        monkeypatch.setattr(collection, "LoopTime", OneStep)
+        monkeypatch.setattr(collection, "LoopBudget", OneStep)
         assert await outcome(client, [9, 0], 1) == expected
         assert not searched
         assert (calls.reads, calls.repeats) == (1, 0), "the repeats stay good"
 
-    monkeypatch.setattr(segments, "planned", noted)
+    monkeypatch.setattr(segments, "plan_vector_search", noted)
     run(scenario, Options(segment_bytes_max=3500))
 
 

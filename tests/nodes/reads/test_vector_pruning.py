@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from elanus.model.reads import Found, Hits, VectorQuery
+from elanus.model.reads import Hits, QueryResult, VectorQuery
 from elanus.model.requests import CompactRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.search.vector_pruning import ByNode, Look, SegmentRegions
+from elanus.search.vector_pruning import ByNode, PruningPlan, SegmentRegions
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import ID, VALUE, Client, Row, run
 
@@ -77,15 +77,15 @@ LATER = ("insert", "upsert", "delete", "flush", "compact", "cluster", "restart")
 def noted(patch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
     """Record the opened and total segment counts of each search that prunes."""
     opened: list[tuple[int, int]] = []
-    left = Look.left
+    left = PruningPlan.left
 
-    def noting(self: Look, parts: Sequence[Hits | Found], vector: VectorQuery) -> ByNode:
+    def noting(self: PruningPlan, parts: Sequence[Hits | QueryResult], vector: VectorQuery) -> ByNode:
         found = left(self, parts, vector)
         count = sum(map(len, self.wanted.values()))
         opened.append((count - len(self.others) + sum(map(len, found.values())), count))
         return found
 
-    patch.setattr(Look, "left", noting)
+    patch.setattr(PruningPlan, "left", noting)
     return opened
 
 

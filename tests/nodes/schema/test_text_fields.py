@@ -92,7 +92,7 @@ def test_text_values_round_trip(steps: list[tuple[str, list[int]]], hands_on: bo
 
     with pytest.MonkeyPatch.context() as patch:
         if hands_on:
-            patch.setattr(placed_texts, "HANDED_ON_BYTES_MIN", 0)
+            patch.setattr(placed_texts, "REUSED_FILE_BYTES_MIN", 0)
         parts: Any = CachingRoles if has_small_disk else None
         run(scenario, Options(retention_ms=RETENTION_MS), parts=parts)
 
@@ -115,7 +115,7 @@ async def is_stored(world: World, word: str) -> bool:
 
 
 def test_merges_reuse_text_files_until_a_value_must_be_purged(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(placed_texts, "HANDED_ON_BYTES_MIN", 2000)
+    monkeypatch.setattr(placed_texts, "REUSED_FILE_BYTES_MIN", 2000)
 
     async def scenario(world: World) -> None:
         client = Client(world, fields=(ID, VECTOR, BODY))

@@ -17,17 +17,17 @@ from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN
 from elanus.model.errors import ChannelNotAvailableError, SegmentNotFoundError
-from elanus.model.reads import Found, ShardRead, VectorQuery
+from elanus.model.reads import QueryResult, ShardRead, VectorQuery
 from elanus.model.requests import CollectionReply, CollectionRequest, Consistency
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.codec import encode
 from elanus.nodes.protocols.contracts import SegmentRead
-from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, ShardReads, asked
+from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, ShardReads, run_read
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
-from elanus.nodes.streaming.query_batching import Together
+from elanus.nodes.streaming.query_batching import BatchingCaller
 from elanus.testing.fakes import virtual_time
 from elanus.testing.fakes.network import MemoryTransport
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
@@ -88,7 +88,7 @@ def test_batched_reads_match_single_calls(codec: bool) -> None:
             read = drawn(chance, described.schema)
             for node in nodes.values():
                 reads = ShardReads(read=read, vchannels=vchannels, at_timestamps=(0,) * len(vchannels))
-                alone = [await outcome(asked(node, one)) for one in reads.each]
+                alone = [await outcome(run_read(node, one)) for one in reads.each]
                 together = await node.read_shards(reads)
                 assert list(map(told, together)) == list(map(told, alone)), read
                 seen.update(map(type, together))
@@ -165,7 +165,7 @@ class Node:
         self.calls: list[int] = []
         self.fails = False
 
-    async def query(self, read: SegmentRead) -> Found:
+    async def query(self, read: SegmentRead) -> QueryResult:
         self.calls.append(1)
         return await self._found(read)
 
@@ -175,15 +175,15 @@ class Node:
             raise UnavailableError("not now")
         return tuple([await outcome(self._found(one)) for one in reads.each])
 
-    async def _found(self, read: SegmentRead) -> Found:
+    async def _found(self, read: SegmentRead) -> QueryResult:
         if not read.segment_ids[0]:
             raise SegmentNotFoundError(0)
-        return Found(row_count=read.segment_ids[0])
+        return QueryResult(row_count=read.segment_ids[0])
 
 
 def played(scenario: Callable[[Runtime, Node, Callable[[int], Any]], Any]) -> None:
     async def main(runtime: Runtime) -> None:
-        node, together = Node(), Together(runtime.clock)
+        node, together = Node(), BatchingCaller(runtime.clock)
         await scenario(runtime, node, lambda number: outcome(together.query(cast("Any", node), part(number))))
 
     virtual_time.run(main)

@@ -18,7 +18,7 @@ from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.limits import GROWING_SHARE_STALL
 from elanus.nodes.streaming.shard import Shard
 from elanus.testing.harness.standalone import Options, World
-from elanus.wire.dispatch import Calls
+from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.proto.messages import messages
 from tests.endurance.soak.virtual import entries, roles_with
 from tests.nodes.node_calls import Client, rows, run
@@ -201,7 +201,7 @@ def test_refused_write_names_the_holder_and_holds_nothing(monkeypatch: pytest.Mo
             return await insert(request)
 
         monkeypatch.setattr(world.proxy, "insert", watched)
-        calls = Calls(world.proxy, world.process.runtime, report=pytest.fail, observe=lambda *_: None)
+        calls = RpcDispatcher(world.proxy, world.process.runtime, report=pytest.fail, observe=lambda *_: None)
         method = messages().methods["Insert"]
         with world.process.streaming._storage.runtime.memory.charge(Consumer.IMPORTS, BUDGET_BYTES):
             request = method.request(collection_name=client.name).SerializeToString()

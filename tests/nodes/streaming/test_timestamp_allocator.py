@@ -15,7 +15,7 @@ from elanus.meta.store import Put
 from elanus.model.timestamp import compose
 from elanus.nodes.coordinator.allocators import TimestampOracle
 from elanus.nodes.protocols.contracts import Coordinator, Range
-from elanus.nodes.streaming.timestamp_allocator import Stamps
+from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
 from elanus.testing.fakes.virtual_time import VirtualClock, run
 
 WINDOW_MS = 5
@@ -40,7 +40,7 @@ class _Time:
 def test_timestamps_rise_inside_their_window(steps: list[tuple[int, int, int]]) -> None:
     async def play() -> None:
         time = _Time()
-        stamps = Stamps(cast("Any", time), cast("Coordinator", time))
+        stamps = TimestampAllocator(cast("Any", time), cast("Coordinator", time))
         last = 0
         for before, between, oracle in steps:
             time.ms += before

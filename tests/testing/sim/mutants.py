@@ -15,24 +15,24 @@ import msgspec
 from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import ElanusError, OutcomeUnknownError, ReplyLostError, UnavailableError
 from elanus.meta.etcd import EtcdMetaStore
-from elanus.meta.etcd_client import Client, Way
+from elanus.meta.etcd_client import CallRoute, Client
 from elanus.meta.etcd_wire import TXN, decode_transaction, transaction
 from elanus.meta.store import TransactionResult, absent
 from elanus.model.channel import ORIGIN
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
-from elanus.nodes.coordinator.jobs.scheduler import Background
+from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.contracts import WriteReply
 from elanus.nodes.proxy.proxy import Proxy
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.streaming.channel import Channel
-from elanus.nodes.streaming.delegator import Evidence
+from elanus.nodes.streaming.delegator import TermCheck
 from elanus.nodes.streaming.flush import Flusher
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
-from elanus.nodes.streaming.timestamp_allocator import Stamps
+from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
 from elanus.objects import paths
 from elanus.objects.store import ObjectExistsError
 from elanus.testing.sim.faults import Fault
@@ -135,7 +135,7 @@ def collectors(kind: type[Collector]) -> type[Roles]:
     return Collecting
 
 
-class Inheriting(Background):
+class Inheriting(BackgroundScheduler):
     """Lets a merged segment inherit the index of a source segment."""
 
     async def _indexed(self, collection_id: int, vchannel: str, merged: Any) -> Any:
@@ -144,7 +144,7 @@ class Inheriting(Background):
         return merged._replace(outputs=outputs)
 
 
-class Claiming(Background):
+class Claiming(BackgroundScheduler):
     """Claims that a merged segment reflects deletes up to its commit, including those during its index build."""
 
     async def _replace(self, merge: Any, merged: Any) -> Any:
@@ -156,7 +156,7 @@ class Claiming(Background):
         return await super()._replace(merge, merged)
 
 
-def backgrounds(kind: type[Background]) -> type[Roles]:
+def backgrounds(kind: type[BackgroundScheduler]) -> type[Roles]:
     """Return roles that use this background scheduler."""
 
     class Working(Roles):
@@ -173,7 +173,7 @@ def with_indexes(emphasis: str) -> Callable[[Plan], Plan]:
     return lambda plan: indexed(_with(plan, emphasis, plan.faults))
 
 
-class Sinking(Stamps):
+class Sinking(TimestampAllocator):
     """Does not allocate timestamps above those it has seen."""
 
     def raise_floor(self, timestamp: int) -> None:
@@ -218,7 +218,7 @@ class UnfencedRoles(Roles):
         log._log._store = Heedless(log._log._store)
 
 
-class OwnWord(Evidence):
+class OwnWord(TermCheck):
     """Skips the term check."""
 
     async def begun_after_now(self, term: int) -> None:
@@ -366,7 +366,7 @@ class UnguardedRoles(Roles):
         return leader  # type: ignore[no-any-return]
 
 
-class Resending(Routes):
+class Resending(ShardRouter):
     """Treats a lost reply as a failed write and resends it until it gets a reply."""
 
     async def _send_one(self, shard: Any, write: Any) -> WriteReply | ElanusError:
@@ -408,7 +408,7 @@ class Local(EtcdMetaStore):
 class Loyal(Client):
     """Keeps the auth token of an etcd that has restarted."""
 
-    def distrust(self, way: Way) -> None:
+    def distrust(self, way: CallRoute) -> None:
         return
 
 

@@ -12,13 +12,13 @@ import pytest
 from elanus.testing.sim.faults import Fault
 from elanus.testing.sim.plan import BROKER_EVERY, BROKER_KINDS, LASTS_S, Plan, plan_cluster
 from elanus.testing.sim.run import play
-from tests.support.broken_acceptance import any_number, any_open, any_term, belief, rule
+from tests.support.broken_acceptance import any_number, any_open, any_term, rule, trusting_broker_acks
 
 SWITCHED_OFF: dict[str, Callable[[], AbstractContextManager[None]]] = {
     "an-open-of-any-term-counts": lambda: rule(any_open),
     "data-of-any-term-count": lambda: rule(any_term),
     "data-of-any-number-count": lambda: rule(any_number),
-    "the-broker-is-believed": belief,
+    "the-broker-is-believed": trusting_broker_acks,
 }
 SEEDS = 8
 

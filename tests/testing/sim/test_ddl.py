@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from elanus.app.admin.catalog_replay import Draft
+from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.rebuild import rebuild_meta
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.store import MetaStore, Transaction
@@ -17,13 +17,13 @@ from elanus.model.requests import CollectionRequest
 from elanus.model.snapshots import CreateSnapshotRequest
 from elanus.model.wal_records import Definition
 from elanus.nodes.coordinator.metadata import ddl
-from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
+from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.objects.store import ObjectStore
 from elanus.testing.client import Client, row
-from elanus.testing.harness.ddl_workload import Definer
+from elanus.testing.harness.ddl_workload import DdlWorkload
 from elanus.testing.sim.run import MakeShape
 from elanus.testing.sim.scenario import VirtualCluster, simulate
 from elanus.wal.object_store.log import ObjectLog
@@ -50,7 +50,7 @@ async def lose_and_rebuild(cluster: VirtualCluster) -> None:
 def play(seed: int, make: MakeShape | None = None) -> None:
     chance = random.Random(seed)
 
-    async def define(definer: Definer) -> None:
+    async def define(definer: DdlWorkload) -> None:
         while True:
             await definer.act()
 
@@ -60,7 +60,7 @@ def play(seed: int, make: MakeShape | None = None) -> None:
             cluster.inject(chance.choice(FAULTS), chance.choice(COORDINATORS), chance.uniform(0.1, 0.5))
 
     async def scenario(cluster: VirtualCluster) -> None:
-        definer = Definer(cluster, chance)
+        definer = DdlWorkload(cluster, chance)
         for _ in range(LOSSES):
             with suppress(TimeoutError):
                 async with asyncio.timeout(chance.uniform(0.1, ACTS_S_MAX)):
@@ -99,7 +99,7 @@ def test_older_streaming_nodes_do_not_block_ddl(monkeypatch: pytest.MonkeyPatch)
         raise NotOfferedError("does not offer this call")
 
     async def scenario(cluster: VirtualCluster) -> None:
-        definer = Definer(cluster, random.Random(0))
+        definer = DdlWorkload(cluster, random.Random(0))
         for _ in range(50):
             await definer.act()
         await definer.check()
@@ -120,9 +120,9 @@ def all_of_them(self: Any, since: int, newest: int) -> list[Definition]:
 
 
 SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
-    "definition-committed-and-not-logged": (2, DefinitionLog, "logged", committed_alone),
+    "definition-committed-and-not-logged": (2, DdlLog, "logged", committed_alone),
     "definition-truncated-before-its-snapshot": (2, Channel, "definitions_after", lambda self, saved: self.applied),
-    "definition-that-was-refused": (16, Draft, "_committed", all_of_them),
+    "definition-that-was-refused": (16, CatalogDraft, "_committed", all_of_them),
     "definition-that-some-shards-heard-of": (2, ddl, "encode", lambda intent: b""),
 }
 """For each rule: the typical number of seeds until its mutant is detected, and the patch that disables it."""

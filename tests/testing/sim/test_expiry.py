@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from elanus.base.errors import ElanusError
-from elanus.meta.manifests import Refused
+from elanus.meta.manifests import EditRefusal
 from elanus.model.requests import CollectionRequest, Consistency
 from elanus.model.schema import FieldSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY
@@ -167,7 +167,7 @@ def untold(*arguments: Any) -> Any:
 
     def edit(manifest: Any) -> Any:
         edited = replace_segments(*arguments)(manifest)
-        return edited if isinstance(edited, Refused) else msgspec.structs.replace(edited, expired_us=0)
+        return edited if isinstance(edited, EditRefusal) else msgspec.structs.replace(edited, expired_us=0)
 
     return edit
 

@@ -10,7 +10,7 @@ import pytest
 
 DIGESTS = """
 from msgspec.structs import replace
-from elanus.testing.sim.forked import apart, settle
+from elanus.testing.sim.forked import run_forked, settle
 from elanus.testing.sim.plan import plan_cluster
 from elanus.testing.sim.run import play
 
@@ -22,13 +22,13 @@ def digest():
 
 cold = digest()
 settle()
-print(cold, apart(digest)[0], apart(digest)[0], sep="\\n")
+print(cold, run_forked(digest)[0], run_forked(digest)[0], sep="\\n")
 """
 FAILING = """
-from elanus.testing.sim.forked import apart
+from elanus.testing.sim.forked import run_forked
 
 try:
-    apart(lambda: {}["missing"])
+    run_forked(lambda: {}["missing"])
 except RuntimeError as error:
     print(error)
 """

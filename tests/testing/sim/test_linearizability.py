@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 
 from elanus.model.requests import MissingRow
-from elanus.testing.sim.linearizability import FOREVER, ClientHistory, Inconsistent, Read, Write, check, explained
+from elanus.testing.sim.linearizability import FOREVER, ClientHistory, Inconsistent, Read, Write, check, is_linearizable
 
 
 def write(value: int | None, begun: int, ended: int = FOREVER) -> Write:
@@ -69,7 +69,7 @@ def histories(draw: st.DrawFn) -> tuple[list[Write], list[Read]]:
 @given(histories())
 def test_checker_agrees_with_brute_force(history: tuple[list[Write], list[Read]]) -> None:
     writes, reads = history
-    assert explained(writes, reads) == explained_by_brute_force(writes, reads)
+    assert is_linearizable(writes, reads) == explained_by_brute_force(writes, reads)
 
 
 @st.composite
@@ -93,7 +93,7 @@ def rivalries(draw: st.DrawFn) -> tuple[list[Write], list[Read], list[Write]]:
 def test_checker_agrees_with_brute_force_on_conditional_writes(
     history: tuple[list[Write], list[Read], list[Write]],
 ) -> None:
-    assert explained(*history) == explained_by_brute_force(*history)
+    assert is_linearizable(*history) == explained_by_brute_force(*history)
 
 
 def noted(writes: Sequence[Write], reads: Sequence[Read]) -> ClientHistory:

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from elanus.app.admin.move_log import LogPlace, move_channels
+from elanus.app.admin.move_log import LogLocation, move_channels
 from elanus.app.admin.store_migration import TransferError
 from elanus.app.server.cluster_id import MovedError, settle_log
 from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError
@@ -36,8 +36,8 @@ class Mover:
         """Run the move as an admin command."""
         shape = self._cluster.shape
         places = {
-            False: LogPlace(OBJECTS, ObjectLog(runtime, objects)),
-            True: LogPlace(BROKER, shape.broker.log(shape.hosts["streaming-1"], runtime)),
+            False: LogLocation(OBJECTS, ObjectLog(runtime, objects)),
+            True: LogLocation(BROKER, shape.broker.log(shape.hosts["streaming-1"], runtime)),
         }
         on_broker = shape.log_on_broker
         await move_channels(runtime, meta, objects, (places[on_broker], places[not on_broker]), self.said.append)
@@ -121,8 +121,8 @@ def test_unfinished_move_can_be_reverted() -> None:
                     raise Interrupted
 
             places = (
-                LogPlace(OBJECTS, ObjectLog(runtime, objects)),
-                LogPlace(BROKER, shape.broker.log(shape.hosts["streaming-1"], runtime)),
+                LogLocation(OBJECTS, ObjectLog(runtime, objects)),
+                LogLocation(BROKER, shape.broker.log(shape.hosts["streaming-1"], runtime)),
             )
             await move_channels(runtime, meta, objects, places[::-1] if back else places, say)
 

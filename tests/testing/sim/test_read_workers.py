@@ -95,7 +95,9 @@ def test_read_worker_scenario(scenario: Callable[[Run, Client, Client, Client], 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3, 7))
 def test_nothing_is_lost(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(writer, "APART_BYTES_MIN", 0 if seed % 2 else 1 << 20)  # size from which workers read the WAL
+    monkeypatch.setattr(
+        writer, "BY_REFERENCE_BYTES_MIN", 0 if seed % 2 else 1 << 20
+    )  # size from which workers read the WAL
     outcome = play(plan_of(seed, "mirrored"))
     assert not outcome.failure, outcome.failure
     assert outcome.score.acknowledged["query"] > 5

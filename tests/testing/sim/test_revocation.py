@@ -9,8 +9,8 @@ import pytest
 
 from elanus.app.server.roles import Roles
 from elanus.nodes.coordinator.api import rbac
-from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyHolders
-from elanus.nodes.proxy.access import KnownAccess
+from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyPropagator
+from elanus.nodes.proxy.access import PolicyCache
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.testing.sim.revocation import play_revocation
 from elanus.testing.sim.run import make_cluster
@@ -36,7 +36,7 @@ class Trusting(Roles):
 
     def proxy(self, *arguments: Any, **named: Any) -> Proxy:
         made = super().proxy(*arguments, **named)
-        made.access = KnownAccess(self.context.runtime.clock, made.access.coordinator, inf)
+        made.access = PolicyCache(self.context.runtime.clock, made.access.coordinator, inf)
         return made
 
 
@@ -45,13 +45,13 @@ def lends_and_believes(self: Any, node_id: int, known_version: int) -> None:
     ASKS(self, node_id, 1 << 60)
 
 
-ASKS = PolicyHolders.asks
+ASKS = PolicyPropagator.asks
 SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
     "a proxy forgets what it has not heard confirmed": (4, None, "", None),
-    "a revocation waits": (4, rbac, "takes_away", lambda change: False),
-    "who asks is noted": (32, PolicyHolders, "asks", lambda self, *who: None),
-    "a proxy says what it has": (32, PolicyHolders, "asks", lends_and_believes),
-    "a new coordinator waits for everybody": (32, PolicyHolders, "_is_young", lambda self: False),
+    "a revocation waits": (4, rbac, "revokes_access", lambda change: False),
+    "who asks is noted": (32, PolicyPropagator, "asks", lambda self, *who: None),
+    "a proxy says what it has": (32, PolicyPropagator, "asks", lends_and_believes),
+    "a new coordinator waits for everybody": (32, PolicyPropagator, "_is_young", lambda self: False),
 }
 """For each rule: the number of seeds within which its mutant is detected, and the patch that disables it."""
 

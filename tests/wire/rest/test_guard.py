@@ -10,7 +10,7 @@ import pytest
 
 from elanus.base.runtime.system import real_runtime
 from elanus.http.application import HttpRequest, Peer
-from elanus.wire.rest.dispatch import RestFront
+from elanus.wire.rest.dispatch import RestDispatcher
 from elanus.wire.rest.origin_check import refusal
 
 HERE, THERE = Peer("127.0.0.1:5000"), Peer("192.0.2.7:5000")
@@ -45,7 +45,7 @@ def test_allowed_and_rejected_origins(
 def test_queued_login_is_bounded_by_request_timeout() -> None:
     async def main() -> int:
         calls: Any = SimpleNamespace(identify=lambda sender: asyncio.sleep(60), perform=print, exchange=print)
-        front = RestFront(real_runtime(lambda name, error: None), calls, version="", allowed=frozenset())
+        front = RestDispatcher(real_runtime(lambda name, error: None), calls, version="", allowed=frozenset())
         headers = ((b"host", b"localhost"), (b"request-timeout", b"0.01"))
         request = HttpRequest("POST", "/v2/vectordb/collections/list", headers, b"{}", HERE)
         return (await asyncio.wait_for(front.respond(request), 5)).status

@@ -25,30 +25,30 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 
-from elanus.app.admin.store_migration import Say, is_whole
+from elanus.app.admin.store_migration import Say, is_intact
 from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.tasks import side_by_side
+from elanus.base.runtime.tasks import run_concurrently
 from elanus.meta.backup_manifest import (
     BACKUP_ENDING,
     BACKUPS_PREFIX,
-    Moment,
+    BackupManifest,
     backup_key,
     backup_name,
-    decode_moment,
+    decode_backup_manifest,
     parse_backup_key,
 )
 from elanus.model.segment import FileRef
 from elanus.model.timestamp import physical_ms
-from elanus.nodes.protocols.backup import PIECE_BYTES_MAX, Backups, PieceRequest
+from elanus.nodes.protocols.backup import CHUNK_BYTES_MAX, Backups, PieceRequest
 from elanus.objects import paths
 from elanus.objects.checksums import checksum
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 
 LARGE_BYTES: Final = 64 * MIB
 """Only one file above this size is held in memory at a time."""
-TOLD_EVERY_BYTES: Final = 256 * MIB
+PROGRESS_EVERY_BYTES: Final = 256 * MIB
 PRUNING_ENDING: Final = ".pruning"
 MARKER_STALE_S: Final = 60.0
 """A marker that is not replaced within this time belongs to a process that has died."""
@@ -68,7 +68,7 @@ class Backup:
     """A stored backup: its name and manifest."""
 
     name: str
-    moment: Moment
+    moment: BackupManifest
 
     @property
     def time(self) -> str:
@@ -92,8 +92,8 @@ async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, say: S
     try:
         download = _Download(runtime, server, taken.moment_id)
         data = b"".join(await download.fetched(taken.file))
-        moment = decode_moment(data, taken.file.key)
-        files = moment.files
+        point = decode_backup_manifest(data, taken.file.key)
+        files = point.files
 
         async def missing() -> list[FileRef]:
             await _wait_for_pruning(runtime, target, say)
@@ -102,9 +102,9 @@ async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, say: S
 
         new = await missing()
         size = sum(file.size_bytes for file in new)
-        say(f"{len(moment.collections)} collections; to copy: {len(new)} of {len(files)} files, {size // MIB} MiB")
+        say(f"{len(point.collections)} collections; to copy: {len(new)} of {len(files)} files, {size // MIB} MiB")
         await download.copy(new, target, say)
-        name = backup_name(moment, runtime.random.token())
+        name = backup_name(point, runtime.random.token())
         await target.put(backup_key(name), data)
         # A concurrent `--keep` may have deleted some of these files while no backup referenced them.
         await download.copy(await missing(), target, say)
@@ -112,7 +112,7 @@ async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, say: S
         with suppress(ElanusError):  # Otherwise it expires.
             await server.end_moment(taken.moment_id)
     whole = sum(file.size_bytes for file in files.values())
-    return BackupReport(Backup(name, moment), whole, len(new), size)
+    return BackupReport(Backup(name, point), whole, len(new), size)
 
 
 async def _wait_for_pruning(runtime: Runtime, target: ObjectStore, say: Say) -> None:
@@ -142,8 +142,8 @@ class _Download:
     async def fetched(self, file: FileRef) -> list[bytes]:
         """Download and verify a file, and return its chunks."""
         pieces: list[bytes] = []
-        for offset in range(0, file.size_bytes, PIECE_BYTES_MAX):
-            request = PieceRequest(moment_id=self._moment_id, key=file.key, offset=offset, length=PIECE_BYTES_MAX)
+        for offset in range(0, file.size_bytes, CHUNK_BYTES_MAX):
+            request = PieceRequest(moment_id=self._moment_id, key=file.key, offset=offset, length=CHUNK_BYTES_MAX)
             pieces.append(await self._server.read_piece(request))
         found = sum(map(len, pieces)), await self._runtime.compute.run_io(checksum, pieces)
         if found != (file.size_bytes, file.checksum):
@@ -158,10 +158,10 @@ class _Download:
             async with self._large if file.size_bytes > LARGE_BYTES else nullcontext():
                 await target.put(file.key, await self.fetched(file))
             before, self._copied_bytes = self._copied_bytes, self._copied_bytes + file.size_bytes
-            if before // TOLD_EVERY_BYTES != self._copied_bytes // TOLD_EVERY_BYTES:
+            if before // PROGRESS_EVERY_BYTES != self._copied_bytes // PROGRESS_EVERY_BYTES:
                 say(f"{self._copied_bytes // MIB} of {total // MIB} MiB")
 
-        await side_by_side([partial(bring, file) for file in files])
+        await run_concurrently([partial(bring, file) for file in files])
 
 
 # --- stored backups -------------------------------------------------------------------------------------------------
@@ -171,7 +171,7 @@ async def backups_in(source: ObjectStore) -> list[Backup]:
     backups = []
     for key in keys:
         with suppress(ObjectNotFoundError):  # pruned since it was listed
-            backups.append(Backup(parse_backup_key(key), decode_moment(await source.get(key), key)))
+            backups.append(Backup(parse_backup_key(key), decode_backup_manifest(await source.get(key), key)))
     return backups
 
 
@@ -180,7 +180,7 @@ async def backup_in(source: ObjectStore, name: str) -> Backup:
     keys = [key for key in await source.list(BACKUPS_PREFIX + name) if key.endswith(BACKUP_ENDING)]
     if not keys:
         raise BackupError(f"there is no backup {name}".strip() + ": `elanus backups PLACE` lists the available ones")
-    return Backup(parse_backup_key(keys[-1]), decode_moment(await source.get(keys[-1]), keys[-1]))
+    return Backup(parse_backup_key(keys[-1]), decode_backup_manifest(await source.get(keys[-1]), keys[-1]))
 
 
 async def verify(runtime: Runtime, source: ObjectStore, backup: Backup) -> list[str]:
@@ -188,10 +188,10 @@ async def verify(runtime: Runtime, source: ObjectStore, backup: Backup) -> list[
     damaged: list[str] = []
 
     async def look(file: FileRef) -> None:
-        if not await is_whole(runtime, source, file):
+        if not await is_intact(runtime, source, file):
             damaged.append(file.key)
 
-    await side_by_side([partial(look, file) for file in backup.moment.files.values()])
+    await run_concurrently([partial(look, file) for file in backup.moment.files.values()])
     return sorted(damaged)
 
 
@@ -217,7 +217,7 @@ async def keep_newest(target: ObjectStore, count: int, owner: str = "keep") -> i
             if await target.stat(previous) is None:
                 raise StorageError("deleting old backups stalled and was stopped; the next `--keep` finishes it")
             await target.delete(previous)
-            await side_by_side([partial(target.delete, key) for key in unnamed[start : start + DELETES_PER_MARKER]])
+            await run_concurrently([partial(target.delete, key) for key in unnamed[start : start + DELETES_PER_MARKER]])
     finally:
         await target.delete(marker)
     return len(backups) - len(kept)

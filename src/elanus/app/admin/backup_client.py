@@ -1,8 +1,8 @@
 """The HTTP client for a server's backup API (`wire.serving.backup_http`).
 
 A server is identified by its URI, or by its data directory, which is then served for the life of this process
-(`embedded`). Every call is idempotent, so calls are retried for up to `PATIENCE_S` across server restarts and broken
-connections.
+(`embedded`). Every call is idempotent, so calls are retried for up to `RETRY_DEADLINE_S` across server restarts and
+broken connections.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from urllib.parse import SplitResult, unquote, urlsplit
 import msgspec
 
 from elanus.app.embedded import address
-from elanus.base.errors import PASSING, Action, ElanusError, UnavailableError
+from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError, UnavailableError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.health import Condition
 from elanus.nodes.protocols.backup import (
-    KeptMoment,
     NewFile,
     NewPart,
     PieceRequest,
+    PinnedBackupPoint,
     Restoration,
     RestoreDraft,
     RestoreRequest,
@@ -36,7 +36,7 @@ from elanus.wire.serving.backup_http import PREFIX, REFUSED
 
 T = TypeVar("T")
 
-PATIENCE_S: Final = 60.0
+RETRY_DEADLINE_S: Final = 60.0
 PAUSE_S: Final = 0.2
 PAUSE_S_MAX: Final = 2.0
 SILENCE_S_MAX: Final = 900.0
@@ -89,22 +89,22 @@ def _host_and_port(url: SplitResult) -> tuple[str, int]:
         raise PlaceError(f"{url.geturl()}: {error}") from None
 
 
-class ServedBackups:
+class BackupClient:
     """Implements `nodes.protocols.backup.Backups` over HTTP."""
 
-    def __init__(self, runtime: Runtime, place: str, token: str, patience_s: float = PATIENCE_S) -> None:
+    def __init__(self, runtime: Runtime, place: str, token: str, patience_s: float = RETRY_DEADLINE_S) -> None:
         """`token` is `USER:PASSWORD`, or empty for a server without authentication."""
         self._runtime = runtime
         self._place = place
-        self._patience_s = patience_s
+        self._retry_deadline_s = patience_s
         self._connect = connector(place)
         self._idle: list[HTTPConnection] = []
         self._headers = {"content-type": "application/msgpack"}
         if token:
             self._headers["authorization"] = f"Basic {b64encode(token.encode()).decode()}"
 
-    async def take_moment(self) -> KeptMoment:
-        return await self._call("take_moment", None, KeptMoment)
+    async def take_moment(self) -> PinnedBackupPoint:
+        return await self._call("take_moment", None, PinnedBackupPoint)
 
     async def keep_moment(self, moment_id: int) -> None:
         await self._call("keep_moment", moment_id, type(None))
@@ -141,15 +141,16 @@ class ServedBackups:
 
     # --- calls ------------------------------------------------------------------------------------------------------
     async def _call(self, name: str, argument: Any, kind: type[T]) -> T:
-        """Make a call, retrying transient errors. Raises UnavailableError if no server responds for `PATIENCE_S`."""
+        """Make a call, retrying transient errors. Raises UnavailableError if no server responds for
+        `RETRY_DEADLINE_S`."""
         clock, body = self._runtime.clock, msgspec.msgpack.encode(argument)
         pauses = Backoff(self._runtime.random, PAUSE_S, PAUSE_S_MAX)
-        end_s = clock.monotonic_s() + self._patience_s
+        end_s = clock.monotonic_s() + self._retry_deadline_s
         while True:
             try:
                 return msgspec.msgpack.decode(await self._runtime.compute.run_io(self._ask, name, body), type=kind)
             except ElanusError as error:
-                if error.action not in PASSING or clock.monotonic_s() > end_s:
+                if error.action not in TRANSIENT_ACTIONS or clock.monotonic_s() > end_s:
                     raise
             await clock.sleep(pauses.next_s())
 

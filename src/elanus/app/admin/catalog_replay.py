@@ -44,7 +44,7 @@ R = TypeVar("R", bound=CatalogRecord)
 
 
 @dataclass
-class Draft:
+class CatalogDraft:
     """The keys and values of checkpoint `name`, with later changes applied.
 
     `lost` describes what is known to be missing, for display. `dropped_partitions` holds, by collection, the partitions
@@ -202,7 +202,7 @@ class Draft:
 
     def raise_bounds(self, now: int, names: Iterable[str]) -> None:
         """Raise the id and timestamp bounds above everything that was ever allocated."""
-        rights = (paths.right_of(paths.token_of(name) or "") for name in names)
+        rights = (paths.fencing_token_of(paths.token_of(name) or "") for name in names)
         leads = [
             right.number for right in rights if right is not None and right.committer is paths.Committer.COORDINATOR
         ]

@@ -16,21 +16,21 @@ from elanus.app.server.data_directory import META_NAME
 from elanus.app.server.store_marks import TORN_REASON, StoreMarks, torn_batches
 from elanus.base.errors import CorruptedError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.backup_manifest import decode_moment
+from elanus.meta.backup_manifest import decode_backup_manifest
 from elanus.meta.catalog import decode_snapshot, fetch, fetch_all, fetch_channel
 from elanus.meta.integrity import FileDamage, file_fault, find_damage, named_files
 from elanus.meta.manifests import Manifests
 from elanus.meta.records import (
+    BACKUP_POINTS,
     CLUSTER,
     COLLECTIONS,
     DATABASES,
-    MOMENTS,
     SHARDS,
+    BackupPointRecord,
     Cluster,
     Collection,
     CollectionState,
     Database,
-    MomentRecord,
     ShardPointer,
     decode,
 )
@@ -256,14 +256,16 @@ class _Checker:
                     self._add(Problem(ProblemKind.ROW_COUNT, key, reason, collection, pointer.vchannel))
 
     async def check_snapshots(self) -> None:
-        for stored in await fetch_all(self._meta, MomentRecord, MOMENTS):
+        for stored in await fetch_all(self._meta, BackupPointRecord, BACKUP_POINTS):
             file, snapshot = stored.record.file, stored.record.snapshot
             self.named_keys.add(file.key)
             if snapshot is None:
                 continue  # The backup point of an interrupted backup, which expires.
             files = [file]
             with suppress(CorruptedError, ObjectNotFoundError):
-                files += decode_moment(await read_verified(self._runtime, self._objects, file), file.key).files.values()
+                files += decode_backup_manifest(
+                    await read_verified(self._runtime, self._objects, file), file.key
+                ).files.values()
             for one in files:
                 if self._count(one) and (fault := await file_fault(self._runtime, self._objects, one)):
                     reason = f"snapshot {snapshot.name}: {fault}"

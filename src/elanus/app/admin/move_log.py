@@ -42,7 +42,7 @@ from elanus.app.server.process import Host
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.catalog import Stored, advance_replay, create_or_replace, fetch, run, write_snapshot
+from elanus.meta.catalog import StoredRecord, advance_replay, create_or_replace, fetch, run, write_catalog_checkpoint
 from elanus.meta.records import ID_BOUND, LOG, IdBound, LogRecord
 from elanus.meta.store import MetaStore
 from elanus.model.channel import Position
@@ -56,7 +56,7 @@ IN_FLIGHT_BATCHES: Final = 256
 
 
 @dataclass(frozen=True)
-class LogPlace:
+class LogLocation:
     """A WAL and its URL."""
 
     url: str
@@ -64,7 +64,7 @@ class LogPlace:
 
 
 @dataclass
-class Copied:
+class CopyDigest:
     """Counts and a digest of the records copied from a channel's WAL, or read back."""
 
     records: int = 0
@@ -79,13 +79,13 @@ class Copied:
         self._digest.update(len(data).to_bytes(8, "little"))
         self._digest.update(data)
 
-    def is_same(self, other: Copied) -> bool:
+    def is_same(self, other: CopyDigest) -> bool:
         """Return whether both saw the same records in the same order."""
         return self._digest.digest() == other._digest.digest()
 
 
 @dataclass(frozen=True)
-class LogMoved:
+class LogMoveReport:
     """What this run moved; all zero if everything had been moved before."""
 
     channels: int
@@ -93,13 +93,13 @@ class LogMoved:
     bytes: int
 
 
-async def move_log(settings: Settings, environment: Mapping[str, str], target_url: str, say: Say) -> LogMoved:
+async def move_log(settings: Settings, environment: Mapping[str, str], target_url: str, say: Say) -> LogMoveReport:
     """Move the WAL from `cluster.wal` to `target_url`. Raises TransferError or StoreUrlError, among others."""
     host, cluster = Host(settings), settings.cluster
     try:
         objects = await open_objects(host.runtime, cluster.store, environment)
         source, target = (
-            LogPlace(url, open_log(host.runtime, url, objects, environment)) for url in (cluster.wal, target_url)
+            LogLocation(url, open_log(host.runtime, url, objects, environment)) for url in (cluster.wal, target_url)
         )
         meta = await open_meta(host.runtime, cluster.meta, environment)
         try:
@@ -111,8 +111,8 @@ async def move_log(settings: Settings, environment: Mapping[str, str], target_ur
 
 
 async def move_channels(
-    runtime: Runtime, meta: MetaStore, objects: ObjectStore, places: tuple[LogPlace, LogPlace], say: Say
-) -> LogMoved:
+    runtime: Runtime, meta: MetaStore, objects: ObjectStore, places: tuple[LogLocation, LogLocation], say: Say
+) -> LogMoveReport:
     """Move every channel's WAL from the first location to the second."""
     source, target = places
     if source.url == target.url:
@@ -122,22 +122,22 @@ async def move_channels(
     if not names:
         raise TransferError("the cluster has no log yet: start it with the one that you want")
     await _write_snapshot(runtime, meta, objects)  # DDL records are not copied to the new WAL.
-    moving = _Moving(meta, source, target, names)
+    moving = _LogMigration(meta, source, target, names)
     await moving.agree()
     moved = [await moving.move(name, say) for name in names if moving.is_due(name)]
     await _write_snapshot(runtime, meta, objects)
-    return LogMoved(len(moved), sum(one.records for one in moved), sum(one.bytes for one in moved))
+    return LogMoveReport(len(moved), sum(one.records for one in moved), sum(one.bytes for one in moved))
 
 
-class _Moving:
+class _LogMigration:
     """The state of a running WAL migration."""
 
-    def __init__(self, meta: MetaStore, source: LogPlace, target: LogPlace, names: list[str]) -> None:
+    def __init__(self, meta: MetaStore, source: LogLocation, target: LogLocation, names: list[str]) -> None:
         self._meta = meta
         self._source = source
         self._target = target
         self._names = names
-        self._stored: Stored[LogRecord] | None = None
+        self._stored: StoredRecord[LogRecord] | None = None
 
     @property
     def _record(self) -> LogRecord:
@@ -170,7 +170,7 @@ class _Moving:
         await run(self._meta, create_or_replace(self._stored, record))
         self._stored = await fetch(self._meta, LogRecord, LOG)
 
-    async def move(self, name: str, say: Say) -> Copied:
+    async def move(self, name: str, say: Say) -> CopyDigest:
         """Move one channel's WAL. Raises FencedError if the cluster was started meanwhile."""
         meta, source, target = self._meta, self._source.log, self._target.log
         channel, confirm = await take_term(meta, name)
@@ -184,7 +184,7 @@ class _Moving:
         channel, confirm = await take_term(meta, name)
         new = await target.open(name, channel.owner.record.term, begins, confirm)
         copied = await _copy(source.read(name, replay_from.position), await covered_positions(meta), new)
-        read = Copied()
+        read = CopyDigest()
         async for _, data in target.read(name, begins):
             read.add(data)
         if not read.is_same(copied):
@@ -208,9 +208,9 @@ class _Moving:
 
 async def _copy(
     records: AsyncIterator[tuple[Position, memoryview]], covered: Mapping[str, Position], writer: LogWriter
-) -> Copied:
+) -> CopyDigest:
     """Append the records that no manifest covers, batch by batch."""
-    copied = Copied()
+    copied = CopyDigest()
     waiting: list[list[memoryview]] = []
     waiting_bytes = 0
     async with aclosing(_batches(records, covered, copied)) as batches:
@@ -225,7 +225,7 @@ async def _copy(
 
 
 async def _batches(
-    records: AsyncIterator[tuple[Position, memoryview]], covered: Mapping[str, Position], copied: Copied
+    records: AsyncIterator[tuple[Position, memoryview]], covered: Mapping[str, Position], copied: CopyDigest
 ) -> AsyncGenerator[list[memoryview], None]:
     """Yield the records that their shard's manifest does not cover, in their original batches.
 
@@ -254,4 +254,4 @@ async def _write_snapshot(runtime: Runtime, meta: MetaStore, objects: ObjectStor
     stored = await fetch(meta, IdBound, ID_BOUND)
     number = 0 if stored is None else stored.record.value
     await run(meta, create_or_replace(stored, IdBound(value=number + 1)))
-    await write_snapshot(runtime, meta, objects, number)
+    await write_catalog_checkpoint(runtime, meta, objects, number)

@@ -19,9 +19,9 @@ from elanus.app.config.store_urls import open_log, open_meta, open_objects
 from elanus.app.server.data_directory import META_NAME, check_folder, take_folder
 from elanus.app.server.process import Host
 from elanus.app.server.standalone import Standalone
-from elanus.base.process.directory_lock import FolderLock
+from elanus.base.process.directory_lock import DirectoryLock
 from elanus.meta.catalog import fetch, fetch_all
-from elanus.meta.records import PROMOTED, SHARDS, Promoted, ShardPointer
+from elanus.meta.records import PROMOTED, SHARDS, PromotionRecord, ShardPointer
 from elanus.meta.sqlite import open_sqlite
 from elanus.objects.posix import open_posix
 from elanus.wal.local.log import FileLog
@@ -31,7 +31,7 @@ POLL_S: Final = 0.05
 
 async def promote(settings: Settings, environment: Mapping[str, str], say: Say) -> TransferReport:
     """Move `storage.data` to `cluster.meta` and `cluster.store`. Raises InUseError or TransferError, among others."""
-    folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served
+    folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - no request is being served
     check_folder(folder)
     if not os.path.exists(f"{folder}/{META_NAME}"):  # noqa: ASYNC240
         raise TransferError(f"{folder} holds no store")
@@ -43,7 +43,7 @@ async def promote(settings: Settings, environment: Mapping[str, str], say: Say) 
 
 async def demote(settings: Settings, environment: Mapping[str, str], say: Say) -> TransferReport:
     """Move the stopped cluster at `cluster.meta` and `cluster.store` to the directory `storage.data`."""
-    folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served
+    folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - no request is being served
     return await _move(settings, folder, environment, say, up=False)
 
 
@@ -68,7 +68,7 @@ async def _move(
         lock.release()
 
 
-async def _local(host: Host, folder: str, lock: FolderLock) -> Stores:
+async def _local(host: Host, folder: str, lock: DirectoryLock) -> Stores:
     runtime = host.runtime
     meta = await open_sqlite(runtime, f"{folder}/{META_NAME}")
     objects = await open_posix(runtime, f"{folder}/objects", partial(host.on_failure, "object store"))
@@ -78,10 +78,10 @@ async def _local(host: Host, folder: str, lock: FolderLock) -> Stores:
 async def _was_moved(settings: Settings, folder: str) -> bool:
     """Return whether an earlier promotion has already marked the directory as moved."""
     host = Host(settings)
-    lock = FolderLock.acquire(folder)
+    lock = DirectoryLock.acquire(folder)
     try:
         meta = await open_sqlite(host.runtime, f"{folder}/{META_NAME}")
-        moved = await fetch(meta, Promoted, PROMOTED)
+        moved = await fetch(meta, PromotionRecord, PROMOTED)
         await meta.close()
         return moved is not None
     finally:

@@ -28,7 +28,7 @@ from typing import Final
 
 import msgspec
 
-from elanus.app.admin.catalog_replay import Draft
+from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.store_migration import Say, TransferError, write_catalog
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_log, open_meta, open_objects, same_log
@@ -68,7 +68,7 @@ TERMS_TRIED_MAX: Final = 64
 
 
 @dataclass(frozen=True)
-class Rebuilt:
+class RebuildReport:
     """The result of a rebuild. `lost` describes what is known to be missing, for display."""
 
     cluster_id: str
@@ -78,7 +78,7 @@ class Rebuilt:
     lost: tuple[str, ...]
 
 
-async def rebuild(settings: Settings, environment: Mapping[str, str], say: Say) -> Rebuilt:
+async def rebuild(settings: Settings, environment: Mapping[str, str], say: Say) -> RebuildReport:
     """Rebuild `cluster.meta` from `cluster.store`. Raises TransferError, or CorruptedError naming what is damaged."""
     host, cluster = Host(settings), settings.cluster
     try:
@@ -95,13 +95,13 @@ async def rebuild(settings: Settings, environment: Mapping[str, str], say: Say) 
 
 async def rebuild_meta(
     runtime: Runtime, meta: MetaStore, objects: ObjectStore, log: SharedLog, say: Say, *, log_url: str = ""
-) -> Rebuilt:
+) -> RebuildReport:
     """Rebuild `meta` from the object store and the WAL. `log_url` is checked against the checkpoint."""
     await _check_lost(meta)
     name, values = await newest_snapshot(objects)
     say(f"catalog as of {name}")
     old = Cluster(cluster_id="") if CLUSTER not in values else decode(Cluster, values[CLUSTER], name)
-    draft = Draft({key: value for key, value in values.items() if key not in (CLUSTER, ELECTION)}, name)
+    draft = CatalogDraft({key: value for key, value in values.items() if key not in (CLUSTER, ELECTION)}, name)
     kept = draft.get(LogRecord, LOG)
     if kept is not None and log_url and not same_log(kept.url, log_url):
         raise TransferError(f"the cluster's log was on {kept.url}, not on {log_url}: pass it with --wal")
@@ -115,7 +115,7 @@ async def rebuild_meta(
     draft.raise_bounds(compose(runtime.clock.now_ms()), names)
     cluster_id = await _new_id(runtime, objects, old.cluster_id)
     await write_catalog(meta, objects, draft.values, cluster_id)
-    return Rebuilt(cluster_id, name, shards, draft.records, tuple(draft.lost))
+    return RebuildReport(cluster_id, name, shards, draft.records, tuple(draft.lost))
 
 
 async def _check_lost(meta: MetaStore) -> None:
@@ -150,7 +150,7 @@ async def _new_id(runtime: Runtime, objects: ObjectStore, old_id: str) -> str:
 
 
 # --- the WAL --------------------------------------------------------------------------------------------------------
-async def _read_log(log: SharedLog, pchannel: str, draft: Draft) -> None:
+async def _read_log(log: SharedLog, pchannel: str, draft: CatalogDraft) -> None:
     """Fence and read a channel's WAL, adding its records, term and replay position to the draft."""
     known = draft.get(ReplayFrom, replay_key(pchannel)) or ReplayFrom(name=pchannel)
     term, begins = await log.extent(pchannel)
@@ -177,7 +177,7 @@ async def _confirmed() -> None:
 
 
 # --- the shards -----------------------------------------------------------------------------------------------------
-async def _place_shards(runtime: Runtime, objects: ObjectStore, names: Sequence[str], draft: Draft) -> int:
+async def _place_shards(runtime: Runtime, objects: ObjectStore, names: Sequence[str], draft: CatalogDraft) -> int:
     """Add a manifest pointer for each shard and return their count. Raises CorruptedError."""
     there = set(names)
     candidates: dict[str, dict[int, list[str]]] = {}
@@ -233,7 +233,7 @@ def newest_first(manifest: Manifest) -> tuple[int, int, Position, str]:
 
 
 async def _write_without(
-    runtime: Runtime, objects: ObjectStore, manifest: Manifest, partition_ids: set[int], draft: Draft
+    runtime: Runtime, objects: ObjectStore, manifest: Manifest, partition_ids: set[int], draft: CatalogDraft
 ) -> tuple[Manifest, FileRef]:
     """Write a successor manifest without these partitions, whose drop was logged but whose manifest may be missing."""
     channel = draft.get(Pchannel, owner_key(pchannel_of(manifest.vchannel)))

@@ -13,7 +13,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from elanus.app.admin.catalog_replay import Draft
+from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.check import Problem, ProblemKind, StoppedStore
 from elanus.app.admin.rebuild import newest_snapshot, rebuild_meta
 from elanus.app.admin.repair_shard import plan_shard
@@ -59,7 +59,7 @@ async def _plan_rebuild(store: StoppedStore) -> Step:
     """Plan a new `meta.db`. Raises CorruptedError if what it is made from is damaged too."""
     checkpoints = await store.objects.list(paths.CATALOG_PREFIX)
     key, values = await newest_snapshot(store.objects)
-    draft = Draft(values, key)
+    draft = CatalogDraft(values, key)
     keys = await store.objects.list(paths.COLLECTIONS_PREFIX)
     for pchannel in draft.pchannels():
         channel = ChannelFiles(store.runtime.files, f"{store.folder}/wal", pchannel)
@@ -82,7 +82,7 @@ async def _plan_rebuild(store: StoppedStore) -> Step:
 
 def _owner_term(key: str) -> int:
     """Return the term of the channel owner that wrote an object; 0 if no owner did."""
-    right = paths.right_of(paths.token_of(key) or "")
+    right = paths.fencing_token_of(paths.token_of(key) or "")
     return right.number if right is not None and right.committer is paths.Committer.OWNER else 0
 
 

@@ -20,12 +20,12 @@ from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.backup_manifest import CollectionMoment, Moment
+from elanus.meta.backup_manifest import BackupManifest, CollectionBackupManifest
 from elanus.meta.records import Database
 from elanus.model.segment import FileRef
-from elanus.nodes.backup.restore_plan import Moving, Name, ids_of, renamed
+from elanus.nodes.backup.restore_plan import CollectionRelocator, Name, count_needed_ids, renamed
 from elanus.nodes.protocols.backup import (
-    PIECE_BYTES_MAX,
+    CHUNK_BYTES_MAX,
     Backups,
     NewCollection,
     NewFile,
@@ -36,11 +36,11 @@ from elanus.nodes.protocols.backup import (
 from elanus.objects.checksums import checksum, read_verified
 from elanus.objects.store import Content, ObjectStore, buffers
 
-TOLD_EVERY_BYTES: Final = 256 * MIB
+PROGRESS_EVERY_BYTES: Final = 256 * MIB
 
 
 @dataclass(frozen=True)
-class Wanted:
+class RestoreSelection:
     """The part of a backup to restore. `names` maps collections and `databases` maps whole databases to their new
     names; if both are empty, everything is restored. `access`: also restore users, roles and grants."""
 
@@ -48,7 +48,7 @@ class Wanted:
     access: bool = False
     databases: Mapping[str, str] = field(default_factory=dict)
 
-    def chosen(self, backup: Backup) -> tuple[CollectionMoment, ...]:
+    def chosen(self, backup: Backup) -> tuple[CollectionBackupManifest, ...]:
         """Return the collections under their new names. Raises BackupError if the backup lacks one that is named.
 
         Aliases move with a whole database, but not with a collection that is renamed by itself.
@@ -80,30 +80,30 @@ class Wanted:
 
 
 async def restore(
-    runtime: Runtime, source: ObjectStore, server: Backups, backup: Backup, wanted: Wanted, say: Say
-) -> tuple[CollectionMoment, ...]:
+    runtime: Runtime, source: ObjectStore, server: Backups, backup: Backup, wanted: RestoreSelection, say: Say
+) -> tuple[CollectionBackupManifest, ...]:
     """Restore the selection and return the restored collections.
 
     Raises CorruptedError for a damaged file. After any error, nothing was restored.
     """
-    moment = backup.moment
+    point = backup.moment
     collections = wanted.chosen(backup)
     request = RestoreRequest(
         collections=tuple(
             NewCollection(database=one.database, name=one.collection.name, shard_count=len(one.collection.vchannels))
             for one in collections
         ),
-        id_count=sum(map(ids_of, collections)),
+        id_count=sum(map(count_needed_ids, collections)),
     )
     draft = await server.begin_restore(request)
     try:
         upload = _Upload(runtime, source, server, draft.restore_id, say)
-        moved = await Moving(runtime, upload, draft, moment.timestamp).all(collections)
-        made = Moment(
-            timestamp=moment.timestamp,
+        moved = await CollectionRelocator(runtime, upload, draft, point.timestamp).all(collections)
+        made = BackupManifest(
+            timestamp=point.timestamp,
             databases=wanted.renamed_databases(backup),
             collections=moved,
-            access=moment.access if wanted.access else None,
+            access=point.access if wanted.access else None,
         )
         await server.finish_restore(Restoration(restore_id=draft.restore_id, moment=made))
     except BaseException:
@@ -114,7 +114,7 @@ async def restore(
 
 
 class _Upload:
-    """Uploads a backup's files to a server. Implements `segment.restore.Carrier`."""
+    """Uploads a backup's files to a server. Implements `segment.restore.FileCopier`."""
 
     def __init__(self, runtime: Runtime, source: ObjectStore, server: Backups, restore_id: int, say: Say) -> None:
         self._runtime = runtime
@@ -130,17 +130,17 @@ class _Upload:
     async def write(self, key: str, data: Content) -> FileRef:
         whole = b"".join(buffers(data))
         file = FileRef(key, len(whole), await self._runtime.compute.run_io(checksum, whole))
-        pieces = [whole[at : at + PIECE_BYTES_MAX] for at in range(0, len(whole), PIECE_BYTES_MAX)]
+        pieces = [whole[at : at + CHUNK_BYTES_MAX] for at in range(0, len(whole), CHUNK_BYTES_MAX)]
         parts = [await self._part(piece) for piece in pieces[:-1]]
         return await self._file(file, parts, pieces[-1])
 
     async def copy(self, file: FileRef, key: str) -> FileRef:
         parts: list[str] = []
         state, data = 0, b""
-        for offset in range(0, file.size_bytes, PIECE_BYTES_MAX):
+        for offset in range(0, file.size_bytes, CHUNK_BYTES_MAX):
             if data:
                 parts.append(await self._part(data))
-            data = await self._source.get_range(file.key, offset, PIECE_BYTES_MAX)
+            data = await self._source.get_range(file.key, offset, CHUNK_BYTES_MAX)
             state = await self._runtime.compute.run_io(crc32, data, state)
         if state != file.checksum:
             raise CorruptedError(f"{file.key} of the backup is damaged")
@@ -153,6 +153,6 @@ class _Upload:
         request = NewFile(restore_id=self._restore_id, file=file, parts=tuple(parts), data=data)
         await self._server.write_file(request)
         before, self._sent_bytes = self._sent_bytes, self._sent_bytes + file.size_bytes
-        if before // TOLD_EVERY_BYTES != self._sent_bytes // TOLD_EVERY_BYTES:
+        if before // PROGRESS_EVERY_BYTES != self._sent_bytes // PROGRESS_EVERY_BYTES:
             self._say(f"{self._sent_bytes // MIB} MiB sent")
         return file

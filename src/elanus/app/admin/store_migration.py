@@ -46,7 +46,7 @@ from elanus.meta.records import (
     Intent,
     LogRecord,
     Pchannel,
-    Promoted,
+    PromotionRecord,
     ReplayFrom,
     ShardPointer,
     TimestampBound,
@@ -213,7 +213,7 @@ async def _named_files(runtime: Runtime, source: Stores) -> list[FileRef]:
 
 async def _close_source(source: Stores, target: str, cluster_id: str) -> None:
     """Mark the source as moved, so that it can never start again."""
-    record = Promoted(target=target, cluster_id=cluster_id)
+    record = PromotionRecord(target=target, cluster_id=cluster_id)
     await source.meta.transact((), (Put(record.key, encode(record)),))
 
 
@@ -250,15 +250,15 @@ async def _copy_all(runtime: Runtime, source: Stores, target: Stores, files: Seq
 
 async def _copy(runtime: Runtime, source: ObjectStore, target: ObjectStore, file: FileRef) -> bool:
     """Copy and verify a file unless it is intact already. Return whether it was copied. Raises CorruptedError."""
-    if await is_whole(runtime, target, file):
+    if await is_intact(runtime, target, file):
         return False
     await target.put(file.key, await map_verified(runtime, source, file))
-    if not await is_whole(runtime, target, file):
+    if not await is_intact(runtime, target, file):
         raise CorruptedError(f"{file.key} does not read back as it was written")
     return True
 
 
-async def is_whole(runtime: Runtime, store: ObjectStore, file: FileRef) -> bool:
+async def is_intact(runtime: Runtime, store: ObjectStore, file: FileRef) -> bool:
     """Return whether the object exists with the expected size and checksum."""
     info = await store.stat(file.key)
     if info is None or info.size_bytes != file.size_bytes:

@@ -11,8 +11,8 @@ from typing import TypeVar
 from urllib.parse import urlsplit
 
 from elanus.app.admin.backup import Backup, BackupError, back_up, backup_in, backups_in, keep_newest, verify
-from elanus.app.admin.backup_client import ServedBackups
-from elanus.app.admin.restore import Wanted, restore
+from elanus.app.admin.backup_client import BackupClient
+from elanus.app.admin.restore import RestoreSelection, restore
 from elanus.app.config.object_store_urls import open_place
 from elanus.app.config.settings import Settings
 from elanus.app.server.data_directory import META_NAME
@@ -33,7 +33,7 @@ def make_backup(given: argparse.Namespace) -> None:
 
     async def run(runtime: Runtime) -> str:
         target = await _open(runtime, given.place, writes=True)
-        server = ServedBackups(runtime, given.server, given.token)
+        server = BackupClient(runtime, given.server, given.token)
         try:
             made = await back_up(runtime, server, target, _say)
         finally:
@@ -78,10 +78,15 @@ def restore_backup(given: argparse.Namespace) -> None:
     async def run(runtime: Runtime) -> str:
         source = await _open(runtime, given.place, writes=False)
         backup = await backup_in(source, given.backup)
-        server = ServedBackups(runtime, given.server, given.token)
+        server = BackupClient(runtime, given.server, given.token)
         try:
             made = await restore(
-                runtime, source, server, backup, Wanted(dict(given.names), given.access, dict(given.databases)), _say
+                runtime,
+                source,
+                server,
+                backup,
+                RestoreSelection(dict(given.names), given.access, dict(given.databases)),
+                _say,
             )
         finally:
             server.close()
@@ -107,7 +112,7 @@ async def _open(runtime: Runtime, place: str, *, writes: bool) -> ObjectStore:
     parts = urlsplit(place)
     if "://" in place and parts.scheme != "file":
         return await open_place(runtime, os.environ, place, writes=writes)
-    folder = os.path.abspath(parts.path if parts.scheme == "file" else place)  # noqa: ASYNC240 - nobody is served
+    folder = os.path.abspath(parts.path if parts.scheme == "file" else place)  # noqa: ASYNC240 - no request is being served
     return await open_posix(runtime, folder) if writes else PosixObjectStore(runtime, folder)
 
 

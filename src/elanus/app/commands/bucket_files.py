@@ -36,7 +36,7 @@ def is_in_bucket(path: str) -> bool:
 
 
 @contextmanager
-def brought(paths: Sequence[str]) -> Iterator[Mapping[str, str]]:
+def downloaded(paths: Sequence[str]) -> Iterator[Mapping[str, str]]:
     """Yield each file's local path, downloading those in buckets for the duration of the block. Raises ElanusError."""
     with TemporaryDirectory(prefix="elanus-") as folder:
         found = {path: path for path in paths}
@@ -50,7 +50,7 @@ def brought(paths: Sequence[str]) -> Iterator[Mapping[str, str]]:
 
 
 @contextmanager
-def sent(path: str) -> Iterator[str]:
+def uploaded(path: str) -> Iterator[str]:
     """Yield a local path to write to. For a bucket URL, upload the file if the block succeeds.
 
     If the upload fails, the local file is kept and ElanusError is raised.

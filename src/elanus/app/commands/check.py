@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from elanus.app.admin.backup_client import ServedBackups
+from elanus.app.admin.backup_client import BackupClient
 from elanus.app.admin.check import CheckReport, ProblemKind, StoppedStore, check_server, check_store, inspected
 from elanus.app.admin.repair import plan_repair
 from elanus.app.admin.repair_steps import Step, Workspace
@@ -26,7 +26,7 @@ from elanus.app.server.data_directory import META_NAME
 from elanus.app.server.process import Host
 from elanus.base.errors import CorruptedError, InUseError
 from elanus.base.limits import MIB
-from elanus.base.process.directory_lock import FolderLock
+from elanus.base.process.directory_lock import DirectoryLock
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.records import NODES
 from elanus.meta.store import MetaStore
@@ -62,7 +62,7 @@ def run_status(given: argparse.Namespace) -> None:
         raise SettingsError(f"{given.server} is neither a server's URL (http://HOST:PORT) nor a data directory")
 
     async def ask(runtime: Runtime) -> str:
-        with closing(ServedBackups(runtime, given.server, given.token, CONNECT_S_MAX)) as server:
+        with closing(BackupClient(runtime, given.server, given.token, CONNECT_S_MAX)) as server:
             conditions = await server.conditions()
         state = "degraded" if conditions else "ready"
         if given.json:
@@ -77,7 +77,7 @@ def run_check(given: argparse.Namespace) -> None:
 
     async def check(runtime: Runtime) -> CheckReport:
         if given.store.startswith(SERVER_SCHEMES):
-            with closing(ServedBackups(runtime, given.store, given.token, CONNECT_S_MAX)) as server:
+            with closing(BackupClient(runtime, given.store, given.token, CONNECT_S_MAX)) as server:
                 return await check_server(server, _show_progress)
         async with _take(runtime, given) as target, target.inspect() as store:
             return await check_store(store, _show_progress)
@@ -103,7 +103,7 @@ def run_repair(given: argparse.Namespace) -> None:
 
 
 async def _repair(target: _Target, backups: Sequence[ObjectStore], given: argparse.Namespace) -> None:
-    root = Path(os.path.abspath(given.save_to or Path(target.folder, "repaired")))  # noqa: ASYNC240 - nobody is served
+    root = Path(os.path.abspath(given.save_to or Path(target.folder, "repaired")))  # noqa: ASYNC240 - no request is being served
     saved = root / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
     workspace = Workspace(target.runtime, target.objects, saved, _say, target.folder, target.shared_meta)
     # Other damage shows only once the metadata is rebuilt, so there may be a second round.
@@ -157,11 +157,11 @@ async def _take(runtime: Runtime, given: argparse.Namespace) -> AsyncIterator[_T
         finally:
             await meta.close()
         return
-    folder = os.path.abspath(given.store)  # noqa: ASYNC240 - nobody is served
+    folder = os.path.abspath(given.store)  # noqa: ASYNC240 - no request is being served
     if not any(runtime.files.exists(f"{folder}/{name}") for name in (META_NAME, "objects")):
         raise SettingsError(f"{given.store} holds no store: name a data directory, or add --meta for a cluster")
     try:
-        lock = FolderLock.acquire(folder)
+        lock = DirectoryLock.acquire(folder)
     except InUseError as error:
         raise InUseError(f"{error.message} (`elanus check` also takes the URL of a running server)") from error
     try:
@@ -171,7 +171,7 @@ async def _take(runtime: Runtime, given: argparse.Namespace) -> AsyncIterator[_T
 
 
 async def _open_backup(runtime: Runtime, place: str) -> ObjectStore:
-    url = place if "://" in place else f"file://{os.path.abspath(place)}"  # noqa: ASYNC240 - nobody is served
+    url = place if "://" in place else f"file://{os.path.abspath(place)}"  # noqa: ASYNC240 - no request is being served
     if url.startswith("file://"):
         return PosixObjectStore(runtime, url.removeprefix("file://"))
     return await open_place(runtime, os.environ, url, writes=False)

@@ -16,11 +16,11 @@ from elanus.app.distributed.member import ROLE_NAMES
 from elanus.app.distributed.process import tls_of
 from elanus.app.distributed.run import run_role
 from elanus.app.prefork.launch import process_count
-from elanus.app.server.access import lets_everybody_in
+from elanus.app.server.access import is_unauthenticated
 from elanus.app.server.serve import warn_of_open_port
 from elanus.base.runtime.system import real_runtime
 
-TOLD_EACH = ("--meta", "--store", "--port", "--processes")
+PER_PROCESS_FLAGS = ("--meta", "--store", "--port", "--processes")
 """Options of `up` that the supervisor sets per process. All others are passed on unchanged."""
 
 
@@ -30,7 +30,7 @@ def run(given: argparse.Namespace) -> None:
     # gRPC would log every connection that a peer's crash breaks; the roles log the consequences anyway.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     if given.role == "proxy":
-        warn_of_open_port(chosen.server.host, is_guarded=not lets_everybody_in(chosen))
+        warn_of_open_port(chosen.server.host, is_guarded=not is_unauthenticated(chosen))
     complaints = sys.stdout if given.supervised else None
     run_role(given.role, chosen, ends_with_input=given.until_eof or given.supervised, complaints=complaints)
 
@@ -39,14 +39,14 @@ def up(given: argparse.Namespace) -> None:
     """Run `elanus up`."""
     chosen = flags.load(given)
     folder = Path(given.folder).absolute()
-    passed = [one for one in flags.given_flags(given).items() if one[0] not in TOLD_EACH]
+    passed = [one for one in flags.given_flags(given).items() if one[0] not in PER_PROCESS_FLAGS]
     passed += [("--set", f"{name}={value}") for name, value in given.assignments]
     passed += [("--config", str(Path(given.config).absolute()))] if given.config else []
     counts = {role: getattr(given, role) for role in ROLE_NAMES}
     if min(counts.values()) < 0 or not all(counts[role] for role in ("coordinator", "streaming", "query", "proxy")):
         raise SettingsError("a cluster needs at least one coordinator, streaming node, query node and proxy")
     store = chosen.cluster.store or f"file://{folder}/objects"
-    asyncio.run(_check_ways(chosen.cluster, store))
+    asyncio.run(_check_connections(chosen.cluster, store))
     port, processes = chosen.server.port, process_count(chosen)
     if not chosen.server.processes:
         processes = max(1, processes // counts["proxy"])  # Share the cores among the proxies.
@@ -56,7 +56,7 @@ def up(given: argparse.Namespace) -> None:
     asyncio.run(supervisor.supervise(plan, _say))
 
 
-async def _check_ways(cluster: ClusterSettings, store: str) -> None:
+async def _check_connections(cluster: ClusterSettings, store: str) -> None:
     """Fail early, without contacting anything, on invalid certificates or an invalid store URL, option or library.
 
     Raises SettingsError, StoreUrlError or StoreRefusesError.

@@ -13,7 +13,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.etcd_client import Options
-from elanus.meta.etcd_maintenance import EtcdStatus, EtcdUpkeep, unsafe
+from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, EtcdStatus, unsafe_version_message
 
 WARN_SHARE: Final = 0.75
 """Warn above this share of the quota."""
@@ -52,7 +52,7 @@ async def ask_members(
 
 
 async def _status(runtime: Runtime, options: Options, address: str) -> EtcdStatus:
-    async with EtcdUpkeep(runtime, msgspec.structs.replace(options, endpoints=(address,))) as upkeep:
+    async with EtcdMaintenanceClient(runtime, msgspec.structs.replace(options, endpoints=(address,))) as upkeep:
         return await upkeep.status()
 
 
@@ -74,7 +74,7 @@ def _warning(address: str, status: EtcdStatus, quota_bytes: int) -> str:
     if status.alarms and not is_full:
         return f"etcd at {address} reports {', '.join(alarm.strip() for alarm in status.alarms)}"
     if not is_full and status.size_bytes < WARN_SHARE * quota_bytes:
-        told = unsafe(status.version)
+        told = unsafe_version_message(status.version)
         return told and f"{address}: {told}"
     size, quota = f"{status.size_bytes / MIB:.0f} MiB", f"{quota_bytes / MIB:.0f} MiB"
     defragment = f"`etcdctl --endpoints={address} defrag`, one member at a time, as each is unavailable meanwhile"

@@ -8,9 +8,9 @@ import os
 import sys
 from collections.abc import Awaitable, Callable, Mapping
 
-from elanus.app.admin.move_log import LogMoved, move_log
+from elanus.app.admin.move_log import LogMoveReport, move_log
 from elanus.app.admin.promote import demote, promote
-from elanus.app.admin.rebuild import Rebuilt, rebuild
+from elanus.app.admin.rebuild import RebuildReport, rebuild
 from elanus.app.admin.store_migration import Say, TransferReport
 from elanus.app.commands import flags
 from elanus.app.config.settings import Settings
@@ -27,7 +27,7 @@ def _say(text: str) -> None:
 def run_rebuild(given: argparse.Namespace) -> None:
     """Run `elanus rebuild`."""
 
-    async def run() -> Rebuilt:
+    async def run() -> RebuildReport:
         return await rebuild(flags.load(given, NEEDED), os.environ, _say)
 
     made = asyncio.run(run())
@@ -42,7 +42,7 @@ def run_move_log(given: argparse.Namespace) -> None:
     """Run `elanus move-log`."""
     chosen = flags.load(given, NEEDED, **{"cluster.wal": given.source})
 
-    async def run() -> LogMoved:
+    async def run() -> LogMoveReport:
         return await move_log(chosen, os.environ, given.target, _say)
 
     moved = asyncio.run(run())

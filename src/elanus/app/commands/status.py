@@ -109,7 +109,7 @@ async def read(settings: Settings) -> ClusterReport:
                 raise CorruptedError(f"no cluster has ever been started on {settings.cluster.meta}")
             link = link_of(settings.cluster, cluster.record.cluster_id)
             transport = StreamTransport(link, runtime, report=lambda error: None, observe=lambda *call: None)
-            report = await _Asker(runtime, meta, transport).report(cluster.record.cluster_id)
+            report = await _StatusCollector(runtime, meta, transport).report(cluster.record.cluster_id)
             chosen = settings.cluster
             report.warnings = warnings(report.nodes, runtime.clock.now_ms())
             report.etcd = await ask_members(runtime, chosen.meta, os.environ, chosen.meta_quota_bytes, ASK_S_MAX)
@@ -121,7 +121,7 @@ async def read(settings: Settings) -> ClusterReport:
         runtime.close()
 
 
-class _Asker:
+class _StatusCollector:
     """Queries all nodes concurrently, waiting at most `ASK_S_MAX` for each."""
 
     def __init__(self, runtime: Runtime, meta: MetaStore, transport: Transport) -> None:

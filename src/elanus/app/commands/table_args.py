@@ -52,7 +52,7 @@ def add(commands: Any) -> None:
     command.add_argument("--dates", choices=("day-first", "month-first"), help="how 01/02/2024 is meant")
     _add_token(command)
     command.add_argument("--from-token", metavar="USER:PASSWORD", default="", help="credentials for the source server")
-    command.set_defaults(action=lambda given: import_module(_WORK).take_in(given))
+    command.set_defaults(action=lambda given: import_module(_WORK).import_files(given))
     command = commands.add_parser("export", help="export a collection to a file", description=EXPORT)
     command.add_argument("collection", metavar="NAME", help="the collection")
     command.add_argument(

@@ -18,26 +18,26 @@ from urllib.parse import urlsplit
 
 import pyarrow as pa
 
-from elanus.app.commands.bucket_files import brought, is_in_bucket, sent
+from elanus.app.commands.bucket_files import downloaded, is_in_bucket, uploaded
 from elanus.app.embedded import connect, store_directory
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
 from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.copying import copy_collection
 from elanus.exchange.exporting import export
-from elanus.exchange.file_readers import Choices, TableSource, open_source
+from elanus.exchange.file_readers import TableSource, TextFileOptions, open_source
 from elanus.exchange.importing import BadRowsError, fill, fitted_batches, has_later_types, make_collection
 from elanus.exchange.proposal import (
     FAULTS_SHOWN,
     Proposal,
-    Surveyed,
+    SurveyResult,
     TextColumns,
+    adapt_proposal,
     collection_name,
-    fitted,
+    format_proposal,
     has_proved,
     propose,
     read_proposal,
-    shown,
     survey,
 )
 from elanus.exchange.reading import read
@@ -45,12 +45,12 @@ from elanus.exchange.table_detection import RowFault
 from elanus.model.schema import DEFAULT_DATABASE
 
 CONNECT_S_MAX: Final = 30.0
-HANDED_OVER_ROWS_MIN: Final = 250_000
+BULK_IMPORT_ROWS_MIN: Final = 250_000
 """Row count from which a bulk import is used; below it, inserts are just as fast."""
 
 
 @contextmanager
-def _told() -> Iterator[None]:
+def _os_errors_reported() -> Iterator[None]:
     """Convert an OSError to a one-line ElanusError."""
     try:
         yield
@@ -107,7 +107,7 @@ def _progress(doing: str, row_count: int | None = None) -> Iterator[Callable[[in
 
 
 # --- import ---------------------------------------------------------------------------------------------------------
-@_told()
+@_os_errors_reported()
 def take_in(given: argparse.Namespace) -> None:
     """Run `elanus import`."""
     if isinstance(sys.stdout, io.TextIOWrapper):  # A redirected proposal is a TOML file, which must be UTF-8.
@@ -118,8 +118,8 @@ def take_in(given: argparse.Namespace) -> None:
             raise ElanusError(f"{stores[0]} holds whole collections: import it alone")
         _copy(given, stores[0])
         return
-    with brought(given.files) as places:
-        choices = Choices(given.encoding, given.separator)
+    with downloaded(given.files) as places:
+        choices = TextFileOptions(given.encoding, given.separator)
         _take_in(given, [open_source(places[path], choices)._replace(path=path) for path in given.files])
 
 
@@ -212,7 +212,7 @@ def _full_name(database: str, name: str) -> str:
 
 
 def _import_to(
-    client: Any, given: argparse.Namespace, sources: Sequence[TableSource], found: Surveyed, proposal: Proposal
+    client: Any, given: argparse.Namespace, sources: Sequence[TableSource], found: SurveyResult, proposal: Proposal
 ) -> None:
     is_there = client.has_collection(proposal.collection)
     if is_there:
@@ -221,7 +221,7 @@ def _import_to(
             raise ElanusError(f"{proposal.collection} is there already: {option} is for a new collection, see --into")
         is_of_programs = not given.schema and not any(source.is_text for source in sources)
         schema, _ = MilvusServer(client).describe(proposal.collection)
-        proposal = fitted(schema, proposal, keeps_names=is_of_programs)
+        proposal = adapt_proposal(schema, proposal, keeps_names=is_of_programs)
     sys.stdout.write(_shown(proposal, found, sources, is_there=is_there))
     sys.stdout.flush()
     if given.dry_run:
@@ -238,7 +238,7 @@ def _import_to(
     has_own_keys = any(field.key and not field.auto for field in proposal.fields.values())
     with _BadRows(given.skip_bad, proposal) as bad, _progress("Writing", row_count) as progress:
         batches = fitted_batches(sources, proposal, bad.take)
-        is_handed_over = not is_there and "://" not in given.to and row_count >= HANDED_OVER_ROWS_MIN
+        is_handed_over = not is_there and "://" not in given.to and row_count >= BULK_IMPORT_ROWS_MIN
         objects = f"{store_directory(given.to)}/objects" if is_handed_over else ""
         written = fill(client, proposal, batches, progress, replace=is_there and has_own_keys, objects=objects)
     took_s = time.monotonic() - began_s
@@ -247,7 +247,7 @@ def _import_to(
         _say(f"{bad.count:,} rows are in {given.skip_bad} instead, each with its problem.")
 
 
-def _shown(proposal: Proposal, found: Surveyed, sources: Sequence[TableSource], *, is_there: bool = False) -> str:
+def _shown(proposal: Proposal, found: SurveyResult, sources: Sequence[TableSource], *, is_there: bool = False) -> str:
     columns = {field.source or name for name, field in proposal.fields.items()}
     left_out = [name for name in found.columns if name not in columns]
     notes = [f"{source.path}: {note}" for source in sources for note in source.notes]
@@ -265,7 +265,7 @@ def _shown(proposal: Proposal, found: Surveyed, sources: Sequence[TableSource], 
         for name, field in proposal.fields.items()
         if (field.source or name) in found.columns
     }
-    return shown(proposal, examples, notes)
+    return format_proposal(proposal, examples, notes)
 
 
 def _check(sources: Sequence[TableSource], proposal: Proposal, row_count: int, *, is_skipping: bool) -> int:
@@ -328,7 +328,7 @@ class _BadRows:
 
 
 # --- export ---------------------------------------------------------------------------------------------------------
-@_told()
+@_os_errors_reported()
 def write_out(given: argparse.Namespace) -> None:
     """Run `elanus export`."""
     if "://" not in given.place and not os.path.isdir(given.place):
@@ -338,6 +338,6 @@ def write_out(given: argparse.Namespace) -> None:
         columns = given.columns.split(",") if given.columns else None
         reader = read(client, given.collection, filter=given.filter, columns=columns)
         total = None if given.filter else int(client.get_collection_stats(given.collection)["row_count"])
-        with sent(given.file) as path, _progress("Writing", total) as progress:
+        with uploaded(given.file) as path, _progress("Writing", total) as progress:
             count = export(reader, schema, path, progress)
     _say(f"{count:,} rows are in {shlex.quote(given.file)}.")

@@ -12,7 +12,7 @@ from msgspec import Meta
 
 from elanus.app.config.sections import Section
 from elanus.base.addresses import parse_origins
-from elanus.functions.providers.allowlist import Allowance
+from elanus.functions.providers.allowlist import ProviderPolicy
 
 _KEY_PARTS: Final = frozenset(("apikey", "resource_name", "access_key_id", "secret_access_key", "credential_json"))
 
@@ -54,10 +54,10 @@ class ModelSettings(Section, frozen=True, kw_only=True):
         Meta(ge=1, le=256, description="Maximum concurrent calls to one provider, per process."),
     ] = 8
 
-    def allowance(self, environment: Mapping[str, str]) -> Allowance:
+    def allowance(self, environment: Mapping[str, str]) -> ProviderPolicy:
         """Return the allowed endpoints and the API keys. Raises ValueError, whose message never contains a key."""
         keys = read_keys(self.keys_file) if self.keys_file else {}
-        return Allowance(parse_origins(self.addresses), keys, environment)
+        return ProviderPolicy(parse_origins(self.addresses), keys, environment)
 
 
 def read_keys(path: str) -> dict[str, dict[str, str]]:

@@ -8,7 +8,7 @@ from msgspec import Meta
 
 from elanus.app.config.sections import Section
 from elanus.quotas.counts import CountLimits
-from elanus.quotas.rates import Quota, QuotaLimits, rates_of_text
+from elanus.quotas.rates import Quota, QuotaLimits, parse_rates
 
 Rate: TypeAlias = str
 _DEFAULT_COUNTS: Final = CountLimits()
@@ -114,7 +114,7 @@ class QuotaSettings(Section, frozen=True, kw_only=True):
             Quota.PARTITION: self.partition_calls_s,
             Quota.DATABASE: self.database_calls_s,
         }
-        rates = {quota: rates_of_text(quota, text) for quota, text in said.items() if text.strip()}
+        rates = {quota: parse_rates(quota, text) for quota, text in said.items() if text.strip()}
         denials = {"writing": self.deny_writing, "reading": self.deny_reading, "ddl": self.deny_definitions}
         denied = tuple(what for what, is_denied in denials.items() if is_denied)
-        return QuotaLimits(rates, denied, rates_of_text("disk", self.disk_mb))
+        return QuotaLimits(rates, denied, parse_rates("disk", self.disk_mb))

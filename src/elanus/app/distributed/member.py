@@ -15,10 +15,10 @@ from elanus.app.config.settings import SettingsError
 from elanus.app.server.roles import Roles
 from elanus.base.errors import ElanusError
 from elanus.meta.records import NodeRecord
-from elanus.nodes.cluster.coordinator_client import PATIENCE_S, active_coordinator
-from elanus.nodes.cluster.membership import Membership, Registration, draw_node_id
+from elanus.nodes.cluster.coordinator_client import RETRY_DEADLINE_S, active_coordinator
+from elanus.nodes.cluster.membership import Membership, Registration, allocate_node_id
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
-from elanus.nodes.coordinator.election import Candidate, stand_for_ever
+from elanus.nodes.coordinator.election import Candidate, run_election_loop
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import Coordinator, Data, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.spill import SpillingTransport
@@ -26,7 +26,7 @@ from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
-from elanus.objects.store import Lender
+from elanus.objects.store import PinningStore
 
 ROLE_NAMES: Final = ("coordinator", "streaming", "query", "data", "proxy")
 DRAIN_POLL_S: Final = 0.1
@@ -62,11 +62,11 @@ class ClusterProcess:
         if role_name == "proxy":
             process._agree_on_access()
             roles.context.runtime.tasks.spawn(process._stay_agreed(), name="agreement on access")
-        process.node_id = await draw_node_id(process._context.runtime, process._context.meta)
+        process.node_id = await allocate_node_id(process._context.runtime, process._context.meta)
         process.address = await transport.serve(process._offered())
         await process._announce()
         if process.proxy is not None and process._context.settings.access.enabled:
-            rights = process.proxy.access.ask_for_ever(process.node_id)
+            rights = process.proxy.access.refresh_forever(process.node_id)
             process._context.runtime.tasks.spawn(rights, name="refresh RBAC policy")
         return process
 
@@ -107,7 +107,7 @@ class ClusterProcess:
                 return {Coordinator: self.coordinator}
             case "streaming":
                 self.streaming = self._roles.streaming(self.node_id)
-                self.streaming.connect(self._active(PATIENCE_S), peers.query)
+                self.streaming.connect(self._active(RETRY_DEADLINE_S), peers.query)
                 return {Streaming: self.streaming}
             case "query":
                 self.query = self._roles.query()
@@ -134,14 +134,16 @@ class ClusterProcess:
         await self._registration.start()
         if self.coordinator is not None:
             candidate = Candidate(self._roles.coordinator_context(self.node_id), self.address, lease_s)
-            runtime.tasks.spawn(stand_for_ever(candidate, self.coordinator, self._roles.lead_ended), name="candidacy")
+            runtime.tasks.spawn(
+                run_election_loop(candidate, self.coordinator, self._roles.lead_ended), name="candidacy"
+            )
 
     def _room(self) -> int:
         """Return a query node's memory and cache capacity for segments, in bytes; 0 if unknown or another role."""
         if self.query is None:
             return 0
         objects, segment = self._context.objects, self._context.settings.segment
-        cached = objects.lent_bytes_max if isinstance(objects, Lender) else 0
+        cached = objects.lent_bytes_max if isinstance(objects, PinningStore) else 0
         return min(
             (one for one in (cached, self._context.settings.memory.limit_bytes(), segment.loaded_bytes_max) if one),
             default=0,
@@ -164,9 +166,9 @@ class ClusterProcess:
         """Return whether this node holds work that another node is available to take over."""
         peers = self.membership.peers
         if self.streaming is not None:
-            return bool(self.streaming.owned) and bool(peers.lasting(peers.streaming))
+            return bool(self.streaming.owned) and bool(peers.non_draining(peers.streaming))
         if self.query is not None:
-            return bool((await self.query.status()).segments) and bool(peers.lasting(peers.query))
+            return bool((await self.query.status()).segments) and bool(peers.non_draining(peers.query))
         return False
 
     async def stop(self) -> None:

@@ -18,16 +18,16 @@ import elanus
 from elanus.app.config.settings import ClusterSettings, Settings, SettingsError
 from elanus.app.config.store_urls import etcd_options, is_etcd, open_log, open_meta, open_objects
 from elanus.app.distributed.member import ClusterProcess
-from elanus.app.prefork.shared_metrics import TELL_S, Seat
-from elanus.app.server.access import control_access, lets_everybody_in
+from elanus.app.prefork.shared_metrics import PUBLISH_INTERVAL_S, MetricsSlot
+from elanus.app.server.access import control_access, is_unauthenticated
 from elanus.app.server.cluster_id import settle_cluster_id, settle_log
 from elanus.app.server.listener import ClientServer, client_server, listen
 from elanus.app.server.metrics import cpu_seconds, merged, resident_bytes
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
-from elanus.meta.etcd_maintenance import EtcdUpkeep, keep_history, unsafe
+from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, compact_history_periodically, unsafe_version_message
 from elanus.meta.store import MetaStore
 from elanus.nodes.protocols.contracts import Coordinator, Process, ProcessStatus
 from elanus.objects.cache import CacheLimits, open_cache
@@ -42,7 +42,7 @@ CACHING_ROLES = ("query", "data")
 class Node:
     """The server of a cluster process. Implements `serve.Server`."""
 
-    def __init__(self, role_name: str, settings: Settings, seat: Seat | None = None) -> None:
+    def __init__(self, role_name: str, settings: Settings, seat: MetricsSlot | None = None) -> None:
         self.role_name = role_name
         self.address = ""
         self.metrics_port = -1
@@ -55,7 +55,7 @@ class Node:
         self._wire: ClientServer | None = None
 
     @classmethod
-    async def start(cls, role_name: str, settings: Settings, seat: Seat | None = None) -> Node:
+    async def start(cls, role_name: str, settings: Settings, seat: MetricsSlot | None = None) -> Node:
         """Connect to the stores, join the cluster and serve. `seat` is for a proxy that shares its port.
 
         Raises UnavailableError or StorageError if a store does not respond.
@@ -119,8 +119,8 @@ class Node:
         """
         host = self._host
         options = await etcd_options(host.runtime, self._settings.cluster.meta, os.environ)
-        async with EtcdUpkeep(host.runtime, options) as upkeep:
-            if told := unsafe((await upkeep.status()).version):
+        async with EtcdMaintenanceClient(host.runtime, options) as upkeep:
+            if told := unsafe_version_message((await upkeep.status()).version):
                 host.events.warning("etcd.unsafe", note=told)
 
     async def _cached(self, objects: ObjectStore) -> ObjectStore:
@@ -139,14 +139,19 @@ class Node:
             await control_access(self._wire, self.process.proxy, self.process.node_id, host, self._settings)
         self.address = await listen(self._wire, server, shares_port=self._seat is not None)
         if self._seat is not None:
-            Loop(host.runtime, "metrics for other processes", partial(self._tell, self._seat), Pace(TELL_S)).start(
-                at_once=True
-            )
+            Loop(
+                host.runtime,
+                "metrics for other processes",
+                partial(self._tell, self._seat),
+                LoopSchedule(PUBLISH_INTERVAL_S),
+            ).start(at_once=True)
 
     async def _keep_history(self) -> None:
         host, cluster = self._host, self._settings.cluster
-        async with EtcdUpkeep(host.runtime, await etcd_options(host.runtime, cluster.meta, os.environ)) as upkeep:
-            await keep_history(host.runtime, host.events, upkeep, cluster.meta_history_s)
+        async with EtcdMaintenanceClient(
+            host.runtime, await etcd_options(host.runtime, cluster.meta, os.environ)
+        ) as upkeep:
+            await compact_history_periodically(host.runtime, host.events, upkeep, cluster.meta_history_s)
 
     # --- running ----------------------------------------------------------------------------------------------------
     def fault(self) -> str:
@@ -160,7 +165,7 @@ class Node:
             return own
         return merged(own, self._seat.others(self._host.runtime.clock.monotonic_s()))
 
-    async def _tell(self, seat: Seat) -> None:
+    async def _tell(self, seat: MetricsSlot) -> None:
         seat.write(self._host.metrics.render(), self._host.runtime.clock.monotonic_s())
 
     def warnings(self) -> tuple[str, ...]:
@@ -192,7 +197,7 @@ class Node:
             metrics_port=self.metrics_port,
             fault=self.fault(),
             certificates=self._host.certificates,
-            lets_everybody_in=self._wire is not None and lets_everybody_in(self._settings),
+            lets_everybody_in=self._wire is not None and is_unauthenticated(self._settings),
         )
 
     async def stop(self, grace_s: float) -> None:

@@ -16,15 +16,15 @@ import elanus
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.distributed.process import Node
 from elanus.app.prefork.launch import process_count, shared_port
-from elanus.app.prefork.process_pool import KeptProcess, ProcessKeeper
-from elanus.app.prefork.shared_metrics import Seat, seats
+from elanus.app.prefork.process_pool import KeptProcess, ProcessPool
+from elanus.app.prefork.shared_metrics import MetricsSlot, seats
 from elanus.app.server.serve import (
     Companion,
-    Running,
-    complain_and_leave,
+    ServerAddresses,
     exit_code,
+    exit_with_error,
     forever,
-    run_and_leave,
+    run_and_exit,
     until_end_of_input,
 )
 from elanus.base.errors import ElanusError
@@ -42,7 +42,7 @@ def run_role(role_name: str, settings: Settings, *, ends_with_input: bool, compl
                     settings = replace(settings, server=replace(settings.server, port=port))
                     _Proxies(settings, count, complaints, ends_with_input=ends_with_input).keep()
         except ElanusError as error:
-            complain_and_leave(error.message, exit_code(error), complaints)
+            exit_with_error(error.message, exit_code(error), complaints)
     until = until_end_of_input if ends_with_input else forever
     _serve(role_name, settings, Companion(lambda _: None, until), complaints)
 
@@ -59,7 +59,7 @@ def proxy_count(settings: Settings) -> int:
 
 
 def _serve(
-    role_name: str, settings: Settings, companion: Companion, complaints: TextIO | None, seat: Seat | None = None
+    role_name: str, settings: Settings, companion: Companion, complaints: TextIO | None, seat: MetricsSlot | None = None
 ) -> NoReturn:
     """Run one process, which announces its address on standard output."""
     started: list[Node] = []
@@ -68,7 +68,7 @@ def _serve(
         started.append(await Node.start(role_name, tree, seat))
         return started[0]
 
-    def announce(running: Running) -> None:
+    def announce(running: ServerAddresses) -> None:
         started[0].metrics_port = running.metrics_port
         line = f"Elanus {elanus.__version__} {role_name} {started[0].process.node_id} on {running.address}"
         if running.metrics_port >= 0:
@@ -77,7 +77,7 @@ def _serve(
         sys.stdout.flush()
         companion.ready(running)
 
-    run_and_leave(start, settings, Companion(announce, companion.until), complaints)
+    run_and_exit(start, settings, Companion(announce, companion.until), complaints)
 
 
 class _Proxies:
@@ -88,7 +88,7 @@ class _Proxies:
         self._count = count
         self._complaints = complaints
         self._seats = seats(count)
-        self._keeper = ProcessKeeper(self._others, ends_with_input=ends_with_input)
+        self._keeper = ProcessPool(self._others, ends_with_input=ends_with_input)
 
     def keep(self) -> NoReturn:
         """Start the processes and restart any that exit, until shutdown."""

@@ -23,7 +23,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from elanus.app.config.settings import SettingsError
-from elanus.app.server.serve import COMPLAINT, EXIT_WRONG_SETTINGS
+from elanus.app.server.serve import ERROR_PREFIX, EXIT_WRONG_SETTINGS
 from elanus.base.errors import UnavailableError
 from elanus.base.process.parent_death import end_with_parent
 from elanus.meta.etcd_maintenance import check_version
@@ -99,12 +99,12 @@ class Child:
         self._process = process
         self._reason = ""
         if self._stopping.is_set():
-            tell(process, signal.SIGTERM)
+            send_signal(process, signal.SIGTERM)
         assert process.stdout is not None
         async for words in process.stdout:
             line = words.decode(errors="replace")
-            if self._reason or line.startswith(COMPLAINT):
-                self._reason += line.removeprefix(COMPLAINT)
+            if self._reason or line.startswith(ERROR_PREFIX):
+                self._reason += line.removeprefix(ERROR_PREFIX)
             else:
                 self._served = True
                 self._say(f"{self.name}: {line}")
@@ -116,11 +116,11 @@ class Child:
         process = self._process
         if process is None or process.returncode is not None:
             return
-        tell(process, signal.SIGTERM)
+        send_signal(process, signal.SIGTERM)
         try:
             await asyncio.wait_for(process.wait(), STOP_S_MAX)
         except TimeoutError:
-            tell(process, signal.SIGKILL)
+            send_signal(process, signal.SIGKILL)
             await process.wait()
 
 
@@ -142,11 +142,11 @@ class OwnEtcd(Child):
                 *self.command, stdout=log, stderr=log, start_new_session=True, preexec_fn=before
             )
         if self._stopping.is_set():
-            tell(self._process, signal.SIGTERM)
+            send_signal(self._process, signal.SIGTERM)
         return await self._process.wait()
 
 
-def tell(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
+def send_signal(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
     """Send a signal to a child. `Process.send_signal` polls first, which can steal the exit code from a waiter."""
     with contextlib.suppress(ProcessLookupError):
         os.kill(process.pid, number)

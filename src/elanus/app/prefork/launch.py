@@ -23,15 +23,15 @@ import msgspec
 
 from elanus.app.config.settings import ServerSettings, Settings, SettingsError
 from elanus.app.embedded import runtime_folder
-from elanus.app.prefork.primary import Hosting, StoreOwner
-from elanus.app.prefork.process_pool import KeptProcess, ProcessKeeper
+from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
+from elanus.app.prefork.process_pool import KeptProcess, ProcessPool
 from elanus.app.prefork.read_worker import ReadWorker
-from elanus.app.server.serve import COMPLAINT, Companion, Running, forever, run_and_leave
+from elanus.app.server.serve import ERROR_PREFIX, Companion, ServerAddresses, forever, run_and_exit
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import StorageError
 from elanus.base.limits import MIB
 from elanus.base.runtime.system import available_cores
-from elanus.wire.serving.addresses import taken
+from elanus.wire.serving.addresses import address_in_use
 
 
 @contextmanager
@@ -52,7 +52,7 @@ def shared_port(server: ServerSettings) -> Iterator[int]:
                     port = alone.getsockname()[1]
                     stack.enter_context(_kept(alone))
         except OSError as error:
-            raise taken(f"{server.host}:{server.port}") from error
+            raise address_in_use(f"{server.host}:{server.port}") from error
         yield port
 
 
@@ -78,7 +78,7 @@ AUTOMATIC_MAX: Final = 8
 """Every process applies every write, so more processes help only read-heavy workloads."""
 
 
-def serve_together(settings: Settings, ready: Callable[[Running], None]) -> None:
+def serve_together(settings: Settings, ready: Callable[[ServerAddresses], None]) -> None:
     """Serve with several processes and exit with the primary's code. Returns immediately if one process suffices.
 
     `ready` is called in the primary once clients can connect. Raises SettingsError, StorageError or InUseError.
@@ -92,24 +92,24 @@ def serve_together(settings: Settings, ready: Callable[[Running], None]) -> None
         if settings.server.processes:
             raise StorageError(f"several processes need a directory for sockets: {error}") from error
         sys.stderr.write(
-            f"{COMPLAINT}warning: one process serves, because there is no directory for sockets: {error}\n"
+            f"{ERROR_PREFIX}warning: one process serves, because there is no directory for sockets: {error}\n"
         )
         return
     with shared_port(settings.server) as port:
         settings = msgspec.structs.replace(settings, server=msgspec.structs.replace(settings.server, port=port))
-        keeper = ProcessKeeper(partial(_mirrors, settings, count), need_first=True)
-        hosting = Hosting(folder, lambda owner: keeper.tell(msgspec.json.encode(owner)))
+        keeper = ProcessPool(partial(_read_workers, settings, count), need_first=True)
+        hosting = ReadWorkerConfig(folder, lambda owner: keeper.tell(msgspec.json.encode(owner)))
         start = partial(Standalone.start, hosting=hosting)
-        keeper.run(KeptProcess("owner", partial(run_and_leave, start, settings, Companion(ready, forever))))
+        keeper.run(KeptProcess("owner", partial(run_and_exit, start, settings, Companion(ready, forever))))
 
 
-def _mirrors(settings: Settings, count: int, told: bytes) -> list[KeptProcess]:
+def _read_workers(settings: Settings, count: int, told: bytes) -> list[KeptProcess]:
     """Return the workers that join the primary at the address in `told`. Only the primary has a metrics port."""
-    owner = msgspec.json.decode(told, type=StoreOwner)
+    owner = msgspec.json.decode(told, type=PrimaryAddress)
     server = msgspec.structs.replace(settings.server, metrics_port=-1)
     settings, beside = msgspec.structs.replace(settings, server=server), Companion(lambda _: None, forever)
     return [
-        KeptProcess(f"mirror {slot}", partial(run_and_leave, partial(ReadWorker.start, owner, slot), settings, beside))
+        KeptProcess(f"mirror {slot}", partial(run_and_exit, partial(ReadWorker.start, owner, slot), settings, beside))
         for slot in range(1, count)
     ]
 

@@ -16,10 +16,10 @@ from elanus.meta.manifests import Manifests
 from elanus.nodes.protocols.contracts import Coordinator, Streaming
 from elanus.nodes.read_workers.primary import ReadWorkers
 from elanus.nodes.read_workers.protocol import Origin
-from elanus.wal.worker_feed import FedLog
+from elanus.wal.worker_feed import FeedingLog
 
 
-class StoreOwner(msgspec.Struct, frozen=True):
+class PrimaryAddress(msgspec.Struct, frozen=True):
     """Where workers find the primary: the address of its roles, and the socket directory."""
 
     address: str
@@ -28,11 +28,11 @@ class StoreOwner(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Hosting:
+class ReadWorkerConfig:
     """Enables read workers. `folder` is a private socket directory; `tell` receives the primary's address."""
 
     folder: str
-    tell: Callable[[StoreOwner], None]
+    tell: Callable[[PrimaryAddress], None]
 
     def host(self, host: Host, settings: Settings, context: ProcessContext, cluster_id: str) -> HostedReadWorkers:
         """Set up worker support. The roles must then be created from the result's `context`."""
@@ -43,9 +43,9 @@ class HostedReadWorkers:
     """A primary's connection to its read workers."""
 
     def __init__(
-        self, hosting: Hosting, host: Host, settings: Settings, context: ProcessContext, cluster_id: str
+        self, hosting: ReadWorkerConfig, host: Host, settings: Settings, context: ProcessContext, cluster_id: str
     ) -> None:
-        log = FedLog(context.log)
+        log = FeedingLog(context.log)
         self.context = replace(context, log=log)
         self._hosting = hosting
         self._settings = settings
@@ -64,7 +64,7 @@ class HostedReadWorkers:
             Streaming: roles.streaming,
         }
         address = await self._transport.serve(offered)
-        self._hosting.tell(StoreOwner(address, self._cluster_id, self._hosting.folder))
+        self._hosting.tell(PrimaryAddress(address, self._cluster_id, self._hosting.folder))
 
     def metrics(self, own: bytes) -> bytes:
         """Return all processes' metrics. The workers' have a `process` label and are a few seconds old."""

@@ -22,7 +22,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NoReturn
 
-from elanus.app.server.serve import COMPLAINT, EXIT_CUT, EXIT_FAILED, SAME_SIGNAL_S, leave
+from elanus.app.server.serve import ERROR_PREFIX, EXIT_CUT, EXIT_FAILED, SAME_SIGNAL_S, leave
 from elanus.base.process.memory_usage import ProcessTable
 from elanus.base.process.parent_death import end_with_parent
 from elanus.index.scan.faiss_kernels import library
@@ -54,7 +54,7 @@ class KeptProcess:
                 os.kill(self.pid, number)
 
 
-class ProcessKeeper:
+class ProcessPool:
     """The parent process, which forks, monitors and stops the children."""
 
     def __init__(
@@ -200,7 +200,7 @@ class ProcessKeeper:
         if has_said_why and not self._are_there():
             leave(code)
         how = f"was ended by signal {-code}" if code < 0 else f"ended with code {code}"
-        sys.stderr.write(f"{COMPLAINT}process {process.name} {how}; starting it again in {process.pause_s:g} s\n")
+        sys.stderr.write(f"{ERROR_PREFIX}process {process.name} {how}; starting it again in {process.pause_s:g} s\n")
         process.pause_s = min(2 * process.pause_s, PAUSE_S_MAX)
 
     def _end_others(self) -> None:

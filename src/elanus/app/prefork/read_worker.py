@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, cast
 
 from elanus.app.config.settings import Settings
-from elanus.app.prefork.primary import StoreOwner
+from elanus.app.prefork.primary import PrimaryAddress
 from elanus.app.server.access import control_access
 from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
@@ -24,7 +24,7 @@ from elanus.nodes.protocols.contracts import Coordinator, ProxyCache, Query, Str
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.read_workers.protocol import Origin, Teller
-from elanus.nodes.read_workers.worker import NearestReads, OriginLog, OriginMeta
+from elanus.nodes.read_workers.worker import LocalFirstReads, PrimaryLog, PrimaryMeta
 from elanus.nodes.streaming.read_worker import ReadWorkerStreamingNode
 from elanus.objects.posix import open_posix
 
@@ -59,7 +59,7 @@ class ReadWorkerRoles:
         self.streaming = streaming
         self.query = roles.query()
         streaming.connect(coordinator, {OWNER_ID: self.query})
-        nearest = cast("Streaming", NearestReads(streaming, transport.connect(address, Streaming)))
+        nearest = cast("Streaming", LocalFirstReads(streaming, transport.connect(address, Streaming)))
         self.proxy: Proxy = roles.proxy(coordinator, {OWNER_ID: nearest})
         self.node_id = 0
 
@@ -82,7 +82,7 @@ class ReadWorkerRoles:
 class ReadWorker:
     """The server of a read worker process. Implements `serve.Server`."""
 
-    def __init__(self, settings: Settings, owner: StoreOwner, slot: int) -> None:
+    def __init__(self, settings: Settings, owner: PrimaryAddress, slot: int) -> None:
         self._settings = settings
         self._owner = owner
         self._slot = slot
@@ -90,16 +90,16 @@ class ReadWorker:
         self.address = ""
 
     @classmethod
-    async def start(cls, owner: StoreOwner, slot: int, settings: Settings) -> ReadWorker:
+    async def start(cls, owner: PrimaryAddress, slot: int, settings: Settings) -> ReadWorker:
         """Join the primary and serve. `slot` must be unique among the live workers."""
-        mirror = cls(settings, owner, slot)
-        await mirror._host.unless_failed(mirror._open())
-        return mirror
+        worker = cls(settings, owner, slot)
+        await worker._host.unless_failed(worker._open())
+        return worker
 
     async def _open(self) -> None:
         host, settings, owner = self._host, self._settings, self._owner
         host.prepare_libraries()
-        folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served yet
+        folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - no request is being served
         objects = await open_posix(host.runtime, f"{folder}/objects", shared=True)
         link = Link(f"unix:{owner.folder}/mirror-{self._slot}", owner.cluster_id, grace_s=settings.server.stop_grace_s)
         self._transport = StreamTransport(link, host.runtime, report=host.on_unexpected, observe=host.metrics.observe)
@@ -109,9 +109,9 @@ class ReadWorker:
         def make(origin: Origin) -> Roles:
             context = ProcessContext(
                 host.runtime,
-                OriginMeta(origin),
+                PrimaryMeta(origin),
                 objects,
-                OriginLog(host.runtime, origin, name),
+                PrimaryLog(host.runtime, origin, name),
                 host.events,
                 settings,
                 partial(host.runtime.files.free_bytes, folder),
@@ -129,7 +129,7 @@ class ReadWorker:
         self._wire = client_server(proxy, self._host, server)
         if self._settings.access.enabled:
             await control_access(self._wire, proxy, self.roles.node_id, self._host, self._settings)
-            self._host.runtime.tasks.spawn(proxy.access.ask_for_ever(self.roles.node_id), name="refresh RBAC policy")
+            self._host.runtime.tasks.spawn(proxy.access.refresh_forever(self.roles.node_id), name="refresh RBAC policy")
         self.address = await listen(self._wire, server, shares_port=True)
 
     # --- running ----------------------------------------------------------------------------------------------------

@@ -12,16 +12,16 @@ import zlib
 from collections.abc import Mapping
 from typing import Final
 
-TELL_S: Final = 2.0
+PUBLISH_INTERVAL_S: Final = 2.0
 """Interval between writes."""
-SILENCE_S_MAX: Final = 4 * TELL_S
+SILENCE_S_MAX: Final = 4 * PUBLISH_INTERVAL_S
 PAGE_BYTES_MAX: Final = 1 << 20
 """Longer metrics are truncated. Only the written part uses memory."""
 _HEAD: Final = struct.Struct("<dII")
 """A page's header: write time (monotonic clock), length and checksum."""
 
 
-class Seat:
+class MetricsSlot:
     """One process's access to the shared pages. Processes are numbered from 1."""
 
     def __init__(self, number: int, pages: Mapping[int, mmap.mmap]) -> None:
@@ -40,10 +40,10 @@ class Seat:
         return {str(number): _read(page, now_s) for number, page in self._pages.items() if number != self.number}
 
 
-def seats(count: int) -> dict[int, Seat]:
+def seats(count: int) -> dict[int, MetricsSlot]:
     """Create the pages for `count` processes, and return their seats by number."""
     pages = {number: mmap.mmap(-1, PAGE_BYTES_MAX) for number in range(1, count + 1)}
-    return {number: Seat(number, pages) for number in pages}
+    return {number: MetricsSlot(number, pages) for number in pages}
 
 
 def _read(page: mmap.mmap, now_s: float) -> bytes:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from elanus.access.changes import ChangePassword, user_of
-from elanus.access.passwords import check_password, hashed, matches
+from elanus.access.passwords import check_password, hash_password, matches
 from elanus.access.policy import ROOT
 from elanus.app.config.settings import ROOT_PASSWORD_VARIABLE, AccessSettings, ServerSettings, Settings, SettingsError
 from elanus.app.server.listener import ClientServer
@@ -15,10 +15,10 @@ from elanus.app.server.process import Host
 from elanus.base.addresses import is_loopback
 from elanus.base.errors import ElanusError
 from elanus.nodes.proxy.proxy import Proxy
-from elanus.wire.auth.authenticate import Logins
+from elanus.wire.auth.authenticate import Authenticator
 from elanus.wire.auth.authorize import AccessGate
 
-WELL_KNOWN: Final = "Milvus"
+DEFAULT_ROOT_PASSWORD: Final = "Milvus"
 SALT_TOKENS: Final = 2
 """Each token has eight bytes."""
 
@@ -28,7 +28,7 @@ async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: H
     runtime = host.runtime
     if password := first_password(settings.access, os.environ):
         salt = bytes.fromhex("".join(runtime.random.token() for _ in range(SALT_TOKENS)))
-        password_hash = await runtime.compute.run_aside(hashed, password, salt)
+        password_hash = await runtime.compute.run_aside(hash_password, password, salt)
         await proxy.access.coordinator.set_first_password(password_hash)
         if settings.access.reset_root_password:
             await _reset_root(proxy, host, password, password_hash)
@@ -38,13 +38,17 @@ async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: H
         )
     await proxy.access.ask(node_id)
     root = proxy.rights().user(ROOT)
-    if is_wide(settings.server) and root is not None and matches(WELL_KNOWN, root.password_hash):
+    if (
+        is_network_reachable(settings.server)
+        and root is not None
+        and matches(DEFAULT_ROOT_PASSWORD, root.password_hash)
+    ):
         raise SettingsError(
             f"root has the default password, and other machines can reach {settings.server.host}. For a "
             f"new store, set another password with access.root_password_file or {ROOT_PASSWORD_VARIABLE}; "
             "for an existing one, start with --host 127.0.0.1, change the password of root, and restart"
         )
-    wire.control_access(AccessGate(proxy, Logins(runtime)))
+    wire.control_access(AccessGate(proxy, Authenticator(runtime)))
 
 
 async def _reset_root(proxy: Proxy, host: Host, password: str, password_hash: str) -> None:
@@ -59,12 +63,12 @@ async def _reset_root(proxy: Proxy, host: Host, password: str, password_hash: st
         host.events.info("access.root_password_reset")
 
 
-def lets_everybody_in(settings: Settings) -> bool:
+def is_unauthenticated(settings: Settings) -> bool:
     """Return whether other machines can reach the port without authenticating."""
-    return is_wide(settings.server) and not settings.access.enabled and not settings.server.tls_authority
+    return is_network_reachable(settings.server) and not settings.access.enabled and not settings.server.tls_authority
 
 
-def is_wide(server: ServerSettings) -> bool:
+def is_network_reachable(server: ServerSettings) -> bool:
     """Return whether other machines can reach the port."""
     return not server.unix_path and not is_loopback(server.host)
 

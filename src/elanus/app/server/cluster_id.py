@@ -13,7 +13,7 @@ from elanus.app.config.object_store_urls import same_log
 from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import ConflictError, create, fetch, run
-from elanus.meta.records import CLUSTER, LOG, PCHANNELS, PROMOTED, Cluster, LogRecord, Promoted
+from elanus.meta.records import CLUSTER, LOG, PCHANNELS, PROMOTED, Cluster, LogRecord, PromotionRecord
 from elanus.meta.store import MetaStore
 from elanus.objects import paths
 from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectStore
@@ -37,7 +37,7 @@ async def settle_cluster_id(runtime: Runtime, meta: MetaStore, objects: ObjectSt
 
     Raises ForeignStoreError, naming `meta_name` (a file or an address), if the stores do not match, or MovedError.
     """
-    moved = await fetch(meta, Promoted, PROMOTED)
+    moved = await fetch(meta, PromotionRecord, PROMOTED)
     if moved is not None:
         raise MovedError(f"this store was moved to {moved.record.target}; the copy left here can no longer be started")
     stored = await fetch(meta, Cluster, CLUSTER)

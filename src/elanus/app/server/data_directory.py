@@ -10,7 +10,7 @@ import os
 from typing import Final
 
 from elanus.base.errors import StorageError
-from elanus.base.process.directory_lock import FolderLock
+from elanus.base.process.directory_lock import DirectoryLock
 
 META_NAME: Final = "meta.db"
 """The catalog file, which identifies an Elanus data directory."""
@@ -18,10 +18,10 @@ _LITE_FOLDER: Final = "collections"
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
 
 
-def take_folder(folder: str) -> FolderLock:
+def take_folder(folder: str) -> DirectoryLock:
     """Lock a data directory, creating it if missing. Raises InUseError, or StorageError as `check_folder` does."""
     check_folder(folder)
-    return FolderLock.acquire(folder, make=True)
+    return DirectoryLock.acquire(folder, make=True)
 
 
 def is_of_milvus_lite(path: str) -> bool:

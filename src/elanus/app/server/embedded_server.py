@@ -32,10 +32,10 @@ from collections.abc import AsyncIterator
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings
 from elanus.app.embedded import BUSY, GREETING, PRESENCE_SOCKET, READY, REFUSED, SERVER_SOCKET, UNUSABLE
-from elanus.app.server.serve import Companion, Running, leave, run
+from elanus.app.server.serve import Companion, ServerAddresses, leave, run
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError, InUseError
-from elanus.base.process.directory_lock import FolderLock
+from elanus.base.process.directory_lock import DirectoryLock
 
 LOG_FILE = "log"
 
@@ -44,7 +44,7 @@ def main(data: str, socket_dir: str) -> None:
     """Serve the directory `data` on the sockets in `socket_dir` until idle. Reports its status through `_say`."""
     os.umask(0o077)
     try:
-        lock = FolderLock.acquire(socket_dir)
+        lock = DirectoryLock.acquire(socket_dir)
     except InUseError:
         _say(BUSY)
         return
@@ -86,7 +86,7 @@ class Presence:
         self._idle = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
 
-    def announce(self, _: Running) -> None:
+    def announce(self, _: ServerAddresses) -> None:
         """Do nothing: READY is reported only once clients can be counted."""
 
     async def until_idle(self) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from elanus.app.config.settings import ServerSettings
 from elanus.app.server.process import Host
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.wire.serving.certificates import CertificateError, CertificateFiles, Certificates
 from elanus.wire.serving.http_server import HttpServer
@@ -45,7 +45,7 @@ def client_server(proxy: Proxy, host: Host, settings: ServerSettings) -> ClientS
         files = CertificateFiles(*(os.path.abspath(name) if name else "" for name in names))
         certificates = Certificates(host.runtime, files)
         server.encrypt(certificates)
-        Loop(host.runtime, "certificates", partial(_look, host, certificates), Pace(LOOK_S)).start(at_once=True)
+        Loop(host.runtime, "certificates", partial(_look, host, certificates), LoopSchedule(LOOK_S)).start(at_once=True)
     return server
 
 

@@ -30,8 +30,8 @@ def sink(settings: LoggingSettings, stream: TextIO | None = None) -> Sink:
 
 def text_line(event: Event) -> str:
     """Format an event like `2026-11-23T06:24:00.123Z WARNING wal.torn_tail file=… bytes=12`."""
-    moment = datetime.fromtimestamp(event.at_ms / 1000, UTC)
-    time = f"{moment:%Y-%m-%dT%H:%M:%S}.{event.at_ms % 1000:03d}Z"
+    instant = datetime.fromtimestamp(event.at_ms / 1000, UTC)
+    time = f"{instant:%Y-%m-%dT%H:%M:%S}.{event.at_ms % 1000:03d}Z"
     fields = "".join(f" {name}={quoted(value)}" for name, value in event.fields.items())
     return f"{time} {Level(event.level).name} {event.name}{fields}"
 

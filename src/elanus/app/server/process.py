@@ -15,21 +15,21 @@ from threadpoolctl import threadpool_limits
 from elanus.app.config.settings import Settings
 from elanus.app.server import certificate_expiry, log_format
 from elanus.app.server.metrics import ServerMetrics
-from elanus.base.errors import ElanusError, if_possible
-from elanus.base.jit import Announcement
+from elanus.base.errors import ElanusError, suppress_transient
+from elanus.base.jit import CompileListener
 from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
 from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.process.memory_usage import HeapGrowth, server_memory_bytes
-from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TURN_S, take_turns
+from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TIME_SLICE_S, set_time_slice
 from elanus.base.runtime.system import RealRuntime, available_cores, real_runtime
 from elanus.base.telemetry.events import Events, Level
 from elanus.base.telemetry.loop_lag import LoopWatch
 from elanus.base.telemetry.metrics import METRICS
-from elanus.index.scan.faiss_kernels import ask_for_no_signals, initialize_thread
-from elanus.model.skip_pandas import leave_pandas_out
+from elanus.index.scan.faiss_kernels import disable_signal_polling, initialize_thread
+from elanus.model.skip_pandas import prevent_pandas_import
 from elanus.nodes.protocols.health import ConditionSource
 
-HELD_TOLD_EVERY_S: Final = 60.0
+BLOCKED_WARNING_INTERVAL_S: Final = 60.0
 CONDITIONS_S_MAX: Final = 0.8
 """Below the default timeout of a Kubernetes probe."""
 CONDITIONS_SHOWN_MAX: Final = 100
@@ -50,13 +50,13 @@ class Host:
         self.serving_threads = settings.compute.serving_threads or available_cores()
         self.building_threads = settings.index.build_threads or available_cores()
         LONG_WORK.spared_cores = settings.index.spared_cores
-        take_turns(SHORT_TURN_S)  # inherited by new threads, except background ones
+        set_time_slice(SHORT_TIME_SLICE_S)  # inherited by new threads, except background ones
         runtime = real_runtime(
             self.on_failure,
             on_fault=self.on_fault,
             cores=self.serving_threads,
             initialize_serving=initialize_thread,
-            initialize_background=partial(take_turns, 0),
+            initialize_background=partial(set_time_slice, 0),
         )
         memory = MemoryBudget(settings.memory.limit_bytes(), runtime.clock, server_memory_bytes)
         self.runtime: RealRuntime = replace(runtime, memory=memory)
@@ -75,10 +75,10 @@ class Host:
 
     def prepare_libraries(self) -> None:
         """Limit the numeric libraries' threads and memory. Must run before they are used."""
-        Announcement.tell = self._on_compiling
-        leave_pandas_out()
+        CompileListener.tell = self._on_compiling
+        prevent_pandas_import()
         initialize_thread()
-        ask_for_no_signals()
+        disable_signal_polling()
         keep_heap_small()
         threadpool_limits(1, user_api="blas")
         pa.set_memory_pool(pa.system_memory_pool())
@@ -101,7 +101,7 @@ class Host:
             runtime.tasks.spawn(self._trim_heap(), name="trim heap")
 
     async def _trim_heap(self) -> None:
-        with if_possible():
+        with suppress_transient():
             await self.runtime.compute.run_io(release_memory)
 
     # --- certificates -----------------------------------------------------------------------------------------------
@@ -123,7 +123,7 @@ class Host:
     def _on_held(self, seconds: float, place: str) -> None:
         """Log that a callback blocked the event loop, at most once a minute."""
         now_s = self.runtime.clock.monotonic_s()
-        if now_s - self._told_s >= HELD_TOLD_EVERY_S:
+        if now_s - self._told_s >= BLOCKED_WARNING_INTERVAL_S:
             self._told_s = now_s
             self.events.warning("loop.held", held_ms=round(1000 * seconds), place=place)
 

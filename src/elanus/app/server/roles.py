@@ -24,7 +24,7 @@ from elanus.nodes.cluster.coordinator_client import sole_coordinator
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
-from elanus.nodes.coordinator.election import Candidate, Lead, SoleLead
+from elanus.nodes.coordinator.election import Candidate, Leadership, SoleLeadership
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundLimits
 from elanus.nodes.coordinator.jobs.scrubber import ScrubLimits
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
@@ -34,15 +34,15 @@ from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import Coordinator, Data, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.spill import Spills
 from elanus.nodes.proxy.proxy import Proxy
-from elanus.nodes.proxy.shard_router import PATIENCE_S
+from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.node import StreamingNode
-from elanus.objects.export_locations import Places
+from elanus.objects.export_locations import ExportLocations
 from elanus.objects.store import ObjectStore
-from elanus.search.execute import Execution
-from elanus.text.grpc_tokenizer import Callees
+from elanus.search.execute import SegmentExecutor
+from elanus.text.grpc_tokenizer import TokenizerAllowlist
 from elanus.wal.log import Log
 
 T = TypeVar("T")
@@ -67,7 +67,7 @@ class ProcessContext:
     """A local directory that outlives the process, for the crash journals; empty if there is none."""
 
 
-class Border(Protocol):
+class RoleBoundary(Protocol):
     """Wraps a role as other roles see it, for example in an RPC boundary."""
 
     def __call__(self, role: object, protocol: type[T]) -> T:
@@ -75,7 +75,7 @@ class Border(Protocol):
         ...
 
 
-def no_border(role: object, protocol: type[T]) -> T:
+def no_boundary(role: object, protocol: type[T]) -> T:
     """Return the role itself, so that roles call each other directly."""
     return cast("T", role)
 
@@ -104,7 +104,7 @@ class Roles:
 
     def __init__(self, context: ProcessContext) -> None:
         self.context = context
-        self.execution = Execution(context.runtime.compute, context.runtime.random, context.serving_threads)
+        self.execution = SegmentExecutor(context.runtime.compute, context.runtime.random, context.serving_threads)
 
     @cached_property
     def services(self) -> Services:
@@ -112,7 +112,7 @@ class Roles:
         runtime, settings = self.context.runtime, self.context.settings.models
         try:
             allowance = settings.allowance(os.environ)
-            Callees.allowed = parse_origins(settings.tokenizers)
+            TokenizerAllowlist.allowed = parse_origins(settings.tokenizers)
         except ValueError as error:
             raise SettingsError(f"a setting of models is wrong: {error}") from error
         return Services(
@@ -166,7 +166,7 @@ class Roles:
         return CrashJournal(self.context.runtime, directory and f"{directory}/{role}")
 
     def proxy(
-        self, coordinator: Coordinator, streaming: Mapping[int, Streaming], patience_s: float = PATIENCE_S
+        self, coordinator: Coordinator, streaming: Mapping[int, Streaming], patience_s: float = RETRY_DEADLINE_S
     ) -> Proxy:
         """Create a proxy that retries calls to unavailable shards for `patience_s`."""
         limits = self.context.settings.quotas.limits()
@@ -194,7 +194,7 @@ class Roles:
         limits = LeaderLimits(background, settings.log.pchannel_count, adopts, storage, scrub, counts)
         return CoordinatorRole(lambda lead: self.leader(lead, peers, limits))
 
-    def leader(self, lead: Lead, peers: Peers, limits: LeaderLimits) -> Leader:
+    def leader(self, lead: Leadership, peers: Peers, limits: LeaderLimits) -> Leader:
         """Create the coordinator's state and loops for one period of leadership."""
         if self.context.while_leading is not None:
             lead.context.runtime.tasks.spawn(self.context.while_leading(), name="while leading")
@@ -207,11 +207,11 @@ class Roles:
             allowed = parse_places(context.settings.storage.places)
         except StoreUrlError as error:
             raise SettingsError(f"the setting storage.places is wrong: {error.message}") from error
-        places = Places(context.objects, allowed, partial(open_place, context.runtime, os.environ))
+        places = ExportLocations(context.objects, allowed, partial(open_place, context.runtime, os.environ))
         return CoordinatorContext(node_id, context.runtime, context.meta, context.objects, context.events, places)
 
     # --- all in one process -----------------------------------------------------------------------------------------
-    def together(self, node_id: int, query_count: int = 1, border: Border = no_border) -> AllRoles:
+    def together(self, node_id: int, query_count: int = 1, border: RoleBoundary = no_boundary) -> AllRoles:
         """Create one of each role under `node_id`, and further query nodes under the following ids."""
         streaming, data = self.streaming(node_id), self.data()
         query = {number: self.query() for number in range(node_id, node_id + query_count)}
@@ -226,12 +226,12 @@ class Roles:
         known_proxies[node_id] = border(proxy, ProxyCache)
         return AllRoles(streaming, query, data, coordinator, proxy, known_coordinator)
 
-    async def lead_alone(self, node_id: int, coordinator: CoordinatorRole) -> SoleLead:
+    async def lead_alone(self, node_id: int, coordinator: CoordinatorRole) -> SoleLeadership:
         """Elect the sole coordinator and return once everything is served.
 
         Call `leave` on the result before closing the other roles, because its tasks use them.
         """
-        lead = SoleLead(Candidate(self.coordinator_context(node_id)), coordinator, self.lead_ended)
+        lead = SoleLeadership(Candidate(self.coordinator_context(node_id)), coordinator, self.lead_ended)
         await lead.start()
         return lead
 

@@ -42,7 +42,7 @@ EXIT_WRONG_SETTINGS = 2  # argparse's code for invalid flags; restarting would n
 EXIT_IN_USE = 3
 EXIT_CUT = 70
 DESCRIPTORS_EVERYWHERE = 10_240  # macOS reports no limit but rejects more than this
-COMPLAINT = "elanus: "
+ERROR_PREFIX = "elanus: "
 """The prefix of the line that says why a process exited."""
 
 
@@ -88,7 +88,7 @@ Start = Callable[[Settings], Awaitable[Server]]
 
 
 @dataclass(frozen=True)
-class Running:
+class ServerAddresses:
     """The addresses of a running server."""
 
     address: str
@@ -99,7 +99,7 @@ class Running:
 class Companion:
     """The caller's hooks into a running server."""
 
-    ready: Callable[[Running], None]  # called once
+    ready: Callable[[ServerAddresses], None]  # called once
     until: Callable[[], Coroutine[Any, Any, None]]  # when it returns, the server stops cleanly
 
 
@@ -129,14 +129,14 @@ def warn_of_open_port(host: str, *, is_guarded: bool = False) -> None:
         )
 
 
-def run_and_leave(start: Start, settings: Settings, companion: Companion, complaints: TextIO | None = None) -> NoReturn:
+def run_and_exit(start: Start, settings: Settings, companion: Companion, complaints: TextIO | None = None) -> NoReturn:
     """Call `run`, then exit with a matching code. Fatal errors go to `complaints` (default: standard error).
 
     Any failure after the server has served exits with `EXIT_FAILED`, since a restart may help.
     """
     served = False
 
-    def ready(running: Running) -> None:
+    def ready(running: ServerAddresses) -> None:
         nonlocal served
         served = True
         companion.ready(running)
@@ -149,12 +149,12 @@ def run_and_leave(start: Start, settings: Settings, companion: Companion, compla
         code, reason = EXIT_WRONG_SETTINGS, f"a library is missing: {error}; pip install 'elanus[cluster]'"
     else:
         leave(0)
-    complain_and_leave(reason, EXIT_FAILED if served else code, complaints)
+    exit_with_error(reason, EXIT_FAILED if served else code, complaints)
 
 
-def complain_and_leave(reason: str, code: int, complaints: TextIO | None = None) -> NoReturn:
+def exit_with_error(reason: str, code: int, complaints: TextIO | None = None) -> NoReturn:
     """Write the reason to `complaints` (default: standard error) and exit."""
-    (complaints or sys.stderr).write(f"{COMPLAINT}{reason}\n")
+    (complaints or sys.stderr).write(f"{ERROR_PREFIX}{reason}\n")
     leave(code)
 
 
@@ -234,7 +234,7 @@ async def _serve_until(server: Server, health: HealthServer | None, companion: C
     if health is not None:
         degraded = server.degraded if isinstance(server, Degradable) else not_degraded
         health.probes = Probes(server.fault, server.metrics, server.warnings, degraded)
-    companion.ready(Running(server.address, health.port if health else -1))
+    companion.ready(ServerAddresses(server.address, health.port if health else -1))
     ends = [asyncio.create_task(end) for end in (asked.wait(), server.wait_failed(), companion.until())]
     try:
         done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)

@@ -12,22 +12,22 @@ import os
 from functools import partial
 
 from elanus.app.config.settings import Settings
-from elanus.app.prefork.primary import HostedReadWorkers, Hosting
+from elanus.app.prefork.primary import HostedReadWorkers, ReadWorkerConfig
 from elanus.app.server.access import control_access
 from elanus.app.server.cluster_id import settle_cluster_id
 from elanus.app.server.data_directory import take_folder
 from elanus.app.server.disk_reserve import REFILL_S, DiskReserve
 from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
-from elanus.app.server.roles import ProcessContext, Roles, no_border
+from elanus.app.server.roles import ProcessContext, Roles, no_boundary
 from elanus.app.server.store_marks import StoreMarks, torn_conditions
 from elanus.base.errors import CorruptedError
-from elanus.base.process.directory_lock import FolderLock
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.process.directory_lock import DirectoryLock
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.sqlite import open_sqlite
 from elanus.model.channel import pchannel_name
-from elanus.nodes.streaming.read_worker import OriginStreamingNode
+from elanus.nodes.streaming.read_worker import PrimaryStreamingNode
 from elanus.objects.posix import PosixObjectStore, open_posix
 from elanus.wal.local.log import FileLog
 
@@ -37,7 +37,7 @@ NODE_ID = 1
 class Standalone:
     """A running standalone server, created by `start` and shut down by `stop`."""
 
-    def __init__(self, settings: Settings, lock: FolderLock, hosting: Hosting | None = None) -> None:
+    def __init__(self, settings: Settings, lock: DirectoryLock, hosting: ReadWorkerConfig | None = None) -> None:
         self._settings = settings
         self._hosting = hosting
         self._hosted: HostedReadWorkers | None = None
@@ -49,12 +49,12 @@ class Standalone:
         self.address = ""
 
     @classmethod
-    async def start(cls, settings: Settings, hosting: Hosting | None = None) -> Standalone:
+    async def start(cls, settings: Settings, hosting: ReadWorkerConfig | None = None) -> Standalone:
         """Open the data directory, recover and serve. `hosting` enables read workers.
 
         Raises InUseError, DiskFullError, or CorruptedError naming the file.
         """
-        folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served yet
+        folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - no request is being served
         DiskReserve(folder).make_room()
         lock = take_folder(folder)
         try:
@@ -80,13 +80,13 @@ class Standalone:
         cluster_id = await settle_cluster_id(self.runtime, self.meta, self.objects, meta_name="meta.db")
         await self.runtime.compute.run_io((await self._marks()).check)
         self._host.prepare_libraries()
-        context, border = self._context(folder), no_border
+        context, border = self._context(folder), no_boundary
         if self._hosting is not None:
             self._hosted = self._hosting.host(self._host, self._settings, context, cluster_id)
             context, border = self._hosted.context, self._hosted.mirrors.border
         roles = Roles(context)
         if self._hosted is not None:
-            roles.streaming_kind = OriginStreamingNode
+            roles.streaming_kind = PrimaryStreamingNode
         self.roles = roles.together(NODE_ID, border=border)
         self.roles.streaming.host_conditions = partial(torn_conditions, self.runtime.files, folder)
         for condition in self.roles.streaming.host_conditions():
@@ -94,7 +94,7 @@ class Standalone:
         self._lead = await roles.lead_alone(NODE_ID, self.roles.coordinator)
         await self.runtime.compute.run_io(partial((await self._marks()).record, is_synced=False))
         await self._refill_reserve()
-        Loop(self.runtime, "disk reserve", self._refill_reserve, Pace(REFILL_S)).start()
+        Loop(self.runtime, "disk reserve", self._refill_reserve, LoopSchedule(REFILL_S)).start()
         await self._listen()
 
     async def _marks(self) -> StoreMarks:
@@ -135,7 +135,7 @@ class Standalone:
         self._wire = client_server(proxy, self._host, server)
         if self._settings.access.enabled:
             await control_access(self._wire, proxy, NODE_ID, self._host, self._settings)
-            self.runtime.tasks.spawn(proxy.access.ask_for_ever(NODE_ID), name="refresh RBAC policy")
+            self.runtime.tasks.spawn(proxy.access.refresh_forever(NODE_ID), name="refresh RBAC policy")
         if server.unix_path:
             self.address = f"unix:{server.unix_path}"
             await self._wire.start((self.address,))

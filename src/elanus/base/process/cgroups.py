@@ -9,7 +9,7 @@ from typing import Final
 _GROUPS: Final = Path("/proc/self/cgroup")
 
 
-def group_files(names: Mapping[str, str]) -> tuple[Path, ...]:
+def cgroup_files(names: Mapping[str, str]) -> tuple[Path, ...]:
     """Return the candidate paths of a control file in this process's cgroup and its ancestors. Some may not exist.
 
     `names` maps a controller, as listed in `cgroup(7)` (empty for cgroup v2, a name for v1), to a path template with

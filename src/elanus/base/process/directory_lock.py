@@ -27,7 +27,7 @@ LOCK_FILE_NAME: Final = "LOCK"
 _PID_BYTES_MAX: Final = 32
 
 
-class FolderLock:
+class DirectoryLock:
     """This process's exclusive write lock on a directory, held until `release` or process exit."""
 
     __slots__ = ("__weakref__", "_descriptor", "_folder", "_pid")
@@ -39,7 +39,7 @@ class FolderLock:
         _live.add(self)
 
     @classmethod
-    def acquire(cls, folder: str, *, make: bool = False) -> FolderLock:
+    def acquire(cls, folder: str, *, make: bool = False) -> DirectoryLock:
         """Lock a directory, creating it first if `make` is set.
 
         Raises InUseError, naming the holder's pid, if a live process holds the lock. Raises StorageError if the
@@ -93,10 +93,10 @@ def _lock(descriptor: int, folder: str) -> None:
         holder = os.pread(descriptor, _PID_BYTES_MAX, 0).decode(errors="replace").strip() or "unknown"
         raise InUseError(f"{folder} is in use by process {holder}") from None
     except OSError as error:
-        raise no_locks(folder, error) from error
+        raise locks_unsupported_error(folder, error) from error
 
 
-def no_locks(place: str, error: OSError) -> StorageError:
+def locks_unsupported_error(place: str, error: OSError) -> StorageError:
     """Return the error for a file system that does not support locks."""
     return StorageError(
         f"the file system of {place} cannot lock files ({error.strerror}), so two processes could write there at once:"
@@ -113,7 +113,7 @@ def _same_file(descriptor: int, path: str) -> bool:
     return (mine.st_dev, mine.st_ino) == (named.st_dev, named.st_ino)
 
 
-_live: weakref.WeakSet[FolderLock] = weakref.WeakSet()
+_live: weakref.WeakSet[DirectoryLock] = weakref.WeakSet()
 
 
 def _drop_in_child() -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from elanus.base.limits import MIB
-from elanus.base.process.cgroups import group_files
+from elanus.base.process.cgroups import cgroup_files
 
 _ARENA_MAX: Final = -8
 _MMAP_THRESHOLD: Final = -3
@@ -34,7 +34,7 @@ _GLIBC: Final = _glibc()
 
 @cache
 def _limit_files() -> tuple[Path, ...]:
-    return group_files(_LIMITS)
+    return cgroup_files(_LIMITS)
 
 
 def machine_memory_bytes() -> int:

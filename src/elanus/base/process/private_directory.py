@@ -10,7 +10,7 @@ from typing import Final
 _OTHERS_MAY_WRITE: Final = 0o022
 
 
-def private_folder(name: str, environment: Mapping[str, str] | None = None) -> str | None:
+def private_cache_directory(name: str, environment: Mapping[str, str] | None = None) -> str | None:
     """Return the absolute path of the cache directory `name`, owned and writable only by this user; create it if
     needed.
 

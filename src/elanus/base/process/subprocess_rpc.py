@@ -18,7 +18,7 @@ from typing import Final
 
 from elanus.base.errors import Action, ElanusError, OverloadedError
 from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.base.runtime.tasks import open_outcome, settle
+from elanus.base.runtime.tasks import create_detached_future, settle
 
 PENDING_MAX: Final = 1024
 START_S_MAX: Final = 600.0
@@ -53,17 +53,17 @@ class CompanionProcess:
         """
         if len(self._waiting) >= PENDING_MAX:
             raise OverloadedError(f"{self._name}: too many calls are queued; retry later")
-        outcome = open_outcome()
+        outcome = create_detached_future()
         self._waiting.append((message, outcome))
         self._more.set()
         if self._job is None or self._job.done():
-            self._job = self._runtime.tasks.spawn(self._keep(), name=self._name)
+            self._job = self._runtime.tasks.spawn(self._supervise(), name=self._name)
         answer: bytes = await outcome
         if answer[:1] == _ERROR:
             raise CompanionError(f"{self._name}: {answer[1:].decode(errors='replace')}")
         return answer[1:]
 
-    async def _keep(self) -> None:
+    async def _supervise(self) -> None:
         try:
             while True:
                 await self._more.wait()
@@ -113,7 +113,7 @@ async def _exchange(process: Process, message: bytes) -> bytes:
     return await process.stdout.readexactly(length)
 
 
-def answer_messages(answer: Callable[[bytes], bytes]) -> None:
+def serve_requests(answer: Callable[[bytes], bytes]) -> None:
     """Run the subprocess's side: respond to requests until stdin closes.
 
     An exception from `answer` becomes an error response. Anything printed to stdout is redirected to stderr.

@@ -24,13 +24,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from elanus.base.process.cgroups import group_files
+from elanus.base.process.cgroups import cgroup_files
 
-CALM_S: Final = 1.0
+IDLE_AFTER_S: Final = 1.0
 """Seconds after the last response until the server counts as idle."""
-SHORT_TURN_S: Final = 0.0003
+SHORT_TIME_SLICE_S: Final = 0.0003
 """Time slice of serving threads. The default is 0.7 to 2.8 ms, depending on the number of cores."""
-MARK: Final = "elanus builds"
+LONG_WORK_THREAD_NAME: Final = "elanus builds"
 """The name of long-work threads, as shown by `top -H`. Child threads inherit it, so library threads are marked too."""
 
 _QUOTAS: Final = {"": "/sys/fs/cgroup/{}/cpu.max", "cpu": "/sys/fs/cgroup/cpu/{}/cpu.cfs_quota_us"}
@@ -49,7 +49,7 @@ def available_cores() -> int:
 def _quota() -> float:
     """Return the lowest CPU quota of this process's cgroups, in CPU seconds per second."""
     found = math.inf
-    for path in group_files(_QUOTAS):
+    for path in cgroup_files(_QUOTAS):
         with suppress(OSError):  # A missing or unreadable file means no limit.
             words = path.read_text(encoding="ascii").split()
             if len(words) == 1:
@@ -74,7 +74,7 @@ class _Attributes(ctypes.Structure):
     )
 
 
-def take_turns(turn_s: float) -> None:
+def set_time_slice(turn_s: float) -> None:
     """Set the scheduler time slice of the calling thread and the threads it starts; 0 restores the default.
 
     Has no effect if the kernel does not support it or the container forbids it.
@@ -105,13 +105,13 @@ class LongWork:
         """Run a long call on this thread, which must not be reused afterwards."""
         thread = threading.get_native_id()
         with suppress(OSError):  # An unnamed thread is not re-pinned later.
-            (_THREADS / str(thread) / "comm").write_text(MARK, encoding="ascii")
+            (_THREADS / str(thread) / "comm").write_text(LONG_WORK_THREAD_NAME, encoding="ascii")
         self._threads.add(thread)
         try:
             kept = None
             while kept is not self._cores:  # The set may change concurrently.
                 kept = self._cores
-                _keep_to(thread, _all_cores() if kept is None else kept)
+                _pin_thread(thread, _all_cores() if kept is None else kept)
             call()
         finally:
             self._threads.discard(thread)
@@ -128,11 +128,11 @@ class LongWork:
         now_s = time.monotonic()
         if answered != self._answered:
             self._answered, self._answered_s = answered, now_s
-        is_served = self.spared_cores > 0 and now_s - self._answered_s < CALM_S
+        is_served = self.spared_cores > 0 and now_s - self._answered_s < IDLE_AFTER_S
         if is_served != (self._cores is not None):
-            self._cores = _others(available_cores() - self.spared_cores) if is_served else None
+            self._cores = _choose_cores(available_cores() - self.spared_cores) if is_served else None
             if self._threads:
-                _keep_all_to(_all_cores() if self._cores is None else self._cores)
+                _pin_marked_threads(_all_cores() if self._cores is None else self._cores)
 
 
 LONG_WORK: Final = LongWork()
@@ -144,7 +144,7 @@ def _all_cores() -> set[int]:
     return os.sched_getaffinity(os.getpid()) if sys.platform == "linux" else set()
 
 
-def _others(count: int) -> set[int]:
+def _choose_cores(count: int) -> set[int]:
     """Choose `count` cores, picking the calling thread's core last. Return all cores if `count` is below 1."""
     cores = _all_cores()
     if count < 1 or not cores:
@@ -153,15 +153,15 @@ def _others(count: int) -> set[int]:
     return set(sorted(cores, key=lambda core: (core <= own, core))[:count])
 
 
-def _keep_all_to(cores: set[int]) -> None:
-    """Pin all threads named `MARK` to these cores."""
+def _pin_marked_threads(cores: set[int]) -> None:
+    """Pin all threads named `LONG_WORK_THREAD_NAME` to these cores."""
     for thread in _THREADS.iterdir() if _THREADS.is_dir() else ():
         with suppress(FileNotFoundError, ProcessLookupError):  # The thread has exited.
-            if (thread / "comm").read_text(encoding="ascii", errors="replace").strip() == MARK:
-                _keep_to(int(thread.name), cores)
+            if (thread / "comm").read_text(encoding="ascii", errors="replace").strip() == LONG_WORK_THREAD_NAME:
+                _pin_thread(int(thread.name), cores)
 
 
-def _keep_to(thread: int, cores: set[int]) -> None:
+def _pin_thread(thread: int, cores: set[int]) -> None:
     if sys.platform == "linux":
         with suppress(OSError):  # The thread has exited, or setting affinity is not permitted.
             os.sched_setaffinity(thread, cores)

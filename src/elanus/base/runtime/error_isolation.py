@@ -15,7 +15,7 @@ from elanus.base.runtime.interfaces import Tasks
 
 
 @contextmanager
-def contained(tasks: Tasks, name: str) -> Iterator[None]:
+def isolate_errors(tasks: Tasks, name: str) -> Iterator[None]:
     """Report untyped exceptions and InvariantError raised in the block, and re-raise them as UnforeseenError."""
     try:
         yield

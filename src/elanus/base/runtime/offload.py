@@ -33,7 +33,7 @@ BYTE_US: Final = 0.001
 """Microseconds to validate, copy or encode one byte of column data."""
 
 
-class LoopTime:
+class LoopBudget:
     """A request's budget of event loop time, shared by all its steps: many cheap steps equal an expensive one."""
 
     def __init__(self) -> None:
@@ -47,7 +47,7 @@ class LoopTime:
         return True
 
 
-async def run_weighed(compute: Compute, cost_us: float, function: Callable[..., T], *arguments: Any) -> T:
+async def run_or_offload(compute: Compute, cost_us: float, function: Callable[..., T], *arguments: Any) -> T:
     """Call `function(*arguments)`, on a serving thread if `cost_us` exceeds `INLINE_US_MAX`.
 
     The data it uses must not be modified concurrently.

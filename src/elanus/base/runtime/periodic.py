@@ -13,9 +13,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from elanus.base.errors import PASSING, ElanusError, UnforeseenError
+from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, UnforeseenError
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.base.telemetry.metrics import METRICS
@@ -29,7 +29,7 @@ _SUCCEEDED: Final = METRICS.gauge(
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class LoopSchedule:
     """The schedule of a `Loop`. Waking the loop cuts any delay short.
 
     `every_s` is the delay between steps; 0 means run only when woken. A failed step is retried after `retry_s`, backing
@@ -45,7 +45,12 @@ class Loop:
     """A periodic background task. `name` describes the work and is shared by all loops that do the same work."""
 
     def __init__(
-        self, runtime: Runtime, name: str, step: Callable[[], Awaitable[None]], pace: Pace, events: Events = QUIET
+        self,
+        runtime: Runtime,
+        name: str,
+        step: Callable[[], Awaitable[None]],
+        pace: LoopSchedule,
+        events: Events = QUIET,
     ) -> None:
         self.name = name
         self._runtime = runtime
@@ -80,10 +85,10 @@ class Loop:
             while True:
                 await self._wait(pause_s)
                 try:
-                    with contained(self._runtime.tasks, self.name):
+                    with isolate_errors(self._runtime.tasks, self.name):
                         await self._step()
                 except ElanusError as error:
-                    if error.action not in PASSING and not isinstance(error, UnforeseenError):
+                    if error.action not in TRANSIENT_ACTIONS and not isinstance(error, UnforeseenError):
                         raise
                     _FAILURES.of(self.name).inc()
                     if error.message != trouble:

@@ -32,7 +32,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError
 from elanus.base.limits import KIB, MIB
-from elanus.base.process.directory_lock import no_locks
+from elanus.base.process.directory_lock import locks_unsupported_error
 from elanus.base.runtime.interfaces import UNKNOWN_FREE_BYTES, AppendFile, ReadFile
 
 P = ParamSpec("P")
@@ -100,7 +100,7 @@ def _range_sync() -> Any:
     return found
 
 
-def _begin_to_sync(descriptor: int) -> None:
+def _start_writeback(descriptor: int) -> None:
     """Start writeback of the data written so far. The following sync reports any error."""
     if (call := _range_sync()) is not None:
         call(descriptor, 0, 0, _SYNC_FILE_RANGE_WRITE)
@@ -144,7 +144,7 @@ def _sync_volume(descriptor: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def _sync_folder(descriptor: int, path: str) -> None:
+def _sync_directory(descriptor: int, path: str) -> None:
     try:
         _sync(descriptor, data_only=False)
     except OSError as error:
@@ -211,7 +211,7 @@ class PosixAppendFile:
     def _write_vector(self, views: list[memoryview]) -> None:
         for number, portion in enumerate(_portions(views)):
             if number:
-                _begin_to_sync(self._descriptor)
+                _start_writeback(self._descriptor)
             self._write_portion(portion)
 
     def _write_portion(self, views: list[memoryview]) -> None:
@@ -369,7 +369,7 @@ class PosixFiles:
     def sync_directory(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            _sync_folder(descriptor, path)
+            _sync_directory(descriptor, path)
         finally:
             os.close(descriptor)
 
@@ -395,7 +395,7 @@ def _open_locked(path: str) -> int:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
     except OSError as error:
         os.close(descriptor)
-        raise no_locks(path, error) from error
+        raise locks_unsupported_error(path, error) from error
     return descriptor
 
 

@@ -133,14 +133,14 @@ class TaskScope:
             coroutine.close()
 
 
-def open_outcome() -> asyncio.Future[Any]:
+def create_detached_future() -> asyncio.Future[Any]:
     """Create a pending future whose exception does not have to be retrieved."""
     outcome = asyncio.get_running_loop().create_future()
-    outcome.add_done_callback(look_at)
+    outcome.add_done_callback(mark_retrieved)
     return outcome
 
 
-def look_at(outcome: asyncio.Future[Any]) -> None:
+def mark_retrieved(outcome: asyncio.Future[Any]) -> None:
     """Mark the future's exception as retrieved, so that asyncio does not log it at garbage collection."""
     if not outcome.cancelled():
         outcome.exception()
@@ -171,10 +171,10 @@ async def gather_all(calls: Sequence[Awaitable[None]]) -> None:
             raise outcome
 
 
-AT_ONCE: Final = 4
+DEFAULT_CONCURRENCY: Final = 4
 
 
-async def side_by_side(steps: Iterable[Callable[[], Awaitable[None]]], at_once: int = AT_ONCE) -> None:
+async def run_concurrently(steps: Iterable[Callable[[], Awaitable[None]]], at_once: int = DEFAULT_CONCURRENCY) -> None:
     """Run all steps, `at_once` at a time. After a failure, start no more, wait for those in flight, and raise."""
     waiting, has_failed = iter(steps), False
 

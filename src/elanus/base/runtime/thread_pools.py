@@ -127,12 +127,12 @@ def run_in_threads(calls: Sequence[Callable[[], object]]) -> None:
 
     For long work that releases the GIL. Threads started from a background thread inherit its priority.
     """
-    for outcome in outcomes_in_threads(calls):
+    for outcome in gather_in_threads(calls):
         if isinstance(outcome, BaseException):
             raise outcome
 
 
-def outcomes_in_threads(calls: Sequence[Callable[[], T]]) -> list[T | BaseException]:
+def gather_in_threads(calls: Sequence[Callable[[], T]]) -> list[T | BaseException]:
     """Run the calls like `run_in_threads`, but return each call's result or exception, in order."""
     outcomes: dict[int, T | BaseException] = {}
 

@@ -16,7 +16,7 @@ from types import FrameType
 from typing import Final
 
 TICK_S: Final = 0.25
-HELD_S: Final = 0.1
+BLOCKED_S: Final = 0.1
 """A step that uses more CPU seconds than this on the loop is reported."""
 _OWN: Final = "elanus"
 _FRAMES_SHOWN: Final = 4
@@ -30,7 +30,7 @@ class LoopWatch:
         delayed: Callable[[float], None],
         held: Callable[[float, str], None],
         tick_s: float = TICK_S,
-        held_s: float = HELD_S,
+        held_s: float = BLOCKED_S,
     ) -> None:
         """Start monitoring. Both callbacks run on the loop.
 
@@ -70,10 +70,10 @@ class LoopWatch:
     def _look(self) -> None:
         while not self._closed.wait(max(0.0, self._due_s + self._held_s / 2 - time.monotonic()) or self._tick_s):
             if time.monotonic() > self._due_s + self._held_s / 2 and not self._place:
-                self._place = place_of(sys._current_frames().get(self._thread_id))
+                self._place = format_stack(sys._current_frames().get(self._thread_id))
 
 
-def place_of(frame: FrameType | None) -> str:
+def format_stack(frame: FrameType | None) -> str:
     """Format the Elanus frames of a stack, innermost first: `module:line function < …`."""
     places: list[str] = []
     while frame is not None and len(places) < _FRAMES_SHOWN:

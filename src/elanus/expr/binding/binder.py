@@ -33,7 +33,7 @@ from elanus.expr.binding.functions import call
 from elanus.expr.binding.operands import (
     Constant,
     IntervalTerm,
-    Names,
+    NameResolver,
     Predicate,
     Term,
     TimeTerm,
@@ -79,7 +79,7 @@ class _Binder:
 
     def __init__(self, text: str, context: Context) -> None:
         self._text = text
-        self.names = Names(context.schema, context.casts)
+        self.names = NameResolver(context.schema, context.casts)
         self._templates = context.templates
         self._zone = context.zone
         self._depth = 0

@@ -53,7 +53,7 @@ def type_of(value: object) -> DataType:
     return DataType.ARRAY
 
 
-def shown(value: object) -> str:
+def format_constant(value: object) -> str:
     """Format a constant as Milvus's messages do: `int64_val:5`."""
     match value:
         case bool():
@@ -65,7 +65,7 @@ def shown(value: object) -> str:
         case str():
             return f'string_val:"{value}"'
         case list():
-            return f"array_val:{{{' '.join(f'array:{{{shown(item)}}}' for item in value[:8])}}}"
+            return f"array_val:{{{' '.join(f'array:{{{format_constant(item)}}}' for item in value[:8])}}}"
     return repr(value)
 
 
@@ -84,7 +84,7 @@ def cast(value: object, data_type: DataType) -> Any:
             return np.float32(value)  # type: ignore[arg-type]
     if data_type.is_string and isinstance(value, str):
         return value
-    raise FilterError(f"cannot cast value to {data_type.label}, value: {shown(value)}")
+    raise FilterError(f"cannot cast value to {data_type.label}, value: {format_constant(value)}")
 
 
 def fold_comparison(left: Any, symbol: str, right: Any, text: str) -> bool:

@@ -22,16 +22,16 @@ from elanus.expr.binding.bound_tree import (
     Quantity,
     Spatial,
 )
-from elanus.expr.binding.operands import Constant, LengthTerm, Names, Predicate, Term, label
+from elanus.expr.binding.operands import Constant, LengthTerm, NameResolver, Predicate, Term, label
 from elanus.expr.errors import FilterError, UnknownFunctionError
 from elanus.expr.operators.bloom_roaring import BloomFilter, RoaringBitmap
-from elanus.expr.operators.geometry import SPATIAL, Meeting, Validity, nearness, shape_of
+from elanus.expr.operators.geometry import SPATIAL, SpatialRelation, Validity, nearness, shape_of
 from elanus.expr.operators.like import LikePattern, LikeShape
 from elanus.expr.parsing import parse_tree
 from elanus.model.types import DataType
 from elanus.text.analyzer import Analyzer
 from elanus.text.fields import field_analyzer, is_matched
-from elanus.text.matching import phrase, some_words
+from elanus.text.matching import phrase, term_match
 
 SAMPLE_MARGIN: Final = 1e-10
 _NOT_SERVED: Final = frozenset(("text_match_fuzzy",))
@@ -43,7 +43,7 @@ class Binder(Protocol):
     """The part of the binder that functions use to bind their arguments."""
 
     @property
-    def names(self) -> Names:
+    def names(self) -> NameResolver:
         """The name resolver of the schema."""
         ...
 
@@ -83,14 +83,14 @@ class _Function(NamedTuple):
 
     def takes(self, node: parse_tree.Call) -> bool:
         """Return whether the call matches the signature."""
-        option = folded(node.option_name)
+        option = fold_keyword_case(node.option_name)
         counts = range(self.argument_count, self.argument_count + self.further_count + 1)
         return len(node.arguments) in counts and (option == self.option or (self.is_optional and not option))
 
 
 def call(binder: Binder, node: parse_tree.Call) -> Term:
     """Bind a function call. Raises FilterError if it is invalid."""
-    name = folded(node.name)
+    name = fold_keyword_case(node.name)
     if name in _NOT_SERVED:
         raise FilterError(f"{name} is not supported yet: {binder.source(node)}")
     function = _FUNCTIONS.get(name)
@@ -107,7 +107,7 @@ def call(binder: Binder, node: parse_tree.Call) -> Term:
     return function.bind(binder, node)
 
 
-def folded(word: str) -> str:
+def fold_keyword_case(word: str) -> str:
     """Convert an upper-case keyword to lower case. Mixed case is left unchanged."""
     return word.lower() if word.isupper() else word
 
@@ -191,7 +191,7 @@ def _text_match(binder: Binder, node: parse_tree.Call) -> Term:
         raise FilterError(f"minimum_should_match should be >= 1, got {count_min}")
     if count_min > SHOULD_MATCH_MAX:
         raise FilterError(f"minimum_should_match should be <= {SHOULD_MATCH_MAX}, got {count_min}")
-    return Predicate(MatchText(operand, analyzer, some_words(analyzer, text, count_min)))
+    return Predicate(MatchText(operand, analyzer, term_match(analyzer, text, count_min)))
 
 
 def _phrase_match(binder: Binder, node: parse_tree.Call) -> Term:
@@ -217,12 +217,14 @@ def _text_arguments(binder: Binder, node: parse_tree.Call) -> tuple[Operand, Ana
     field = binder.names.field(name.name) if isinstance(name, parse_tree.Name) and not name.path else None
     operand = binder.worded(name)
     if field is None or not field.data_type.is_string or not isinstance(operand, Operand):
-        raise FilterError(f"{folded(node.name).replace('_', ' ')} operation on non-string is unsupported")
+        raise FilterError(f"{fold_keyword_case(node.name).replace('_', ' ')} operation on non-string is unsupported")
     if not is_matched(field):
         raise FilterError(f'field "{field.name}" does not enable match')
     wanted = binder.term(node.arguments[1])
     if not isinstance(wanted, Constant) or not isinstance(wanted.value, str):
-        raise FilterError(f"{folded(node.name)} needs a constant text, got: {binder.source(node.arguments[1])}")
+        raise FilterError(
+            f"{fold_keyword_case(node.name)} needs a constant text, got: {binder.source(node.arguments[1])}"
+        )
     return operand, field_analyzer(field), wanted.value
 
 
@@ -270,9 +272,9 @@ def _threshold(binder: Binder, node: parse_tree.Call, least: int) -> int:
 
 # --- geometry -------------------------------------------------------------------------------------------------------
 def _meeting(binder: Binder, node: parse_tree.Call) -> Term:
-    relation = folded(node.name)
+    relation = fold_keyword_case(node.name)
     operand = _geometry(binder, node.arguments[0], SPATIAL[relation])
-    return Predicate(Spatial(operand, Meeting(relation, shape_of(_text_argument(binder, node.arguments[1])))))
+    return Predicate(Spatial(operand, SpatialRelation(relation, shape_of(_text_argument(binder, node.arguments[1])))))
 
 
 def _near(binder: Binder, node: parse_tree.Call) -> Term:

@@ -99,7 +99,7 @@ def label(term: Term) -> str:
     return DataType.BOOL.label
 
 
-class Names:
+class NameResolver:
     """Resolves identifiers against one schema."""
 
     __slots__ = ("_casts", "_dynamic", "_fields", "_structs")

@@ -29,8 +29,8 @@ from elanus.expr.binding.constant_folding import (
     cast,
     fold_arithmetic,
     fold_comparison,
+    format_constant,
     is_number,
-    shown,
 )
 from elanus.expr.binding.operands import (
     ArithmeticTerm,
@@ -73,7 +73,7 @@ def compare(left: Term, symbol: str, right: Term, text: str) -> Term:
             return Predicate(Arithmetic(operand, arithmetic, constant, symbol, target))
         case LengthTerm(operand, width), Constant(value):
             if isinstance(value, bool) or not isinstance(value, int):
-                raise FilterError(f"cannot cast value to Int64, value: {shown(value)}")
+                raise FilterError(f"cannot cast value to Int64, value: {format_constant(value)}")
             return Predicate(LengthCompare(operand, symbol, value, width))
         case Operand(), Operand():
             return Predicate(_compare_columns(left, symbol, right, names))
@@ -240,14 +240,14 @@ def membership(operand: Operand, listed: list[Any] | npt.NDArray[np.int64]) -> T
         return InSet(operand, NumberSet.of(listed, NUMPY_DTYPES[kind] if kind.is_floating else "<i8"))
     values: list[Any] = listed.tolist() if isinstance(listed, np.ndarray) else listed
     if operand.is_array and values:
-        raise FilterError(f"value '{shown(values[0])}' in list cannot be casted to {kind.label}")
+        raise FilterError(f"value '{format_constant(values[0])}' in list cannot be casted to {kind.label}")
     if kind is DataType.JSON:
         return InSet(operand, _json_set(values))
     if not operand.is_array and not (kind.is_number or kind.is_string or kind is DataType.BOOL):
         raise FilterError(f"'term' can not be used on {kind.label} field")
     if not all_fit(values, kind):
         wrong = next(value for value in values if not _fits(value, kind))
-        raise FilterError(f"value '{shown(wrong)}' in list cannot be casted to {kind.label}")
+        raise FilterError(f"value '{format_constant(wrong)}' in list cannot be casted to {kind.label}")
     if kind.is_string:
         return InSet(operand, StringSet.of(values))
     if kind is DataType.BOOL:
@@ -271,14 +271,14 @@ def _json_set(values: list[Any]) -> ValueSet:
     """Build the IN set for a JSON operand. The first value decides the type; mixed ints and floats become floats."""
     nested = next((value for value in values if isinstance(value, list)), None)
     if nested is not None:
-        raise FilterError(f"value '{shown(nested)}' in list cannot be casted to JSON")
+        raise FilterError(f"value '{format_constant(nested)}' in list cannot be casted to JSON")
     if not values or is_number(values[0]):
         numbers = [value for value in values if is_number(value)]
         return NumberSet.of(numbers, "<f8" if any(isinstance(value, float) for value in numbers) else "<i8")
     if isinstance(values[0], str):
         return StringSet.of(value for value in values if isinstance(value, str))
-    truths = [value for value in values if isinstance(value, bool)]
-    return BoolSet(False in truths, True in truths)
+    booleans = [value for value in values if isinstance(value, bool)]
+    return BoolSet(False in booleans, True in booleans)
 
 
 def like(target: Term, pattern: object) -> Tree:
@@ -289,7 +289,9 @@ def like(target: Term, pattern: object) -> Tree:
     if target.is_array or not (kind.is_string or kind is DataType.JSON):
         raise FilterError("like operation on non-string or no-json field is unsupported")
     if not isinstance(pattern, str):
-        raise FilterError(f"like pattern should be a string literal or template variable, got: {shown(pattern)}")
+        raise FilterError(
+            f"like pattern should be a string literal or template variable, got: {format_constant(pattern)}"
+        )
     return Like(target, compile_like(pattern))
 
 

@@ -52,26 +52,26 @@ class IndexedSource(Protocol):
         ...
 
 
-class Asked(NamedTuple):
+class LookupLeaf(NamedTuple):
     """A leaf in the form that indexes accept, and whether the result must be negated."""
 
     leaf: Leaf
     negated: bool
 
 
-def asked(tree: Leaf | Not) -> Asked:
+def normalize_for_lookup(tree: Leaf | Not) -> LookupLeaf:
     """Normalize a leaf for lookup. `!=` becomes a negated `==`, which is equivalent wherever an index applies."""
     leaf, negated = (tree.leaf, True) if isinstance(tree, Not) else (tree, False)
     if isinstance(leaf, Compare) and leaf.operator == "!=" and leaf.operand.kind is not OperandKind.ELEMENT:
-        return Asked(Compare(leaf.operand, "==", leaf.value), not negated)
-    return Asked(leaf, negated)
+        return LookupLeaf(Compare(leaf.operand, "==", leaf.value), not negated)
+    return LookupLeaf(leaf, negated)
 
 
 def lookup_of(tree: Tree, scope: Scope) -> Lookup | None:
     """Return an index lookup for this leaf if there is one that is cheaper than a scan."""
     if not isinstance(tree, Leaf | Not) or not _has_indexes(scope.source):
         return None
-    leaf = asked(tree).leaf
+    leaf = normalize_for_lookup(tree).leaf
     if isinstance(leaf, MatchElements) or (isinstance(leaf, IsNull) and leaf.operand.kind is OperandKind.ELEMENT):
         return None
     found = scope.source.lookup(leaf)
@@ -88,14 +88,14 @@ def _is_indexed(kind: type) -> bool:
     return issubclass(kind, IndexedSource)
 
 
-def looked_up(tree: Leaf | Not, lookup: Lookup, scope: Scope) -> Mask:
+def run_lookup(tree: Leaf | Not, lookup: Lookup, scope: Scope) -> Mask:
     """Run a lookup and return the rows of the scope where the leaf, or its negation, is TRUE."""
-    leaf, negated = asked(tree)
+    leaf, negated = normalize_for_lookup(tree)
     scope.note(lookup.index_type)
     INDEXED.inc()
     found = lookup.mask() if scope.rows is None else lookup.mask()[scope.rows]
     if not lookup.is_exact:
-        found = _confirmed(leaf, found, scope)
+        found = _recheck(leaf, found, scope)
     if not negated:
         return found
     known = lookup.known()
@@ -104,14 +104,14 @@ def looked_up(tree: Leaf | Not, lookup: Lookup, scope: Scope) -> Mask:
     return ~found if known is None else known & ~found
 
 
-def scanned(leaf: RowLeaf, scope: Scope) -> Truth:
+def scan_leaf(leaf: RowLeaf, scope: Scope) -> Truth:
     """Evaluate a leaf by scanning the column."""
     scope.note("scan")
     SCANNED.inc()
     return truth(leaf, scope)
 
 
-def _confirmed(leaf: Leaf, candidates: Mask, scope: Scope) -> Mask:
+def _recheck(leaf: Leaf, candidates: Mask, scope: Scope) -> Mask:
     """Recheck the candidates and return those where the leaf is TRUE."""
     assert not isinstance(leaf, MatchElements)
     places = np.flatnonzero(candidates)

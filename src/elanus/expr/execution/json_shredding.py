@@ -24,7 +24,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import CorruptedError
 from elanus.base.jit import is_compiled
 from elanus.expr.column_source import Scope, ShredSource
@@ -119,7 +119,7 @@ class ListShred:
         """Return the arrays at these rows."""
         lengths = np.diff(self.offsets)[rows]
         offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(lengths)))
-        places = np.arange(offsets[-1]) + repeated(self.offsets[:-1][rows] - offsets[:-1], lengths)
+        places = np.arange(offsets[-1]) + repeat_in_chunks(self.offsets[:-1][rows] - offsets[:-1], lengths)
         return ListShred(self.is_list[rows], self.is_missing[rows], offsets, self.elements.take(places))
 
 
@@ -138,7 +138,7 @@ def scalars(scope: Scope, field_id: int, path: Path, *, texts: bool, numeric_tex
     key = (field_id, path, "numbers" if numeric_texts else "scalars")
     shred = scope.source.shreds.get(key, Shred)
     if shred is None:
-        if not _is_worth_keeping(scope):
+        if not _is_worth_caching(scope):
             return made(scope.column(field_id))
         shred = made(scope.source.column(field_id))
         scope.source.shreds.put(key, shred)
@@ -165,14 +165,14 @@ def lists(scope: Scope, field_id: int, path: Path) -> ListShred:
     key = (field_id, path, "lists")
     shred = scope.source.shreds.get(key, ListShred)
     if shred is None:
-        if not _is_worth_keeping(scope):
+        if not _is_worth_caching(scope):
             return shred_lists(scope.column(field_id), path)
         shred = shred_lists(scope.source.column(field_id), path)
         scope.source.shreds.put(key, shred)
     return shred if scope.rows is None else shred.take(scope.rows)
 
 
-def _is_worth_keeping(scope: Scope) -> bool:
+def _is_worth_caching(scope: Scope) -> bool:
     return scope.rows is None or len(scope.rows) * NARROW_FACTOR >= scope.source.row_count
 
 
@@ -246,13 +246,13 @@ def _completed(found: Shred, rows: Rows, rest: Shred) -> Shred:
 
 def decoded_column(column: Column, path: Path) -> Shred:
     """Shred `path` by decoding every document."""
-    blocks = [classified(decoded_values(block, path)) for block in _blocks(column)]
+    blocks = [classify_values(decoded_values(block, path)) for block in _blocks(column)]
     return blocks[0] if len(blocks) == 1 else _concatenate(blocks)
 
 
 def shred_lists(column: Column, path: Path) -> ListShred:
     """Decode the arrays at `path` of a JSON column."""
-    parts = [classified_lists(decoded_values(block, path)) for block in _blocks(column)]
+    parts = [classify_lists(decoded_values(block, path)) for block in _blocks(column)]
     lengths = np.concatenate([np.diff(part.offsets) for part in parts])
     return ListShred(
         np.concatenate([part.is_list for part in parts]),
@@ -372,7 +372,7 @@ def _printable(value: Any) -> Any:
     return root[0]
 
 
-def classified(values: list[Any]) -> Shred:
+def classify_values(values: list[Any]) -> Shred:
     """Convert decoded values to a `Shred`."""
     count = len(values)
     kinds = _kinds(values)
@@ -446,7 +446,7 @@ def _is_solid(value: Any) -> bool:
     return False
 
 
-def classified_lists(values: list[Any]) -> ListShred:
+def classify_lists(values: list[Any]) -> ListShred:
     """Convert decoded values to a `ListShred`."""
     count = len(values)
     is_list = np.fromiter((type(value) is list for value in values), np.bool_, count)
@@ -455,7 +455,7 @@ def classified_lists(values: list[Any]) -> ListShred:
     lengths = np.zeros(count, np.int64)
     lengths[is_list] = [len(array) for array in arrays]
     flat = list(chain.from_iterable(arrays))
-    shred = classified(flat)
+    shred = classify_values(flat)
     nested = shred.kinds == LIST
     texts = [canonical(value) if type(value) is list else "" for value in flat] if nested.any() else flat
     elements = Shred(

@@ -39,8 +39,8 @@ from elanus.expr.execution import json_shredding
 from elanus.expr.operators.arrays import ListView, compare_values, sorted_span
 from elanus.expr.operators.geometry import Shapes
 from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet
-from elanus.expr.operators.text_match import passing
-from elanus.expr.operators.timestamps import shifted
+from elanus.expr.operators.text_match import matching_rows
+from elanus.expr.operators.timestamps import add_interval
 from elanus.model.columns import Mask, Values
 
 _WHOLE_SHARE: Final = 8
@@ -88,7 +88,7 @@ def truth(leaf: RowLeaf, scope: Scope) -> Truth:
         case Member(operand, members):
             return Truth(members.contains(scope.column(operand.field_id).values), _valid(operand, scope))
         case MatchText(operand):
-            return Truth(passing(leaf, scope), _valid(operand, scope))
+            return Truth(matching_rows(leaf, scope), _valid(operand, scope))
         case IsNull(operand):
             return Truth(_is_null(operand, scope), None)
     return _exists(leaf, scope)
@@ -334,7 +334,7 @@ def _shifted(leaf: ShiftedCompare, scope: Scope) -> Truth:
     """Evaluate a shifted timestamp comparison. As in Milvus, NULL counts as the epoch and is never UNKNOWN."""
     column = scope.column(leaf.operand.field_id)
     values = column.values if column.valid is None else np.where(column.valid, column.values, 0)
-    return Truth(compare_values(shifted(values, leaf.interval), leaf.operator, leaf.value), None)
+    return Truth(compare_values(add_interval(values, leaf.interval), leaf.operator, leaf.value), None)
 
 
 def _arithmetic(leaf: Arithmetic, scope: Scope) -> Truth:

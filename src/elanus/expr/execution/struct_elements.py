@@ -45,7 +45,7 @@ class ElementSource:
         return np.diff(totals[self.offsets])
 
 
-def enough(leaf: MatchElements, source: ElementSource, passing: Mask) -> Mask:
+def satisfies_quantifier(leaf: MatchElements, source: ElementSource, passing: Mask) -> Mask:
     """Return the rows whose number of `passing` elements satisfies the leaf's quantifier."""
     counts = source.counts(passing)
     match leaf.quantity:

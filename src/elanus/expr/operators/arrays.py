@@ -78,10 +78,10 @@ class ListView:
         offsets = np.asarray(array.offsets, np.int64)
         start, stop = int(offsets[0]), int(offsets[-1])
         found = array.values.slice(start, stop - start)
-        flat = elements.filled(found)
+        flat = elements.fill_null_elements(found)
         is_string = pa.types.is_large_string(flat.type) or pa.types.is_string(flat.type)
         values = flat if is_string else flat.to_numpy(zero_copy_only=False)
-        return ListView(offsets - start, values, elements.given(found))
+        return ListView(offsets - start, values, elements.non_null_mask(found))
 
     @property
     def lengths(self) -> npt.NDArray[np.int64]:

@@ -65,20 +65,22 @@ def _hashed(table: npt.NDArray[np.uint8]) -> Hashes:
         sums = [np.full(count, start, np.uint64) for start in _STARTS]
         for stripe in range(0, place, 32):
             sums = [_round(one, _lane(table, stripe + 8 * at, 8)) for at, one in enumerate(sums)]
-        found = _turned(sums[0], 1) + _turned(sums[1], 7) + _turned(sums[2], 12) + _turned(sums[3], 18)
+        found = (
+            _rotate_left(sums[0], 1) + _rotate_left(sums[1], 7) + _rotate_left(sums[2], 12) + _rotate_left(sums[3], 18)
+        )
         for one in sums:
             found = (found ^ _round(nothing, one)) * _P1 + _P4
     else:
         found = np.full(count, _P5, np.uint64)
     found = found + np.uint64(length)
     for at in range(place, length - 7, 8):
-        found = _turned(found ^ _round(nothing, _lane(table, at, 8)), 27) * _P1 + _P4
+        found = _rotate_left(found ^ _round(nothing, _lane(table, at, 8)), 27) * _P1 + _P4
     place = length // 8 * 8
     if length - place >= 4:
-        found = _turned(found ^ (_lane(table, place, 4) * _P1), 23) * _P2 + _P3
+        found = _rotate_left(found ^ (_lane(table, place, 4) * _P1), 23) * _P2 + _P3
         place += 4
     for at in range(place, length):
-        found = _turned(found ^ (table[:, at].astype(np.uint64) * _P5), 11) * _P1
+        found = _rotate_left(found ^ (table[:, at].astype(np.uint64) * _P5), 11) * _P1
     found = (found ^ (found >> np.uint64(33))) * _P2
     found = (found ^ (found >> np.uint64(29))) * _P3
     return np.asarray(found ^ (found >> np.uint64(32)))
@@ -89,12 +91,12 @@ def _lane(table: npt.NDArray[np.uint8], start: int, width: int) -> Hashes:
     return np.ascontiguousarray(table[:, start : start + width]).view(f"<u{width}").reshape(-1).astype(np.uint64)
 
 
-def _turned(values: Hashes, by: int) -> Hashes:
+def _rotate_left(values: Hashes, by: int) -> Hashes:
     return np.asarray((values << np.uint64(by)) | (values >> np.uint64(64 - by)))
 
 
 def _round(sums: Hashes, lanes: Hashes) -> Hashes:
-    return _turned(sums + lanes * _P2, 31) * _P1
+    return _rotate_left(sums + lanes * _P2, 31) * _P1
 
 
 # --- Bloom filters --------------------------------------------------------------------------------------------------

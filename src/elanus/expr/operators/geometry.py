@@ -87,7 +87,7 @@ _MARGIN: Final = 1e-9
 """The safety margin added to search boxes, both in degrees and as a fraction of the distance."""
 
 
-class Meeting(msgspec.Struct, frozen=True):
+class SpatialRelation(msgspec.Struct, frozen=True):
     """`relation(field, shape)`, where `relation` is a key of `SPATIAL` and `shape` is WKB."""
 
     relation: str
@@ -113,7 +113,7 @@ class Meeting(msgspec.Struct, frozen=True):
         return mask
 
 
-class Nearness(msgspec.Struct, frozen=True):
+class WithinDistance(msgspec.Struct, frozen=True):
     """`st_dwithin(field, POINT(x y), metres)`: within a distance of a point, inclusive."""
 
     x: float
@@ -184,10 +184,10 @@ def _where_defined(predicate: Callable[[Any], Any], shapes: npt.NDArray[Any]) ->
         return np.concatenate([_where_defined(predicate, half) for half in np.array_split(shapes, 2)])
 
 
-SpatialTest = Meeting | Nearness | Validity
+SpatialTest = SpatialRelation | WithinDistance | Validity
 
 
-class Converted(NamedTuple):
+class WkbConversion(NamedTuple):
     """The WKB of each row, and the first row that could not be read (-1: none)."""
 
     values: pa.Array
@@ -200,7 +200,7 @@ class Converted(NamedTuple):
         return f" ({self.reason})" if self.reason else ""
 
 
-def from_texts(texts: pa.Array, valid: Mask | None) -> Converted:
+def from_texts(texts: pa.Array, valid: Mask | None) -> WkbConversion:
     """Convert WKT to WKB. Null rows become empty bytes."""
     present = texts if valid is None else pc.if_else(pa.array(valid), texts, None)
     if (row := first_too_deep(present, GEOMETRY_DEPTH_MAX, ("()",))) >= 0:
@@ -210,7 +210,7 @@ def from_texts(texts: pa.Array, valid: Mask | None) -> Converted:
     return _stored(_shapely().from_wkt, present, valid)
 
 
-def from_bytes(values: pa.Array, valid: Mask | None) -> Converted:
+def from_bytes(values: pa.Array, valid: Mask | None) -> WkbConversion:
     """Read WKB and write it again, so that only readable values are stored."""
     present = values if valid is None else pc.if_else(pa.array(valid), values, None)
     for row in _rows_above(present, wkb.POLYGON):
@@ -227,11 +227,11 @@ def _rows_above(values: pa.Array, kind: int) -> list[int]:
     return rows
 
 
-def _refused(row: int, reason: str = "") -> Converted:
-    return Converted(pa.nulls(0, pa.large_binary()), row, reason)
+def _refused(row: int, reason: str = "") -> WkbConversion:
+    return WkbConversion(pa.nulls(0, pa.large_binary()), row, reason)
 
 
-def _stored(read: Callable[..., Any], present: pa.Array, valid: Mask | None) -> Converted:
+def _stored(read: Callable[..., Any], present: pa.Array, valid: Mask | None) -> WkbConversion:
     shapely = _shapely()
     with np.errstate(all="ignore"):
         shapes = read(present.to_numpy(zero_copy_only=False), on_invalid="ignore")
@@ -243,7 +243,7 @@ def _stored(read: Callable[..., Any], present: pa.Array, valid: Mask | None) -> 
     if outside.any():
         return _refused(int(rows[outside.argmax()]), "coordinates must be finite numbers")
     encoded = pa.array(shapely.to_wkb(shapes, byte_order=1), pa.large_binary())
-    return Converted(encoded.fill_null(b""), -1)
+    return WkbConversion(encoded.fill_null(b""), -1)
 
 
 _DECIMALS: Final = 400
@@ -279,7 +279,7 @@ def shape_of(text: str) -> bytes:
     return encoded
 
 
-def nearness(text: str, metres: object) -> Nearness:
+def nearness(text: str, metres: object) -> WithinDistance:
     """Build the `st_dwithin` test. Raises FilterError if the point or distance is invalid."""
     shape = _shapely().from_wkb(shape_of(text))
     if shape.geom_type != "Point" or shape.is_empty:
@@ -288,4 +288,4 @@ def nearness(text: str, metres: object) -> Nearness:
         raise FilterError(f"distance parameter must be a numeric value (int or float), got: {metres}")
     if metres < 0:
         raise FilterError(f"distance parameter must be non-negative, got: {metres:f}")
-    return Nearness(float(shape.x), float(shape.y), float(metres))
+    return WithinDistance(float(shape.x), float(shape.y), float(metres))

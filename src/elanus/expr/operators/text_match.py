@@ -11,7 +11,7 @@ from elanus.expr.column_source import Scope, ShredCache, ShredSource
 from elanus.model.columns import Column, Mask
 from elanus.text.matching import passing as test_texts
 from elanus.text.positions import Occurrences
-from elanus.text.token_cache import KeptTexts
+from elanus.text.token_cache import AnalyzedTextCache
 
 FEW_SHARE: Final = 64
 """If at most one row in this many is needed, those rows are analyzed directly, bypassing the cache."""
@@ -36,7 +36,7 @@ class GrowingSource(Protocol):
         ...
 
 
-def passing(leaf: MatchText, scope: Scope) -> Mask:
+def matching_rows(leaf: MatchText, scope: Scope) -> Mask:
     """Return the rows of the scope whose text matches. The result is meaningless where the field is NULL."""
     source, rows, field_id = scope.source, scope.rows, leaf.operand.field_id
     is_few = rows is not None and len(rows) * FEW_SHARE <= source.row_count
@@ -47,7 +47,7 @@ def passing(leaf: MatchText, scope: Scope) -> Mask:
     else:
         return test_texts(leaf.test, Occurrences.of(leaf.analyzer.tokens(scope.column(field_id).values)))
     key = ("texts", field_id, leaf.analyzer.version)
-    kept = cache.get(key, KeptTexts) or KeptTexts()
+    kept = cache.get(key, AnalyzedTextCache) or AnalyzedTextCache()
     found = kept.passing(leaf.test, column, leaf.analyzer, first)
     cache.put(key, kept)
     return found if rows is None else np.asarray(found[rows])

@@ -64,9 +64,9 @@ def _year_table(zone_name: str, year: int) -> _Table:
     return _Table(np.array(starts, np.int64), np.array(offsets, np.int64))
 
 
-def _offset_s(zone: tzinfo, moment_s: int) -> int:
-    moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=moment_s)
-    offset = moment.astimezone(zone).utcoffset()
+def _offset_s(zone: tzinfo, instant_s: int) -> int:
+    instant = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=instant_s)
+    offset = instant.astimezone(zone).utcoffset()
     return 0 if offset is None else int(offset.total_seconds())
 
 
@@ -82,16 +82,16 @@ def _table(zone_name: str, years: npt.NDArray[np.int64]) -> _Table:
     return _Table(np.concatenate(starts), np.concatenate(offsets))
 
 
-def _years(moments_s: npt.NDArray[np.int64]) -> npt.NDArray[np.int64]:
-    return np.unique(moments_s.view("M8[s]").astype("M8[Y]").astype(np.int64) + 1970)
+def _years(instants_s: npt.NDArray[np.int64]) -> npt.NDArray[np.int64]:
+    return np.unique(instants_s.view("M8[s]").astype("M8[Y]").astype(np.int64) + 1970)
 
 
-def offsets_at(moments_s: npt.NDArray[np.int64], zone_name: str) -> npt.NDArray[np.int64]:
+def offsets_at(instants_s: npt.NDArray[np.int64], zone_name: str) -> npt.NDArray[np.int64]:
     """Return the zone's offset in seconds at each instant (seconds since the epoch)."""
-    if zone_name == "UTC" or not len(moments_s):
-        return np.zeros(len(moments_s), np.int64)
-    table = _table(zone_name, _years(moments_s))
-    return np.asarray(table.offsets[np.searchsorted(table.starts, moments_s, side="right") - 1])
+    if zone_name == "UTC" or not len(instants_s):
+        return np.zeros(len(instants_s), np.int64)
+    table = _table(zone_name, _years(instants_s))
+    return np.asarray(table.offsets[np.searchsorted(table.starts, instants_s, side="right") - 1])
 
 
 def _offsets_of_local(clock_s: npt.NDArray[np.int64], zone_name: str) -> npt.NDArray[np.int64]:
@@ -103,14 +103,14 @@ def _offsets_of_local(clock_s: npt.NDArray[np.int64], zone_name: str) -> npt.NDA
     return offsets_at(clock_s - offsets_at(clock_s, zone_name), zone_name)
 
 
-class Parsed(NamedTuple):
+class ParsedTimestamps(NamedTuple):
     """Microseconds since the epoch, and the first row that could not be parsed (-1: none)."""
 
     values: Microseconds
     wrong: int
 
 
-def parse_texts(texts: pa.Array, valid: Mask | None, zone_name: str) -> Parsed:
+def parse_texts(texts: pa.Array, valid: Mask | None, zone_name: str) -> ParsedTimestamps:
     """Parse ISO timestamps, reading those without an offset in the given zone. Null rows become 0."""
     present = texts if valid is None else pc.if_else(pa.array(valid), texts, pa.scalar(None, texts.type))
     match = pc.extract_regex(present, pattern=_PATTERN)
@@ -125,14 +125,14 @@ def parse_texts(texts: pa.Array, valid: Mask | None, zone_name: str) -> Parsed:
     if valid is not None:
         readable |= ~valid
     if not readable.all():
-        return Parsed(np.zeros(0, np.int64), int(np.argmin(readable)))
+        return ParsedTimestamps(np.zeros(0, np.int64), int(np.argmin(readable)))
     own = np.where(negative, -1, 1) * (offset_hour * 3600 + offset_minute * 60)
     is_naive = np.asarray(pc.fill_null(pc.equal(match.field("offset"), ""), True))
     offsets = np.where(is_naive, 0, own)
     naive = np.flatnonzero(is_naive)
     offsets[naive] = _offsets_of_local(clock_s[naive], zone_name)
     values = (clock_s - offsets) * SECOND_US + fraction
-    return Parsed(values if valid is None else np.where(valid, values, 0), -1)
+    return ParsedTimestamps(values if valid is None else np.where(valid, values, 0), -1)
 
 
 def _integers(texts: pa.Array) -> npt.NDArray[np.int64]:

@@ -60,16 +60,16 @@ def iso_microseconds(text: str, zone: tzinfo) -> int:
     year, month, day, hour, minute, second = (int(number or 0) for number in numbers)
     own_zone = zone if offset is None else _offset(offset)
     try:
-        moment = datetime(year, month, day, hour, minute, second, tzinfo=own_zone)
-        moment = min(moment, moment.replace(fold=1), key=_distance_from_utc)
-        whole = (moment - _EPOCH) // timedelta(microseconds=1)
+        instant = datetime(year, month, day, hour, minute, second, tzinfo=own_zone)
+        instant = min(instant, instant.replace(fold=1), key=_distance_from_utc)
+        whole = (instant - _EPOCH) // timedelta(microseconds=1)
     except (ValueError, OverflowError) as error:
         raise unknown from error
     return whole + int((fraction or "").ljust(6, "0")[:6])
 
 
-def _distance_from_utc(moment: datetime) -> timedelta:
-    return abs(moment.utcoffset() or timedelta())
+def _distance_from_utc(instant: datetime) -> timedelta:
+    return abs(instant.utcoffset() or timedelta())
 
 
 def _offset(text: str) -> timezone:
@@ -96,16 +96,16 @@ def parse_interval(text: str) -> Interval:
     return interval
 
 
-def shifted(microseconds: npt.NDArray[np.int64], interval: Interval) -> npt.NDArray[np.int64]:
+def add_interval(microseconds: npt.NDArray[np.int64], interval: Interval) -> npt.NDArray[np.int64]:
     """Add an interval to each timestamp, in UTC, dropping fractions of a second.
 
     A day past the end of its month rolls over: 31 January plus one month is 3 March, or 2 March in a leap year.
     """
     seconds = microseconds // _MICRO
     if interval.months:
-        moments = seconds.astype("M8[s]")
-        days = moments.astype("M8[D]")
+        instants = seconds.astype("M8[s]")
+        days = instants.astype("M8[D]")
         months = days.astype("M8[M]")
         moved = (months + np.timedelta64(interval.months, "M")).astype("M8[D]") + (days - months.astype("M8[D]"))
-        seconds = (moved.astype("M8[s]") + (moments - days.astype("M8[s]"))).astype(np.int64)
+        seconds = (moved.astype("M8[s]") + (instants - days.astype("M8[s]"))).astype(np.int64)
     return np.asarray((seconds + interval.seconds) * _MICRO)

@@ -25,8 +25,8 @@ class Permutations(NamedTuple):
     addends: Uints64
 
 
-def smallest_numpy(hashes: Uints64, offsets: Ints64, permutations: Permutations) -> Uints32:
-    """Compute the signatures with NumPy, one permutation at a time. The fallback for `smallest`."""
+def minhash_signatures_numpy(hashes: Uints64, offsets: Ints64, permutations: Permutations) -> Uints32:
+    """Compute the signatures with NumPy, one permutation at a time. The fallback for `minhash_signatures`."""
     found = np.full((len(offsets) - 1, len(permutations.factors)), _LOW, np.uint32)
     filled = np.flatnonzero(np.diff(offsets))
     if len(filled):
@@ -38,8 +38,8 @@ def smallest_numpy(hashes: Uints64, offsets: Ints64, permutations: Permutations)
     return found
 
 
-@kernel(smallest_numpy)
-def smallest(hashes: Uints64, offsets: Ints64, permutations: Permutations) -> Uints32:
+@kernel(minhash_signatures_numpy)
+def minhash_signatures(hashes: Uints64, offsets: Ints64, permutations: Permutations) -> Uints32:
     """Return each text's signature. Text i has hashes[offsets[i]:offsets[i + 1]]; without any, all bits are set."""
     found = np.empty((len(offsets) - 1, len(permutations.factors)), np.uint32)
     for text in range(len(offsets) - 1):

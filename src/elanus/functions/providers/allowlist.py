@@ -19,7 +19,7 @@ _OLDER_PREFIX: Final = "MILVUSAI_"
 
 
 @dataclass(frozen=True, slots=True)
-class Allowance:
+class ProviderPolicy:
     """The allowed origins and the credentials.
 
     `keys` maps a provider's name, or a name that functions pass as `credential`, to the parts of a key. Secrets are

@@ -22,21 +22,21 @@ def aws_signer(clock: Clock, key_id: str, secret: str, region: str, service: str
     """Return a function that computes the signature headers of a JSON POST to a URL without a query."""
 
     def sign(url: str, body: bytes) -> Mapping[str, str]:
-        moment = datetime.fromtimestamp(clock.now_ms() / 1000, UTC).strftime("%Y%m%dT%H%M%SZ")
+        instant = datetime.fromtimestamp(clock.now_ms() / 1000, UTC).strftime("%Y%m%dT%H%M%SZ")
         parts = urlsplit(url)
-        headers = {"content-type": "application/json", "host": parts.netloc, "x-amz-date": moment}
+        headers = {"content-type": "application/json", "host": parts.netloc, "x-amz-date": instant}
         signed = ";".join(headers)
         # SigV4 escapes the already escaped path a second time.
         lines = ["POST", quote(parts.path), "", *(f"{name}:{value}" for name, value in headers.items()), "", signed]
         request = "\n".join([*lines, hashlib.sha256(body).hexdigest()])
-        scope = f"{moment[:8]}/{region}/{service}/aws4_request"
-        text = "\n".join([_ALGORITHM, moment, scope, hashlib.sha256(request.encode()).hexdigest()])
+        scope = f"{instant[:8]}/{region}/{service}/aws4_request"
+        text = "\n".join([_ALGORITHM, instant, scope, hashlib.sha256(request.encode()).hexdigest()])
         key = f"AWS4{secret}".encode()
         for part in scope.split("/"):
             key = _hashed(key, part)
         signature = _hashed(key, text).hex()
         identity = f"Credential={key_id}/{scope}, SignedHeaders={signed}, Signature={signature}"
-        return {"X-Amz-Date": moment, "Authorization": f"{_ALGORITHM} {identity}"}
+        return {"X-Amz-Date": instant, "Authorization": f"{_ALGORITHM} {identity}"}
 
     return sign
 

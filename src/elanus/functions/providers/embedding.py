@@ -14,7 +14,7 @@ import msgspec
 
 from elanus.base.runtime.interfaces import Clock
 from elanus.functions.providers.aws_sigv4 import aws_signer
-from elanus.functions.providers.endpoint import API_KEY, Endpoint, Wanted, without_empty
+from elanus.functions.providers.endpoint import API_KEY, Endpoint, ProviderConfig, without_empty
 from elanus.functions.providers.google_account import google_signer
 from elanus.functions.providers.retries import Provider
 from elanus.model.errors import RequestError
@@ -66,18 +66,18 @@ def _item_rows(body: bytes) -> list[msgspec.Raw]:
     return [item.embedding for item in sorted(items, key=lambda item: item.index)]
 
 
-def _openai(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _openai(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     address = wanted.address("https://api.openai.com/v1/embeddings")
     endpoint = wanted.endpoint(address, 128, wanted.key("MILVUS_OPENAI_API_KEY"), _OPENAI_TOKENS_MAX)
     return _like_openai(wanted, output, endpoint)
 
 
-def _siliconflow(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _siliconflow(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     address = wanted.address("https://api.siliconflow.cn/v1/embeddings")
     return _like_openai(wanted, output, wanted.endpoint(address, 32, wanted.key("MILVUS_SILICONFLOW_API_KEY")))
 
 
-def _azure(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _azure(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     target = f"/openai/deployments/{quote(wanted.model, safe='')}/embeddings?api-version=2024-06-01"
     parts = {API_KEY: "MILVUS_AZURE_OPENAI_API_KEY"}
     if wanted.named_address:
@@ -90,13 +90,13 @@ def _azure(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     return _like_openai(wanted, output, replace(endpoint, headers={"api-key": key}))
 
 
-def _like_openai(wanted: Wanted, output: Output, endpoint: Endpoint) -> EmbeddingForm:
+def _like_openai(wanted: ProviderConfig, output: Output, endpoint: Endpoint) -> EmbeddingForm:
     asked = {"model": wanted.model, "dimensions": output.dimension, "user": wanted.params.text("user")}
     fixed = without_empty(asked)
     return EmbeddingForm(endpoint, lambda texts, is_query: {**fixed, "input": texts}, _item_rows)
 
 
-def _voyageai(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _voyageai(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     address = wanted.address("https://api.voyageai.com/v1/embeddings")
     endpoint = wanted.endpoint(address, 128, wanted.key("MILVUS_VOYAGEAI_API_KEY"), _VOYAGE_TOKENS_MAX)
     fixed = without_empty({"model": wanted.model, "output_dimension": output.dimension, "output_dtype": output.kind})
@@ -113,7 +113,7 @@ class _CohereAnswer(msgspec.Struct):
     embeddings: dict[str, list[msgspec.Raw]]
 
 
-def _cohere(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _cohere(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     address = wanted.address("https://api.cohere.com/v2/embed")
     endpoint = wanted.endpoint(address, 96, wanted.key("MILVUS_COHERE_API_KEY"))
     fixed = without_empty(
@@ -148,7 +148,7 @@ class _DashscopeAnswer(msgspec.Struct):
     output: _DashscopeOutput
 
 
-def _dashscope(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _dashscope(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     address = wanted.address("https://dashscope.aliyuncs.com/api/v1/services/embeddings/text-embedding/text-embedding")
     batch = {"text-embedding-v3": 6, "text-embedding-v4": 10}.get(wanted.model, 25)
     endpoint = wanted.endpoint(address, batch, wanted.key("MILVUS_DASHSCOPE_API_KEY"))
@@ -165,7 +165,7 @@ def _dashscope(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     return EmbeddingForm(endpoint, body, rows)
 
 
-def _tei(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _tei(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     if not wanted.named_address:
         raise RequestError("endpoint: [] is not a valid http/https link")
     batch = wanted.params.count("max_client_batch_size", 32)
@@ -180,13 +180,13 @@ def _tei(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     return EmbeddingForm(endpoint, body, lambda answer: msgspec.json.decode(answer, type=list[msgspec.Raw]))
 
 
-def tei_truncation(wanted: Wanted) -> dict[str, Any]:
+def tei_truncation(wanted: ProviderConfig) -> dict[str, Any]:
     """Return the truncation options for Text Embeddings Inference."""
     direction = wanted.params.choice("truncation_direction", ("Left", "Right"))
     return {"truncate": wanted.params.truth("truncate"), **without_empty({"truncation_direction": direction})}
 
 
-def _huggingface(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _huggingface(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     endpoint = huggingface_endpoint(wanted, "feature-extraction", 128)
     fixed: dict[str, Any] = without_empty(
         {name: wanted.params.text(name) for name in ("truncation_direction", "prompt_name")}
@@ -199,7 +199,7 @@ def _huggingface(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     )
 
 
-def huggingface_endpoint(wanted: Wanted, task: str, batch: int) -> Endpoint:
+def huggingface_endpoint(wanted: ProviderConfig, task: str, batch: int) -> Endpoint:
     """Return the Hugging Face inference endpoint for the task. The model name becomes part of the path."""
     if wanted.params.text("hf_provider", "hf-inference") != "hf-inference":
         raise RequestError("Hugging Face hf_provider only supports hf-inference")
@@ -218,7 +218,7 @@ class _GeminiAnswer(msgspec.Struct):
     embeddings: list[_GeminiEmbedding]
 
 
-def _gemini(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _gemini(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     model = wanted.model.removeprefix("models/")
     if not model:
         raise RequestError("model_name is required for Gemini embedding provider")
@@ -254,7 +254,7 @@ _VERTEX_TASKS: Final = {
 """For each task, Vertex AI's task types for stored documents and for queries."""
 
 
-def _vertexai(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _vertexai(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     location = wanted.host_part("location", "us-central1")
     project, model = quote(wanted.params.text("projectid"), safe=""), quote(wanted.model, safe="")
     own = (
@@ -285,7 +285,7 @@ class _BedrockAnswer(msgspec.Struct):
     embedding: msgspec.Raw
 
 
-def _bedrock(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
+def _bedrock(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
     region = wanted.host_part("region")
     own = f"https://bedrock-runtime.{region}.amazonaws.com/model/{quote(wanted.model, safe='')}/invoke"
     address = wanted.address(own)
@@ -308,7 +308,7 @@ def _bedrock(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     )
 
 
-MakeForm: TypeAlias = Callable[[Wanted, Output, Clock], EmbeddingForm]
+MakeForm: TypeAlias = Callable[[ProviderConfig, Output, Clock], EmbeddingForm]
 FORMS: Final[Mapping[str, MakeForm]] = {
     "openai": _openai,
     "azure_openai": _azure,

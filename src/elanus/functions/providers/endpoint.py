@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from elanus.base.addresses import Address, parse_address
 from elanus.functions.parameters import Parameters
-from elanus.functions.providers.allowlist import Allowance
+from elanus.functions.providers.allowlist import ProviderPolicy
 from elanus.functions.providers.http import Post, Sign
 from elanus.functions.providers.retries import Provider
 from elanus.model.errors import RequestError
@@ -35,10 +35,10 @@ class Endpoint:
         return Post(self.url, self.headers, body, self.sign)
 
 
-class Wanted:
+class ProviderConfig:
     """A function's provider configuration."""
 
-    def __init__(self, provider: str, params: Mapping[str, str], allowance: Allowance) -> None:
+    def __init__(self, provider: str, params: Mapping[str, str], allowance: ProviderPolicy) -> None:
         self.provider = provider
         self.params = Parameters(params)
         self._allowance = allowance
@@ -88,7 +88,7 @@ class Wanted:
 
     def address_named(self, own_target: str) -> Address:
         """Return the configured endpoint, which must be allowed, completed with the provider's path."""
-        return joined(self._allowance.named_address(self.named_address), own_target)
+        return complete_address(self._allowance.named_address(self.named_address), own_target)
 
     def batch_size(self, limit: int) -> int:
         """Return the texts per call: the provider's `limit`, or `max_client_batch_size` if that is smaller."""
@@ -101,7 +101,7 @@ class Wanted:
         return Endpoint(provider, address.url, self.batch_size(batch), headers, tokens_max=tokens_max)
 
 
-def joined(named: Address, own_target: str) -> Address:
+def complete_address(named: Address, own_target: str) -> Address:
     """Complete a configured address with the provider's path.
 
     An address without a path gets the whole path. One with a query, or that already ends in the last component, is

@@ -53,7 +53,7 @@ class HttpAnswer(NamedTuple, Generic[T]):
     retry_after: str = ""
 
 
-class HttpListener:
+class ProviderHttpClient:
     """An HTTP client that any event loop may use. `threads` is the limit on concurrent requests."""
 
     def __init__(self, clock: Clock, threads: int) -> None:

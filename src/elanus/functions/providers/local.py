@@ -26,7 +26,7 @@ EMBEDDINGS: Final = "elanus.embeddings"
 RERANKERS: Final = "elanus.rerankers"
 BATCH: Final = 32
 """Texts per message, so that a search need not wait behind a whole large insert."""
-OWN_MODELS: Final[Mapping[tuple[str, str], str]] = {
+BUILTIN_MODELS: Final[Mapping[tuple[str, str], str]] = {
     (EMBEDDINGS, "all-MiniLM-L6-v2"): "elanus.functions.providers.minilm:SentenceEmbeddings",
     (RERANKERS, "ms-marco-MiniLM-L6-v2"): "elanus.functions.providers.minilm:PairScores",
 }
@@ -41,7 +41,7 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
     are_queries: bool = False
 
 
-class Told(msgspec.Struct, frozen=True, array_like=True):
+class ArrayReply(msgspec.Struct, frozen=True, array_like=True):
     """A serialized array: its shape, dtype and bytes."""
 
     shape: tuple[int, ...]
@@ -52,7 +52,7 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
 @cache
 def find_model(group: str, name: str) -> EntryPoint:
     """Return the entry point with this case-insensitive name. Raises RequestError if none is installed."""
-    known = [EntryPoint(own, value, of) for (of, own), value in OWN_MODELS.items() if of == group]
+    known = [EntryPoint(own, value, of) for (of, own), value in BUILTIN_MODELS.items() if of == group]
     known += entry_points(group=group)
     for one in known:
         if one.name.lower() == name.lower():
@@ -82,7 +82,7 @@ class LocalModels:
             command = (sys.executable, "-m", "elanus.functions.providers.worker", *key)
             self._started[key] = CompanionProcess(self._runtime, f"local model {found.name}", command)
         answer = await self._started[key].ask(msgspec.msgpack.encode(task))
-        told = msgspec.msgpack.decode(answer, type=Told)
+        told = msgspec.msgpack.decode(answer, type=ArrayReply)
         try:
             if told.shape[:1] != (len(task.texts),):
                 raise ValueError(f"an array of shape {told.shape} for {len(task.texts)} texts")

@@ -41,7 +41,7 @@ class SentenceEmbeddings:
     """The built-in model for the entry point group `elanus.embeddings`."""
 
     def __init__(self) -> None:
-        self._model = MiniLM.load(fetched("sentence-transformers/all-MiniLM-L6-v2"))
+        self._model = MiniLM.load(download_model("sentence-transformers/all-MiniLM-L6-v2"))
 
     def __call__(self, texts: Sequence[str]) -> Floats:
         """Return a unit vector for each text, with shape (texts, 384)."""
@@ -52,14 +52,14 @@ class PairScores:
     """The built-in model for the entry point group `elanus.rerankers`."""
 
     def __init__(self) -> None:
-        self._model = MiniLM.load(fetched("cross-encoder/ms-marco-MiniLM-L6-v2"))
+        self._model = MiniLM.load(download_model("cross-encoder/ms-marco-MiniLM-L6-v2"))
 
     def __call__(self, query: str, texts: Sequence[str]) -> Floats:
         """Return relevance scores, from about 10 for a text that answers the query to -11 for an unrelated one."""
         return np.array([self._model.judge(query, text) for text in texts], np.float32)
 
 
-def fetched(repository: str) -> Path:
+def download_model(repository: str) -> Path:
     """Return the model's directory in the Hugging Face cache, downloading it on first use."""
     try:
         from huggingface_hub import snapshot_download

@@ -18,18 +18,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.limits import MIB
-from elanus.base.parse_int import whole_number
+from elanus.base.parse_int import parse_int64
 from elanus.base.runtime.interfaces import Compute, Runtime
-from elanus.base.runtime.offload import BYTE_US, run_weighed
+from elanus.base.runtime.offload import BYTE_US, run_or_offload
 from elanus.functions.parameters import Parameters
 from elanus.functions.providers import embedding, rerank
-from elanus.functions.providers.allowlist import Allowance
+from elanus.functions.providers.allowlist import ProviderPolicy
 from elanus.functions.providers.batches import plan_batches, split_on_refusal
-from elanus.functions.providers.endpoint import Wanted
+from elanus.functions.providers.endpoint import ProviderConfig
 from elanus.functions.providers.local import BATCH, EMBEDDINGS, RERANKERS, LocalModels, Task
-from elanus.functions.providers.query_cache import KeptQueries
+from elanus.functions.providers.query_cache import QueryEmbeddingCache
 from elanus.functions.providers.responses import Scores, Vectors, as_scores, as_vectors, checked_scores, checked_vectors
-from elanus.functions.providers.retries import ProviderCalls, in_turns
+from elanus.functions.providers.retries import ProviderCalls, run_bounded
 from elanus.model.columns import NUMPY_DTYPES
 from elanus.model.errors import RequestError
 from elanus.model.schema import FieldSchema
@@ -51,9 +51,9 @@ class _ModelContext:
     """
 
     compute: Compute
-    kept: KeptQueries
+    kept: QueryEmbeddingCache
     at_once: int
-    finished: KeptQueries
+    finished: QueryEmbeddingCache
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class Embedder:
     async def embed(self, texts: pa.Array, *, are_queries: bool = False) -> Vectors:
         """Return a vector for each text, in the field's storage type. Duplicate texts are embedded once."""
         compute = self.context.compute
-        distinct = await run_weighed(compute, BYTE_US * texts.nbytes, pc.dictionary_encode, texts)
+        distinct = await run_or_offload(compute, BYTE_US * texts.nbytes, pc.dictionary_encode, texts)
         words = distinct.dictionary
         vectors: Vectors = np.empty((len(words), self.field.dimension), NUMPY_DTYPES[self.field.data_type])
 
@@ -92,13 +92,13 @@ class Embedder:
             keys.append(key)
 
         parts = plan_batches(words, self.batch, self.tokens_max)
-        await in_turns(len(parts), self.context.at_once, lambda number: split_on_refusal(fill, parts[number]))
+        await run_bounded(len(parts), self.context.at_once, lambda number: split_on_refusal(fill, parts[number]))
         for key in keys:
             finished.discard(key)
         if len(words) == len(texts):
             return vectors
         places, size = np.asarray(distinct.indices), vectors[:1].nbytes * len(texts)
-        repeated: Vectors = await run_weighed(compute, BYTE_US * size, vectors.take, places, 0)
+        repeated: Vectors = await run_or_offload(compute, BYTE_US * size, vectors.take, places, 0)
         return repeated
 
     async def embed_queries(self, texts: pa.Array) -> Vectors:
@@ -139,7 +139,7 @@ class RerankModel:
             query, part = parts[number]
             await split_on_refusal(partial(fill, query), part)
 
-        await in_turns(len(parts), self.context.at_once, score)
+        await run_bounded(len(parts), self.context.at_once, score)
         return scores
 
 
@@ -147,29 +147,29 @@ class Models:
     """The factory of a process's models. `within_s` and `calls_max` are passed to `ProviderCalls`."""
 
     def __init__(
-        self, runtime: Runtime, allowance: Allowance | None = None, within_s: float = 30.0, calls_max: int = 8
+        self, runtime: Runtime, allowance: ProviderPolicy | None = None, within_s: float = 30.0, calls_max: int = 8
     ) -> None:
         self._clock = runtime.clock
-        self._allowance = allowance or Allowance()
+        self._allowance = allowance or ProviderPolicy()
         self._calls = ProviderCalls(runtime, within_s, calls_max)
         self._local = LocalModels(runtime)
         # One request gets half of the call slots, so that a large insert does not block searches.
-        self._there = _ModelContext(
-            runtime.compute, KeptQueries(), max(1, calls_max // 2), KeptQueries(FINISHED_BYTES_MAX)
+        self._remote_context = _ModelContext(
+            runtime.compute, QueryEmbeddingCache(), max(1, calls_max // 2), QueryEmbeddingCache(FINISHED_BYTES_MAX)
         )
-        self._here = replace(self._there, at_once=1)
+        self._local_context = replace(self._remote_context, at_once=1)
 
     def embedder(self, params: Mapping[str, str], field: FieldSchema) -> Embedder:
         """Return the embedding model that the parameters configure. Raises RequestError if they are invalid."""
         provider, dimension = embedding_provider(params), asked_dimension(params, field)
         identity = (field.data_type, field.dimension, *sorted(params.items()))
         if provider == LOCAL:
-            return Embedder(self._here, identity, field, BATCH, self._embed_here(params, field))
+            return Embedder(self._local_context, identity, field, BATCH, self._embed_here(params, field))
         if field.data_type is DataType.INT8_VECTOR and provider not in embedding.GIVES_INT8:
             raise RequestError(
                 "embedding model output and field type mismatch, model output is FloatVector, field type is Int8Vector"
             )
-        wanted, output = Wanted(provider, params, self._allowance), embedding.Output(field.data_type, dimension)
+        wanted, output = ProviderConfig(provider, params, self._allowance), embedding.Output(field.data_type, dimension)
         form = embedding.FORMS[provider](wanted, output, self._clock)
         endpoint = form.endpoint
 
@@ -179,7 +179,7 @@ class Models:
                 endpoint.provider, post, lambda answer: as_vectors(form.rows(answer), len(texts), field)
             )
 
-        return Embedder(self._there, identity, field, endpoint.batch, ask, endpoint.tokens_max)
+        return Embedder(self._remote_context, identity, field, endpoint.batch, ask, endpoint.tokens_max)
 
     def _embed_here(
         self, params: Mapping[str, str], field: FieldSchema
@@ -196,8 +196,8 @@ class Models:
         """Return the reranking model that the parameters configure. Raises RequestError if they are invalid."""
         provider = ranking_provider(params)
         if provider == LOCAL:
-            return RerankModel(self._here, BATCH, self._judge_here(params))
-        form = rerank.FORMS[provider](Wanted(provider, params, self._allowance))
+            return RerankModel(self._local_context, BATCH, self._judge_here(params))
+        form = rerank.FORMS[provider](ProviderConfig(provider, params, self._allowance))
         endpoint = form.endpoint
 
         async def ask(query: str, texts: list[str]) -> Scores:
@@ -206,7 +206,7 @@ class Models:
                 endpoint.provider, post, lambda answer: as_scores(form.scores(answer), len(texts))
             )
 
-        return RerankModel(self._there, endpoint.batch, ask)
+        return RerankModel(self._remote_context, endpoint.batch, ask)
 
     def _judge_here(self, params: Mapping[str, str]) -> Callable[[str, list[str]], Awaitable[Scores]]:
         name = Parameters(params).text("model_name")
@@ -241,7 +241,7 @@ def ranking_provider(params: Mapping[str, str]) -> str:
 def asked_dimension(params: Mapping[str, str], field: FieldSchema) -> int:
     """Return the `dim` parameter, or 0 for the model's default. Raises RequestError if it is not the field's."""
     text = Parameters(params).text("dim", "0")
-    dimension = whole_number(text)
+    dimension = parse_int64(text)
     if dimension is None or dimension < 0:
         raise RequestError(f"dimension [{text}] provided in Function params is not a valid int")
     if dimension not in (0, field.dimension):

@@ -13,14 +13,14 @@ from typing import Final
 from elanus.base.limits import MIB
 from elanus.functions.providers.responses import Vectors
 
-KEPT_BYTES_MAX: Final = 32 * MIB
+CACHE_BYTES_MAX: Final = 32 * MIB
 _OVERHEAD_BYTES: Final = 400
 
 
-class KeptQueries:
+class QueryEmbeddingCache:
     """LRU cache of vectors, bounded in bytes."""
 
-    def __init__(self, bytes_max: int = KEPT_BYTES_MAX) -> None:
+    def __init__(self, bytes_max: int = CACHE_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0
         self._kept: OrderedDict[Hashable, tuple[Vectors, int]] = OrderedDict()

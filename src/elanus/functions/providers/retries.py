@@ -20,7 +20,7 @@ from elanus.base.errors import OverloadedError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.metrics import METRICS
-from elanus.functions.providers.http import HttpAnswer, HttpListener, Post
+from elanus.functions.providers.http import HttpAnswer, Post, ProviderHttpClient
 from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError
 
 T = TypeVar("T")
@@ -29,11 +29,11 @@ TRIES_MAX: Final = 4
 """Attempts per call if the provider sends no Retry-After."""
 PAUSE_S: Final = 0.5
 PAUSE_S_MAX: Final = 4.0
-HELD_S_MAX: Final = 60.0
+RETRY_AFTER_S_MAX: Final = 60.0
 """Upper limit on a Retry-After pause."""
-LINES_AT_ONCE: Final = 4
+ORIGINS_AT_ONCE: Final = 4
 """Number of providers that can be saturated before they compete for threads."""
-_TOLD_MAX: Final = 300
+_MESSAGE_LENGTH_MAX: Final = 300
 _ANSWERS: Final = METRICS.counter(
     "elanus_model_answers_total",
     "Responses from model providers by HTTP status; 0 if there was no response.",
@@ -55,7 +55,7 @@ class Provider:
         return f"{self.name} at {self.origin}"
 
 
-class _Line:
+class _OriginQueue:
     """The call queue of one origin. No call starts before `resumes_s`."""
 
     def __init__(self, calls_max: int) -> None:
@@ -72,10 +72,10 @@ class ProviderCalls:
 
     def __init__(self, runtime: Runtime, within_s: float, calls_max: int) -> None:
         self._runtime = runtime
-        self._http = HttpListener(runtime.clock, LINES_AT_ONCE * calls_max)
+        self._http = ProviderHttpClient(runtime.clock, ORIGINS_AT_ONCE * calls_max)
         self._within_s = within_s
         self._calls_max = calls_max
-        self._lines: dict[str, _Line] = {}
+        self._lines: dict[str, _OriginQueue] = {}
 
     async def ask(self, provider: Provider, post: Post, read: Callable[[bytes], T]) -> T:
         """Send the request and return `read` applied to the response. `read` raises ValueError if it is invalid.
@@ -83,7 +83,7 @@ class ProviderCalls:
         Raises FunctionUnavailableError or OverloadedError if a retry may succeed, and RequestError if the provider
         rejects the request.
         """
-        line = self._lines.setdefault(provider.origin, _Line(self._calls_max))
+        line = self._lines.setdefault(provider.origin, _OriginQueue(self._calls_max))
         line.users += 1
         try:
             async with line.turns:
@@ -93,7 +93,7 @@ class ProviderCalls:
             if not line.users and line.resumes_s <= self._runtime.clock.monotonic_s():
                 self._lines.pop(provider.origin, None)
 
-    async def _repeat(self, provider: Provider, line: _Line, post: Post, read: Callable[[bytes], T]) -> T:
+    async def _repeat(self, provider: Provider, line: _OriginQueue, post: Post, read: Callable[[bytes], T]) -> T:
         clock = self._runtime.clock
         deadline_s = clock.monotonic_s() + self._within_s
         backoff, tries = Backoff(self._runtime.random, PAUSE_S, PAUSE_S_MAX), 0
@@ -113,7 +113,7 @@ class ProviderCalls:
             _ANSWERS.of(provider.name, str(answer.status)).inc()
             if answer.status == HTTPStatus.OK:
                 return answer.value  # type: ignore[return-value]  # `read` has made it
-            if not may_pass(answer.status):
+            if not is_retryable_status(answer.status):
                 refusal = ProviderRefusedError(failure(provider, answer))
                 refusal.http_status = answer.status
                 raise refusal
@@ -124,7 +124,7 @@ class ProviderCalls:
             if asked_s is None:
                 tries += 1
             else:
-                pause_s = max(pause_s, min(asked_s, HELD_S_MAX))  # some send 0 and then reject again
+                pause_s = max(pause_s, min(asked_s, RETRY_AFTER_S_MAX))  # some send 0 and then reject again
                 line.resumes_s = clock.monotonic_s() + pause_s
             if tries == TRIES_MAX or clock.monotonic_s() + pause_s >= deadline_s:
                 kind = OverloadedError if answer.status == HTTPStatus.TOO_MANY_REQUESTS else FunctionUnavailableError
@@ -132,7 +132,7 @@ class ProviderCalls:
             await clock.sleep(pause_s)
 
 
-def may_pass(status: int) -> bool:
+def is_retryable_status(status: int) -> bool:
     """Return whether a status is retryable: no response, a timeout, a rate limit or a server error."""
     return status in (0, HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS) or status >= 500
 
@@ -162,7 +162,9 @@ def failure(provider: Provider, answer: HttpAnswer[Any]) -> str:
     said = _message(answer.text)
     for secret in provider.secrets:
         said = said.replace(secret, "***")
-    return f"call service failed, {provider}: {f'{answer.status} ' if answer.status else ''}{said[:_TOLD_MAX]}"
+    return (
+        f"call service failed, {provider}: {f'{answer.status} ' if answer.status else ''}{said[:_MESSAGE_LENGTH_MAX]}"
+    )
 
 
 def _message(text: str) -> str:
@@ -176,7 +178,7 @@ def _message(text: str) -> str:
     return said if isinstance(said, str) else text
 
 
-async def in_turns(count: int, at_once: int, ask: Callable[[int], Awaitable[T]]) -> list[T]:
+async def run_bounded(count: int, at_once: int, ask: Callable[[int], Awaitable[T]]) -> list[T]:
     """Run `ask(0)` to `ask(count - 1)`, at most `at_once` concurrently. No new call starts after an error."""
     answers: dict[int, T] = {}
     waiting = list(reversed(range(count)))

@@ -12,12 +12,12 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from elanus.base.process.subprocess_rpc import answer_messages
-from elanus.functions.providers.local import EMBEDDINGS, RERANKERS, Task, Told, find_model
+from elanus.base.process.subprocess_rpc import serve_requests
+from elanus.functions.providers.local import EMBEDDINGS, RERANKERS, ArrayReply, Task, find_model
 
 
 class ModelWorker:
-    """Runs a local model: takes a `Task` and returns a `Told`."""
+    """Runs a local model: takes a `Task` and returns a `ArrayReply`."""
 
     def __init__(self, group: str, name: str) -> None:
         self._group = group
@@ -33,7 +33,7 @@ class ModelWorker:
         values = np.ascontiguousarray(_CALLS[self._group](self._model, task))
         if values.dtype != np.int8:
             values = values.astype("<f4")
-        return msgspec.msgpack.encode(Told(values.shape, values.dtype.str, values.tobytes()))
+        return msgspec.msgpack.encode(ArrayReply(values.shape, values.dtype.str, values.tobytes()))
 
 
 def _embedded(model: Any, task: Task) -> Any:
@@ -49,4 +49,4 @@ _CALLS: Final[dict[str, Callable[[Any, Task], Any]]] = {EMBEDDINGS: _embedded, R
 
 
 if __name__ == "__main__":
-    answer_messages(ModelWorker(*sys.argv[1:]).answer)
+    serve_requests(ModelWorker(*sys.argv[1:]).answer)

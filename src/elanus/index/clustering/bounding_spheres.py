@@ -30,7 +30,7 @@ from elanus.model.types import Metric
 
 Doubles = npt.NDArray[np.float64]
 
-BALLS_MAX: Final = 16
+SPHERES_MAX: Final = 16
 CODE_BYTES_MAX: Final = 8 * KIB
 """Size limit for all centres of a segment. They are stored in the manifest, which is written at every flush."""
 SAMPLE_ROWS: Final = 256
@@ -45,7 +45,7 @@ ANYWHERE: Final = (1e200, -1.0)
 
 def region_of(vectors: Vectors) -> Region:
     """Compute the bounding spheres of these vectors; the region is empty if there are none."""
-    count = min(BALLS_MAX, max(1, CODE_BYTES_MAX // vectors.dimension), len(vectors))
+    count = min(SPHERES_MAX, max(1, CODE_BYTES_MAX // vectors.dimension), len(vectors))
     if not count:
         return Region()
     if not vectors.largest_square < SAFE_SQUARE_MAX:
@@ -124,7 +124,7 @@ def _slack(dimension: int) -> float:
 
 
 @dataclass(frozen=True)
-class Balls:
+class BoundingSpheres:
     """The concatenated spheres of several segments. `starts` is each segment's offset; every segment has a sphere."""
 
     centres: Floats
@@ -133,7 +133,7 @@ class Balls:
     starts: Rows
 
     @classmethod
-    def of(cls, regions: Sequence[Region]) -> Balls:
+    def of(cls, regions: Sequence[Region]) -> BoundingSpheres:
         """Combine the regions of segments, none of which may be empty."""
         return cls(
             np.concatenate([centres_of(region) for region in regions]),

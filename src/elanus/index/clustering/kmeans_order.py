@@ -22,7 +22,7 @@ from elanus.model.segment import Cells, Region
 CELLS_MAX: Final = 1024
 """Bounds the cost of partitioning, which compares each vector with every centre."""
 LEAST_SHARE: Final = 0.25
-TURNS: Final = 8
+POWER_ITERATIONS: Final = 8
 """Power iterations to find a split direction, which does not have to be optimal."""
 
 
@@ -32,7 +32,7 @@ def cells_of(regions: Sequence[Region], dimension: int, order_id: int) -> Cells:
     if not len(centres):
         centres = np.zeros((1, dimension), np.float32)
     counts = np.array([count for region in regions for count in region.counts] or [1], np.float64)
-    row = _in_a_row(centres, counts)
+    row = _order_centres(centres, counts)
     centres, counts = centres[row], counts[row]
     if len(centres) > CELLS_MAX:
         starts = np.linspace(0, len(centres), CELLS_MAX, endpoint=False).astype(np.int64)
@@ -50,7 +50,7 @@ def _has_balls(region: Region) -> bool:
     return len(region.counts) > 0
 
 
-def _in_a_row(centres: Floats, counts: npt.NDArray[np.float64]) -> Rows:
+def _order_centres(centres: Floats, counts: npt.NDArray[np.float64]) -> Rows:
     """Return a permutation of the centres in which neighbours are adjacent."""
     done: list[Rows] = []
     left = [np.arange(len(centres))]
@@ -59,19 +59,19 @@ def _in_a_row(centres: Floats, counts: npt.NDArray[np.float64]) -> Rows:
         if len(places) <= max(1, len(centres) // CELLS_MAX):
             done.append(places)
             continue
-        near, far = _divided(places, centres, counts)
+        near, far = _bisect(places, centres, counts)
         if done and _distance(centres, done[-1], near) > _distance(centres, done[-1], far):
             near, far = far, near
         left += [far, near]
     return np.concatenate(done)
 
 
-def _divided(places: Rows, centres: Floats, counts: npt.NDArray[np.float64]) -> tuple[Rows, Rows]:
+def _bisect(places: Rows, centres: Floats, counts: npt.NDArray[np.float64]) -> tuple[Rows, Rows]:
     """Split the centres by a hyperplane at the widest gap that leaves each side at least a quarter of the vectors."""
     weights = counts[places] / counts[places].sum()
     away = centres[places] - weights @ centres[places]
     direction = away[np.einsum("ij,ij->i", away, away).argmax()]
-    for _ in range(TURNS):
+    for _ in range(POWER_ITERATIONS):
         length = np.linalg.norm(direction)
         if not length:
             break

@@ -18,9 +18,9 @@ from typing import Final
 import numpy as np
 
 from elanus.base.errors import InvariantError, check
-from elanus.index.calibrate import Sample, sample_rows, sampled
+from elanus.index.calibrate import Sample, build_sample, sample_rows
 from elanus.index.columns.minhash import BITS
-from elanus.index.columns.whole_query_scan import Scored, search_scored
+from elanus.index.columns.whole_query_scan import ScoredRows, search_scored
 from elanus.index.contract import BestRows, Bytes, Floats, ResolvedIndex, Rows
 from elanus.index.declaration import LIST_TYPES, Declaration
 from elanus.index.scan.faiss_kernels import hamming
@@ -59,24 +59,24 @@ class BinaryVectors:
         blocks = [self.values[start : start + COUNT_ROWS] for start in range(0, len(self), COUNT_ROWS)]
         return np.concatenate([np.bitwise_count(block).sum(axis=1, dtype=np.float32) for block in blocks])
 
-    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
+    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         """Score the rows, omitting those that fail SUBSTRUCTURE or SUPERSTRUCTURE."""
         query = np.ascontiguousarray(query, np.uint8)
         chosen = np.arange(len(self)) if rows is None else rows
         differing = hamming(query, self.values if rows is None else self.values[rows]).astype(np.float32)
         if metric is Metric.HAMMING:
-            return Scored(chosen, differing)
+            return ScoredRows(chosen, differing)
         own, asked = self._bit_counts[chosen], float(np.bitwise_count(query).sum())
         match metric:
             case Metric.JACCARD:
-                return Scored(chosen, _jaccard(own + asked, differing))
+                return ScoredRows(chosen, _jaccard(own + asked, differing))
             case Metric.SUBSTRUCTURE:
                 holds = differing == own - asked
             case Metric.SUPERSTRUCTURE:
                 holds = differing == asked - own
             case _:
                 raise InvariantError(f"{metric} does not compare binary vectors")
-        return Scored(chosen[holds], np.zeros(int(holds.sum()), np.float32))
+        return ScoredRows(chosen[holds], np.zeros(int(holds.sum()), np.float32))
 
 
 def _jaccard(counted: Floats, differing: Floats) -> Floats:
@@ -95,7 +95,7 @@ def sample_bits(values: Bytes, metric: Metric) -> Sample:
         return search_scored(column, queries, k, metric, None, {})
 
     own = np.concatenate((rows, np.full(len(rows), -1)))
-    return sampled(np.concatenate((values[rows], moved)), own, exactly, len(values))
+    return build_sample(np.concatenate((values[rows], moved)), own, exactly, len(values))
 
 
 class BinFlat(Declaration):

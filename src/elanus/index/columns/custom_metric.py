@@ -14,7 +14,7 @@ import numpy as np
 
 from elanus.index.columns.binary import BinaryVectors
 from elanus.index.columns.minhash import Signatures
-from elanus.index.columns.whole_query_scan import Scored, ScoredVectors
+from elanus.index.columns.whole_query_scan import ScoredRows, ScoredVectors
 from elanus.index.contract import Floats, Rows, SearchParams
 from elanus.index.errors import MetricError
 from elanus.index.vectors import Vectors
@@ -26,18 +26,20 @@ BLOCK_FLOATS: Final = 1 << 18
 _NO_PARAMS: Final[SearchParams] = {}
 
 
-def as_compared(
+def column_for_metric(
     vectors: Vectors | ScoredVectors, metric: Metric, params: SearchParams = _NO_PARAMS
 ) -> Vectors | ScoredVectors:
     """Return the column wrapped as needed for a search with this metric and these parameters."""
     if metric is Metric.MHJACCARD and isinstance(vectors, BinaryVectors):
         return Signatures.of(vectors.values, params)
     extension = metric.extension
-    return ComparedVectors(vectors, extension) if extension is not None and isinstance(vectors, Vectors) else vectors
+    return (
+        CustomMetricVectors(vectors, extension) if extension is not None and isinstance(vectors, Vectors) else vectors
+    )
 
 
 @dataclass(frozen=True)
-class ComparedVectors:
+class CustomMetricVectors:
     """Dense vectors scored by a plug-in metric. Implements `whole_query_scan.ScoredVectors`."""
 
     vectors: Vectors
@@ -51,7 +53,7 @@ class ComparedVectors:
         float_ns = self.extension.float_ns + self.vectors.widening_ns
         return len(queries) * len(self.vectors) * self.vectors.dimension * float_ns / 1000
 
-    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
+    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         """Score every requested row. Raises MetricError if the metric fails."""
         chosen = np.arange(len(self.vectors)) if rows is None else rows
         step = max(1, BLOCK_FLOATS // max(1, self.vectors.dimension))
@@ -60,7 +62,7 @@ class ComparedVectors:
             stop = min(start + step, len(chosen))
             block = self.vectors.block(start, stop) if rows is None else self.vectors.take(chosen[start:stop])
             scores[start:stop] = self._block_scores(query, block)
-        return Scored(chosen, scores)
+        return ScoredRows(chosen, scores)
 
     def _block_scores(self, query: np.ndarray, block: Floats) -> Floats:
         name = self.extension.name

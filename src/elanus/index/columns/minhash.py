@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from elanus.index.columns.whole_query_scan import Scored
+from elanus.index.columns.whole_query_scan import ScoredRows
 from elanus.index.contract import Bytes, Floats, Rows, SearchParams
 from elanus.index.errors import IndexParameterError
 from elanus.index.parameters import INT32_MAX, ChoiceParameter, FlagParameter, IntegerParameter, Parameter
@@ -99,7 +99,7 @@ class Signatures:
     def cost_us(self, queries: np.ndarray) -> float:
         return len(queries) * (self.numbers.size * NUMBER_NS + len(self) * ROW_NS) / 1000
 
-    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
+    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         """Score the rows in blocks that fit in the CPU cache."""
         asked = query.view(self.numbers.dtype)
         chosen = np.arange(len(self)) if rows is None else rows
@@ -115,7 +115,7 @@ class Signatures:
             bands = (self.numbers[chosen[near]] == asked).reshape(len(near), self.band_count, width)
             near = near[bands.all(axis=2).any(axis=1)]
             chosen, equal_counts = chosen[near], equal_counts[near]
-        return Scored(chosen, share_of(equal_counts, len(asked)))
+        return ScoredRows(chosen, share_of(equal_counts, len(asked)))
 
 
 def _whole(params: SearchParams, parameter: Parameter) -> int:

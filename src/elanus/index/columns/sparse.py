@@ -20,9 +20,9 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import InvariantError
-from elanus.index.columns.whole_query_scan import Scored
+from elanus.index.columns.whole_query_scan import ScoredRows
 from elanus.index.contract import Floats, Rows
 from elanus.model.types import Metric
 
@@ -47,13 +47,13 @@ class FoundEntries(NamedTuple):
     places: Rows
     weights: Floats
 
-    def summed(self, products: Sums, row_count: int, rows: Rows | None) -> Scored:
+    def summed(self, products: Sums, row_count: int, rows: Rows | None) -> ScoredRows:
         """Sum `products` per row, for the matching rows that are in `rows` (None: all)."""
         touched = np.zeros(row_count, np.bool_)
         touched[self.rows] = True
         sums = np.bincount(self.rows, products, minlength=row_count)
         chosen = np.flatnonzero(touched) if rows is None else rows[touched[rows]]
-        return Scored(chosen, sums[chosen].astype(np.float32))
+        return ScoredRows(chosen, sums[chosen].astype(np.float32))
 
 
 class Entries(NamedTuple):
@@ -98,7 +98,7 @@ class SparseVectors:
     def _entries(self) -> Entries:
         return self.read_entries()
 
-    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
+    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         """Score the rows that share a dimension with the query."""
         if metric is not Metric.IP:
             raise InvariantError(f"{metric} does not compare sparse vectors")
@@ -134,7 +134,7 @@ class SparseVectors:
         entries = self._entries
         starts, counts = entries.offsets[rows], np.diff(entries.offsets)[rows]
         ends = np.cumsum(counts)
-        places = np.arange(ends[-1] if len(ends) else 0) + repeated(starts - (ends - counts), counts)
+        places = np.arange(ends[-1] if len(ends) else 0) + repeat_in_chunks(starts - (ends - counts), counts)
         return np.asarray(entries.dimensions[places])
 
 
@@ -145,7 +145,7 @@ def query_terms(query: np.ndarray) -> tuple[Dimensions, Floats]:
     return pairs[:, 0], np.ascontiguousarray(pairs[:, 1]).view(np.float32)
 
 
-def packed_queries(queries: Sequence[bytes]) -> npt.NDArray[np.uint32]:
+def pack_sparse_queries(queries: Sequence[bytes]) -> npt.NDArray[np.uint32]:
     """Pack sparse queries into one padded array. Each query's length must be a multiple of `ENTRY_BYTES`."""
     width = max(map(len, queries), default=0)
     filler = np.array([PADDING, 0], "<u4").tobytes()

@@ -19,14 +19,14 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import InvariantError, check
 from elanus.index.columns.binary import BinaryVectors
-from elanus.index.columns.whole_query_scan import Scored
+from elanus.index.columns.whole_query_scan import ScoredRows
 from elanus.index.contract import Floats, RowMask, Rows
 from elanus.index.vectors import Stored, Vectors, as_float32, normalised, squared_norms
 from elanus.model.columns import NUMPY_DTYPES
-from elanus.model.elements import given_vectors
+from elanus.model.elements import non_null_vector_mask
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
@@ -89,7 +89,7 @@ class MultiVectors:
     @cached_property
     def given(self) -> npt.NDArray[np.bool_] | None:
         """The mask of non-null vectors, or None if there are no nulls."""
-        return given_vectors(self._stored) if self.may_lack else None
+        return non_null_vector_mask(self._stored) if self.may_lack else None
 
     @cached_property
     def _filled(self) -> Stored:
@@ -131,23 +131,23 @@ class MultiVectors:
         """Expand a row mask to an element mask that also excludes null elements."""
         if mask is None:
             return None if self.given is None else RowMask.of(self.given)
-        keep = repeated(mask.keep, np.diff(self.bounds))
+        keep = repeat_in_chunks(mask.keep, np.diff(self.bounds))
         return RowMask.of(keep if self.given is None else keep & self.given)
 
-    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
+    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         floats = query[~np.isnan(query)]
         check(len(floats) % self.dimension == 0, "the query length is not a multiple of the dimension")
         asked = floats.reshape(-1, self.dimension)
         chosen = np.arange(len(self)) if rows is None else rows
         chosen = chosen[self.bounds[chosen + 1] > self.bounds[chosen]]
         if not len(chosen) or not len(asked):
-            return Scored(chosen[:0], np.empty(0, np.float32))
+            return ScoredRows(chosen[:0], np.empty(0, np.float32))
         starts, lengths = self.bounds[chosen], self.bounds[chosen + 1] - self.bounds[chosen]
         begins = np.cumsum(lengths) - lengths
-        members = repeated(starts - begins, lengths) + np.arange(int(lengths.sum()))
+        members = repeat_in_chunks(starts - begins, lengths) + np.arange(int(lengths.sum()))
         pairs = self._pairs(asked, metric, members)
         best = (np.maximum if metric.larger_is_better else np.minimum).reduceat(pairs, begins, axis=0)
-        return Scored(chosen, best.sum(axis=1, dtype=np.float64).astype(np.float32))
+        return ScoredRows(chosen, best.sum(axis=1, dtype=np.float64).astype(np.float32))
 
     def _pairs(self, asked: Floats, metric: Metric, members: Rows) -> Floats:
         """Score the elements `members` against the query's vectors, with shape (m, query vectors)."""
@@ -171,7 +171,7 @@ def packed_bits(asked: Floats) -> Stored:
     return np.packbits(asked != 0, axis=1)
 
 
-def padded_lists(queries: Sequence[bytes], vector_type: DataType = DataType.FLOAT_VECTOR) -> Floats:
+def pack_vector_array_queries(queries: Sequence[bytes], vector_type: DataType = DataType.FLOAT_VECTOR) -> Floats:
     """Convert embedding list queries to one float32 matrix with a row per query, padded with NaN."""
     lines = [_dimensions(np.frombuffer(query, NUMPY_DTYPES[vector_type])) for query in queries]
     padded = np.full((len(lines), max(map(len, lines), default=0)), np.nan, np.float32)

@@ -11,14 +11,14 @@ from typing import Final, NamedTuple, Protocol
 import numpy as np
 
 from elanus.index.contract import BestRows, Floats, RowMask, Rows, SearchParams
-from elanus.index.scan.brute_force import best_of, empty_answer
+from elanus.index.scan.brute_force import best_of, empty_best_rows
 from elanus.index.scan.range_search import in_range
 from elanus.model.types import Metric
 
 CALL_US: Final = 30.0
 
 
-class Scored(NamedTuple):
+class ScoredRows(NamedTuple):
     """Row numbers in ascending order, and the score of each."""
 
     rows: Rows
@@ -34,7 +34,7 @@ class ScoredVectors(Protocol):
         """Estimate the microseconds on one core to score all rows for these queries."""
         ...
 
-    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
+    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         """Score one query against `rows` (None: all). Rows that share nothing with the query may be omitted."""
         ...
 
@@ -46,7 +46,7 @@ def search_scored(
 
     Results are padded as described in `contract`.
     """
-    answer = empty_answer(len(queries), k, metric)
+    answer = empty_best_rows(len(queries), k, metric)
     rows = None if mask is None else mask.rows
     if not len(vectors) or (rows is not None and not len(rows)):
         return answer
@@ -54,7 +54,7 @@ def search_scored(
         found = vectors.scored(query, metric, rows)
         if "radius" in params:
             inside = np.flatnonzero(in_range(found.scores, metric, params))
-            found = Scored(found.rows[inside], found.scores[inside])
+            found = ScoredRows(found.rows[inside], found.scores[inside])
         best = best_of(found.scores, found.rows, k, metric)
         answer.scores[place], answer.rows[place] = best.scores[0], best.rows[0]
     return answer
@@ -64,7 +64,7 @@ def best_scored_among(
     vectors: ScoredVectors, queries: np.ndarray, k: int, metric: Metric, candidates: Rows
 ) -> BestRows:
     """Return the top k of each query's candidates (q, any), which must be distinct apart from -1 padding."""
-    answer = empty_answer(len(queries), k, metric)
+    answer = empty_best_rows(len(queries), k, metric)
     for place, query in enumerate(queries):
         found = vectors.scored(query, metric, np.sort(candidates[place][candidates[place] >= 0]))
         best = best_of(found.scores, found.rows, k, metric)

@@ -21,7 +21,7 @@ from elanus.base.jit import kernel, part
 CODE_VALUES: Final = 256
 
 
-class Asked(NamedTuple):
+class BeamQueries(NamedTuple):
     """The queries (q, dim) and their PQ distance tables (q, m, 256).
 
     Exact scores are squared distances if `is_distance`, otherwise negated inner products.
@@ -32,7 +32,7 @@ class Asked(NamedTuple):
     is_distance: bool
 
 
-class Placing(NamedTuple):
+class NodeLayout(NamedTuple):
     """The on-disk node layout: each group of `group_words` holds `group_nodes` records of `record_words`.
 
     A record has space for `degree` neighbours.
@@ -57,10 +57,10 @@ class Records(NamedTuple):
     kept_floats: Floats32
     kept_integers: Ints32
     kept_count: int
-    placing: Placing
+    placing: NodeLayout
 
 
-class Walk(NamedTuple):
+class BeamState(NamedTuple):
     """The state of q beam searches, updated in place.
 
     - `nodes`, `distances`, `is_read` (q, capacity) and `counts`: the candidate lists.
@@ -81,10 +81,10 @@ class Walk(NamedTuple):
     frontier_counts: Ints32
 
 
-def begun(query_count: int, row_count: int, capacity: int, beam: int) -> Walk:
+def start_beam_search(query_count: int, row_count: int, capacity: int, beam: int) -> BeamState:
     """Create searches that have visited the entry point, node 0, and are about to read it."""
     limit = 2 * capacity + 4 * beam
-    walk = Walk(
+    walk = BeamState(
         nodes=np.zeros((query_count, capacity), np.int32),
         distances=np.zeros((query_count, capacity), np.float32),
         is_read=np.ones((query_count, capacity), np.uint8),
@@ -100,7 +100,7 @@ def begun(query_count: int, row_count: int, capacity: int, beam: int) -> Walk:
     return walk
 
 
-def step_numpy(codes: Uints8, asked: Asked, records: Records, walk: Walk) -> int:
+def step_numpy(codes: Uints8, asked: BeamQueries, records: Records, walk: BeamState) -> int:
     """NumPy fallback of `step`: process all nodes read, then continue while the frontiers are cached in memory."""
     ready = np.flatnonzero(walk.frontier_counts)
     while len(ready):
@@ -111,7 +111,7 @@ def step_numpy(codes: Uints8, asked: Asked, records: Records, walk: Walk) -> int
     return int(walk.frontier_counts.sum())
 
 
-def _advance_numpy(codes: Uints8, asked: Asked, records: Records, walk: Walk, ready: Ints64) -> None:
+def _advance_numpy(codes: Uints8, asked: BeamQueries, records: Records, walk: BeamState, ready: Ints64) -> None:
     """Process the frontiers of the `ready` queries and choose their next ones."""
     lines, places = np.nonzero(np.arange(walk.frontier.shape[1]) < walk.frontier_counts[ready, None])
     owners, around = _score_numpy(asked, records, walk, ready[lines], places)
@@ -131,7 +131,9 @@ def _advance_numpy(codes: Uints8, asked: Asked, records: Records, walk: Walk, re
         _choose_numpy(walk, query)
 
 
-def _score_numpy(asked: Asked, records: Records, walk: Walk, queries: Ints64, places: Ints64) -> tuple[Ints64, Ints64]:
+def _score_numpy(
+    asked: BeamQueries, records: Records, walk: BeamState, queries: Ints64, places: Ints64
+) -> tuple[Ints64, Ints64]:
     """Score the frontier nodes. Return the query of each of their neighbours, and the neighbours."""
     dimension, placing = asked.queries.shape[1], records.placing
     nodes = walk.frontier[queries, places].astype(np.int64)
@@ -157,7 +159,7 @@ def _score_numpy(asked: Asked, records: Records, walk: Walk, queries: Ints64, pl
     return np.repeat(queries, counts), around.astype(np.int64)
 
 
-def _join_numpy(walk: Walk, query: int, fresh: Ints32, distances: Floats32) -> None:
+def _join_numpy(walk: BeamState, query: int, fresh: Ints32, distances: Floats32) -> None:
     """Merge newly visited nodes into a query's candidate list."""
     known, capacity = walk.counts[query], walk.nodes.shape[1]
     if known == capacity:
@@ -175,7 +177,7 @@ def _join_numpy(walk: Walk, query: int, fresh: Ints32, distances: Floats32) -> N
     walk.is_read[query, :count] = is_read[order]
 
 
-def _choose_numpy(walk: Walk, query: int) -> None:
+def _choose_numpy(walk: BeamState, query: int) -> None:
     room = walk.found.shape[1] - walk.found_counts[query]
     unread = np.flatnonzero(walk.is_read[query, : walk.counts[query]] == 0)[: min(walk.frontier.shape[1], room)]
     walk.is_read[query, unread] = 1
@@ -205,7 +207,7 @@ def _exact_score(query: Floats32, words: Floats32, start: int, is_distance: bool
 
 
 @part
-def _insert(walk: Walk, query: int, node: int, distance: np.float32) -> None:
+def _insert(walk: BeamState, query: int, node: int, distance: np.float32) -> None:
     """Insert a node into the query's sorted candidate list, dropping the last entry if it is full."""
     nodes, distances, is_read = walk.nodes[query], walk.distances[query], walk.is_read[query]
     count = walk.counts[query]
@@ -224,7 +226,7 @@ def _insert(walk: Walk, query: int, node: int, distance: np.float32) -> None:
 
 
 @part
-def _choose_next(walk: Walk, query: int) -> int:
+def _choose_next(walk: BeamState, query: int) -> int:
     room = walk.found.shape[1] - walk.found_counts[query]
     chosen = 0
     for at in range(walk.counts[query]):
@@ -239,7 +241,7 @@ def _choose_next(walk: Walk, query: int) -> int:
 
 
 @part
-def _is_kept(walk: Walk, query: int, kept_count: int) -> bool:
+def _is_kept(walk: BeamState, query: int, kept_count: int) -> bool:
     """Return whether the query's whole frontier is cached in memory."""
     is_kept = True
     for place in range(walk.frontier_counts[query]):
@@ -248,12 +250,12 @@ def _is_kept(walk: Walk, query: int, kept_count: int) -> bool:
 
 
 @part
-def _kept_start(node: int, placing: Placing) -> int:
+def _kept_start(node: int, placing: NodeLayout) -> int:
     return node // placing.group_nodes * placing.group_words + node % placing.group_nodes * placing.record_words
 
 
 @kernel(step_numpy)
-def step(codes: Uints8, asked: Asked, records: Records, walk: Walk) -> int:
+def step(codes: Uints8, asked: BeamQueries, records: Records, walk: BeamState) -> int:
     """Advance all searches by one step, using PQ `codes` (n, m). Return the total number of nodes to read next."""
     dimension = asked.queries.shape[1]
     wanted = 0

@@ -23,7 +23,7 @@ class BitLists(NamedTuple):
     vectors: Uints64
 
 
-class BitsWanted(NamedTuple):
+class BitSearchOptions(NamedTuple):
     """Search options: the top `k` rows of the `list_count` nearest lists, by JACCARD or else HAMMING.
 
     `keep` is a 0/1 row mask; empty means all rows.
@@ -39,7 +39,7 @@ Nearest = tuple[Floats32, Ints32, Ints64]
 """Negated distances and rows (q, k), best first, and the number of hits per query."""
 
 
-def nearest_bits_numpy(lists: BitLists, queries: Uints64, wanted: BitsWanted) -> Nearest:
+def nearest_bits_numpy(lists: BitLists, queries: Uints64, wanted: BitSearchOptions) -> Nearest:
     """NumPy fallback of `nearest_bits`."""
     scores = np.empty((len(queries), wanted.k), np.float32)
     rows, counts = np.empty((len(queries), wanted.k), np.int32), np.zeros(len(queries), np.int64)
@@ -89,7 +89,7 @@ def _near(vector: Uints64, query: Uints64, is_jaccard: bool) -> float:
 
 
 @kernel(nearest_bits_numpy)
-def nearest_bits(lists: BitLists, queries: Uints64, wanted: BitsWanted) -> Nearest:
+def nearest_bits(lists: BitLists, queries: Uints64, wanted: BitSearchOptions) -> Nearest:
     """Return the top k rows of each query from its nearest lists."""
     scores = np.empty((len(queries), wanted.k), np.float32)
     rows, counts = np.empty((len(queries), wanted.k), np.int32), np.zeros(len(queries), np.int64)

@@ -104,7 +104,7 @@ class Terms(NamedTuple):
     prunes: bool
 
 
-class PostingsWanted(NamedTuple):
+class PostingSearchOptions(NamedTuple):
     """Search options: the top `k` rows with floor < score <= ceiling. `keep` is a 0/1 row mask; empty means all."""
 
     k: int
@@ -117,7 +117,7 @@ Best = tuple[Floats32, Ints32]
 """Up to k scores and rows, unordered."""
 
 
-def best_rows_numpy(lists: PostingLists, terms: Terms, wanted: PostingsWanted) -> Best:
+def best_rows_numpy(lists: PostingLists, terms: Terms, wanted: PostingSearchOptions) -> Best:
     """NumPy fallback of `best_rows`: accumulate all products, one term at a time."""
     sums, touched = np.zeros(lists.row_count), np.zeros(lists.row_count, np.bool_)
     for start, stop, worth in zip(terms.starts, terms.stops, terms.worth, strict=True):
@@ -207,7 +207,7 @@ def _bound_window(lists: PostingLists, terms: Terms, begins: Ints64, ends: Ints6
 
 
 @part
-def _put_in_order(order: Ints64, bounds: Floats64) -> None:
+def _sort_by_bound(order: Ints64, bounds: Floats64) -> None:
     """Sort the terms by bound. Few terms use insertion sort, as the order barely changes between windows."""
     if len(order) > SORTED_BY_HAND_MAX:
         order[:] = np.argsort(bounds)
@@ -439,14 +439,16 @@ def _offer(
 
 
 @part
-def _race(lists: PostingLists, terms: Terms, wanted: PostingsWanted, window: int, scratch: Scratch, count: int) -> int:
+def _max_score_window(
+    lists: PostingLists, terms: Terms, wanted: PostingSearchOptions, window: int, scratch: Scratch, count: int
+) -> int:
     """Run MaxScore on one window, for rows with a positive score. Return the heap's new size."""
     least = max(wanted.floor, 0.0)
     if count == wanted.k:
         least = max(least, np.float64(scratch.kept_scores[0]))
     _bound_window(lists, terms, scratch.begins, scratch.ends, scratch.bounds)
     order = scratch.order
-    _put_in_order(order, scratch.bounds)
+    _sort_by_bound(order, scratch.bounds)
     weak_count = _mark_weak(order, least, scratch)
     if weak_count == len(order):
         return count
@@ -488,8 +490,8 @@ def _race(lists: PostingLists, terms: Terms, wanted: PostingsWanted, window: int
 
 
 @part
-def _take_all(
-    lists: PostingLists, terms: Terms, wanted: PostingsWanted, window: int, scratch: Scratch, count: int
+def _score_window_exhaustively(
+    lists: PostingLists, terms: Terms, wanted: PostingSearchOptions, window: int, scratch: Scratch, count: int
 ) -> int:
     """Score every row of one window that matches any term, without pruning. Return the heap's new size."""
     least = max(wanted.floor, np.float64(scratch.kept_scores[0])) if count == wanted.k else wanted.floor
@@ -511,7 +513,7 @@ def _take_all(
 
 
 @kernel(best_rows_numpy)
-def best_rows(lists: PostingLists, terms: Terms, wanted: PostingsWanted) -> Best:
+def best_rows(lists: PostingLists, terms: Terms, wanted: PostingSearchOptions) -> Best:
     """Return the top k rows. Rows with a score of 0 or less are considered only if fewer than k others match."""
     size = len(terms.starts)
     scratch = Scratch(
@@ -530,10 +532,10 @@ def best_rows(lists: PostingLists, terms: Terms, wanted: PostingsWanted) -> Best
     if terms.prunes:
         for window in range(0, lists.row_count, WINDOW):
             _enter(lists, terms, window, scratch)
-            count = _race(lists, terms, wanted, window, scratch, count)
+            count = _max_score_window(lists, terms, wanted, window, scratch, count)
     if not terms.prunes or (count < wanted.k and wanted.floor < 0):
         count = 0
         for window in range(0, lists.row_count, WINDOW):
             _enter(lists, terms, window, scratch)
-            count = _take_all(lists, terms, wanted, window, scratch, count)
+            count = _score_window_exhaustively(lists, terms, wanted, window, scratch, count)
     return scratch.kept_scores[:count], scratch.kept_rows[:count]

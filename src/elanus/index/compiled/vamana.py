@@ -30,7 +30,7 @@ class Adjacency(NamedTuple):
     degrees: Ints32
 
 
-class Shape(NamedTuple):
+class VamanaParams(NamedTuple):
     """Vamana parameters: the entry point, search list size, final degree and pruning factor."""
 
     entry: int
@@ -39,17 +39,17 @@ class Shape(NamedTuple):
     alpha: float
 
 
-def link_numpy(points: Floats32, graph: Adjacency, shape: Shape, batch: Ints32, marks: Ints32) -> Ints32:
+def link_numpy(points: Floats32, graph: Adjacency, shape: VamanaParams, batch: Ints32, marks: Ints32) -> Ints32:
     """NumPy fallback of `link`."""
     out = np.full((len(batch), shape.degree), -1, np.int32)
     for place, point in enumerate(batch):
         nodes, distances = _expanded_numpy(points, graph, shape, int(point))
-        chosen = _thinned_numpy(points, shape, nodes, distances)
+        chosen = _robust_prune_numpy(points, shape, nodes, distances)
         out[place, : len(chosen)] = chosen
     return out
 
 
-def _expanded_numpy(points: Floats32, graph: Adjacency, shape: Shape, point: int) -> tuple[Ints32, Floats32]:
+def _expanded_numpy(points: Floats32, graph: Adjacency, shape: VamanaParams, point: int) -> tuple[Ints32, Floats32]:
     known = np.array([shape.entry], np.int32)
     distances = _distances_numpy(points, point, known)
     is_expanded = np.zeros(1, np.bool_)
@@ -77,7 +77,7 @@ def _distances_numpy(points: Floats32, point: int, others: Ints32) -> Floats32:
     return np.asarray(np.einsum("ij,ij->i", differences, differences), np.float32)
 
 
-def _thinned_numpy(points: Floats32, shape: Shape, nodes: Ints32, distances: Floats32) -> Ints32:
+def _robust_prune_numpy(points: Floats32, shape: VamanaParams, nodes: Ints32, distances: Floats32) -> Ints32:
     order = np.lexsort((nodes, distances))
     nodes, distances = nodes[order], distances[order]
     chosen: list[int] = []
@@ -90,7 +90,7 @@ def _thinned_numpy(points: Floats32, shape: Shape, nodes: Ints32, distances: Flo
     return np.array(chosen, np.int32)
 
 
-def link_back_numpy(points: Floats32, graph: Adjacency, shape: Shape, bounds: Ints64, edges: Ints32) -> int:
+def link_back_numpy(points: Floats32, graph: Adjacency, shape: VamanaParams, bounds: Ints64, edges: Ints32) -> int:
     """NumPy fallback of `link_back`."""
     for place in range(len(bounds) - 1):
         begin, end = int(bounds[place]), int(bounds[place + 1])
@@ -99,19 +99,19 @@ def link_back_numpy(points: Floats32, graph: Adjacency, shape: Shape, bounds: In
         new = edges[begin:end, 1]
         joined = np.concatenate([old, new[~np.isin(new, old)]])
         if len(joined) > graph.neighbours.shape[1]:
-            joined = _thinned_numpy(points, shape, joined, _distances_numpy(points, target, joined))
+            joined = _robust_prune_numpy(points, shape, joined, _distances_numpy(points, target, joined))
         graph.neighbours[target, : len(joined)] = joined
         graph.degrees[target] = len(joined)
     return len(bounds) - 1
 
 
-def thin_numpy(points: Floats32, graph: Adjacency, shape: Shape, begin: int, end: int) -> int:
+def thin_numpy(points: Floats32, graph: Adjacency, shape: VamanaParams, begin: int, end: int) -> int:
     """NumPy fallback of `thin`."""
     thinned = 0
     for point in range(begin, end):
         nodes = graph.neighbours[point, : graph.degrees[point]]
         if len(nodes) > shape.degree:
-            chosen = _thinned_numpy(points, shape, nodes, _distances_numpy(points, point, nodes))
+            chosen = _robust_prune_numpy(points, shape, nodes, _distances_numpy(points, point, nodes))
             graph.neighbours[point, : len(chosen)] = chosen
             graph.degrees[point] = len(chosen)
             thinned += 1
@@ -154,7 +154,7 @@ def _is_among(nodes: Ints32, count: int, node: int) -> bool:
 
 
 @part
-def _thinned(points: Floats32, shape: Shape, nodes: Ints32, distances: Floats32, chosen: Ints32) -> int:
+def _robust_prune(points: Floats32, shape: VamanaParams, nodes: Ints32, distances: Floats32, chosen: Ints32) -> int:
     """Choose neighbours among nodes sorted by distance (RobustPrune, algorithm 2 of the paper); return the count."""
     alpha = np.float32(shape.alpha)
     stays = np.ones(len(nodes), np.uint8)
@@ -173,16 +173,16 @@ def _thinned(points: Floats32, shape: Shape, nodes: Ints32, distances: Floats32,
 
 
 @part
-def _thinned_around(points: Floats32, shape: Shape, point: int, nodes: Ints32, chosen: Ints32) -> int:
+def _sort_and_prune(points: Floats32, shape: VamanaParams, point: int, nodes: Ints32, chosen: Ints32) -> int:
     """Sort `nodes` by distance to `point` and prune them into `chosen`; return the count."""
     sorted_nodes, distances = np.empty(len(nodes), np.int32), np.empty(len(nodes), np.float32)
     for at in range(len(nodes)):
         _insert_sorted(sorted_nodes, distances, at, nodes[at], _distance(points, point, nodes[at]))
-    return _thinned(points, shape, sorted_nodes, distances, chosen)
+    return _robust_prune(points, shape, sorted_nodes, distances, chosen)
 
 
 @kernel(link_numpy)
-def link(points: Floats32, graph: Adjacency, shape: Shape, batch: Ints32, marks: Ints32) -> Ints32:
+def link(points: Floats32, graph: Adjacency, shape: VamanaParams, batch: Ints32, marks: Ints32) -> Ints32:
     """Return the neighbours of each point in a batch, with shape (b, degree), padded with -1.
 
     `marks` (n + 1) is per-thread scratch space: zero it once, then leave it untouched between calls.
@@ -218,12 +218,12 @@ def link(points: Floats32, graph: Adjacency, shape: Shape, batch: Ints32, marks:
             first = min(first, lowest)
             while first < count and marks[known[first]] == mark + 1:
                 first += 1
-        _thinned(points, shape, found[:found_count], found_distances[:found_count], out[place])
+        _robust_prune(points, shape, found[:found_count], found_distances[:found_count], out[place])
     return out
 
 
 @kernel(link_back_numpy)
-def link_back(points: Floats32, graph: Adjacency, shape: Shape, bounds: Ints64, edges: Ints32) -> int:
+def link_back(points: Floats32, graph: Adjacency, shape: VamanaParams, bounds: Ints64, edges: Ints32) -> int:
     """Add reverse edges (e, 2), each a target and its new neighbour, and return the number of targets.
 
     Edges are grouped by target: group i is [bounds[i], bounds[i + 1]). Only the targets' lists are modified.
@@ -244,18 +244,18 @@ def link_back(points: Floats32, graph: Adjacency, shape: Shape, bounds: Ints64, 
             own[:total] = joined[:total]
             graph.degrees[target] = total
         else:
-            graph.degrees[target] = _thinned_around(points, shape, target, joined[:total], own)
+            graph.degrees[target] = _sort_and_prune(points, shape, target, joined[:total], own)
     return len(bounds) - 1
 
 
 @kernel(thin_numpy)
-def thin(points: Floats32, graph: Adjacency, shape: Shape, begin: int, end: int) -> int:
+def thin(points: Floats32, graph: Adjacency, shape: VamanaParams, begin: int, end: int) -> int:
     """Prune the lists of points [begin, end) to `degree`; return how many were longer."""
     thinned = 0
     for point in range(begin, end):
         count = graph.degrees[point]
         if count > shape.degree:
             own = graph.neighbours[point]
-            graph.degrees[point] = _thinned_around(points, shape, point, own[:count].copy(), own)
+            graph.degrees[point] = _sort_and_prune(points, shape, point, own[:count].copy(), own)
             thinned += 1
     return thinned

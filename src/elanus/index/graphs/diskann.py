@@ -24,12 +24,12 @@ from typing import Any, Final
 
 import numpy as np
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import check
 from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.calibrate import POINTS_VERSION, calibrate, effort_for, in_threads, sample_dense
-from elanus.index.compiled.beam import Walk, step
+from elanus.index.compiled.beam import BeamState, step
 from elanus.index.compiled.vamana import Adjacency
 from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, LIST_TYPES, Declaration
@@ -37,7 +37,7 @@ from elanus.index.errors import IndexParameterError, SearchParameterError
 from elanus.index.file import Effort, Trailer, read_array, read_trailer, write_arrays
 from elanus.index.graphs.diskann_build import (
     DistinctVectors,
-    augmented,
+    augment_for_inner_product,
     breadth_first,
     build_graph,
     distinct,
@@ -46,7 +46,7 @@ from elanus.index.graphs.diskann_build import (
 )
 from elanus.index.graphs.diskann_layout import WORD_BYTES, DiskGraph, FileGroups, Layout, MappedGroups, NodeGroups, pack
 from elanus.index.parameters import INT32_MAX, IntegerParameter, NumberParameter, Setting
-from elanus.index.scan.brute_force import empty_answer
+from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.vectors import normalised
 from elanus.model.schema import FieldSchema
 from elanus.model.types import Metric
@@ -108,7 +108,7 @@ class DiskAnnIndex:
     def search(self, queries: Floats, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the graph. A mask does not affect the traversal; it only filters the visited rows."""
         check(queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
-        answer = empty_answer(len(queries), k, self.metric)
+        answer = empty_best_rows(len(queries), k, self.metric)
         if self.row_count:
             asked = _prepared(queries, self.metric)
             list_size, is_distance = self._list_size(k, params), self.metric is Metric.L2
@@ -121,7 +121,7 @@ class DiskAnnIndex:
                     self._take_best(walk, place, mask, answer.scores[start + place], answer.rows[start + place])
         return answer
 
-    def _take_best(self, walk: Walk, place: int, mask: RowMask | None, scores: Floats, rows: Rows) -> None:
+    def _take_best(self, walk: BeamState, place: int, mask: RowMask | None, scores: Floats, rows: Rows) -> None:
         """Write one query's best rows over the padding, expanding each node to all rows with that vector."""
         count = walk.found_counts[place]
         nodes, own = walk.found[place, :count], walk.scores[place, :count]
@@ -142,7 +142,7 @@ class DiskAnnIndex:
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Choose `search_list` from the calibration. A larger given value is scaled up for `rank`."""
         needed = self._needed(rank)
-        scaled = _given(params) * max(1.0, needed / self._needed(k))
+        scaled = _requested_list_size(params) * max(1.0, needed / self._needed(k))
         return {**params, "search_list": max(rank, math.ceil(max(needed, scaled)))}
 
     def _needed(self, rank: int) -> float:
@@ -152,11 +152,11 @@ class DiskAnnIndex:
         return CALL_US + self._list_size(k, params) * (READ_US if step.is_ready else PLAIN_READ_US)
 
     def _list_size(self, k: int, params: SearchParams) -> int:
-        given = _given(params)
-        return max(k, given or SEARCH_LIST_MIN, 0 if given else _given(self.params_for(k, k, {})))
+        given = _requested_list_size(params)
+        return max(k, given or SEARCH_LIST_MIN, 0 if given else _requested_list_size(self.params_for(k, k, {})))
 
 
-def _given(params: SearchParams) -> int:
+def _requested_list_size(params: SearchParams) -> int:
     value = params.get("search_list", params.get("search_list_size", 0))
     return value if isinstance(value, int) else 0
 
@@ -201,7 +201,7 @@ class DiskAnn(Declaration):
 
     def check_search(self, params: SearchParams, k: int) -> None:
         """Require a search list of at least k entries."""
-        given = _given(params)
+        given = _requested_list_size(params)
         if given and given < k:
             raise SearchParameterError(f"search_list_size({given}) should be larger than k({k})")
 
@@ -211,7 +211,7 @@ class DiskAnn(Declaration):
         share = float(params["pq_code_budget_gb_ratio"])
         node_bytes = layout.group_words * WORD_BYTES / layout.group_nodes + part_count(layout.dimension, share) + 12
         nodes = file_bytes / node_bytes
-        kept = kept_bytes(int(nodes), layout.dimension, float(params["search_cache_budget_gb_ratio"]))
+        kept = node_cache_bytes(int(nodes), layout.dimension, float(params["search_cache_budget_gb_ratio"]))
         return int(nodes * (part_count(layout.dimension, share) + 12)) + kept
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
@@ -222,14 +222,14 @@ class DiskAnn(Declaration):
         layout = Layout(dimension, int(params["max_degree"]))
         if not len(unique.vectors):
             return write_arrays(_empty_sections(layout), Trailer(self.name, metric, 0, dimension, _stored(params, 0)))
-        points = augmented(unique.vectors) if metric is Metric.IP else unique.vectors
+        points = augment_for_inner_product(unique.vectors) if metric is Metric.IP else unique.vectors
         graph = build_graph(points, layout.degree, int(params["search_list_size"]), threads)
         order = breadth_first(graph, entry_of(points))
         unique, graph = _reordered(unique, graph, order)
         parts = part_count(dimension, float(params["pq_code_budget_gb_ratio"]))
         codes = encode(unique.vectors, parts, threads)
         nodes = pack(layout, unique.vectors, graph)
-        kept = kept_bytes(len(order), dimension, float(params["search_cache_budget_gb_ratio"]))
+        kept = node_cache_bytes(len(order), dimension, float(params["search_cache_budget_gb_ratio"]))
         kept_groups = min(len(nodes), kept // (layout.group_words * WORD_BYTES))
         sections: dict[str, np.ndarray] = {
             "codebooks": codes.codebooks,
@@ -258,7 +258,7 @@ def part_count(dimension: int, share: float) -> int:
     return max(1, min(useful, int(share * dimension * WORD_BYTES)))
 
 
-def kept_bytes(node_count: int, dimension: int, share: float) -> int:
+def node_cache_bytes(node_count: int, dimension: int, share: float) -> int:
     """Return the size of the cache of nodes near the entry point."""
     return min(CACHE_BYTES_MAX, int(share * node_count * dimension * WORD_BYTES))
 
@@ -269,8 +269,8 @@ def _reordered(unique: DistinctVectors, graph: Adjacency, order: Rows) -> tuple[
     numbers[order] = np.arange(len(order), dtype=np.int32)
     neighbours = numbers[np.maximum(graph.neighbours[order], 0)]
     sizes = np.diff(unique.starts)[order]
-    offsets = np.arange(sizes.sum()) - repeated(np.cumsum(sizes) - sizes, sizes)
-    rows = unique.rows[repeated(unique.starts[:-1][order], sizes) + offsets]
+    offsets = np.arange(sizes.sum()) - repeat_in_chunks(np.cumsum(sizes) - sizes, sizes)
+    rows = unique.rows[repeat_in_chunks(unique.starts[:-1][order], sizes) + offsets]
     starts = np.concatenate((np.zeros(1, np.int64), np.cumsum(sizes)))
     return DistinctVectors(unique.vectors[order], rows, starts), Adjacency(neighbours, graph.degrees[order])
 

@@ -13,9 +13,9 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from elanus.base.array_types import Ints32
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.runtime.thread_pools import run_in_threads
-from elanus.index.compiled.vamana import Adjacency, Shape, link, link_back, thin
+from elanus.index.compiled.vamana import Adjacency, VamanaParams, link, link_back, thin
 from elanus.index.contract import Bytes, Floats, Rows
 from elanus.index.scan.faiss_kernels import library, threads_set
 
@@ -117,7 +117,7 @@ def _padded(vectors: Floats, width: int) -> Floats:
     return padded
 
 
-def augmented(vectors: Floats) -> Floats:
+def augment_for_inner_product(vectors: Floats) -> Floats:
     """Append one dimension that gives all vectors the same norm, reducing inner product search to L2 search.
 
     Queries get 0 in that dimension (Bachrach et al. 2014, "Speeding up the Xbox recommender system").
@@ -131,7 +131,7 @@ def build_graph(points: Floats, degree: int, list_size: int, threads: int) -> Ad
     """Build the Vamana graph with at most `degree` neighbours per point, on up to `threads` cores."""
     count = len(points)
     graph = Adjacency(np.full((count, int(degree * SLACK) + 1), -1, np.int32), np.zeros(count, np.int32))
-    shape = Shape(entry_of(points), max(list_size, degree), degree, ALPHA)
+    shape = VamanaParams(entry_of(points), max(list_size, degree), degree, ALPHA)
     order = np.random.default_rng(SEED).permutation(count).astype(np.int32)
     order = order[order != shape.entry]
     marks = [np.zeros(count + 1, np.int32) for _ in range(threads)]
@@ -160,7 +160,7 @@ def entry_of(points: Floats) -> int:
     return int(np.argmin(distances))
 
 
-def _linked(points: Floats, graph: Adjacency, shape: Shape, batch: Ints32, marks: list[Ints32]) -> Ints32:
+def _linked(points: Floats, graph: Adjacency, shape: VamanaParams, batch: Ints32, marks: list[Ints32]) -> Ints32:
     bounds = np.linspace(0, len(batch), len(marks) + 1).astype(int)
     out = np.empty((len(batch), shape.degree), np.int32)
 
@@ -179,11 +179,11 @@ def _set_edges(graph: Adjacency, batch: Ints32, out: Ints32) -> None:
 def _back_edges(batch: Ints32, out: Ints32) -> Ints32:
     """Return a batch's reverse edges as (neighbour, point) pairs, sorted, with shape (e, 2)."""
     present = out >= 0
-    edges = np.column_stack((out[present], repeated(batch, present.sum(axis=1)))).astype(np.int32)
+    edges = np.column_stack((out[present], repeat_in_chunks(batch, present.sum(axis=1)))).astype(np.int32)
     return np.ascontiguousarray(edges[np.lexsort((edges[:, 1], edges[:, 0]))])
 
 
-def _add_back(points: Floats, graph: Adjacency, shape: Shape, edges: Ints32, threads: int) -> None:
+def _add_back(points: Floats, graph: Adjacency, shape: VamanaParams, edges: Ints32, threads: int) -> None:
     targets = edges[:, 0]
     firsts = np.flatnonzero(np.concatenate((np.ones(min(1, len(edges)), np.bool_), targets[1:] != targets[:-1])))
     groups = np.append(firsts, len(edges)).astype(np.int64)

@@ -15,7 +15,7 @@ import msgspec
 import numpy as np
 
 from elanus.base.runtime.interfaces import ReadFile
-from elanus.index.compiled.beam import Asked, Placing, Records, Walk, begun
+from elanus.index.compiled.beam import BeamQueries, BeamState, NodeLayout, Records, start_beam_search
 from elanus.index.compiled.vamana import Adjacency
 from elanus.index.contract import Floats
 from elanus.index.file import ALIGNMENT
@@ -23,7 +23,7 @@ from elanus.index.file import ALIGNMENT
 SECTOR_BYTES: Final = ALIGNMENT
 WORD_BYTES: Final = 4
 
-Advance: TypeAlias = Callable[[np.ndarray, Asked, Records, Walk], int]
+Advance: TypeAlias = Callable[[np.ndarray, BeamQueries, Records, BeamState], int]
 
 
 class NodeGroups(Protocol):
@@ -91,9 +91,9 @@ class Layout(msgspec.Struct, frozen=True):
         return self.group_words // self.record_words
 
     @property
-    def placing(self) -> Placing:
+    def placing(self) -> NodeLayout:
         """This layout in the form that the kernel takes."""
-        return Placing(self.group_nodes, self.group_words, self.record_words, self.degree)
+        return NodeLayout(self.group_nodes, self.group_words, self.record_words, self.degree)
 
 
 def pack(layout: Layout, vectors: Floats, graph: Adjacency) -> np.ndarray:
@@ -123,14 +123,14 @@ class DiskGraph:
         self._kept_groups = kept_groups
         self._kept: np.ndarray | None = None
 
-    def walk(self, queries: Floats, list_size: int, beam: int, is_distance: bool, advance: Advance) -> Walk:
+    def walk(self, queries: Floats, list_size: int, beam: int, is_distance: bool, advance: Advance) -> BeamState:
         """Run beam searches for `queries` (q, dim) to completion, with `list_size` candidates each.
 
         `advance` is the `step` kernel, compiled or not as the caller chooses: numba uses more memory than the codes of
         a million vectors.
         """
-        asked = Asked(queries, self._tables(queries, is_distance), is_distance)
-        walk = begun(len(queries), len(self._codes), min(list_size, len(self._codes)), beam)
+        asked = BeamQueries(queries, self._tables(queries, is_distance), is_distance)
+        walk = start_beam_search(len(queries), len(self._codes), min(list_size, len(self._codes)), beam)
         walk.distances[:, 0] = asked.tables[:, np.arange(len(self._books)), self._codes[0]].sum(axis=1)
         kept = self._kept_words()
         kept_count = min(kept.size // self._placing.group_words * self._placing.group_nodes, len(self._codes))
@@ -154,7 +154,7 @@ class DiskGraph:
             remaining = advance(self._codes, asked, records, walk)
         return walk
 
-    def _fetch(self, walk: Walk, records: Records, buffers: Sequence[memoryview]) -> None:
+    def _fetch(self, walk: BeamState, records: Records, buffers: Sequence[memoryview]) -> None:
         """Read the frontier's uncached groups, each once, and store the record offsets in `records.starts`."""
         placing, frontier = self._placing, walk.frontier
         wanted = np.arange(frontier.shape[1]) < walk.frontier_counts[:, None]

@@ -29,19 +29,19 @@ from elanus.index.errors import SearchParameterError
 from elanus.index.file import (
     Effort,
     Trailer,
-    map_beside,
     map_faiss,
+    map_with_refine_vectors,
     read_trailer,
     write,
-    write_beside,
-    write_over,
+    write_graph_with_vectors,
+    write_with_refine_vectors,
 )
 from elanus.index.graphs.hnsw_binary import GRAPH_METRICS, VISIT_BIT_US, VISIT_US, BitGraph, build_bits
-from elanus.index.graphs.hnsw_search_params import walk
+from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
 from elanus.index.parameters import INT32_MAX, IntegerParameter, Parameter, Setting
 from elanus.index.scan.brute_force import best_among
 from elanus.index.scan.faiss_kernels import faiss_metric, fill_graph, library, selector, threads_set
-from elanus.index.scan.refine import CANDIDATES, candidate_count, natively_coded, quantizer, scalar_codes
+from elanus.index.scan.refine import CANDIDATES, candidate_count, quantizer, scalar_codes, with_native_quantizer
 from elanus.index.scan.sq8 import ByteCoded, ByteCodes
 from elanus.index.vectors import OwnVectors, Vectors, normalised
 from elanus.model.schema import FieldSchema
@@ -59,7 +59,7 @@ EF_MARGIN: Final = 1.1
 EF_PER_RANK_FALLBACK: Final = 3.0
 
 BYTES: Final = "BYTE"
-SCAFFOLDS: Final = (BYTES, "FP16")
+BUILD_QUANTIZATIONS: Final = (BYTES, "FP16")
 """Quantizations that a graph may be built on instead of float32, fastest first."""
 WALKED: Final = "walked"
 """The trailer parameter that names the quantization used for traversal, if raw vectors follow for reranking."""
@@ -81,7 +81,7 @@ class FloatGraph:
     """A memory-mapped graph over float vectors or their quantized codes."""
 
     def __init__(self, data: memoryview, trailer: Trailer) -> None:
-        self._index, self._alive = map_beside(data) if WALKED in trailer.params else map_faiss(data)
+        self._index, self._alive = map_with_refine_vectors(data) if WALKED in trailer.params else map_faiss(data)
         self._normalises = trailer.metric is Metric.COSINE
 
     def search(self, queries: np.ndarray, k: int, parameters: Any) -> BestRows:
@@ -179,11 +179,11 @@ class HnswIndex(ByteCoded):
         return found
 
     def _asked(self, ef: int, k: int, chosen: Any) -> Any:
-        asked = walk(ef, chosen)
+        asked = hnsw_search_parameters(ef, chosen)
         if not self._is_walked:
             return asked
         # faiss truncates k * k_factor.
-        factor = (_ranked(k, ef) + 0.5) / k
+        factor = (_rerank_count(k, ef) + 0.5) / k
         return library().IndexRefineSearchParameters(k_factor=factor, base_index_params=asked)
 
 
@@ -228,17 +228,19 @@ class HnswType(Declaration):
         params = self.fitted(resolved.params, len(values))
         trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
         with threads_set(threads):
-            scaffold = _scaffold(values)
+            scaffold = _choose_build_quantization(values)
             graph = _graph(values, faiss_metric(metric), params, scaffold)
             codes = self.storage(values, faiss_metric(metric), params)
             if codes is not None:
-                graph = _over(graph, codes, trailer)
+                graph = _with_storage(graph, codes, trailer)
             elif scaffold == BYTES:
                 trailer = msgspec.structs.replace(trailer, params=params | {WALKED: BYTES})
             trailer = msgspec.structs.replace(trailer, efforts=self._efforts(graph, values, trailer))
         if codes is not None:
             return write(graph, trailer)
-        return (write_beside if WALKED in trailer.params else write_over)(graph, values, trailer)
+        return (write_with_refine_vectors if WALKED in trailer.params else write_graph_with_vectors)(
+            graph, values, trailer
+        )
 
     def load(self, data: memoryview) -> VectorIndex:
         return HnswIndex(self, data)
@@ -251,10 +253,10 @@ class HnswType(Declaration):
 
         def search(queries: np.ndarray, k: int, ef: int) -> BestRows:
             if is_coded:
-                return BestRows(*graph.search(queries, k, params=walk(ef)))
+                return BestRows(*graph.search(queries, k, params=hnsw_search_parameters(ef)))
             # The graph still uses its build-time codes: it finds the same neighbourhood, then floats rerank it.
-            count = _ranked(k, ef) if is_walked else max(k, ef)
-            met = graph.search(queries, count, params=walk(ef))[1]
+            count = _rerank_count(k, ef) if is_walked else max(k, ef)
+            met = graph.search(queries, count, params=hnsw_search_parameters(ef))[1]
             return best_among(column, queries, k, plain, met)
 
         return calibrate(search, sample_dense(values, plain), _ladder, len(values) if is_coded else 0)
@@ -277,7 +279,7 @@ class Hnsw(HnswType):
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
         """Resolve with the scalar quantizer that matches the field's storage type."""
-        return natively_coded(super().resolve(params, field), field)
+        return with_native_quantizer(super().resolve(params, field), field)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
         """Treat narrow types as quantized, since normalized vectors are only approximated in them."""
@@ -293,7 +295,7 @@ def _ladder(rank: int) -> Sequence[int]:
     return [math.ceil(rank * ratio) for ratio in EF_RATIOS]
 
 
-def _over(graph: Any, codes: Any, trailer: Trailer) -> Any:
+def _with_storage(graph: Any, codes: Any, trailer: Trailer) -> Any:
     """Return the same graph with `codes` as its storage. `codes` must outlive it."""
     index = library().IndexHNSWFlat()
     index.d, index.ntotal, index.metric_type = trailer.dimension, trailer.row_count, graph.metric_type
@@ -303,7 +305,7 @@ def _over(graph: Any, codes: Any, trailer: Trailer) -> Any:
     return index
 
 
-def _ranked(k: int, ef: int) -> int:
+def _rerank_count(k: int, ef: int) -> int:
     """Return how many SQ8 candidates to rerank so that they contain the k nearest; at most ef if that suffices."""
     return min(2 * k, max(ef, k + k // 4))
 
@@ -323,8 +325,8 @@ def _graph(values: Floats, metric: int, params: Mapping[str, Setting], code: str
     return index
 
 
-def _scaffold(values: Floats) -> str | None:
-    """Return the first of `SCAFFOLDS` whose error on a sample is far below the nearest-neighbour distance."""
+def _choose_build_quantization(values: Floats) -> str | None:
+    """Return the first of `BUILD_QUANTIZATIONS` whose error on a sample is far below the nearest-neighbour distance."""
     step = max(1, len(values) // SCAFFOLD_SAMPLE_ROWS)
     sample = np.ascontiguousarray(values[::step][:SCAFFOLD_SAMPLE_ROWS])
     if len(sample) < 2:
@@ -336,7 +338,7 @@ def _scaffold(values: Floats) -> str | None:
     flat.add(sample)
     squares, _ = flat.search(sample[:SCAFFOLD_PROBES], 2)
     apart = np.quantile(np.sqrt(np.maximum(squares[:, 1], 0)), 0.05)
-    for code in SCAFFOLDS:
+    for code in BUILD_QUANTIZATIONS:
         coder = library().IndexScalarQuantizer(values.shape[1], quantizer(code))
         coder.train(np.repeat(ends, values.shape[1], axis=1))
         moved = np.linalg.norm(sample - coder.sa_decode(coder.sa_encode(sample)), axis=1).max()

@@ -19,7 +19,7 @@ from elanus.index.calibrate import calibrate
 from elanus.index.columns.binary import sample_bits
 from elanus.index.contract import BestRows, Bytes
 from elanus.index.file import Trailer, map_faiss, write
-from elanus.index.graphs.hnsw_search_params import walk
+from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
 from elanus.index.parameters import Setting
 from elanus.index.scan.faiss_kernels import fill_graph, library, threads_set
 from elanus.model.types import Metric
@@ -66,7 +66,7 @@ def build_bits(
         index = _graph(values, trailer.params)
 
         def search(queries: np.ndarray, k: int, ef: int) -> BestRows:
-            return nearest_bits(index, queries, k, walk(ef))
+            return nearest_bits(index, queries, k, hnsw_search_parameters(ef))
 
         metric = trailer.metric
         chosen_from = len(values) if metric is Metric.JACCARD else 0

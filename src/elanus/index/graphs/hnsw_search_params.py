@@ -17,16 +17,18 @@ WIDE_EF: Final = 1000
 """The ef from which a heap is faster."""
 
 
-def walk(ef: int, chosen: Any = None) -> Any:
+def hnsw_search_parameters(ef: int, chosen: Any = None) -> Any:
     """Return faiss parameters for `ef` candidates, restricted to the rows in the selector `chosen`."""
     faiss = library()
     if chosen is None:
         return faiss.SearchParametersHNSW(efSearch=ef, bounded_queue=ef < WIDE_EF)
-    return faiss.SearchParametersHNSW(efSearch=ef, sel=chosen, bounded_queue=ef < WIDE_EF or not _heap_minds_choice())
+    return faiss.SearchParametersHNSW(
+        efSearch=ef, sel=chosen, bounded_queue=ef < WIDE_EF or not _heap_honours_selector()
+    )
 
 
 @cache
-def _heap_minds_choice() -> bool:
+def _heap_honours_selector() -> bool:
     """Return whether this faiss version honours the selector in heap mode. Older versions ignore it."""
     faiss = library()
     origin = np.zeros((1, 1), np.float32)

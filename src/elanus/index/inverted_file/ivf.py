@@ -43,7 +43,7 @@ CENTROID_NS: Final = 0.15
 
 
 @dataclass(frozen=True)
-class Lists:
+class IvfSpec:
     """The arguments for creating an empty IVF index. `metric` is faiss's enum, `quantizer` the centroid index."""
 
     quantizer: Any
@@ -71,7 +71,7 @@ class IvfType(Declaration):
         """Return the nanoseconds to scan one row."""
         raise NotImplementedError
 
-    def empty(self, lists: Lists) -> Any:
+    def empty(self, lists: IvfSpec) -> Any:
         """Create an untrained, empty faiss index."""
         raise NotImplementedError
 
@@ -105,7 +105,7 @@ class IvfType(Declaration):
         faiss = library()
         metric, count, dimension = trailer.metric, int(trailer.params["nlist"]), trailer.dimension
         coarse = (faiss.IndexFlatL2 if metric is Metric.L2 else faiss.IndexFlatIP)(dimension)
-        index = self.empty(Lists(coarse, dimension, count, len(values), faiss_metric(metric), trailer.params))
+        index = self.empty(IvfSpec(coarse, dimension, count, len(values), faiss_metric(metric), trailer.params))
         lists = faiss.extract_index_ivf(index)
         quiet_clustering(lists.cp)
         lists.cp.seed = TRAIN_SEED

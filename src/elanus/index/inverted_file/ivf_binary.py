@@ -18,12 +18,12 @@ from elanus.base.errors import check
 from elanus.base.limits import KIB
 from elanus.index.calibrate import POINTS_VERSION, calibrate, in_threads
 from elanus.index.columns.binary import sample_bits
-from elanus.index.compiled.bits import BitLists, BitsWanted, nearest_bits
+from elanus.index.compiled.bits import BitLists, BitSearchOptions, nearest_bits
 from elanus.index.contract import BestRows, Bytes, ResolvedIndex, RowMask, SearchParams, VectorIndex
 from elanus.index.declaration import Declaration
 from elanus.index.file import Effort, Trailer, read_array, read_trailer, write_arrays
 from elanus.index.inverted_file.ivf import NLIST, NPROBE, NPROBE_DEFAULT, TRAIN_SEED, Probes
-from elanus.index.scan.brute_force import empty_answer
+from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.scan.faiss_kernels import library, threads_set
 from elanus.index.scan.refine import quiet_clustering
 from elanus.model.types import DataType, Metric
@@ -55,8 +55,8 @@ class BinaryLists:
     def search(self, queries: Bytes, k: int, nprobe: int, metric: Metric, keep: np.ndarray | None) -> BestRows:
         """Return the top k rows within `keep` from the nearest lists, for each query (q, width)."""
         kept = np.empty(0, np.uint8) if keep is None else keep.view(np.uint8)
-        wanted = BitsWanted(min(k, len(self._lists.rows)), nprobe, metric is Metric.JACCARD, kept)
-        answer = empty_answer(len(queries), k, metric)
+        wanted = BitSearchOptions(min(k, len(self._lists.rows)), nprobe, metric is Metric.JACCARD, kept)
+        answer = empty_best_rows(len(queries), k, metric)
         if wanted.k and len(queries):
             ask = nearest_bits.soon if self._lists.vectors.nbytes >= COMPILED_BYTES_MIN else nearest_bits.now
             near, rows, counts = ask(self._lists, _words(queries), wanted)

@@ -22,7 +22,7 @@ from typing import Any, Final
 from elanus.index.contract import ResolvedIndex, SearchParams
 from elanus.index.declaration import FLOAT_TYPES, LIST_TYPES
 from elanus.index.errors import IndexParameterError
-from elanus.index.inverted_file.ivf import NLIST, NPROBE, TRAIN_SEED, IvfType, Lists
+from elanus.index.inverted_file.ivf import NLIST, NPROBE, TRAIN_SEED, IvfSpec, IvfType
 from elanus.index.parameters import IntegerParameter, Setting
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.scan.refine import (
@@ -31,10 +31,10 @@ from elanus.index.scan.refine import (
     REFINE_K,
     check_product_code,
     code_bits,
-    natively_coded,
     quantizer,
     quiet_clustering,
     refine_type,
+    with_native_quantizer,
 )
 from elanus.model.schema import FieldSchema
 
@@ -50,7 +50,7 @@ class IvfFlat(IvfType):
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
         """Resolve with the scalar quantizer that matches the field's storage type."""
-        return natively_coded(super().resolve(params, field), field)
+        return with_native_quantizer(super().resolve(params, field), field)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
         """Treat narrow types as quantized, since normalized vectors are only approximated in them."""
@@ -59,7 +59,7 @@ class IvfFlat(IvfType):
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
         return dimension * (FLAT_CODE_NS if "code" in params else FLOAT_NS)
 
-    def empty(self, lists: Lists) -> Any:
+    def empty(self, lists: IvfSpec) -> Any:
         """Store float32, or scalar codes of the field's storage type."""
         faiss = library()
         if "code" not in lists.params:
@@ -79,7 +79,7 @@ class IvfSq8(IvfType):
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
         return dimension * SQ8_CODE_NS
 
-    def empty(self, lists: Lists) -> Any:
+    def empty(self, lists: IvfSpec) -> Any:
         """Quantize the vectors rather than their residuals, so that scoring only needs to decode."""
         code = quantizer("SQ8")
         return library().IndexIVFScalarQuantizer(
@@ -116,7 +116,7 @@ class IvfPq(IvfType):
         """Require one row per PQ centroid."""
         return int(2 ** int(params["nbits"]))
 
-    def empty(self, lists: Lists) -> Any:
+    def empty(self, lists: IvfSpec) -> Any:
         """Store PQ codes of the residuals."""
         parts, bits = int(lists.params["m"]), int(lists.params["nbits"])
         index = library().IndexIVFPQ(lists.quantizer, lists.dimension, lists.count, parts, bits, lists.metric)
@@ -145,7 +145,7 @@ class IvfRabitq(IvfType):
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
         return dimension * BIT_NS + ROW_NS
 
-    def empty(self, lists: Lists) -> Any:
+    def empty(self, lists: IvfSpec) -> Any:
         """Create a random rotation followed by lists of binary codes."""
         faiss = library()
         bits = faiss.IndexIVFRaBitQFastScan(

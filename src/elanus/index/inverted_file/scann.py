@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from elanus.index.contract import SearchParams
 from elanus.index.errors import IndexParameterError, SearchParameterError
-from elanus.index.inverted_file.ivf import NLIST, NPROBE, IvfType, Lists
+from elanus.index.inverted_file.ivf import NLIST, NPROBE, IvfSpec, IvfType
 from elanus.index.parameters import INT32_MAX, FlagParameter, IntegerParameter, Setting
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.scan.refine import PQ_NITER, quiet_clustering
@@ -52,7 +52,7 @@ class Scann(IvfType):
         """Require one row per PQ centroid."""
         return int(2**BITS)
 
-    def empty(self, lists: Lists) -> Any:
+    def empty(self, lists: IvfSpec) -> Any:
         """Store PQ codes in fast-scan blocks."""
         parts = lists.dimension // PART
         index = library().IndexIVFPQFastScan(lists.quantizer, lists.dimension, lists.count, parts, BITS, lists.metric)

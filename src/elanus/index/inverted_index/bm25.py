@@ -17,7 +17,7 @@ import numpy.typing as npt
 
 from elanus.base.errors import check
 from elanus.index.columns.sparse import SparseVectors, query_terms
-from elanus.index.columns.whole_query_scan import Scored
+from elanus.index.columns.whole_query_scan import ScoredRows
 from elanus.index.contract import Rows
 from elanus.model.types import Metric
 
@@ -67,7 +67,7 @@ def term_weights(
 
 
 @dataclass(frozen=True)
-class ScoredTexts:
+class Bm25Column:
     """A term frequency column with one search's BM25 parameters. Implements `whole_query_scan.ScoredVectors`."""
 
     counts: SparseVectors
@@ -79,7 +79,7 @@ class ScoredTexts:
     def cost_us(self, queries: np.ndarray) -> float:
         return self.counts.cost_us(queries)
 
-    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
+    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         """Score the documents that contain at least one query term."""
         dimensions, weights = query_terms(query)
         found = self.counts.holders(dimensions)

@@ -25,7 +25,7 @@ from elanus.index.contract import BestRows, CompleteIndex, ResolvedIndex, RowMas
 from elanus.index.declaration import Declaration
 from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
 from elanus.index.parameters import INT32_MAX, FlagParameter, IntegerParameter, NumberParameter
-from elanus.index.scan.brute_force import best_of, empty_answer
+from elanus.index.scan.brute_force import best_of, empty_best_rows
 from elanus.index.scan.range_search import in_range
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
@@ -57,7 +57,7 @@ class SignatureIndex(CompleteIndex):
         check(params[BITS.name] == self._bits, "the numbers of the query and the index differ in bit width")
         band_count = params[BANDS.name]
         assert isinstance(band_count, int)
-        answer = empty_answer(len(queries), k, self.metric)
+        answer = empty_best_rows(len(queries), k, self.metric)
         for place, query in enumerate(numbers_of(np.ascontiguousarray(queries), self._bits)):
             holders = self._holders(query)
             equal_counts = np.zeros(self.row_count, np.uint16)

@@ -25,11 +25,11 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import check
 from elanus.index.columns.sparse import Dimensions, SparseVectors, query_terms
 from elanus.index.columns.whole_query_scan import ScoredVectors
-from elanus.index.compiled.postings import BLOCK, CODE_MAX, WINDOW, PostingLists, PostingsWanted, Terms, best_rows
+from elanus.index.compiled.postings import BLOCK, CODE_MAX, WINDOW, PostingLists, PostingSearchOptions, Terms, best_rows
 from elanus.index.contract import (
     BestRows,
     Bools,
@@ -43,9 +43,9 @@ from elanus.index.contract import (
 )
 from elanus.index.declaration import Declaration
 from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
-from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, SATURATION_DEFAULTS, B, Saturation, ScoredTexts
+from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, SATURATION_DEFAULTS, B, Bm25Column, Saturation
 from elanus.index.parameters import ChoiceParameter, NumberParameter, Setting
-from elanus.index.scan.brute_force import best_of, empty_answer
+from elanus.index.scan.brute_force import best_of, empty_best_rows
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
@@ -96,7 +96,7 @@ class TermLists(NamedTuple):
         return TermLists(*(column[chosen] for column in self))
 
 
-class Scoring(NamedTuple):
+class SparseScoringParams(NamedTuple):
     """A search's scoring parameters, parsed once for all indexes searched.
 
     For BM25, `saturation` is derived from `shape` (`K1` and `B`) and `mean_length`. The lightest `dropped_share` of the
@@ -113,7 +113,7 @@ class Scoring(NamedTuple):
     ceiling: float
 
     @classmethod
-    def of(cls, params: SearchParams, metric: Metric) -> Scoring:
+    def of(cls, params: SearchParams, metric: Metric) -> SparseScoringParams:
         """Parse validated search parameters."""
         floor, ceiling = (float(np.float32(_number(params, name, end))) for name, end in _RANGE)
         return cls(
@@ -127,7 +127,7 @@ class Scoring(NamedTuple):
         )
 
 
-class HiddenTexts(NamedTuple):
+class HiddenRowStatistics(NamedTuple):
     """Cached statistics of the documents that `keep` excluded when they were last counted.
 
     These are their number, their total token count, and their document frequency for each dimension of the index.
@@ -163,7 +163,7 @@ class PostingsIndex(CompleteIndex):
         self._lists = PostingLists(rows, weights, maxima, codes, splits, counts, lengths, trailer.row_count)
 
         self._last: tuple[bytes, TermLists] | None = None
-        self.hidden = HiddenTexts(np.ones(self.row_count, np.bool_), 0, 0, np.zeros(self.term_count, np.int32))
+        self.hidden = HiddenRowStatistics(np.ones(self.row_count, np.bool_), 0, 0, np.zeros(self.term_count, np.int32))
 
     @property
     def term_count(self) -> int:
@@ -202,11 +202,11 @@ class PostingsIndex(CompleteIndex):
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Return the exact top k. `queries` are packed as described in `columns.sparse`."""
-        scoring = Scoring.of(params, self.metric)
+        scoring = SparseScoringParams.of(params, self.metric)
         found = [best_of(*self.best(self._terms(one), k, mask, scoring), k, self.metric) for one in queries]
         if len(found) == 1:
             return found[0]
-        found.append(empty_answer(0, k, self.metric))
+        found.append(empty_best_rows(0, k, self.metric))
         return BestRows(*(np.concatenate(column) for column in zip(*found, strict=True)))
 
     def cost_us(self, k: int, params: SearchParams) -> float:
@@ -243,21 +243,23 @@ class PostingsIndex(CompleteIndex):
             self._starts[at], self._starts[at + 1], self._blocks[at], dense, self._steps[dense] * asked, asked
         )
 
-    def best(self, lists: TermLists, k: int, mask: RowMask | None, scoring: Scoring) -> tuple[Floats, Rows]:
+    def best(self, lists: TermLists, k: int, mask: RowMask | None, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
         """Return the scores and rows of up to k best rows within the mask, unordered."""
         if not len(lists.weights) or (mask is not None and not mask.count):
             return np.empty(0, np.float32), np.empty(0, np.int64)
         dropped = int(scoring.dropped_share * len(lists.weights))
         heavy = lists.only(_heaviest(lists.weights, dropped)) if dropped else lists
         if len(heavy.weights) < len(lists.weights):
-            wanted = PostingsWanted(min(CANDIDATES_FACTOR * k, self.row_count), -np.inf, np.inf, _kept(mask))
-            return self._best_among(lists, np.sort(self._raced(heavy, wanted, scoring)[1]), k, scoring)
+            wanted = PostingSearchOptions(min(CANDIDATES_FACTOR * k, self.row_count), -np.inf, np.inf, _kept(mask))
+            return self._best_among(lists, np.sort(self._run_max_score(heavy, wanted, scoring)[1]), k, scoring)
         if mask is not None and self._rows_ns(lists, mask) < lists.cost_ns(self.row_count):
             return self._best_among(lists, mask.rows, k, scoring)
-        wanted = PostingsWanted(min(k, self.row_count), scoring.floor, scoring.ceiling, _kept(mask))
-        return self._raced(lists, wanted, scoring)
+        wanted = PostingSearchOptions(min(k, self.row_count), scoring.floor, scoring.ceiling, _kept(mask))
+        return self._run_max_score(lists, wanted, scoring)
 
-    def _raced(self, lists: TermLists, wanted: PostingsWanted, scoring: Scoring) -> tuple[Floats, Rows]:
+    def _run_max_score(
+        self, lists: TermLists, wanted: PostingSearchOptions, scoring: SparseScoringParams
+    ) -> tuple[Floats, Rows]:
         """Run the MaxScore kernel with upper bounds for each term.
 
         A document's BM25 score grows with the average document length, but by at most the ratio of the averages.
@@ -273,7 +275,7 @@ class PostingsIndex(CompleteIndex):
         scores, rows = (best_rows.reference if has_negative else best_rows.soon)(self._lists, terms, wanted)
         return scores, rows.astype(np.int64)
 
-    def _best_among(self, query: TermLists, rows: Rows, k: int, scoring: Scoring) -> tuple[Floats, Rows]:
+    def _best_among(self, query: TermLists, rows: Rows, k: int, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
         """Score the given ascending rows on all terms and return the top k."""
         lists, sums, touched = self._lists, np.zeros(len(rows)), np.zeros(len(rows), np.bool_)
         for start, stop, weight in zip(query.starts, query.stops, query.weights, strict=True):
@@ -297,7 +299,7 @@ class PostingsIndex(CompleteIndex):
 def as_scored(vectors: ScoredVectors, metric: Metric, params: SearchParams) -> ScoredVectors:
     """Return the column wrapped for BM25 scoring if the metric requires it."""
     return (
-        ScoredTexts(vectors, Saturation.of(params))
+        Bm25Column(vectors, Saturation.of(params))
         if isinstance(vectors, SparseVectors) and metric is Metric.BM25
         else vectors
     )
@@ -339,19 +341,21 @@ def _heaviest(weights: np.ndarray, dropped: int) -> np.ndarray:
 def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str, np.ndarray]:
     """Build the file sections for a column. `saturation` is set for BM25."""
     entries = column.read_entries()
-    rows = repeated(np.arange(len(column), dtype=np.int32), np.diff(entries.offsets))
+    rows = repeat_in_chunks(np.arange(len(column), dtype=np.int32), np.diff(entries.offsets))
     order = np.argsort(entries.dimensions, kind="stable")
     ordered = entries.dimensions[order]
     first = np.flatnonzero(np.concatenate((np.ones(1, np.bool_), ordered[1:] != ordered[:-1])) if len(ordered) else [])
     starts = np.append(first, len(ordered)).astype(np.int64)
     block_counts = -(-np.diff(starts) // BLOCK)
     blocks = np.concatenate((np.zeros(1, np.int64), np.cumsum(block_counts)))
-    within = np.arange(blocks[-1]) - repeated(blocks[:-1], block_counts)
+    within = np.arange(blocks[-1]) - repeat_in_chunks(blocks[:-1], block_counts)
     weights = counts = entries.weights[order]
     if saturation is not None:
         weights = saturation.added(counts, column.lengths[rows[order]]).astype(np.float32)
     maxima = (
-        np.maximum.reduceat(weights, repeated(starts[:-1], block_counts) + within * BLOCK) if len(weights) else weights
+        np.maximum.reduceat(weights, repeat_in_chunks(starts[:-1], block_counts) + within * BLOCK)
+        if len(weights)
+        else weights
     )
     rows = rows[order]
     sections = (ordered[first], starts, blocks, rows, weights, maxima, *_dense(starts, rows, weights, len(column)))

@@ -16,7 +16,7 @@ from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import scored_cost_us, search_scored
 from elanus.index.contract import BestRows, CompleteIndex, ResolvedIndex, RowMask, SearchParams
 from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseInverted, as_scored
-from elanus.index.scan.brute_force import best_of, empty_answer
+from elanus.index.scan.brute_force import best_of, empty_best_rows
 from elanus.model.types import Metric
 
 TAIL_SHARE_MIN: Final = 0.5
@@ -74,7 +74,7 @@ class SparseInterim(CompleteIndex):
         if not len(self.tail):
             return first
         second = search_scored(as_scored(self.tail, self.metric, params), queries, k, self.metric, late, params)
-        answer = empty_answer(len(queries), k, self.metric)
+        answer = empty_best_rows(len(queries), k, self.metric)
         for place in range(len(queries)):
             added = np.where(second.rows[place] < 0, -1, second.rows[place] + self.head.row_count)
             rows = np.concatenate((first.rows[place], added))

@@ -14,7 +14,7 @@ import numpy as np
 from elanus.base.array_types import Ints32
 from elanus.index.columns.sparse import Dimensions, SparseVectors
 from elanus.index.contract import Bools, RowMask, Rows, VectorIndex
-from elanus.index.inverted_index.sparse_index import HiddenTexts, PostingsIndex
+from elanus.index.inverted_index.sparse_index import HiddenRowStatistics, PostingsIndex
 from elanus.index.inverted_index.sparse_interim import SparseInterim
 from elanus.model.reads import TermStatistics
 
@@ -69,14 +69,14 @@ def _by_scan(texts: SparseVectors, terms: Dimensions, mask: RowMask | None) -> T
     return TermStatistics(len(lengths), int(lengths.sum(dtype=np.float64)), holders)
 
 
-def _moved(index: PostingsIndex, texts: SparseVectors, hidden: HiddenTexts, keep: Bools) -> HiddenTexts:
+def _moved(index: PostingsIndex, texts: SparseVectors, hidden: HiddenRowStatistics, keep: Bools) -> HiddenRowStatistics:
     """Update the hidden-row statistics for a new mask."""
     changed = np.flatnonzero(hidden.keep != keep)
     counts, tokens = hidden.holder_counts.copy(), hidden.token_count
     for rows, sign in ((changed[~keep[changed]], 1), (changed[keep[changed]], -1)):
         counts += sign * _holders_among(index, texts, rows)
         tokens += sign * int(index.lengths[rows].sum(dtype=np.float64))
-    return HiddenTexts(keep, len(keep) - int(np.count_nonzero(keep)), tokens, counts)
+    return HiddenRowStatistics(keep, len(keep) - int(np.count_nonzero(keep)), tokens, counts)
 
 
 def _holders_among(index: PostingsIndex, texts: SparseVectors, rows: Rows) -> Ints32:

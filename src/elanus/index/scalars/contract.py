@@ -14,13 +14,13 @@ from elanus.expr.execution.index_lookup import Lookup
 from elanus.model.columns import Mask, Rows, Values
 from elanus.model.types import DataType
 
-Places: TypeAlias = range | Rows
+KeyOrdinals: TypeAlias = range | Rows
 """Ordinals of distinct values: a contiguous range, or an ascending array."""
 Path: TypeAlias = tuple[str | int, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Indexed:
+class IndexedValues:
     """The values to index: value i belongs to row `owners[i]`, in ascending row order.
 
     `value_type` is the type of one value, and with `is_list` a row may have many. `path` is their JSON path, or None

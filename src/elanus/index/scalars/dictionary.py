@@ -9,11 +9,11 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.sorted_search import search_sorted
 from elanus.expr.operators.arrays import compare_values, sorted_span, take_values
 from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, ValueSet
-from elanus.index.scalars.contract import Places
+from elanus.index.scalars.contract import KeyOrdinals
 from elanus.model.columns import Rows, Values
 
 EXACT_MAX = 1 << 53
@@ -50,7 +50,7 @@ def _distinct_numbers(values: npt.NDArray[Any]) -> Distinct:
     other[1:] = ordered[1:] != ordered[:-1]
     firsts = np.flatnonzero(other)
     places: Rows = np.empty(len(values), np.int64)
-    places[order] = repeated(np.arange(len(firsts)), np.diff(np.append(firsts, len(values))))
+    places[order] = repeat_in_chunks(np.arange(len(firsts)), np.diff(np.append(firsts, len(values))))
     return Distinct(ordered[firsts], places)
 
 
@@ -73,7 +73,7 @@ def with_prefix(keys: pa.Array, prefix: str) -> range:
     return range(start, int(stop[0]))
 
 
-def members(keys: Values, wanted: ValueSet) -> Places:
+def members(keys: Values, wanted: ValueSet) -> KeyOrdinals:
     """Return the keys that are in `wanted`, whose members must have the keys' type."""
     if isinstance(wanted, StringSet):
         return _found(keys, wanted.values)
@@ -91,7 +91,7 @@ def _narrowed(wanted: NumberSet, dtype: np.dtype[Any]) -> npt.NDArray[Any]:
     return values.astype(dtype)
 
 
-def _found(keys: Values, wanted: Values) -> Places:
+def _found(keys: Values, wanted: Values) -> KeyOrdinals:
     if isinstance(keys, np.ndarray):
         places = np.searchsorted(keys, wanted).astype(np.int64)
     else:

@@ -8,10 +8,10 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.expr.execution import json_shredding
 from elanus.expr.operators.arrays import ListView, take_values
-from elanus.index.scalars.contract import Indexed, Path
+from elanus.index.scalars.contract import IndexedValues, Path
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
@@ -30,24 +30,24 @@ class Cast(NamedTuple):
     numeric_texts: bool = False
 
 
-def column_values(column: Column, field: FieldSchema) -> Indexed:
+def column_values(column: Column, field: FieldSchema) -> IndexedValues:
     """Extract the values of a field, or the elements of an ARRAY field."""
     count = len(column)
     if field.data_type is DataType.ARRAY:
         view = ListView.of(column.values)
-        owners = repeated(np.arange(count), view.lengths)
+        owners = repeat_in_chunks(np.arange(count), view.lengths)
         kept = view.given
         if column.valid is not None:
             kept = column.valid[owners] if kept is None else kept & column.valid[owners]
         return _kept(
-            Indexed(count, field.element_type, _flat(view.flat), owners, is_list=True, valid=column.valid), kept
+            IndexedValues(count, field.element_type, _flat(view.flat), owners, is_list=True, valid=column.valid), kept
         )
     return _kept(
-        Indexed(count, field.data_type, _flat(column.values), np.arange(count), valid=column.valid), column.valid
+        IndexedValues(count, field.data_type, _flat(column.values), np.arange(count), valid=column.valid), column.valid
     )
 
 
-def path_values(column: Column, cast: Cast) -> Indexed:
+def path_values(column: Column, cast: Cast) -> IndexedValues:
     """Extract the values at a JSON path that have the cast's type."""
     if cast.is_list:
         return _list_values(column, cast)
@@ -60,20 +60,22 @@ def path_values(column: Column, cast: Cast) -> Indexed:
         kept &= column.valid
     owners = np.arange(len(column))
     values = shredded(found, cast.value_type)
-    indexed = Indexed(
+    indexed = IndexedValues(
         len(column), cast.value_type, values, owners, False, cast.path, cast.numeric_texts, column.valid, solid
     )
     return _kept(indexed, kept)
 
 
-def _list_values(column: Column, cast: Cast) -> Indexed:
+def _list_values(column: Column, cast: Cast) -> IndexedValues:
     found = json_shredding.shred_lists(column, cast.path)
-    owners = repeated(np.arange(len(column)), np.diff(found.offsets))
+    owners = repeat_in_chunks(np.arange(len(column)), np.diff(found.offsets))
     kept = of_type(found.elements, cast.value_type)
     if column.valid is not None:
         kept &= column.valid[owners]
     values = shredded(found.elements, cast.value_type)
-    indexed = Indexed(len(column), cast.value_type, values, owners, is_list=True, path=cast.path, valid=column.valid)
+    indexed = IndexedValues(
+        len(column), cast.value_type, values, owners, is_list=True, path=cast.path, valid=column.valid
+    )
     return _kept(indexed, kept)
 
 
@@ -101,7 +103,7 @@ def _flat(values: Values) -> Values:
     return values.view(np.uint8) if isinstance(values, np.ndarray) and values.dtype == np.bool_ else values
 
 
-def _kept(indexed: Indexed, kept: Mask | None) -> Indexed:
+def _kept(indexed: IndexedValues, kept: Mask | None) -> IndexedValues:
     """Drop the values outside `kept`, and NaN, which fails every comparison."""
     values: Values = indexed.values
     if isinstance(values, np.ndarray) and values.dtype.kind == "f":
@@ -113,11 +115,11 @@ def _kept(indexed: Indexed, kept: Mask | None) -> Indexed:
     return replace(indexed, values=take_values(values, places), owners=indexed.owners[places])
 
 
-def packed(mask: Mask) -> npt.NDArray[Any]:
+def pack_bits(mask: Mask) -> npt.NDArray[Any]:
     """Pack a mask into a bitmap, least significant bit first."""
     return np.packbits(mask, bitorder="little")
 
 
-def unpacked(bits: npt.NDArray[np.uint8], count: int) -> Mask:
-    """Invert `packed`."""
+def unpack_bits(bits: npt.NDArray[np.uint8], count: int) -> Mask:
+    """Invert `pack_bits`."""
     return np.unpackbits(bits, count=count, bitorder="little").view(np.bool_)

@@ -11,8 +11,8 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from elanus.index.file import Section, read_array, read_trailer_as, write_arrays
-from elanus.index.scalars.contract import Indexed, Path
-from elanus.index.scalars.extract import packed, unpacked
+from elanus.index.scalars.contract import IndexedValues, Path
+from elanus.index.scalars.extract import pack_bits, unpack_bits
 from elanus.model.columns import Mask, Values
 from elanus.model.types import DataType
 
@@ -33,7 +33,7 @@ class DocumentPath(msgspec.Struct, frozen=True):
 
 
 class ScalarTrailer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The description of a scalar index file; see also `contract.Indexed`.
+    """The description of a scalar index file; see also `contract.IndexedValues`.
 
     `gram_lengths` are the indexed n-gram lengths in bytes. `level_count` is the height of an R-tree. `analyzer` is the
     version of the analyzer that produced the terms. `is_documents` marks an index of everything below `path`; `paths`
@@ -55,17 +55,19 @@ class ScalarTrailer(msgspec.Struct, frozen=True, omit_defaults=True):
     sections: dict[str, Section] = {}
 
 
-def trailer_of(index_type: str, indexed: Indexed) -> ScalarTrailer:
+def trailer_of(index_type: str, indexed: IndexedValues) -> ScalarTrailer:
     """Return the trailer fields common to all scalar index types."""
     return ScalarTrailer(
         index_type, indexed.row_count, int(indexed.value_type), indexed.is_list, indexed.path, indexed.numeric_texts
     )
 
 
-def written(arrays: Mapping[str, npt.NDArray[Any]], trailer: ScalarTrailer, indexed: Indexed) -> Sequence[memoryview]:
+def write_scalar_index(
+    arrays: Mapping[str, npt.NDArray[Any]], trailer: ScalarTrailer, indexed: IndexedValues
+) -> Sequence[memoryview]:
     """Serialize the arrays, plus the non-NULL and EXISTS masks, as consecutive buffers."""
     masks = {name: mask for name, mask in ((VALID, indexed.valid), (SOLID, indexed.solid)) if mask is not None}
-    return write_arrays({**arrays, **{name: packed(mask) for name, mask in masks.items()}}, trailer, MAGIC)
+    return write_arrays({**arrays, **{name: pack_bits(mask) for name, mask in masks.items()}}, trailer, MAGIC)
 
 
 def is_of_documents(data: memoryview) -> bool:
@@ -91,7 +93,7 @@ class MappedFile:
 
     def mask(self, name: str) -> Mask | None:
         """Unpack a bitmap section, or return None if it does not exist."""
-        return unpacked(self.array(name), self.trailer.row_count) if self.has(name) else None
+        return unpack_bits(self.array(name), self.trailer.row_count) if self.has(name) else None
 
     def texts(self, name: str) -> pa.Array:
         """Return a zero-copy view of strings stored by `value_arrays`."""

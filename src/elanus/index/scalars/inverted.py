@@ -22,26 +22,26 @@ from elanus.expr.binding.bound_tree import (
 )
 from elanus.expr.execution.index_lookup import Lookup
 from elanus.index.scalars.base import MappedIndex
-from elanus.index.scalars.contract import Indexed
+from elanus.index.scalars.contract import IndexedValues
 from elanus.index.scalars.dictionary import Distinct, distinct
-from elanus.index.scalars.file import SOLID, trailer_of, value_arrays, written
-from elanus.index.scalars.lookups import KeyAnswers
-from elanus.index.scalars.postings import BITMAP_KEYS_MAX, holder_arrays, holders_of
+from elanus.index.scalars.file import SOLID, trailer_of, value_arrays, write_scalar_index
+from elanus.index.scalars.lookups import KeyLookups
+from elanus.index.scalars.postings import BITMAP_KEYS_MAX, open_postings, posting_arrays
 from elanus.model.columns import Mask
 
 KEYS: Final = "keys"
 
 
-def keyed_file(index_type: str, indexed: Indexed, *, has_bitmaps: bool = False) -> Sequence[memoryview]:
+def keyed_file(index_type: str, indexed: IndexedValues, *, has_bitmaps: bool = False) -> Sequence[memoryview]:
     """Build an inverted index file over these values."""
     found = distinct(indexed.values)
     arrays = keyed_arrays(indexed, found, BITMAP_KEYS_MAX if has_bitmaps else -1)
-    return written(arrays, trailer_of(index_type, indexed), indexed)
+    return write_scalar_index(arrays, trailer_of(index_type, indexed), indexed)
 
 
-def keyed_arrays(indexed: Indexed, found: Distinct, bitmap_keys_max: int = -1) -> dict[str, npt.NDArray[Any]]:
+def keyed_arrays(indexed: IndexedValues, found: Distinct, bitmap_keys_max: int = -1) -> dict[str, npt.NDArray[Any]]:
     """Return the file sections for the keys and their rows."""
-    return {**value_arrays(KEYS, found.keys), **holder_arrays(indexed, found, bitmap_keys_max)}
+    return {**value_arrays(KEYS, found.keys), **posting_arrays(indexed, found, bitmap_keys_max)}
 
 
 class KeyedIndex(MappedIndex):
@@ -50,12 +50,12 @@ class KeyedIndex(MappedIndex):
     def __init__(self, data: memoryview) -> None:
         super().__init__(data)
         self._keys = self.file.values(KEYS)
-        self._holders = holders_of(self.file)
+        self._holders = open_postings(self.file)
 
-    def answers(self) -> KeyAnswers:
+    def answers(self) -> KeyLookups:
         """Return the predicate evaluator. Caching it would create a reference cycle that keeps the file mapped."""
         of_json = self.trailer.path is not None
-        return KeyAnswers(
+        return KeyLookups(
             self.index_type, self.row_count, self.file.value_type, of_json, self._keys, self._holders, self.known
         )
 

@@ -21,7 +21,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.expr.binding.bound_tree import (
     Between,
     Compare,
@@ -38,12 +38,12 @@ from elanus.expr.execution import json_shredding
 from elanus.expr.execution.index_lookup import Lookup
 from elanus.expr.operators.arrays import take_values
 from elanus.index.scalars.base import MASK_COST, MappedIndex
-from elanus.index.scalars.contract import Indexed, Path
+from elanus.index.scalars.contract import IndexedValues, Path
 from elanus.index.scalars.dictionary import distinct
 from elanus.index.scalars.extract import of_type, shredded
-from elanus.index.scalars.file import DocumentPath, ScalarTrailer, value_arrays, written
-from elanus.index.scalars.lookups import KeyAnswers
-from elanus.index.scalars.postings import SCATTER_COST, Postings, grouped
+from elanus.index.scalars.file import DocumentPath, ScalarTrailer, value_arrays, write_scalar_index
+from elanus.index.scalars.lookups import KeyLookups
+from elanus.index.scalars.postings import SCATTER_COST, Postings, group_rows_by_label
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.types import DataType
 
@@ -85,7 +85,7 @@ class _Values(NamedTuple):
     owners: Rows
 
 
-class _Laid:
+class _PathValues:
     """Collects one path's values by section, and the rows where EXISTS is true of some other value."""
 
     def __init__(self) -> None:
@@ -98,8 +98,8 @@ class _Laid:
         self.others.append(rows[found.solid & ~self._add(rows, found, is_list=False)])
         if lists.any():
             owned = list(compress(values, lists.tobytes()))
-            owners = repeated(rows[lists], np.fromiter(map(len, owned), np.int64, len(owned)))
-            self._add(owners, json_shredding.classified(list(chain.from_iterable(owned))), is_list=True)
+            owners = repeat_in_chunks(rows[lists], np.fromiter(map(len, owned), np.int64, len(owned)))
+            self._add(owners, json_shredding.classify_values(list(chain.from_iterable(owned))), is_list=True)
 
     def _add(self, owners: Rows, found: json_shredding.Shred, *, is_list: bool) -> Mask:
         """Add the values that fit a section and return their mask. NaN is skipped, as it fails every comparison."""
@@ -123,12 +123,12 @@ class _Members(NamedTuple):
     values: list[Any]
 
 
-def _laid_flat(column: Column, prefix: Path) -> tuple[dict[Path, _Laid], bool]:
+def _flatten_documents(column: Column, prefix: Path) -> tuple[dict[Path, _PathValues], bool]:
     """Flatten the paths below `prefix`, and also return whether all of them were covered.
 
     Within each block of rows, the most frequent paths are taken first.
     """
-    laid: defaultdict[Path, _Laid] = defaultdict(_Laid)
+    laid: defaultdict[Path, _PathValues] = defaultdict(_PathValues)
     knows_all = True
     for start in range(0, len(column), json_shredding.BLOCK_ROWS):
         block = column.slice(start, min(start + json_shredding.BLOCK_ROWS, len(column)))
@@ -140,7 +140,7 @@ def _laid_flat(column: Column, prefix: Path) -> tuple[dict[Path, _Laid], bool]:
             if at.path not in laid and len(laid) >= PATHS_MAX:
                 knows_all = False
                 continue
-            found = json_shredding.classified(at.values)
+            found = json_shredding.classify_values(at.values)
             laid[at.path].add(at.rows, found, at.values)
             for beneath in _members(at, found.kinds == json_shredding.OBJECT):
                 heappush(pending, (-len(beneath.rows), next(numbers), beneath))
@@ -152,7 +152,7 @@ def _members(at: _Members, is_object: Mask) -> Iterator[_Members]:
     objects: list[dict[str, Any]] = list(compress(at.values, is_object.tobytes()))
     if not objects:
         return
-    owners = repeated(at.rows[is_object], np.fromiter(map(len, objects), np.int64, len(objects)))
+    owners = repeat_in_chunks(at.rows[is_object], np.fromiter(map(len, objects), np.int64, len(objects)))
     values = list(chain.from_iterable(map(dict.values, objects)))
     coded = pa.array(list(chain.from_iterable(objects)), pa.large_string()).dictionary_encode()
     codes = np.asarray(coded.indices).astype(np.int64)
@@ -167,7 +167,7 @@ def _members(at: _Members, is_object: Mask) -> Iterator[_Members]:
 
 def document_file(index_type: str, column: Column, prefix: Path) -> Sequence[memoryview]:
     """Build the index file for everything below a path of a JSON column."""
-    laid, knows_all = _laid_flat(column, prefix)
+    laid, knows_all = _flatten_documents(column, prefix)
     arrays: dict[str, npt.NDArray[Any]] = {}
     bounds = []
     for number, section in enumerate(SECTIONS):
@@ -183,7 +183,9 @@ def document_file(index_type: str, column: Column, prefix: Path) -> Sequence[mem
     trailer = ScalarTrailer(
         index_type, len(column), int(DataType.JSON), path=prefix, is_documents=True, paths=known, knows_all=knows_all
     )
-    return written(arrays, trailer, Indexed(len(column), DataType.JSON, np.zeros(0), _NO_ROWS, valid=column.valid))
+    return write_scalar_index(
+        arrays, trailer, IndexedValues(len(column), DataType.JSON, np.zeros(0), _NO_ROWS, valid=column.valid)
+    )
 
 
 class _Keyed(NamedTuple):
@@ -198,7 +200,7 @@ def _keyed(parts: Sequence[_Values], value_type: DataType) -> _Keyed:
     if not parts:
         return _Keyed(_EMPTY[value_type], _NO_ROWS, _NO_ROWS)
     found = distinct(_joined([one.values for one in parts]))
-    groups = grouped(found.places, np.concatenate([one.owners for one in parts]))
+    groups = group_rows_by_label(found.places, np.concatenate([one.owners for one in parts]))
     return _Keyed(found.keys, np.diff(groups.starts), groups.rows)
 
 
@@ -251,7 +253,7 @@ class DocumentIndex(MappedIndex):
             return None
         return self._spans.get(operand.path, self._nowhere if self.trailer.knows_all else None)
 
-    def _answers(self, operand: Operand, *, is_list: bool) -> Iterator[KeyAnswers]:
+    def _answers(self, operand: Operand, *, is_list: bool) -> Iterator[KeyLookups]:
         """Yield an evaluator per value type. Numbers are skipped if numeric strings must count as numbers."""
         spans = self._spans_at(operand)
         for number, section in enumerate(SECTIONS if spans is not None else ()):
@@ -263,7 +265,7 @@ class DocumentIndex(MappedIndex):
                     self._starts[number][first : last + 1], self._rows[number], self.row_count, is_partition=False
                 )
                 keys = self._keys[number][first:last]
-                yield KeyAnswers(self.index_type, self.row_count, section.value_type, True, keys, holders, self.known)
+                yield KeyLookups(self.index_type, self.row_count, section.value_type, True, keys, holders, self.known)
 
     def _existing(self, spans: Spans) -> Lookup:
         """Look up the rows that have a non-empty value at the path."""

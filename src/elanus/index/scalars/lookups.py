@@ -20,9 +20,9 @@ from elanus.expr.execution.index_lookup import Lookup
 from elanus.expr.operators.like import LikePattern, LikeShape
 from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, ValueSet
 from elanus.index.scalars.base import MASK_COST
-from elanus.index.scalars.contract import Places
+from elanus.index.scalars.contract import KeyOrdinals
 from elanus.index.scalars.dictionary import EXACT_MAX, in_relation, members, with_prefix, within
-from elanus.index.scalars.postings import SCATTER_COST, Holders
+from elanus.index.scalars.postings import SCATTER_COST, KeyPostings
 from elanus.model.columns import Mask, Values
 from elanus.model.types import DataType
 
@@ -35,7 +35,7 @@ _MEMBERS_FOUND_MAX: Final = 256
 
 
 @dataclass(frozen=True, slots=True)
-class KeyAnswers:
+class KeyLookups:
     """Evaluates predicates on `keys`, the sorted distinct values of `value_type`.
 
     With `of_json`, rows may also have values of other types. `known` returns the rows on which a predicate is not
@@ -47,7 +47,7 @@ class KeyAnswers:
     value_type: DataType
     of_json: bool
     keys: Values
-    holders: Holders
+    holders: KeyPostings
     known: Callable[[], Mask | None]
 
     # --- one value per row ------------------------------------------------------------------------------------------
@@ -60,7 +60,7 @@ class KeyAnswers:
         places = self._places(leaf)
         return None if places is None else self.answer(places)
 
-    def answer(self, places: Places) -> Lookup:
+    def answer(self, places: KeyOrdinals) -> Lookup:
         """Look up the rows that have one of these keys."""
         holders = self.holders
         return Lookup(
@@ -74,7 +74,7 @@ class KeyAnswers:
         cost = _MEMBER_COST * len(wanted.values) + MASK_COST * self.row_count + SCATTER_COST * rows
         return Lookup(self.index_type, cost, rows, lambda: self.holders.mask(members(self.keys, wanted)), self.known)
 
-    def _places(self, leaf: Compare | Between | InSet) -> Places | None:
+    def _places(self, leaf: Compare | Between | InSet) -> KeyOrdinals | None:
         """Return the keys for which the predicate is TRUE, or None if the keys cannot decide it."""
         match leaf:
             case Compare(_, symbol, value):

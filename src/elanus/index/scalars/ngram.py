@@ -18,17 +18,17 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.expr.execution.index_lookup import Lookup
 from elanus.expr.operators.arrays import take_values
 from elanus.expr.operators.like import LikePattern, LikeShape
 from elanus.index.scalars.base import MASK_COST
-from elanus.index.scalars.contract import Indexed
+from elanus.index.scalars.contract import IndexedValues
 from elanus.index.scalars.dictionary import distinct
-from elanus.index.scalars.file import MappedFile, trailer_of, value_arrays, written
+from elanus.index.scalars.file import MappedFile, trailer_of, value_arrays, write_scalar_index
 from elanus.index.scalars.inverted import KeyedIndex, keyed_arrays
-from elanus.index.scalars.lookups import KeyAnswers
-from elanus.index.scalars.postings import Groups, grouped, joined
+from elanus.index.scalars.lookups import KeyLookups
+from elanus.index.scalars.postings import Groups, concatenate_groups, group_rows_by_label
 from elanus.model.columns import Rows
 
 GRAM_BYTES_MAX: Final = 8
@@ -45,7 +45,7 @@ _TEXT_COST: Final = 40.0
 """Cost of fetching and testing one candidate string."""
 
 
-def gram_file(index_type: str, indexed: Indexed, lengths: Sequence[int]) -> Sequence[memoryview]:
+def gram_file(index_type: str, indexed: IndexedValues, lengths: Sequence[int]) -> Sequence[memoryview]:
     """Build an n-gram index file over these strings, with gram `lengths` in bytes."""
     found = distinct(indexed.values)
     arrays = keyed_arrays(indexed, found)
@@ -53,7 +53,9 @@ def gram_file(index_type: str, indexed: Indexed, lengths: Sequence[int]) -> Sequ
     text = value_arrays("", found.keys)
     for length in used:
         arrays |= _gram_arrays(text["_bytes"], text["_offsets"], length)
-    return written(arrays, msgspec.structs.replace(trailer_of(index_type, indexed), gram_lengths=used), indexed)
+    return write_scalar_index(
+        arrays, msgspec.structs.replace(trailer_of(index_type, indexed), gram_lengths=used), indexed
+    )
 
 
 def _gram_arrays(data: npt.NDArray[np.uint8], offsets: Rows, length: int) -> dict[str, npt.NDArray[Any]]:
@@ -81,9 +83,9 @@ def gram_lists(data: npt.NDArray[np.uint8], offsets: Rows, length: int, windows_
     parts = []
     for span in pairwise([0, *bounds[bounds > 0].tolist(), NUMBERS_END]):
         found = [_grams_of(data, offsets, length, block, span) for block in blocks]
-        labels = np.concatenate([repeated(one.labels, np.diff(one.starts)) for one in found])
-        parts.append(grouped(labels, np.concatenate([one.rows for one in found])))
-    return joined(parts)
+        labels = np.concatenate([repeat_in_chunks(one.labels, np.diff(one.starts)) for one in found])
+        parts.append(group_rows_by_label(labels, np.concatenate([one.rows for one in found])))
+    return concatenate_groups(parts)
 
 
 def _grams_of(
@@ -96,14 +98,14 @@ def _grams_of(
     """Return the grams of the strings in the range `block` whose values lie in `span`."""
     first, last = block
     counts = np.maximum(np.diff(offsets[first : last + 1]) - length + 1, 0)
-    texts = repeated(np.arange(first, last), counts)
+    texts = repeat_in_chunks(np.arange(first, last), counts)
     # A string has one gram at each byte offset.
-    starts = np.arange(len(texts)) + repeated(offsets[first:last] - np.cumsum(counts) + counts, counts)
+    starts = np.arange(len(texts)) + repeat_in_chunks(offsets[first:last] - np.cumsum(counts) + counts, counts)
     numbers = _numbers(data, starts, length)
     if span != (0, NUMBERS_END):
         chosen = np.flatnonzero((numbers >= np.uint64(span[0])) & (numbers < np.uint64(span[1])))
         numbers, texts = numbers[chosen], texts[chosen]
-    return grouped(numbers, texts)
+    return group_rows_by_label(numbers, texts)
 
 
 def _numbers(data: npt.NDArray[np.uint8], starts: Rows, length: int) -> npt.NDArray[np.uint64]:
@@ -115,7 +117,7 @@ def _numbers(data: npt.NDArray[np.uint8], starts: Rows, length: int) -> npt.NDAr
 
 
 @dataclass(frozen=True, slots=True)
-class GramAnswers(KeyAnswers):
+class GramLookups(KeyLookups):
     """A predicate evaluator that also uses the n-grams in `file`."""
 
     file: MappedFile
@@ -125,7 +127,7 @@ class GramAnswers(KeyAnswers):
         text = pattern.text.encode()
         length = max((one for one in self.file.trailer.gram_lengths if one <= len(text)), default=0)
         if not length or pattern.shape not in (LikeShape.INFIX, LikeShape.SUFFIX):
-            return KeyAnswers.matching(self, pattern)
+            return KeyLookups.matching(self, pattern)
         lists = GramLists(self.file, length, text)
         count = self.row_count
         rows = min(count, lists.count_max * max(1, count // max(1, len(self.keys))))
@@ -141,10 +143,10 @@ class GramAnswers(KeyAnswers):
 class GramIndex(KeyedIndex):
     """A memory-mapped file from `gram_file`."""
 
-    def answers(self) -> KeyAnswers:
+    def answers(self) -> KeyLookups:
         """Return an evaluator that also uses the n-grams."""
         keys = super().answers()
-        return GramAnswers(
+        return GramLookups(
             keys.index_type,
             keys.row_count,
             keys.value_type,

@@ -12,11 +12,11 @@ from typing import Any, Final, NamedTuple, Protocol
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.chunked_numpy import repeated, stable_order
+from elanus.base.chunked_numpy import repeat_in_chunks, stable_order
 from elanus.index.scalars.base import MASK_COST
-from elanus.index.scalars.contract import Indexed, Places
+from elanus.index.scalars.contract import IndexedValues, KeyOrdinals
 from elanus.index.scalars.dictionary import Distinct
-from elanus.index.scalars.extract import packed, unpacked
+from elanus.index.scalars.extract import pack_bits, unpack_bits
 from elanus.index.scalars.file import MappedFile
 from elanus.model.columns import Mask, Rows
 
@@ -28,18 +28,18 @@ _BITS_COST: Final = 1 / 64
 """Cost per row of one bitmap."""
 
 
-class Holders(Protocol):
+class KeyPostings(Protocol):
     """A mapping from keys to their rows."""
 
-    def count(self, places: Places) -> int:
+    def count(self, places: KeyOrdinals) -> int:
         """Count the rows with these keys. For arrays, a row counts once per matching key."""
         ...
 
-    def cost(self, places: Places) -> float:
+    def cost(self, places: KeyOrdinals) -> float:
         """Estimate the cost of `mask`, in numeric comparisons."""
         ...
 
-    def mask(self, places: Places) -> Mask:
+    def mask(self, places: KeyOrdinals) -> Mask:
         """Return the mask of rows that have one of these keys."""
         ...
 
@@ -57,14 +57,14 @@ class Groups(NamedTuple):
         return self.starts.astype(np.uint32 if few else np.int64), self.rows.astype(np.uint32)
 
 
-def joined(parts: Sequence[Groups]) -> Groups:
+def concatenate_groups(parts: Sequence[Groups]) -> Groups:
     """Concatenate groups whose labels are in ascending order."""
     counts = np.concatenate([np.diff(part.starts) for part in parts])
     starts = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
     return Groups(np.concatenate([one.labels for one in parts]), starts, np.concatenate([one.rows for one in parts]))
 
 
-def grouped(labels: npt.NDArray[Any], owners: Rows) -> Groups:
+def group_rows_by_label(labels: npt.NDArray[Any], owners: Rows) -> Groups:
     """Group rows by non-negative integer labels. `owners` must be ascending within each label."""
     order = stable_order(labels)
     labels, rows = labels[order], owners[order]
@@ -88,9 +88,9 @@ class Postings:
         self._is_partition = is_partition
 
     @staticmethod
-    def arrays(indexed: Indexed, found: Distinct) -> dict[str, npt.NDArray[Any]]:
+    def arrays(indexed: IndexedValues, found: Distinct) -> dict[str, npt.NDArray[Any]]:
         """Build the file sections."""
-        starts, rows = grouped(found.places, indexed.owners).narrowed()
+        starts, rows = group_rows_by_label(found.places, indexed.owners).narrowed()
         return {"starts": starts, "rows": rows}
 
     @classmethod
@@ -99,19 +99,19 @@ class Postings:
         rows, count = file.array("rows"), file.trailer.row_count
         return cls(file.array("starts"), rows, count, not file.trailer.is_list and len(rows) == count)
 
-    def count(self, places: Places) -> int:
+    def count(self, places: KeyOrdinals) -> int:
         if isinstance(places, range):
             return int(self._starts[places.stop]) - int(self._starts[places.start])
         return int((self._starts[places + 1].astype(np.int64) - self._starts[places]).sum())
 
-    def cost(self, places: Places) -> float:
+    def cost(self, places: KeyOrdinals) -> float:
         count = self.count(places)
-        if self._turned(places, count):
+        if self._uses_complement(places, count):
             count = self._row_count - count
         return MASK_COST * self._row_count + SCATTER_COST * count
 
-    def mask(self, places: Places) -> Mask:
-        if isinstance(places, range) and self._turned(places, self.count(places)):
+    def mask(self, places: KeyOrdinals) -> Mask:
+        if isinstance(places, range) and self._uses_complement(places, self.count(places)):
             mask = np.ones(self._row_count, np.bool_)
             mask[self._rows[: self._starts[places.start]]] = False
             mask[self._rows[self._starts[places.stop] :]] = False
@@ -120,7 +120,7 @@ class Postings:
         mask[self.rows(places)] = True
         return mask
 
-    def rows(self, places: Places) -> npt.NDArray[Any]:
+    def rows(self, places: KeyOrdinals) -> npt.NDArray[Any]:
         """Return the rows of these keys, in key order."""
         if isinstance(places, range):
             return self._rows[self._starts[places.start] : self._starts[places.stop]]
@@ -129,10 +129,10 @@ class Postings:
         starts = self._starts[places].astype(np.int64)
         lengths = self._starts[places + 1] - starts
         ends = np.cumsum(lengths)
-        places = np.arange(int(ends[-1]) if len(ends) else 0) + repeated(starts - ends + lengths, lengths)
+        places = np.arange(int(ends[-1]) if len(ends) else 0) + repeat_in_chunks(starts - ends + lengths, lengths)
         return np.asarray(self._rows[places])
 
-    def _turned(self, places: Places, count: int) -> bool:
+    def _uses_complement(self, places: KeyOrdinals, count: int) -> bool:
         return self._is_partition and isinstance(places, range) and 2 * count > self._row_count
 
 
@@ -145,14 +145,14 @@ class Bitmaps:
         self._row_count = row_count
 
     @staticmethod
-    def arrays(indexed: Indexed, found: Distinct) -> dict[str, npt.NDArray[Any]]:
+    def arrays(indexed: IndexedValues, found: Distinct) -> dict[str, npt.NDArray[Any]]:
         """Build the file sections."""
-        _, starts, rows = grouped(found.places, indexed.owners)
+        _, starts, rows = group_rows_by_label(found.places, indexed.owners)
         bits = np.zeros((len(found.keys), -(-indexed.row_count // 8)), np.uint8)
         for place in range(len(found.keys)):  # at most `BITMAP_KEYS_MAX`
             mask = np.zeros(indexed.row_count, np.bool_)
             mask[rows[starts[place] : starts[place + 1]]] = True
-            bits[place] = packed(mask)
+            bits[place] = pack_bits(mask)
         return {"bits": bits, "counts": np.diff(starts).astype(np.uint32)}
 
     @classmethod
@@ -160,27 +160,27 @@ class Bitmaps:
         """Open the bitmaps of a file."""
         return cls(file.array("bits"), file.array("counts"), file.trailer.row_count)
 
-    def count(self, places: Places) -> int:
+    def count(self, places: KeyOrdinals) -> int:
         return int(self._counts[_chosen(places)].sum(dtype=np.int64))
 
-    def cost(self, places: Places) -> float:
+    def cost(self, places: KeyOrdinals) -> float:
         return self._row_count * (MASK_COST + _BITS_COST * len(places))
 
-    def mask(self, places: Places) -> Mask:
+    def mask(self, places: KeyOrdinals) -> Mask:
         joined: npt.NDArray[np.uint8] = np.bitwise_or.reduce(self._bits[_chosen(places)], axis=0)
-        return unpacked(joined, self._row_count)
+        return unpack_bits(joined, self._row_count)
 
 
-def _chosen(places: Places) -> slice | Rows:
+def _chosen(places: KeyOrdinals) -> slice | Rows:
     return slice(places.start, places.stop) if isinstance(places, range) else places
 
 
-def holder_arrays(indexed: Indexed, found: Distinct, bitmap_keys_max: int) -> Mapping[str, npt.NDArray[Any]]:
+def posting_arrays(indexed: IndexedValues, found: Distinct, bitmap_keys_max: int) -> Mapping[str, npt.NDArray[Any]]:
     """Build the sections for bitmaps if there are few keys, otherwise for posting lists."""
     kind = Bitmaps if len(found.keys) <= bitmap_keys_max else Postings
     return kind.arrays(indexed, found)
 
 
-def holders_of(file: MappedFile) -> Holders:
+def open_postings(file: MappedFile) -> KeyPostings:
     """Open whichever of the two the file contains."""
     return Bitmaps.of(file) if file.has("bits") else Postings.of(file)

@@ -20,8 +20,8 @@ from elanus.expr.binding.bound_tree import IsNull, RowLeaf, Spatial
 from elanus.expr.execution.index_lookup import Lookup
 from elanus.expr.operators.geometry import Box, Shapes
 from elanus.index.scalars.base import MASK_COST, MappedIndex
-from elanus.index.scalars.contract import Indexed
-from elanus.index.scalars.file import trailer_of, written
+from elanus.index.scalars.contract import IndexedValues
+from elanus.index.scalars.file import trailer_of, write_scalar_index
 from elanus.model.columns import Mask, Rows
 
 Boxes = npt.NDArray[np.float64]
@@ -32,7 +32,7 @@ _CANDIDATE_COST: Final = 40.0
 """Cost of reading and testing one geometry, in numeric comparisons."""
 
 
-def box_file(index_type: str, indexed: Indexed) -> Sequence[memoryview]:
+def box_file(index_type: str, indexed: IndexedValues) -> Sequence[memoryview]:
     """Build an R-tree file over geometries in their stored form."""
     boxes = Shapes.of(indexed.values).boxes
     there = np.flatnonzero(~np.isnan(boxes).any(axis=1))
@@ -43,7 +43,7 @@ def box_file(index_type: str, indexed: Indexed) -> Sequence[memoryview]:
     arrays: dict[str, npt.NDArray[Any]] = {f"boxes_{number}": level for number, level in enumerate(levels)}
     arrays["rows"] = indexed.owners[order].astype(np.uint32)
     trailer = msgspec.structs.replace(trailer_of(index_type, indexed), level_count=len(levels))
-    return written(arrays, trailer, indexed)
+    return write_scalar_index(arrays, trailer, indexed)
 
 
 def tiled_order(boxes: Boxes) -> Rows:

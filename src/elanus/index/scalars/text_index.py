@@ -18,8 +18,8 @@ import numpy as np
 from elanus.expr.binding.bound_tree import MatchText, RowLeaf
 from elanus.expr.execution.index_lookup import Lookup
 from elanus.index.scalars.base import MASK_COST, MappedIndex
-from elanus.index.scalars.contract import Indexed
-from elanus.index.scalars.file import trailer_of, value_arrays, written
+from elanus.index.scalars.contract import IndexedValues
+from elanus.index.scalars.file import trailer_of, value_arrays, write_scalar_index
 from elanus.index.scalars.postings import SCATTER_COST
 from elanus.model.columns import Column
 from elanus.model.index import IndexDefinition
@@ -34,7 +34,7 @@ WORDS: Final = "WORDS"
 TERMS: Final = "terms"
 FIRST_ID: Final = 1 << 62
 """The first id of these implicit definitions, far above the allocated ids."""
-SPANS_KEPT_MAX: Final = 1 << 12
+SPAN_CACHE_MAX: Final = 1 << 12
 """The size of each index's cache of term locations, since filters tend to repeat their terms."""
 
 
@@ -59,13 +59,13 @@ def words_file(index_type: str, field: FieldSchema, column: Column) -> Sequence[
     count, step = len(column), piece_rows(column)
     pieces = (column.slice(first, first + step).values for first in range(0, max(1, count), step))
     found = Occurrences.merged([Occurrences.of(analyzer.tokens(texts)) for texts in pieces])
-    indexed = Indexed(count, field.data_type, found.terms, np.arange(count), is_list=True, valid=column.valid)
+    indexed = IndexedValues(count, field.data_type, found.terms, np.arange(count), is_list=True, valid=column.valid)
     trailer = msgspec.structs.replace(trailer_of(index_type, indexed), analyzer=analyzer.version)
     arrays = {"starts": found.starts, "texts": found.texts, "positions": found.positions}
-    return written({**value_arrays(TERMS, found.terms), **arrays}, trailer, indexed)
+    return write_scalar_index({**value_arrays(TERMS, found.terms), **arrays}, trailer, indexed)
 
 
-class WordIndex(MappedIndex):
+class TextMatchIndex(MappedIndex):
     """A memory-mapped file from `words_file`. Implements `contract.ScalarIndex`."""
 
     def __init__(self, data: memoryview) -> None:
@@ -92,7 +92,7 @@ class WordIndex(MappedIndex):
         known = self._spans
         unknown = [term for term in terms if term not in known]
         if unknown:
-            if len(known) + len(unknown) > SPANS_KEPT_MAX:
+            if len(known) + len(unknown) > SPAN_CACHE_MAX:
                 known, unknown = {}, list(terms)
                 self._spans = known
             known.update(zip(unknown, self._occurrences.spans(unknown), strict=True))

@@ -146,7 +146,7 @@ def _ordered(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
     order = _order(-scores if metric.larger_is_better else scores, rows)[:k]
     if len(order) == k:
         return BestRows(scores[order][None], rows[order][None].astype(np.int64, copy=False))
-    answer = empty_answer(1, k, metric)
+    answer = empty_best_rows(1, k, metric)
     answer.scores[0, : len(order)], answer.rows[0, : len(order)] = scores[order], rows[order]
     return answer
 
@@ -201,7 +201,7 @@ def cost_us(vectors: Vectors, passing: int, query_count: int) -> float:
     return (CALL_US + (gathered if sparse else scanned) / 1000 + widened_us) * query_count
 
 
-def empty_answer(query_count: int, k: int, metric: Metric) -> BestRows:
+def empty_best_rows(query_count: int, k: int, metric: Metric) -> BestRows:
     """Return a result that contains only padding."""
     worst = -np.inf if metric.larger_is_better else np.inf
     return BestRows(np.full((query_count, k), worst, np.float32), np.full((query_count, k), -1, np.int64))
@@ -220,7 +220,7 @@ def _prepared(queries: Floats, metric: Metric) -> Floats:
 def _search(task: _Task) -> BestRows:
     query_count = len(task.queries)
     if task.row_count == 0 or query_count == 0:
-        return empty_answer(query_count, task.k, task.metric)
+        return empty_best_rows(query_count, task.k, task.metric)
     if query_count <= FEW_QUERIES:
         found = [_search_one(task, place) for place in range(query_count)]
         if query_count == 1:
@@ -404,7 +404,7 @@ def _packed(places: Rows, rows: Rows, scores: Floats, shape: tuple[int, int], me
     counts = np.bincount(places, minlength=query_count)
     at = (np.cumsum(counts) - counts)[:, None] + np.arange(k)
     present = np.arange(k) < counts[:, None]
-    found = empty_answer(query_count, k, metric)
+    found = empty_best_rows(query_count, k, metric)
     chosen = order[at[present]]
     found.scores[present] = scores[chosen]
     found.rows[present] = rows[chosen]

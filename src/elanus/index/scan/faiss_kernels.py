@@ -40,7 +40,7 @@ def library() -> ModuleType:
     return faiss
 
 
-def ask_for_no_signals() -> None:
+def disable_signal_polling() -> None:
     """Stop faiss from polling Python for signals. A server receives its signals on the event loop.
 
     The poll takes the GIL in every search and periodically on every build thread. A thread that yields the GIL to a

@@ -50,7 +50,7 @@ def refine_type(*others: str) -> ChoiceParameter:
     return ChoiceParameter("refine_type", choices, None, f"invalid refine type : {{}}, optional types are [{listed}]")
 
 
-def natively_coded(resolved: ResolvedIndex, field: FieldSchema) -> ResolvedIndex:
+def with_native_quantizer(resolved: ResolvedIndex, field: FieldSchema) -> ResolvedIndex:
     """Add the parameter `code`: the scalar quantizer that stores the field's type losslessly, unless it is float32."""
     code = _native_code(field.data_type, resolved.metric)
     return resolved if code is None else msgspec.structs.replace(resolved, params=resolved.params | {"code": code})

@@ -53,7 +53,7 @@ CANDIDATES_SHARE_MAX: Final = 1 / 8
 TRIAL_QUERIES: Final = 16
 TRIAL_K: Final = 50
 TYPICAL_K: Final = 10
-STRANGERS_SHARE: Final = 0.9
+OUT_OF_DISTRIBUTION_RECALL: Final = 0.9
 """The fraction of out-of-distribution queries' neighbours that must lie within the slack."""
 SLACK_FACTOR: Final = 1.5
 LENGTH_MIN: Final = 1e-30
@@ -98,7 +98,7 @@ class CoarseCodes:
         self._candidates_for_one = math.inf
         self._first_by_root = CANDIDATES_ROOT * math.sqrt(self.row_count)
         """The initial candidate count, divided by sqrt(k)."""
-        self._try_out(vectors, sample)
+        self._calibrate(vectors, sample)
 
     def extended(self, vectors: Vectors) -> CoarseCodes | None:
         """Return codes extended to all of `vectors`, or None if they cannot separate the new rows.
@@ -175,10 +175,10 @@ class CoarseCodes:
             return max(float(np.linalg.norm(query - self._ranges.mean)), self._ranges.typical_length)
         return float(np.linalg.norm(query))
 
-    def _try_out(self, vectors: Vectors, sample: Floats) -> None:
+    def _calibrate(self, vectors: Vectors, sample: Floats) -> None:
         """Calibrate the slack, and the number of candidates it leaves per requested row."""
         k, rows = min(TRIAL_K, self.row_count), _spread(vectors, TRIAL_QUERIES)
-        strangers = _strangers(sample, len(rows))
+        strangers = _out_of_distribution_queries(sample, len(rows))
         if self.metric is not Metric.L2:  # Some queries lack the rows' common offset.
             strangers[::2] -= self._ranges.mean
         queries = np.concatenate((vectors.take(rows), strangers[:, : vectors.dimension]))
@@ -187,7 +187,7 @@ class CoarseCodes:
         keys, found = self._search(prepared, self._limit(k))
         lengths = np.array([max(self._length(query), LENGTH_MIN) for query in prepared])
         lags = np.stack([_lags(*one) for one in zip(keys, found, truth, strict=True)]) / lengths[:, None]
-        strangers_lag = np.quantile(lags[len(rows) :], STRANGERS_SHARE, method="higher")
+        strangers_lag = np.quantile(lags[len(rows) :], OUT_OF_DISTRIBUTION_RECALL, method="higher")
         self._slack = SLACK_FACTOR * max(float(lags[: len(rows)].max()), float(strangers_lag))
         first = min(TYPICAL_K, k)
         inside = (keys <= keys[:, first - 1 : first] + self._slack * lengths[:, None]).sum(axis=1)[: len(rows)]
@@ -209,7 +209,7 @@ def _lags(keys: Floats, found: Rows, truth: Rows) -> Floats:
     return lags
 
 
-def _strangers(sample: Floats, count: int) -> Floats:
+def _out_of_distribution_queries(sample: Floats, count: int) -> Floats:
     """Return out-of-distribution vectors within the data's bounds, taking each dimension from a different row."""
     rows = (np.arange(count)[:, None] * 61 + np.arange(sample.shape[1]) * 97) % len(sample)
     return np.take_along_axis(sample, rows, axis=0)

@@ -9,24 +9,24 @@ from itertools import count
 import msgspec
 
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.tasks import side_by_side
-from elanus.meta.backup_manifest import CollectionMoment
+from elanus.base.runtime.tasks import run_concurrently
+from elanus.meta.backup_manifest import CollectionBackupManifest
 from elanus.meta.records import Collection, LoadRecord
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.nodes.protocols.backup import RestoreDraft, RestorePlace
 from elanus.objects.checksums import map_verified, read_verified, write_file
-from elanus.objects.export_locations import Place
+from elanus.objects.export_locations import ExportLocation
 from elanus.objects.store import Content, ObjectStore
 from elanus.segment.deletes import Deletes, decode_deletes
-from elanus.segment.formats.storage import SegmentPlace
-from elanus.segment.restore import Carrier, SourceShard, adopted
+from elanus.segment.formats.storage import SegmentDestination
+from elanus.segment.restore import FileCopier, SourceShard, restore_segment
 
 Name = tuple[str, str]
 """A collection's qualified name: (database, collection)."""
 
 
-def renamed(one: CollectionMoment, new: Name) -> CollectionMoment:
+def renamed(one: CollectionBackupManifest, new: Name) -> CollectionBackupManifest:
     """Return the collection under a new name, possibly in another database. Renaming drops its aliases."""
     database, name = new
     if (one.database, one.collection.name) == new:
@@ -36,16 +36,16 @@ def renamed(one: CollectionMoment, new: Name) -> CollectionMoment:
     return msgspec.structs.replace(one, database=database, collection=collection, aliases=())
 
 
-def ids_of(one: CollectionMoment) -> int:
+def count_needed_ids(one: CollectionBackupManifest) -> int:
     """Return how many ids a collection needs for its partitions, indexes and segments."""
     segments = sum(len(manifest.segments) for manifest in one.manifests)
     return len(one.collection.partitions) + len(one.collection.indexes) + segments
 
 
-class Moving:
+class CollectionRelocator:
     """Relocates backed-up collections to the ids and channels that a `RestoreDraft` reserves for them."""
 
-    def __init__(self, runtime: Runtime, carrier: Carrier, draft: RestoreDraft, timestamp: int) -> None:
+    def __init__(self, runtime: Runtime, carrier: FileCopier, draft: RestoreDraft, timestamp: int) -> None:
         self._runtime = runtime
         self._carrier = carrier
         self._draft = draft
@@ -53,13 +53,13 @@ class Moving:
         self._ids: Iterator[int] = count(draft.first_id)
         self.moved_segments = 0
 
-    async def all(self, collections: Sequence[CollectionMoment]) -> tuple[CollectionMoment, ...]:
+    async def all(self, collections: Sequence[CollectionBackupManifest]) -> tuple[CollectionBackupManifest, ...]:
         """Relocate every collection, including its files."""
         return tuple(
             [await self._moved(one, place) for one, place in zip(collections, self._draft.places, strict=True)]
         )
 
-    async def _moved(self, one: CollectionMoment, place: RestorePlace) -> CollectionMoment:
+    async def _moved(self, one: CollectionBackupManifest, place: RestorePlace) -> CollectionBackupManifest:
         old = one.collection
         partition_ids = {partition.partition_id: next(self._ids) for partition in old.partitions}
         index_ids = {index.index_id: next(self._ids) for index in old.indexes}
@@ -98,7 +98,7 @@ class Moving:
         segments: dict[int, SegmentEntry] = {}
 
         async def move(number: int, entry: SegmentEntry) -> None:
-            place = SegmentPlace(
+            place = SegmentDestination(
                 collection.collection_id,
                 vchannel,
                 number,
@@ -106,13 +106,13 @@ class Moving:
                 ORIGIN,
                 self._draft.token,
             )
-            moved = await adopted(self._runtime, self._carrier, entry, origin, place, index_ids)
+            moved = await restore_segment(self._runtime, self._carrier, entry, origin, place, index_ids)
             self.moved_segments += 1
             if moved is not None:
                 segments[number] = moved
 
         numbered = [(next(self._ids), entry) for entry in manifest.segments]
-        await side_by_side(
+        await run_concurrently(
             [partial(move, number, entry) for number, entry in numbered if entry.partition_id in partition_ids]
         )
         return Manifest(
@@ -131,10 +131,10 @@ class Moving:
         ]
 
 
-class Copying:
-    """Copies files from an external location into an object store. Implements `segment.restore.Carrier`."""
+class CopyingCarrier:
+    """Copies files from an external location into an object store. Implements `segment.restore.FileCopier`."""
 
-    def __init__(self, runtime: Runtime, source: Place, objects: ObjectStore) -> None:
+    def __init__(self, runtime: Runtime, source: ExportLocation, objects: ObjectStore) -> None:
         self._runtime = runtime
         self._source = source
         self._objects = objects

@@ -13,12 +13,18 @@ import msgspec
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.tasks import side_by_side
-from elanus.meta.backup_manifest import BACKUP_ENDING, BACKUPS_PREFIX, Moment, decode_moment, encode_moment
+from elanus.base.runtime.tasks import run_concurrently
+from elanus.meta.backup_manifest import (
+    BACKUP_ENDING,
+    BACKUPS_PREFIX,
+    BackupManifest,
+    decode_backup_manifest,
+    encode_backup_manifest,
+)
 from elanus.model.errors import BadParameterError
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import map_verified
-from elanus.objects.export_locations import Place
+from elanus.objects.export_locations import ExportLocation
 from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectStore, is_key
 
 LARGE_BYTES: Final = 64 * MIB
@@ -26,11 +32,11 @@ LARGE_BYTES: Final = 64 * MIB
 DESCRIPTION_BYTES_MAX: Final = 64 * MIB
 
 
-def for_others(moment: Moment) -> Moment:
+def strip_for_export(point: BackupManifest) -> BackupManifest:
     """Strip users, roles and other databases from a single-collection backup manifest."""
-    (one,) = moment.collections
-    databases = tuple(database for database in moment.databases if database.name == one.database)
-    return msgspec.structs.replace(moment, access=None, databases=databases)
+    (one,) = point.collections
+    databases = tuple(database for database in point.databases if database.name == one.database)
+    return msgspec.structs.replace(point, access=None, databases=databases)
 
 
 def split_address(file: str) -> tuple[str, str]:
@@ -47,17 +53,17 @@ def split_address(file: str) -> tuple[str, str]:
 class Export:
     """Copies a snapshot's files, then its backup manifest, to an export location. Existing files are skipped."""
 
-    def __init__(self, runtime: Runtime, objects: ObjectStore, place: Place) -> None:
+    def __init__(self, runtime: Runtime, objects: ObjectStore, place: ExportLocation) -> None:
         self._runtime = runtime
         self._objects = objects
         self._place = place
         self._large = asyncio.Lock()
 
-    async def copy(self, moment: Moment, key: str, copied: Callable[[], None]) -> None:
+    async def copy(self, point: BackupManifest, key: str, copied: Callable[[], None]) -> None:
         """Run the export, calling `copied` after each file. Raises BadParameterError if other files use its keys."""
         try:
-            await side_by_side([partial(self._bring, file, copied) for file in moment.files.values()])
-            await self._place.objects.put(self._place.folder + key, encode_moment(moment))
+            await run_concurrently([partial(self._bring, file, copied) for file in point.files.values()])
+            await self._place.objects.put(self._place.folder + key, encode_backup_manifest(point))
         except ObjectExistsError as error:
             raise BadParameterError(f"{error.message}: export to a location that contains nothing else") from error
 
@@ -72,7 +78,7 @@ class Export:
 
 
 @contextmanager
-def blaming(file: str) -> Iterator[None]:
+def as_bad_parameter(file: str) -> Iterator[None]:
     """Report damaged or missing external files as BadParameterError, never as corruption of this store."""
     try:
         yield
@@ -84,16 +90,16 @@ def blaming(file: str) -> Iterator[None]:
         raise BadParameterError(f"{file} is inconsistent: {error!r}") from error
 
 
-async def read_description(place: Place, key: str) -> Moment:
+async def read_description(place: ExportLocation, key: str) -> BackupManifest:
     """Read the manifest of an export or single-collection backup. Raises BadParameterError if it is invalid."""
     key = place.folder + key
-    with blaming(key):
+    with as_bad_parameter(key):
         found = await place.objects.stat(key)
         if found is not None and found.size_bytes > DESCRIPTION_BYTES_MAX:
             raise BadParameterError(f"{key} has {found.size_bytes} bytes; the limit is {DESCRIPTION_BYTES_MAX}")
-        moment = decode_moment(await place.objects.get(key), key)
-    if len(moment.collections) != 1:
-        raise BadParameterError(f"{key} holds {len(moment.collections)} collections; restore it with `elanus restore`")
-    if not all(map(is_key, moment.files)):
+        point = decode_backup_manifest(await place.objects.get(key), key)
+    if len(point.collections) != 1:
+        raise BadParameterError(f"{key} holds {len(point.collections)} collections; restore it with `elanus restore`")
+    if not all(map(is_key, point.files)):
         raise BadParameterError(f"{key} lists invalid file keys")
-    return moment
+    return point

@@ -28,7 +28,7 @@ from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.protocols.transport import Transport
 
-PATIENCE_S: Final = 5.0
+RETRY_DEADLINE_S: Final = 5.0
 """Default retry deadline. Also the maximum for calls whose callers can fall back on cached data."""
 PAUSE_S: Final = 0.1
 
@@ -37,21 +37,23 @@ class NotLeadingError(UnavailableError):
     """The call reached a coordinator that is not, or is no longer, the leader. Nothing was done."""
 
 
-class _Finder:
+class _LeaderClient:
     """Implements `contracts.Coordinator` by forwarding each call to the leader, with retries."""
 
     def __init__(self, clock: Clock, meta: MetaStore, transport: Transport, patience_s: float) -> None:
         self._clock = clock
         self._meta = meta
         self._transport = transport
-        self._patience_s = patience_s
+        self._retry_deadline_s = patience_s
         self._found: Coordinator | None = None
         for name, method in methods(Coordinator).items():
             setattr(self, name, self._call(name, method.traits))
 
     def _call(self, name: str, traits: Traits) -> Callable[..., Awaitable[Any]]:
         async def call(*positional: Any, **named: Any) -> Any:
-            patience_s = min(PATIENCE_S, self._patience_s) if traits.has_substitute else self._patience_s
+            patience_s = (
+                min(RETRY_DEADLINE_S, self._retry_deadline_s) if traits.has_substitute else self._retry_deadline_s
+            )
             end_s = self._clock.monotonic_s() + patience_s
             while True:
                 found = self._found
@@ -79,13 +81,13 @@ class _Finder:
 
 
 def active_coordinator(
-    clock: Clock, meta: MetaStore, transport: Transport, patience_s: float = PATIENCE_S
+    clock: Clock, meta: MetaStore, transport: Transport, patience_s: float = RETRY_DEADLINE_S
 ) -> Coordinator:
     """Return a client that follows the active coordinator across failovers."""
-    return cast("Coordinator", _Finder(clock, meta, transport, patience_s))
+    return cast("Coordinator", _LeaderClient(clock, meta, transport, patience_s))
 
 
-class _Sole:
+class _SoleCoordinatorClient:
     """Implements `contracts.Coordinator`; each method's retry wrapper is created on first use."""
 
     def __init__(self, clock: Clock, coordinator: Coordinator) -> None:
@@ -96,7 +98,7 @@ class _Sole:
         clock, ask = self._clock, getattr(self._coordinator, name)
 
         async def call(*positional: Any, **named: Any) -> Any:
-            end_s = clock.monotonic_s() + PATIENCE_S
+            end_s = clock.monotonic_s() + RETRY_DEADLINE_S
             while True:
                 try:
                     return await ask(*positional, **named)
@@ -111,4 +113,4 @@ class _Sole:
 
 def sole_coordinator(clock: Clock, coordinator: Coordinator) -> Coordinator:
     """Wrap a deployment's only coordinator so that calls wait while it regains leadership."""
-    return cast("Coordinator", _Sole(clock, coordinator))
+    return cast("Coordinator", _SoleCoordinatorClient(clock, coordinator))

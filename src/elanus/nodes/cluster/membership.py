@@ -16,10 +16,10 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from elanus.base.errors import Action, ElanusError, FencedError, ReplyLostError, UnavailableError, if_possible
+from elanus.base.errors import Action, ElanusError, FencedError, ReplyLostError, UnavailableError, suppress_transient
 from elanus.base.runtime.interfaces import Runtime, Tasks
-from elanus.base.runtime.periodic import Loop, Pace
-from elanus.base.runtime.tasks import open_outcome, settle, settle_by
+from elanus.base.runtime.periodic import Loop, LoopSchedule
+from elanus.base.runtime.tasks import create_detached_future, settle, settle_by
 from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.follow import follow
 from elanus.meta.records import NODE_ID_BOUND, NODES, NodeIdBound, NodeRecord, decode, encode
@@ -37,7 +37,7 @@ PROTOCOLS: Final[dict[str, type]] = {"streaming": Streaming, "query": Query, "da
 """The RPC protocol that each role serves."""
 
 
-class Changes:
+class ChangeNotifier:
     """Notifies subscribers of changes."""
 
     def __init__(self) -> None:
@@ -67,15 +67,15 @@ class Peers:
     proxies: Mapping[int, ProxyCache] = field(default_factory=dict)
     records: Mapping[int, NodeRecord] = field(default_factory=dict)
     draining: Set[int] = frozenset()
-    changes: Changes = field(default_factory=Changes)
+    changes: ChangeNotifier = field(default_factory=ChangeNotifier)
 
-    def lasting(self, nodes: Mapping[int, object]) -> list[int]:
+    def non_draining(self, nodes: Mapping[int, object]) -> list[int]:
         """Return the sorted ids of the nodes that are not draining."""
         return sorted(node_id for node_id in nodes if node_id not in self.draining)
 
-    async def while_there(self, tasks: Tasks, node_id: int, call: Coroutine[Any, Any, T]) -> T:
+    async def call_while_member(self, tasks: Tasks, node_id: int, call: Coroutine[Any, Any, T]) -> T:
         """Await a call to a node. Raises ReplyLostError if the node leaves first, so a paused node cannot block it."""
-        outcome: asyncio.Future[T] = open_outcome()
+        outcome: asyncio.Future[T] = create_detached_future()
 
         def look() -> None:
             there = any(node_id in nodes for nodes in (self.streaming, self.query, self.data, self.proxies))
@@ -163,7 +163,7 @@ class Registration:
         self._meta = meta
         self._lease_s = lease_s
         self._lease = 0
-        self._keeping = Loop(runtime, "lease of this node", self._keep, Pace(lease_s / 3, RETRY_S, lease_s / 3))
+        self._keeping = Loop(runtime, "lease of this node", self._keep, LoopSchedule(lease_s / 3, RETRY_S, lease_s / 3))
         self.record = record
 
     async def start(self) -> None:
@@ -179,7 +179,7 @@ class Registration:
     async def end(self) -> None:
         """Deregister now if the meta store is reachable; otherwise the record expires with its lease."""
         await self._keeping.stop()
-        with if_possible():
+        with suppress_transient():
             await self._meta.revoke(self._lease)
 
     async def _keep(self) -> None:
@@ -213,7 +213,7 @@ class Registration:
             await self._runtime.clock.sleep(RETRY_S)
 
 
-async def draw_node_id(runtime: Runtime, meta: MetaStore) -> int:
+async def allocate_node_id(runtime: Runtime, meta: MetaStore) -> int:
     """Allocate a node id that was never used. Raises UnavailableError if the meta store is unreachable."""
     for _ in range(ID_ATTEMPTS_MAX):
         old = await fetch(meta, NodeIdBound, NODE_ID_BOUND)

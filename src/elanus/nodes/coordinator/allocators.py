@@ -54,7 +54,7 @@ class TimestampOracle:
         self._floor = max(window.first, self._floor) + 1
         return self._floor
 
-    async def go_on_above(self, timestamp: int) -> int:
+    async def advance_past(self, timestamp: int) -> int:
         """Advance the oracle past `timestamp` and return the next timestamp."""
         self._floor = max(self._floor, timestamp)
         return await self.next()

@@ -9,11 +9,11 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.meta.manifests import Manifests, RecentHeads
 from elanus.meta.store import MetaStore
-from elanus.objects.export_locations import Places
-from elanus.objects.paths import Right, coordinator_of_lead
+from elanus.objects.export_locations import ExportLocations
+from elanus.objects.paths import FencingToken, coordinator_of_term
 from elanus.objects.store import ObjectStore
 
-NOT_ELECTED: Final = coordinator_of_lead(0)
+NOT_ELECTED: Final = coordinator_of_term(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,8 +29,8 @@ class CoordinatorContext:
     meta: MetaStore
     objects: ObjectStore
     events: Events
-    places: Places
-    right: Right = NOT_ELECTED
+    places: ExportLocations
+    right: FencingToken = NOT_ELECTED
     recent_heads: RecentHeads = field(default_factory=RecentHeads)
 
     @property

@@ -12,7 +12,7 @@ from elanus.nodes.coordinator.api.compaction import Compaction
 from elanus.nodes.coordinator.api.databases import DatabaseDdl
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.api.imports import BulkImport
-from elanus.nodes.coordinator.api.indexes import Indexing
+from elanus.nodes.coordinator.api.indexes import IndexService
 from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.nodes import ChannelAssignment, Timestamps
 from elanus.nodes.coordinator.api.partitions import PartitionDdl
@@ -20,8 +20,8 @@ from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.api.resource_groups import ResourceGroups
 from elanus.nodes.coordinator.api.snapshot_exports import SnapshotExports
 from elanus.nodes.coordinator.api.snapshots import Snapshots
-from elanus.nodes.coordinator.election import Lead
-from elanus.nodes.coordinator.enforcement.rate_limit_shares import Allotment
+from elanus.nodes.coordinator.election import Leadership
+from elanus.nodes.coordinator.enforcement.rate_limit_shares import RateLimitShares
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols import contracts
 from elanus.nodes.protocols.facade import bind_calls
@@ -30,11 +30,11 @@ from elanus.nodes.protocols.facade import bind_calls
 class Coordinator:
     """Implements `contracts.Coordinator`: each call of the contract is bound to the one service that defines it."""
 
-    def __init__(self, make: Callable[[Lead], Leader]) -> None:
+    def __init__(self, make: Callable[[Leadership], Leader]) -> None:
         self._make = make
         self._ddl = ddl = DdlRunner()
         self.is_started = False
-        access, indexing, views = AccessControl(ddl), Indexing(ddl), QueryViews(ddl)
+        access, indexing, views = AccessControl(ddl), IndexService(ddl), QueryViews(ddl)
         backups = Backups(ddl, access)
         self._snapshots = Snapshots(ddl, backups)
         self._exports = SnapshotExports(ddl, self._snapshots)
@@ -63,13 +63,13 @@ class Coordinator:
         """The state of this process as the active coordinator. Raises NotLeadingError on a standby."""
         return self._ddl.leader
 
-    async def take_over(self, lead: Lead) -> None:
+    async def take_over(self, lead: Leadership) -> None:
         """Become the active coordinator. Reads are served once the catalog is read, DDL once everything has started."""
         async with self._ddl.lock:
             leader = self._make(lead)
             await leader.prepare()
             self._ddl.active = leader
-            allotment = Allotment(leader.context.runtime.clock, leader.peers)
+            allotment = RateLimitShares(leader.context.runtime.clock, leader.peers)
             leader.tasks.spawn(allotment.follow(), name="allotment of limits")
             await leader.start()
             self.is_started = True

@@ -6,7 +6,7 @@ The lease only determines when other candidates may try. A coordinator that lose
 newer term, cancels all its tasks and becomes a candidate again.
 
 A store owned by a single process needs no lease: the process that opens it is the leader. It may still step down to
-reload the catalog, and then resumes leadership immediately (`SoleLead`).
+reload the catalog, and then resumes leadership immediately (`SoleLeadership`).
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
-from elanus.base.errors import Action, ElanusError, if_possible
+from elanus.base.errors import Action, ElanusError, suppress_transient
 from elanus.base.runtime.interfaces import Job
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.runtime.tasks import TaskScope
 from elanus.meta.catalog import create, elected
 from elanus.meta.manifests import RecentHeads
@@ -26,7 +26,7 @@ from elanus.meta.records import ELECTION, Election
 from elanus.meta.store import NO_LEASE, Delete, LeaseGoneError
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.context import CoordinatorContext
-from elanus.objects.paths import coordinator_of_lead
+from elanus.objects.paths import coordinator_of_term
 
 RETRY_S: Final = 0.5
 
@@ -44,7 +44,7 @@ class Candidate:
     has_led: bool = False
 
 
-class Lead:
+class Leadership:
     """One period of leadership, from the candidacy to stepping down.
 
     Nodes identify it by its `term`, which every call carries; file names use a separate number.
@@ -82,7 +82,9 @@ class Lead:
                 await context.runtime.clock.sleep(min(RETRY_S, self._candidate.lease_s / 4 or RETRY_S))
         if self._lease:
             every_s = self._candidate.lease_s / 3
-            Loop(self.context.runtime, "election lease", self._keep, Pace(every_s, every_s / 4, every_s)).start()
+            Loop(
+                self.context.runtime, "election lease", self._keep, LoopSchedule(every_s, every_s / 4, every_s)
+            ).start()
 
     async def _try(self) -> int:
         """Try once to win the election. Return the term, or 0 if another coordinator is active."""
@@ -105,7 +107,7 @@ class Lead:
         """
         context = self.context
         number = (await IdAllocator(context.meta, context.runtime.clock, elected(term)).allocate(1)).first
-        self.context = replace(context, right=coordinator_of_lead(number), recent_heads=RecentHeads())
+        self.context = replace(context, right=coordinator_of_term(number), recent_heads=RecentHeads())
         self.term = term
 
     async def _keep(self) -> None:
@@ -126,14 +128,14 @@ class Lead:
         """Cancel all tasks and, if the meta store is reachable, revoke the lease so that failover is immediate."""
         await self._scope.end()
         if self._lease:
-            with if_possible():
+            with suppress_transient():
                 await self._candidate.context.meta.revoke(self._lease)
 
 
 class ElectedRole(Protocol):
     """A component that is active only while this coordinator is the leader."""
 
-    async def take_over(self, lead: Lead) -> None:
+    async def take_over(self, lead: Leadership) -> None:
         """Start serving calls and managing the cluster."""
         ...
 
@@ -142,14 +144,14 @@ class ElectedRole(Protocol):
         ...
 
 
-async def stand_for_ever(candidate: Candidate, role: ElectedRole, ended: Callable[[str], None]) -> None:
+async def run_election_loop(candidate: Candidate, role: ElectedRole, ended: Callable[[str], None]) -> None:
     """Loop forever: win the election, then lead until leadership is lost. `ended` receives the reason each time."""
     while True:
-        lead = Lead(candidate)
+        lead = Leadership(candidate)
         await lead.win()
         reasons = ["another coordinator may be the leader"]
 
-        async def take_over(lead: Lead = lead, reasons: list[str] = reasons) -> None:
+        async def take_over(lead: Leadership = lead, reasons: list[str] = reasons) -> None:
             try:
                 await role.take_over(lead)
             except ElanusError as error:
@@ -168,7 +170,7 @@ async def stand_for_ever(candidate: Candidate, role: ElectedRole, ended: Callabl
         await candidate.context.runtime.clock.sleep(RETRY_S)
 
 
-class SoleLead:
+class SoleLeadership:
     """Keeps a sole coordinator in the lead from `start` to `leave`, re-electing it whenever it steps down.
 
     `ended` receives the reason for each step-down.
@@ -178,7 +180,7 @@ class SoleLead:
         self._candidate = candidate
         self._role = role
         self._ended = ended
-        self._lead = Lead(candidate)
+        self._lead = Leadership(candidate)
         self._renewal: Job | None = None
 
     async def start(self) -> None:
@@ -192,7 +194,7 @@ class SoleLead:
         self._role.step_down()
         await self._lead.leave()
         self._ended("reloading the catalog")
-        await stand_for_ever(replace(self._candidate, has_led=True), self._role, self._ended)
+        await run_election_loop(replace(self._candidate, has_led=True), self._role, self._ended)
 
     async def leave(self) -> None:
         """Cancel all leader tasks."""

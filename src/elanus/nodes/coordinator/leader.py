@@ -15,7 +15,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from elanus.base.errors import (
-    PASSING,
+    TRANSIENT_ACTIONS,
     Action,
     ElanusError,
     FencedError,
@@ -23,9 +23,9 @@ from elanus.base.errors import (
     UnavailableError,
 )
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Tasks
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.catalog import check_guards, create, elected, run, stored
 from elanus.meta.follow import follow
 from elanus.meta.records import SHARDS, Collection, CollectionState, Database, LoadRecord, ShardPointer
@@ -35,22 +35,22 @@ from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.allocators import IdAllocator, TimestampOracle
-from elanus.nodes.coordinator.backup.file_pins import Keeping
-from elanus.nodes.coordinator.balance.channel_assignment import Channels
-from elanus.nodes.coordinator.balance.group_reconciler import GroupKeeper
+from elanus.nodes.coordinator.backup.file_pins import FilePins
+from elanus.nodes.coordinator.balance.channel_assignment import ChannelAssigner
+from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
 from elanus.nodes.coordinator.balance.placement import Placement
-from elanus.nodes.coordinator.election import Lead
+from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.enforcement.disk_quotas import DiskQuotas
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
-from elanus.nodes.coordinator.jobs.imports import Imports
+from elanus.nodes.coordinator.jobs.imports import ImportJobRunner
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
-from elanus.nodes.coordinator.jobs.scheduler import Background, BackgroundLimits
+from elanus.nodes.coordinator.jobs.scheduler import BackgroundLimits, BackgroundScheduler
 from elanus.nodes.coordinator.jobs.scrubber import Scrubber, ScrubLimits
-from elanus.nodes.coordinator.jobs.task_slots import Workers
+from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
-from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogSnapshots
+from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogCheckpoints
 from elanus.nodes.coordinator.metadata.ddl import ShardDdl
-from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
+from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
 from elanus.nodes.crash_journal import JobCrashedError
 from elanus.nodes.protocols.spill import collect_expired
 from elanus.quotas.counts import CountLimits
@@ -63,7 +63,7 @@ FAULT_S: Final = 60.0
 PLACEMENTS_MAX: Final = 8
 """Collections reconciled concurrently."""
 TIDY_S: Final = 60.0
-LOOK_AGAIN_S: Final = 3600.0
+RESCAN_S: Final = 3600.0
 """Interval between directory rescans, which find files from writers that were paused."""
 DEFAULT_DATABASE_ID: Final = 1
 
@@ -85,7 +85,7 @@ class LeaderLimits:
 
 
 @dataclass(slots=True)
-class _Unsettled:
+class _RetryState:
     """Retry state of a collection that has not converged. `trouble`: last logged error. `waits`: a retry is due."""
 
     backoff: Backoff
@@ -96,7 +96,7 @@ class _Unsettled:
 class Leader:
     """An elected coordinator's state and loops."""
 
-    def __init__(self, lead: Lead, peers: Peers, limits: LeaderLimits) -> None:
+    def __init__(self, lead: Leadership, peers: Peers, limits: LeaderLimits) -> None:
         context = lead.context
         self.context = context
         self.peers = peers
@@ -105,28 +105,30 @@ class Leader:
         self.guard = elected(self.term)
         self._adopts = limits.adopts or lead.is_renewed
         names = tuple(pchannel_name(number) for number in range(limits.pchannel_count))
-        self.channels = Channels(context, peers, self.term, names, self._adopts)
+        self.channels = ChannelAssigner(context, peers, self.term, names, self._adopts)
         self.catalog = Catalog(context.meta)
         self.oracle = TimestampOracle(context.meta, context.runtime.clock, self.guard)
         self.ids = IdAllocator(context.meta, context.runtime.clock, self.guard)
-        self.snapshots = CatalogSnapshots(context, self.ids, self.guard)
-        self.definitions = DefinitionLog(context, self.ids, self.snapshots, self.channels, names[0], self.term)
-        self.node_groups = GroupKeeper(context, self.catalog, peers, self.guard)
+        self.snapshots = CatalogCheckpoints(context, self.ids, self.guard)
+        self.definitions = DdlLog(context, self.ids, self.snapshots, self.channels, names[0], self.term)
+        self.node_groups = GroupReconciler(context, self.catalog, peers, self.guard)
         self.placement = Placement(context, self.catalog, self.channels, peers, self.node_groups, self.term)
         self.collector = Collector(context, self.guard, self.channels.open_term)
-        workers = Workers(context, peers, self.collector.give_up)
-        self.background = Background(context, self.catalog, self.placement, self.ids, workers, limits.background)
-        self.imports = Imports(context, self.catalog, self.placement, self.ids, workers, limits.background)
+        workers = TaskSlots(context, peers, self.collector.give_up)
+        self.background = BackgroundScheduler(
+            context, self.catalog, self.placement, self.ids, workers, limits.background
+        )
+        self.imports = ImportJobRunner(context, self.catalog, self.placement, self.ids, workers, limits.background)
         self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.definitions, self.term)
         self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.invalidate)
-        self.keeping = Keeping(context, self.guard, self.collector, self.definitions, self.mark)
+        self.keeping = FilePins(context, self.guard, self.collector, self.definitions, self.mark)
         self.quarantine = Quarantine(context, self.catalog, self.guard, self.mark)
         self._scrub = limits.scrub
         self._wanted: OrderedDict[int, None] = OrderedDict()
         """The queue of collections to reconcile."""
         self._placing: set[int] = set()
-        self._unsettled: dict[int, _Unsettled] = {}
-        self._placement_loop = Loop(context.runtime, "placement", self._place_wanted, Pace(), context.events)
+        self._unsettled: dict[int, _RetryState] = {}
+        self._placement_loop = Loop(context.runtime, "placement", self._place_wanted, LoopSchedule(), context.events)
         self._listed_s = context.runtime.clock.monotonic_s()
         self._no_dropped_left = False
         self._locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
@@ -173,7 +175,9 @@ class Leader:
         self.context.runtime.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
         self._placement_loop.start()
         if self._adopts:
-            Loop(self.context.runtime, "tidying", self._tidy, Pace(TIDY_S), self.context.events).start(at_once=True)
+            Loop(self.context.runtime, "tidying", self._tidy, LoopSchedule(TIDY_S), self.context.events).start(
+                at_once=True
+            )
         self._mark_all()
         self._leave = self.peers.changes.subscribe(self._mark_all)
 
@@ -280,12 +284,12 @@ class Leader:
     async def _tidy(self) -> None:
         """Clean up after nodes and tasks that crashed, paused or were abandoned."""
         context = self.context
-        if context.runtime.clock.monotonic_s() - self._listed_s >= LOOK_AGAIN_S:
+        if context.runtime.clock.monotonic_s() - self._listed_s >= RESCAN_S:
             self._listed_s, self._no_dropped_left = context.runtime.clock.monotonic_s(), False
             for pchannel in self.pchannels:
                 self._channel_opened(pchannel)
         await collect_expired(context.runtime, context.objects)
-        await self.placement.release_strangers()
+        await self.placement.release_orphans()
         self._no_dropped_left = self._no_dropped_left or await self.collector.collect_dropped()
 
     async def reconcile(self, collection_id: int) -> None:
@@ -299,7 +303,7 @@ class Leader:
             load = self.catalog.loads.get(collection_id)
             self.channels.want_copies(self.catalog.replicas_by_channel())
             try:
-                with contained(self.tasks, f"placement of collection {collection_id}"):
+                with isolate_errors(self.tasks, f"placement of collection {collection_id}"):
                     settled = await self._step(stored_collection.record, None if load is None else load.record)
             except JobCrashedError as error:
                 self.quarantine.fail_load(collection_id, error.message)
@@ -307,7 +311,7 @@ class Leader:
                 if error.action is Action.FENCED:
                     raise
                 self.quarantine.suspect(collection_id, error)
-                settled, trouble, pause_s = False, error.message, 0.0 if error.action in PASSING else FAULT_S
+                settled, trouble, pause_s = False, error.message, 0.0 if error.action in TRANSIENT_ACTIONS else FAULT_S
         if collection_id not in self.catalog.collections:
             self._shown.pop(collection_id, None)
         self._note(collection_id, settled, trouble, pause_s)
@@ -335,7 +339,7 @@ class Leader:
         if settled and collection_id not in self._unsettled:
             return
         known = self._unsettled.setdefault(
-            collection_id, _Unsettled(Backoff(self.context.runtime.random, SETTLE_S, SETTLE_S_MAX))
+            collection_id, _RetryState(Backoff(self.context.runtime.random, SETTLE_S, SETTLE_S_MAX))
         )
         if trouble and trouble != known.trouble:
             self.context.events.warning("placement.failed", collection=collection_id, error=trouble)
@@ -365,7 +369,7 @@ class Leader:
             self._shown[collection.collection_id] = serving
             await self.invalidate(collection.collection_id)
 
-    async def _again(self, collection_id: int, unsettled: _Unsettled, pause_s: float) -> None:
+    async def _again(self, collection_id: int, unsettled: _RetryState, pause_s: float) -> None:
         await self.context.runtime.clock.sleep(max(pause_s, unsettled.backoff.next_s()))
         unsettled.waits = False
         self._wanted[collection_id] = None

@@ -33,14 +33,14 @@ from elanus.objects import paths
 from elanus.objects.checksums import map_verified
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.rows.defaults import as_keys, complete
-from elanus.rows.files import USED_IN_PLACE, CsvFormat, FilePiece, kind_of, pieces_of, row_count_max
+from elanus.rows.files import ZERO_COPY_KINDS, CsvFormat, FileChunk, kind_of, read_file_chunks, row_count_max
 from elanus.rows.parquet import READERS_MAX
 from elanus.rows.routing import hashed_partitions, shards_of
 from elanus.rows.rules import RowRules
-from elanus.rows.validate_request import sent_columns
-from elanus.segment.deletes import never
+from elanus.rows.validate_request import validate_request_columns
+from elanus.segment.deletes import never_deleted
 from elanus.segment.formats.files import SegmentData
-from elanus.segment.formats.storage import SegmentPlace, write_segment
+from elanus.segment.formats.storage import SegmentDestination, write_segment
 from elanus.segment.merge import OrderedRows
 from elanus.segment.pk_index import sort_order
 
@@ -96,19 +96,19 @@ class Importer:
                 raise
         return found
 
-    async def take_in(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
+    async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
         """Import the task's files and return their segments. Raises ImportFailedError for an invalid row."""
         buffer_bytes = min(task.segment_bytes_max, self._buffer_bytes)
         async with self._memory.reserve(Consumer.IMPORTS, int(COPIES * buffer_bytes) + self._readers * PIECES_BYTES):
             files = await self._mapped(task.files)
-            found = await _Intake(self._runtime, self._objects, self._services, task).run(
+            found = await _ImportRun(self._runtime, self._objects, self._services, task).run(
                 files, buffer_bytes, self._readers
             )
             await self._runtime.compute.run_io(release_memory)
             return found
 
 
-class _Waiting:
+class _RowBuffer:
     """Buffered rows of one shard and partition."""
 
     def __init__(self) -> None:
@@ -120,7 +120,7 @@ class _Waiting:
         self.size_bytes += batch.nbytes
 
 
-class _Intake:
+class _ImportRun:
     """The state of one running import task."""
 
     def __init__(self, runtime: Runtime, objects: ObjectStore, services: Services, task: ImportTask) -> None:
@@ -129,7 +129,7 @@ class _Intake:
         self._task = task
         self._rules = RowRules(task.schema, task.properties)
         self._functions = SchemaFunctions(task.schema, services)
-        self._waiting: defaultdict[ShardPartition, _Waiting] = defaultdict(_Waiting)
+        self._waiting: defaultdict[ShardPartition, _RowBuffer] = defaultdict(_RowBuffer)
         self._filling = asyncio.Lock()
         self._has_failed = False
         self._segments: list[ImportedSegment] = []
@@ -142,11 +142,11 @@ class _Intake:
         """Write all rows into segments."""
         options = self._task.options
         form = CsvFormat(options.get("sep", ","), options.get("nullkey", ""))
-        pieces = pieces_of(self._task.schema, files, form, threads)
+        pieces = read_file_chunks(self._task.schema, files, form, threads)
         await gather_all([self._take_turns(pieces, buffer_bytes), self._take_turns(pieces, buffer_bytes)])
         return tuple(self._segments)
 
-    async def _take_turns(self, pieces: Iterator[FilePiece], buffer_bytes: int) -> None:
+    async def _take_turns(self, pieces: Iterator[FileChunk], buffer_bytes: int) -> None:
         """Alternate between filling the buffer and writing a segment until no rows are left."""
         try:
             while True:
@@ -163,16 +163,16 @@ class _Intake:
             self._has_failed = True  # stops the other worker too
             raise
 
-    async def _fill(self, pieces: Iterator[FilePiece], buffer_bytes: int) -> None:
+    async def _fill(self, pieces: Iterator[FileChunk], buffer_bytes: int) -> None:
         """Read until `buffer_bytes` are buffered or the input ends."""
         while sum(one.size_bytes for one in self._waiting.values()) < buffer_bytes:
             batch = await self._runtime.compute.run_background(self._next_batch, pieces)
             if batch is None:
                 return
             whole = await self._functions.completed(batch)
-            await self._runtime.compute.run_background(self._deal_out, whole)
+            await self._runtime.compute.run_background(self._distribute, whole)
 
-    def _next_batch(self, pieces: Iterator[FilePiece]) -> Batch | None:
+    def _next_batch(self, pieces: Iterator[FileChunk]) -> Batch | None:
         """Return the next validated batch, or None at the end."""
         piece = next(pieces, None)
         if piece is None:
@@ -180,7 +180,7 @@ class _Intake:
         schema, primary = self._task.schema, self._rules.primary
         request = InsertRequest(fields=piece.fields, row_count=piece.row_count)
         try:
-            columns = complete(schema, sent_columns(self._rules, request, is_upsert=False), piece.row_count)
+            columns = complete(schema, validate_request_columns(self._rules, request, is_upsert=False), piece.row_count)
         except ElanusError as error:
             if error.action is not Action.FIX_REQUEST:
                 raise
@@ -199,7 +199,7 @@ class _Intake:
             raise ImportFailedError(f"{', '.join(self._task.files)}: there are more rows than the file declares")
         return as_keys(self._rules.primary, Column(np.arange(first, first + count)))
 
-    def _deal_out(self, batch: Batch) -> None:
+    def _distribute(self, batch: Batch) -> None:
         """Add each row to the buffer of its shard and partition."""
         task, count = self._task, len(self._task.shards)
         shards = shards_of(batch.columns[self._rules.primary.field_id], count)
@@ -220,14 +220,14 @@ class _Intake:
         """Write these rows as a segment, and empty `batches`."""
         shard = self._task.shards[share[0]]
         self._end_id -= 1
-        place = SegmentPlace(
+        place = SegmentDestination(
             self._task.collection_id, shard.vchannel, self._end_id, share[1], shard.deletes_through, self._task.token
         )
         primary = self._rules.primary.field_id
         data = await self._runtime.compute.run_background(sorted_rows, batches, primary, shard.timestamp)
         batches.clear()  # free the originals after copying
         entry = await write_segment(self._runtime, self._objects, data, self._task.schema, place)
-        if kind_of(self._task.files) in USED_IN_PLACE:
+        if kind_of(self._task.files) in ZERO_COPY_KINDS:
             await self._check_written(entry)
         self._segments.append(ImportedSegment(shard.vchannel, entry))
 
@@ -245,4 +245,4 @@ def sorted_rows(batches: Sequence[Batch], primary_id: int, timestamp: int) -> Se
     """Return the rows sorted by primary key, all with one timestamp and none deleted."""
     order = sort_order(concatenate([batch.columns[primary_id] for batch in batches]).values)
     timestamps = np.full(len(order), timestamp, np.uint64)
-    return OrderedRows([batch.columns for batch in batches], order, timestamps, never(len(order))).copied()
+    return OrderedRows([batch.columns for batch in batches], order, timestamps, never_deleted(len(order))).copied()

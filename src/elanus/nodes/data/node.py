@@ -38,12 +38,12 @@ from elanus.nodes.data.split_output import Share, shares_of
 from elanus.nodes.protocols.contracts import BuildTask, CompactTask
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES, build_bytes, build_s, is_short, merge_bytes, merge_s
 from elanus.objects import paths
-from elanus.objects.checksums import map_verified, read_own, write_file
+from elanus.objects.checksums import map_verified, read_private_copy, write_file
 from elanus.objects.store import ObjectStore
 from elanus.rows.structs import counting_part
 from elanus.segment.formats.files import ScalarFile, open_vectors
-from elanus.segment.formats.storage import SegmentPlace, fold_deletes, open_segment, read_texts, write_segment
-from elanus.segment.formats.text_files import PlacedTexts
+from elanus.segment.formats.storage import SegmentDestination, fold_deletes, open_segment, read_texts, write_segment
+from elanus.segment.formats.text_files import TextLocatorColumn
 from elanus.segment.merge import OrderedRows, merged_rows
 from elanus.segment.reader import missing_column
 from elanus.segment.sealed import SealedSegment
@@ -117,7 +117,7 @@ class DataNode:
 
     async def _own_vectors(self, file: FileRef) -> tuple[OwnVectors, Mask | None]:
         """Read vectors into a private buffer that becomes part of the index. Return them and their validity mask."""
-        own = await read_own(self._runtime, self._objects, file)
+        own = await read_private_copy(self._runtime, self._objects, file)
         column = open_vectors(own.data, file.key)
         return _own_part(own, np.asarray(column.values)), column.valid
 
@@ -144,7 +144,7 @@ class DataNode:
             known = scalars.has(field.field_id)
             column = scalars.column(field.field_id) if known else missing_column(field, task.entry.row_count)
             if field.field_id in task.entry.texts:
-                column = PlacedTexts(texts, column)
+                column = TextLocatorColumn(texts, column)
             return build_scalar(task.definition, field, column)
 
         return await self._runtime.compute.run_background(made)
@@ -154,7 +154,7 @@ class DataNode:
 
     async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
         async with self._long:
-            return await self._importer.take_in(task)
+            return await self._importer.import_files(task)
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         inputs = [entry for entry in task.manifest.segments if entry.segment_id in task.inputs]
@@ -181,7 +181,7 @@ class DataNode:
             shares = await self._runtime.compute.run_background(shares_of, task, merged)
         entries: list[SegmentEntry] = []
         for output_id, share in zip(task.output_ids, shares, strict=False):
-            place = SegmentPlace(
+            place = SegmentDestination(
                 task.collection_id, task.manifest.vchannel, output_id, partition_id, through, task.token
             )
             data = await self._runtime.compute.run_background(merged.copied, share.places)

@@ -17,7 +17,7 @@ from elanus.model.columns import Rows
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import Region, SegmentEntry
 from elanus.nodes.protocols.contracts import CompactTask
-from elanus.segment.merge import OrderedRows, dealt_out
+from elanus.segment.merge import OrderedRows, split_by_value
 
 
 class Span(NamedTuple):
@@ -49,7 +49,7 @@ def shares_of(task: CompactTask, merged: OrderedRows) -> list[Share]:
     key = task.schema.field_by_id(task.clustered_by) or task.schema.primary
     if key.data_type.is_vector:
         return _by_vectors(task, merged, key)
-    return [Share()] if count == 1 else [Share(places) for places in merged.dealt_out(key.field_id, count)]
+    return [Share()] if count == 1 else [Share(places) for places in merged.split_by_field(key.field_id, count)]
 
 
 def _by_vectors(task: CompactTask, merged: OrderedRows, key: FieldSchema) -> list[Share]:
@@ -60,7 +60,7 @@ def _by_vectors(task: CompactTask, merged: OrderedRows, key: FieldSchema) -> lis
         return [Share(span=_common(regions))]
     cells = task.cells or cells_of(regions, key.dimension, 0)
     numbers = merged.cell_numbers(key.field_id, cells)
-    shares = [np.arange(len(numbers))] if count == 1 else dealt_out(numbers, count)
+    shares = [np.arange(len(numbers))] if count == 1 else split_by_value(numbers, count)
     if task.cells is None:
         return [Share(places, _common(regions)) for places in shares]
     spans = [Span(cells.order_id, int(numbers[one].min()), int(numbers[one].max())) for one in shares]

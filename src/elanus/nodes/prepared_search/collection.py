@@ -16,12 +16,12 @@ import msgspec
 import numpy as np
 
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.offload import LoopTime
+from elanus.base.runtime.offload import LoopBudget
 from elanus.model.reads import Hits, ShardRead, VectorQuery
 from elanus.model.requests import SearchReply, SearchRequest
 from elanus.model.types import DataType
-from elanus.nodes.prepared_search.contract import Refusal, RepeatsShards, ShardRepeat, never_waits
-from elanus.nodes.prepared_search.segments import Ready, all_hits, is_repeatable
+from elanus.nodes.prepared_search.contract import PreparedShardSearch, Refusal, ShardSearchPreparer, never_waits
+from elanus.nodes.prepared_search.segments import PlannedSearchCall, all_hits, is_repeatable
 from elanus.nodes.protocols.contracts import Streaming
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
@@ -40,12 +40,12 @@ class _Shard:
     """One shard's part of a prepared search: the read, its node, and the node's prepared function."""
 
     read: ShardRead
-    node: RepeatsShards
-    repeat: ShardRepeat | None = None
+    node: ShardSearchPreparer
+    repeat: PreparedShardSearch | None = None
 
-    def ready(self, queries: np.ndarray, loop_time: LoopTime) -> Ready | None:
+    def ready(self, queries: np.ndarray, loop_time: LoopBudget) -> PlannedSearchCall | None:
         """Plan the search, preparing it anew if needed. Return None if the node refuses."""
-        ready: Ready | Refusal = Refusal.OUTDATED
+        ready: PlannedSearchCall | Refusal = Refusal.OUTDATED
         if self.repeat is not None:
             ready = self.repeat(queries, loop_time)
         if ready is Refusal.OUTDATED:
@@ -56,7 +56,7 @@ class _Shard:
 
 
 @dataclass(frozen=True, slots=True)
-class _Known:
+class _PreparedSearch:
     """The prepared search for one request pattern."""
 
     plan: SearchPlan
@@ -65,8 +65,8 @@ class _Known:
 
     def hits(self, request: SearchRequest) -> Hits | None:
         """Search all shards, but only once every shard is ready. Return None if one refuses."""
-        queries, loop_time = self._checked(request), LoopTime()
-        searches: list[Ready] = []
+        queries, loop_time = self._checked(request), LoopBudget()
+        searches: list[PlannedSearchCall] = []
         for shard in self.shards:
             search = shard.ready(queries, loop_time)
             if search is None:
@@ -81,7 +81,7 @@ class _Known:
         return queries if is_plain and isfinite(np.vdot(queries, queries)) else checked_queries(self.plan, request)
 
 
-class RepeatedSearches:
+class PreparedSearches:
     """Serves searches from their prepared form when possible."""
 
     def __init__(self, cache: CollectionCache, reader: Reader, nodes: Mapping[int, Streaming]) -> None:
@@ -98,13 +98,13 @@ class RepeatedSearches:
         if known is None:
             known = await self._known(entry, request)
             entry.remember_plan(request.pattern, known)
-        if not isinstance(known, _Known):
+        if not isinstance(known, _PreparedSearch):
             return None
         hits = known.hits(request)
         # A search cheap enough for the event loop has a result small enough to convert there too.
         return None if hits is None else page_reply(entry, known.plan, hits)
 
-    async def _known(self, entry: CollectionEntry, request: SearchRequest) -> _Known | str:
+    async def _known(self, entry: CollectionEntry, request: SearchRequest) -> _PreparedSearch | str:
         if not _is_plain(entry, request):
             return _NEVER
         try:
@@ -117,10 +117,10 @@ class RepeatedSearches:
         shards: list[_Shard] = []
         for place in entry.shards:
             node = self._nodes.get(place.node_id)
-            if not isinstance(node, RepeatsShards):
+            if not isinstance(node, ShardSearchPreparer):
                 return _NEVER
             shards.append(_Shard(msgspec.structs.replace(read, vchannel=place.vchannel), node))
-        return _Known(plan, read.vector, shards)
+        return _PreparedSearch(plan, read.vector, shards)
 
 
 def _is_plain(entry: CollectionEntry, request: SearchRequest) -> bool:

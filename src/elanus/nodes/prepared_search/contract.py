@@ -18,11 +18,11 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 import numpy as np
 
-from elanus.base.runtime.offload import LoopTime
+from elanus.base.runtime.offload import LoopBudget
 from elanus.model.channel import Position
 from elanus.model.reads import ShardRead
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.prepared_search.segments import Ready
+from elanus.nodes.prepared_search.segments import PlannedSearchCall
 from elanus.nodes.protocols.contracts import SegmentRead
 from elanus.segment.deletes import DeleteLog
 
@@ -38,7 +38,7 @@ class Refusal(Enum):
     """This call would have to wait, or is too expensive for the event loop. The prepared search stays valid."""
 
 
-ShardRepeat: TypeAlias = Callable[[np.ndarray, LoopTime], Ready | Refusal]
+PreparedShardSearch: TypeAlias = Callable[[np.ndarray, LoopBudget], PlannedSearchCall | Refusal]
 """A shard's prepared search. Takes queries as in `VectorQuery.queries`, and the request's remaining time budget."""
 
 
@@ -50,7 +50,7 @@ class RecentDeletes(NamedTuple):
     through: Position
 
 
-SegmentRepeat: TypeAlias = Callable[[np.ndarray, LoopTime, int, RecentDeletes], Ready | Refusal]
+SealedSearchPlanner: TypeAlias = Callable[[np.ndarray, LoopBudget, int, RecentDeletes], PlannedSearchCall | Refusal]
 """A prepared search of sealed segments. Also takes the read timestamp, and deletes that it applies to them."""
 
 
@@ -60,10 +60,10 @@ def never_waits(read: ShardRead) -> bool:
 
 
 @runtime_checkable
-class RepeatsShards(Protocol):
+class ShardSearchPreparer(Protocol):
     """A streaming node of this process."""
 
-    def repeat(self, read: ShardRead) -> ShardRepeat | None:
+    def repeat(self, read: ShardRead) -> PreparedShardSearch | None:
         """Prepare a search for which `never_waits` and `is_repeatable` hold.
 
         Return None if that is not possible now.
@@ -72,9 +72,9 @@ class RepeatsShards(Protocol):
 
 
 @runtime_checkable
-class RepeatsSegments(Protocol):
+class SegmentSearchPreparer(Protocol):
     """A query node of this process."""
 
-    def repeat(self, read: SegmentRead) -> SegmentRepeat | None:
+    def repeat(self, read: SegmentRead) -> SealedSearchPlanner | None:
         """Prepare a search of sealed segments, or return None if that is not possible now."""
         ...

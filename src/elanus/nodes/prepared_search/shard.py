@@ -14,26 +14,26 @@ from typing import NamedTuple
 import msgspec
 import numpy as np
 
-from elanus.base.runtime.offload import LoopTime
+from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import parse_filter
 from elanus.model.channel import ORIGIN
 from elanus.model.reads import Hits, ShardRead
 from elanus.model.segment import SegmentEntry
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, RepeatsSegments, SegmentRepeat
-from elanus.nodes.prepared_search.segments import Ready, SearchAgain, all_hits
+from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, SealedSearchPlanner, SegmentSearchPreparer
+from elanus.nodes.prepared_search.segments import PlannedSearchCall, PreparedSegmentSearch, all_hits
 from elanus.nodes.protocols.contracts import Query, SegmentRead
-from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S, Evidence, count_segments, is_seen, visibility_of
+from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S, TermCheck, count_segments, is_seen, visibility_of
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.shard import Shard, View
-from elanus.search.execute import Execution
+from elanus.search.execute import SegmentExecutor
 
 
 class Searchers(NamedTuple):
     """A shard's searchers: query `nodes` for sealed segments, and `execution` with `interims` for growing ones."""
 
     nodes: Mapping[int, Query]
-    execution: Execution
+    execution: SegmentExecutor
     interims: InterimBuilds
 
 
@@ -42,10 +42,10 @@ class _Sealed(NamedTuple):
 
     searched_count: int
     ruled_out_count: int
-    repeat: SegmentRepeat | None
+    repeat: SealedSearchPlanner | None
 
 
-class ShardAgain:
+class ShardSearchPlan:
     """A shard's prepared search, valid while the sealed segments and the schema are unchanged.
 
     The shard is passed on each call, so that this never keeps a released shard or its growing rows alive.
@@ -63,16 +63,18 @@ class ShardAgain:
         self._dropped_count = len(shard.dropped_partitions)
         self._sealed = sealed
         self._interims = searchers.interims
-        self._growing = SearchAgain(searchers.execution, read, shard.schema)
+        self._growing = PreparedSegmentSearch(searchers.execution, read, shard.schema)
 
-    def plan(self, shard: Shard, evidence: Evidence, queries: np.ndarray, loop_time: LoopTime) -> Ready | Refusal:
-        """See `protocols.prepared_search.ShardRepeat`."""
+    def plan(
+        self, shard: Shard, evidence: TermCheck, queries: np.ndarray, loop_time: LoopBudget
+    ) -> PlannedSearchCall | Refusal:
+        """See `protocols.prepared_search.PreparedShardSearch`."""
         view, timestamp = shard.view, shard.last_timestamp
         if view is None or self._is_outdated(shard, view):
             return Refusal.OUTDATED
         if self._needs_evidence and evidence.is_older(BOUNDED_STALENESS_S):
             return Refusal.NOT_AT_ONCE
-        searches: list[Ready] = []
+        searches: list[PlannedSearchCall] = []
         if self._sealed.repeat is not None:
             flushed = view.manifest.flushed_through
             deletes = RecentDeletes(shard.deletes, flushed, max(flushed, shard.deletes.last or ORIGIN))
@@ -99,14 +101,14 @@ class ShardAgain:
             or len(shard.dropped_partitions) != self._dropped_count
         )
 
-    def _hits(self, searches: Sequence[Ready]) -> Hits | None:
+    def _hits(self, searches: Sequence[PlannedSearchCall]) -> Hits | None:
         hits = all_hits(searches, self._vector)
         if hits is not None:
             count_segments(self._sealed.searched_count, self._sealed.ruled_out_count)
         return hits
 
 
-def shard_again(searchers: Searchers, shard: Shard, read: ShardRead) -> ShardAgain | None:
+def prepare_shard_search(searchers: Searchers, shard: Shard, read: ShardRead) -> ShardSearchPlan | None:
     """Prepare a search of the shard, or return None if it must take the general path for now."""
     view = shard.view
     if view is None or shard.dropped or read.schema_version != shard.schema.version:
@@ -119,23 +121,23 @@ def shard_again(searchers: Searchers, shard: Shard, read: ShardRead) -> ShardAga
         read, partition_ids=visibility.partition_ids, dropped_partition_ids=visibility.dropped_partitions
     )
     seen = [entry for entry in needed if is_seen(entry, visibility)]
-    repeat = _segments_again(searchers.nodes, view, seen, narrowed) if seen else None
+    repeat = _prepare_segment_search(searchers.nodes, view, seen, narrowed) if seen else None
     if seen and repeat is None:
         return None
     sealed = _Sealed(len(seen), len(view.manifest.segments) - len(needed), repeat)
-    return ShardAgain(searchers, shard, view, narrowed, sealed)
+    return ShardSearchPlan(searchers, shard, view, narrowed, sealed)
 
 
-def _segments_again(
+def _prepare_segment_search(
     nodes: Mapping[int, Query], view: View, entries: Sequence[SegmentEntry], read: ShardRead
-) -> SegmentRepeat | None:
+) -> SealedSearchPlanner | None:
     """Prepare the search on the one in-process query node that has all these segments, or return None."""
     if len(entries) > 1 and any(entry.regions for entry in entries):
         return None  # Pruning depends on the query vector: see `search.vector_pruning`.
     places = {view.locations[entry.segment_id] for entry in entries}
     node_id, *others = places.pop()
     node = nodes.get(node_id)
-    if places or others or not isinstance(node, RepeatsSegments):
+    if places or others or not isinstance(node, SegmentSearchPreparer):
         return None
     segment_ids = tuple(entry.segment_id for entry in entries)
     return node.repeat(

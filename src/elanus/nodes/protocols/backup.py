@@ -15,13 +15,13 @@ import msgspec
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB
-from elanus.meta.backup_manifest import Moment
+from elanus.meta.backup_manifest import BackupManifest
 from elanus.model.segment import FileRef
 from elanus.nodes.protocols.call_traits import Effect, call, repeatable
 from elanus.nodes.protocols.health import StoreHealth
 
 KEPT_S: Final = 600.0
-PIECE_BYTES_MAX: Final = 32 * MIB
+CHUNK_BYTES_MAX: Final = 32 * MIB
 """Maximum bytes of a file per call."""
 
 
@@ -32,7 +32,7 @@ class LetGoError(ElanusError):
     action = Action.FIX_REQUEST
 
 
-class KeptMoment(msgspec.Struct, frozen=True):
+class PinnedBackupPoint(msgspec.Struct, frozen=True):
     """A pinned backup point. `file` is its manifest (`meta.backup_manifest`)."""
 
     moment_id: int
@@ -106,7 +106,7 @@ class Restoration(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     restore_id: int
-    moment: Moment
+    moment: BackupManifest
 
 
 class MomentSharing(Protocol):
@@ -125,7 +125,7 @@ class BackupKeeping(Protocol):
     """The coordinator's backup and restore calls."""
 
     @call(Effect.SAME, lasts=True)
-    async def take_moment(self) -> KeptMoment:
+    async def take_moment(self) -> PinnedBackupPoint:
         """Capture a backup point with every write acknowledged before the call, and none written after it returns."""
         ...
 
@@ -163,7 +163,7 @@ class Backups(BackupKeeping, StoreHealth, Protocol):
 
     @call(Effect.NOTHING)
     async def read_piece(self, request: PieceRequest) -> bytes:
-        """Read up to `PIECE_BYTES_MAX` bytes, fewer at the end of the file. Raises LetGoError after expiry."""
+        """Read up to `CHUNK_BYTES_MAX` bytes, fewer at the end of the file. Raises LetGoError after expiry."""
         ...
 
     @repeatable

@@ -32,7 +32,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError, InvariantError
-from elanus.model.columns import STREAMED, Batch, Column
+from elanus.model.columns import IPC_OPTIONS, Batch, Column
 from elanus.nodes.protocols.call_traits import Traits, traits_of
 
 T = TypeVar("T")
@@ -124,7 +124,7 @@ def _pack_column(column: Any) -> Any:
         raise _refuse(column.values, "an Arrow array without nulls")
     batch = pa.RecordBatch.from_arrays([column.values], names=["values"])
     sink = pa.BufferOutputStream()
-    with pa.ipc.new_stream(sink, batch.schema, options=STREAMED) as writer:
+    with pa.ipc.new_stream(sink, batch.schema, options=IPC_OPTIONS) as writer:
         writer.write_batch(batch)
     return [msgspec.msgpack.Ext(_ARROW_CODE, memoryview(sink.getvalue())), valid]
 
@@ -446,7 +446,7 @@ def methods(protocol: type) -> dict[str, RoleCall]:
     return found
 
 
-class _Border:
+class _CodecWrapper:
     """Wraps a role in the codec, exposing exactly the protocol's methods."""
 
     def __init__(self, role: Any, protocol: type) -> None:
@@ -468,4 +468,4 @@ def _carried(call: Callable[..., Any], method: RoleCall) -> Callable[..., Any]:
 
 def through_codec(role: object, protocol: type[T]) -> T:
     """Wrap a role as if it were remote: every argument, result and error is encoded and decoded."""
-    return cast("T", _Border(role, protocol))
+    return cast("T", _CodecWrapper(role, protocol))

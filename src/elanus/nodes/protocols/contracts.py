@@ -25,7 +25,7 @@ from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.file_resources import FileResource
 from elanus.model.index import IndexDefinition, Warmup
-from elanus.model.reads import Found, Hits, ShardRead, VectorQuery
+from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.requests import (
     AliasReply,
     AliasRequest,
@@ -84,7 +84,7 @@ from elanus.nodes.protocols.reads import SegmentRead, SegmentReading, ShardReadi
 from elanus.quotas.rates import Quota
 from elanus.quotas.storage import StoredSize
 
-__all__ = ["Found", "Hits", "SegmentRead", "ShardChange", "ShardRead", "VectorQuery"]
+__all__ = ["Hits", "QueryResult", "SegmentRead", "ShardChange", "ShardRead", "VectorQuery"]
 
 
 # --- client-facing calls --------------------------------------------------------------------------------------------
@@ -285,7 +285,7 @@ class Range(msgspec.Struct, frozen=True):
     end: int
 
 
-UNHEARD_S_MAX: Final = 25.0
+POLICY_TTL_S: Final = 25.0
 """How long a proxy trusts its RBAC policy after the last refresh; afterwards it rejects every call.
 
 It exceeds the coordinator's failover time, and bounds how long a revocation may block.
@@ -316,7 +316,7 @@ class Coordinator(Definitions, BackupKeeping, StoreHealth, Protocol):
     async def lend_policy(self, node_id: int, known_version: int) -> Policy | None:
         """Return the policy if it is newer than the proxy's `known_version`, else None.
 
-        Either way, the proxy may trust its policy for `UNHEARD_S_MAX` from when it sent the call.
+        Either way, the proxy may trust its policy for `POLICY_TTL_S` from when it sent the call.
         """
         ...
 
@@ -625,8 +625,8 @@ class ProcessStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The status of a cluster process.
 
     `client_address`: where clients reach a proxy. `fault`: why it cannot serve, or empty. `certificates`: expiry times
-    in Unix milliseconds, keyed by the setting that names the file. `lets_everybody_in`: it is a proxy that is reachable
-    from other machines without authentication.
+    in Unix milliseconds, keyed by the setting that names the file. `is_unauthenticated`: it is a proxy that is
+    reachable from other machines without authentication.
     """
 
     role: str

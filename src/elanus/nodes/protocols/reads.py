@@ -14,10 +14,10 @@ import msgspec
 
 from elanus.base.errors import ElanusError, InvariantError
 from elanus.model.channel import Position
-from elanus.model.reads import Found, Hits, ShardRead, VectorQuery
+from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.nodes.protocols.call_traits import Effect, call
 
-ReadAnswer: TypeAlias = Hits | Found | ElanusError
+ReadAnswer: TypeAlias = Hits | QueryResult | ElanusError
 
 
 class ShardReads(msgspec.Struct, frozen=True, kw_only=True):
@@ -82,7 +82,7 @@ class ShardReading(Protocol):
     @call(Effect.NOTHING, spills=True)
     async def search(self, read: ShardRead) -> Hits: ...
     @call(Effect.NOTHING, spills=True)
-    async def query(self, read: ShardRead) -> Found: ...
+    async def query(self, read: ShardRead) -> QueryResult: ...
     @call(Effect.NOTHING, spills=True)
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
         """Search (if there is a `vector`) or query each shard. Answers are in shard order."""
@@ -95,7 +95,7 @@ class SegmentReading(Protocol):
     @call(Effect.NOTHING, spills=True)
     async def search(self, read: SegmentRead) -> Hits: ...
     @call(Effect.NOTHING, spills=True)
-    async def query(self, read: SegmentRead) -> Found: ...
+    async def query(self, read: SegmentRead) -> QueryResult: ...
     @call(Effect.NOTHING, spills=True)
     async def read_segments(self, reads: SegmentReads) -> tuple[ReadAnswer, ...]:
         """Like `ShardReading.read_shards`, for sealed segments."""
@@ -106,10 +106,10 @@ class _Reading(Protocol):
     """A node that serves single reads of shards or segments."""
 
     def search(self, read: Any) -> Awaitable[Hits]: ...
-    def query(self, read: Any) -> Awaitable[Found]: ...
+    def query(self, read: Any) -> Awaitable[QueryResult]: ...
 
 
-def asked(node: _Reading, read: ShardRead | SegmentRead) -> Awaitable[Hits | Found]:
+def run_read(node: _Reading, read: ShardRead | SegmentRead) -> Awaitable[Hits | QueryResult]:
     """Run a single read as a search or a query, depending on whether it has a vector."""
     whole = read.read if isinstance(read, SegmentRead) else read
     if whole.vector is None:
@@ -117,17 +117,17 @@ def asked(node: _Reading, read: ShardRead | SegmentRead) -> Awaitable[Hits | Fou
     return node.search(read)
 
 
-async def asked_each(node: _Reading, reads: ShardReads | SegmentReads) -> tuple[ReadAnswer, ...]:
+async def run_reads_singly(node: _Reading, reads: ShardReads | SegmentReads) -> tuple[ReadAnswer, ...]:
     """Run a batch of reads as individual calls."""
-    return await answers(asked(node, one) for one in reads.each)
+    return await gather_answers(run_read(node, one) for one in reads.each)
 
 
-async def answers(calls: Iterable[Awaitable[Hits | Found]]) -> tuple[ReadAnswer, ...]:
+async def gather_answers(calls: Iterable[Awaitable[Hits | QueryResult]]) -> tuple[ReadAnswer, ...]:
     """Run the calls concurrently and return each one's result or error."""
     return tuple(await asyncio.gather(*map(_answer, calls)))
 
 
-async def _answer(call: Awaitable[Hits | Found]) -> ReadAnswer:
+async def _answer(call: Awaitable[Hits | QueryResult]) -> ReadAnswer:
     try:
         return await call
     except InvariantError:

@@ -16,21 +16,21 @@ from typing import Any, Final, TypeVar, cast
 
 import numpy as np
 
-from elanus.base.errors import ElanusError, ReplyLostError, StorageError, UnavailableError, if_possible
+from elanus.base.errors import ElanusError, ReplyLostError, StorageError, UnavailableError, suppress_transient
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.columns import Column
-from elanus.model.reads import Found, Hits
+from elanus.model.reads import Hits, QueryResult
 from elanus.model.segment import FileRef
 from elanus.nodes.protocols.codec import decode, encode, methods
 from elanus.nodes.protocols.contracts import Query, Streaming
-from elanus.nodes.protocols.reads import ReadAnswer, answers
+from elanus.nodes.protocols.reads import ReadAnswer, gather_answers
 from elanus.nodes.protocols.transport import Transport
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified, write_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 
 T = TypeVar("T")
-R = TypeVar("R", Hits, Found)
+R = TypeVar("R", Hits, QueryResult)
 _Carry = Callable[[Any], Awaitable[Any]]
 
 SPILLING: Final[tuple[type, ...]] = (Streaming, Query)
@@ -80,7 +80,7 @@ class Spills:
 
     async def _forget(self, spilled: FileRef) -> None:
         # If the delete fails, the object expires later.
-        with if_possible():
+        with suppress_transient():
             await self.objects.delete(spilled.key)
 
 
@@ -92,20 +92,20 @@ async def collect_expired(runtime: Runtime, objects: ObjectStore) -> None:
 
 
 async def _each(
-    results: tuple[ReadAnswer, ...], which: Callable[[Hits | Found], bool], carry: _Carry
+    results: tuple[ReadAnswer, ...], which: Callable[[Hits | QueryResult], bool], carry: _Carry
 ) -> tuple[ReadAnswer, ...]:
     """Return the results, with those selected by `which` replaced by the outcome of `carry`."""
     chosen = [place for place, one in enumerate(results) if not isinstance(one, ElanusError) and which(one)]
     if not chosen:
         return results
-    carried = dict(zip(chosen, await answers(carry(results[place]) for place in chosen), strict=True))
+    carried = dict(zip(chosen, await gather_answers(carry(results[place]) for place in chosen), strict=True))
     return tuple(carried.get(place, one) for place, one in enumerate(results))
 
 
 def _replaced(result: R, spilled: FileRef) -> R:
     """Return an empty result of the same type that references the spilled object."""
-    if isinstance(result, Found):
-        return Found(row_count=result.row_count, spilled=spilled)
+    if isinstance(result, QueryResult):
+        return QueryResult(row_count=result.row_count, spilled=spilled)
     nothing = np.empty(0, np.int64)
     return Hits(counts=nothing, keys=Column(nothing), scores=np.empty(0, np.float32), spilled=spilled)
 
@@ -131,10 +131,10 @@ class SpillingTransport:
     def _around(self, role: Any, protocol: type[T], carry: _Carry, carry_all: _Carry) -> T:
         if protocol not in SPILLING:
             return cast("T", role)
-        return cast("T", _Around(role, protocol, carry, carry_all))
+        return cast("T", _SpillingRole(role, protocol, carry, carry_all))
 
 
-class _Around:
+class _SpillingRole:
     """Wraps a role to spill or fetch its read results, exposing exactly the protocol's methods."""
 
     def __init__(self, role: Any, protocol: type, carry: _Carry, carry_all: _Carry) -> None:

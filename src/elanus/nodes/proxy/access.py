@@ -2,7 +2,7 @@
 
 Once a revocation has returned, no proxy honours the revoked privilege. The coordinator pushes each change to the
 proxies before replying. An unreachable proxy may be partitioned, or paused and about to resume. So a proxy trusts its
-policy only for `UNHEARD_S_MAX` after its last refresh, and the coordinator waits that long for proxies that do not
+policy only for `POLICY_TTL_S` after its last refresh, and the coordinator waits that long for proxies that do not
 respond.
 """
 
@@ -10,34 +10,34 @@ from __future__ import annotations
 
 from typing import Final
 
-from elanus.access.authorize import Rights
+from elanus.access.authorize import Authorizer
 from elanus.access.policy import Policy
-from elanus.base.errors import PASSING, Action, ElanusError, UnavailableError
+from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError, UnavailableError
 from elanus.base.runtime.interfaces import Clock
-from elanus.nodes.protocols.contracts import UNHEARD_S_MAX, Coordinator
+from elanus.nodes.protocols.contracts import POLICY_TTL_S, Coordinator
 
 ASK_S: Final = 2.0
 """Interval between policy refreshes."""
 
 
-class KnownAccess:
+class PolicyCache:
     """Caches the newest known RBAC policy, prepared for authorization checks."""
 
-    def __init__(self, clock: Clock, coordinator: Coordinator, unheard_s_max: float = UNHEARD_S_MAX) -> None:
+    def __init__(self, clock: Clock, coordinator: Coordinator, unheard_s_max: float = POLICY_TTL_S) -> None:
         self._clock = clock
         self.coordinator = coordinator
         self._unheard_s_max = unheard_s_max
         self._policy = Policy()
-        self._rights = Rights(self._policy)
+        self._rights = Authorizer(self._policy)
         self._asked_s = float("-inf")
         """When the last successful refresh was sent; later revocations may be unknown here."""
 
     def take(self, policy: Policy) -> None:
         """Adopt this policy unless a newer one is already known."""
         if policy.version > self._policy.version:
-            self._policy, self._rights = policy, Rights(policy)
+            self._policy, self._rights = policy, Authorizer(policy)
 
-    def rights(self) -> Rights:
+    def rights(self) -> Authorizer:
         """Return the current privileges. Raises UnavailableError if the cached policy has expired."""
         if self._clock.monotonic_s() - self._asked_s > self._unheard_s_max:
             raise UnavailableError(
@@ -54,12 +54,12 @@ class KnownAccess:
             self.take(newer)
         self._asked_s = asked_s
 
-    async def ask_for_ever(self, node_id: int) -> None:
+    async def refresh_forever(self, node_id: int) -> None:
         """Refresh the policy periodically, forever."""
         while True:
             try:
                 await self.ask(node_id)
             except ElanusError as error:
-                if error.action not in PASSING | {Action.FENCED}:
+                if error.action not in TRANSIENT_ACTIONS | {Action.FENCED}:
                     raise
             await self._clock.sleep(ASK_S)

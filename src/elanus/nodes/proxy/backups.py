@@ -8,11 +8,11 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import BadParameterError
 from elanus.model.health import Condition
 from elanus.nodes.protocols.backup import (
-    PIECE_BYTES_MAX,
-    KeptMoment,
+    CHUNK_BYTES_MAX,
     NewFile,
     NewPart,
     PieceRequest,
+    PinnedBackupPoint,
     Restoration,
     RestoreDraft,
     RestoreRequest,
@@ -35,7 +35,7 @@ class StoredFiles:
         self._coordinator = coordinator
         self._objects = objects
 
-    async def take_moment(self) -> KeptMoment:
+    async def take_moment(self) -> PinnedBackupPoint:
         return await self._coordinator.take_moment()
 
     async def keep_moment(self, moment_id: int) -> None:
@@ -70,7 +70,7 @@ class StoredFiles:
                 f"{request.length} bytes from offset {request.offset} is not a valid range of a file"
             )
         await self._coordinator.keep_moment(request.moment_id)
-        return await self._objects.get_range(request.key, request.offset, min(request.length, PIECE_BYTES_MAX))
+        return await self._objects.get_range(request.key, request.offset, min(request.length, CHUNK_BYTES_MAX))
 
     async def write_part(self, request: NewPart) -> str:
         await self._coordinator.keep_restore(request.restore_id)

@@ -20,13 +20,13 @@ from elanus.nodes.proxy.ddl.names import (
     check_collection_name,
     located,
 )
-from elanus.nodes.proxy.writes.flush import Flushes
+from elanus.nodes.proxy.writes.flush import Flusher
 
 
 class Maintenance:
     """The calls that seal, compact and count segments."""
 
-    def __init__(self, coordinator: Coordinator, cache: CollectionCache, flusher: Flushes) -> None:
+    def __init__(self, coordinator: Coordinator, cache: CollectionCache, flusher: Flusher) -> None:
         self._coordinator = coordinator
         self._cache = cache
         self._flusher = flusher

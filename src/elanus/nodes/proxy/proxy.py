@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from elanus.access.authorize import Rights
+from elanus.access.authorize import Authorizer
 from elanus.access.policy import Policy
 from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.contract import Services
@@ -24,7 +24,7 @@ from elanus.nodes.protocols.contracts import (
     Streaming,
 )
 from elanus.nodes.protocols.facade import bind_calls
-from elanus.nodes.proxy.access import KnownAccess
+from elanus.nodes.proxy.access import PolicyCache
 from elanus.nodes.proxy.admission import CallAdmission
 from elanus.nodes.proxy.backups import StoredFiles
 from elanus.nodes.proxy.cache import CollectionCache
@@ -41,9 +41,9 @@ from elanus.nodes.proxy.ddl.snapshots import SnapshotCalls
 from elanus.nodes.proxy.maintenance import Maintenance
 from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.shard_router import PATIENCE_S, Routes
+from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S, ShardRouter
 from elanus.nodes.proxy.status import ServerStatus
-from elanus.nodes.proxy.writes.flush import Flushes
+from elanus.nodes.proxy.writes.flush import Flusher
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.upsert import Upserter
 from elanus.nodes.proxy.writes.writer import Writer
@@ -62,20 +62,20 @@ class Proxy(Frontend, ProxyCache):
         runtime: Runtime,
         coordinator: Coordinator,
         streaming_nodes: Mapping[int, Streaming],
-        patience_s: float = PATIENCE_S,
+        patience_s: float = RETRY_DEADLINE_S,
         limits: QuotaLimits = NO_LIMITS,
         services: Services | None = None,
     ) -> None:
         services = services or Services(runtime)
         self._runtime = runtime
         self._coordinator = coordinator
-        self.access = KnownAccess(runtime.clock, coordinator)
+        self.access = PolicyCache(runtime.clock, coordinator)
         self.files: StoredFiles | None = None
         self._cache = cache = CollectionCache(coordinator, services)
         self._admission = CallAdmission(runtime.clock, cache, limits)
-        routes = Routes(runtime.clock, cache, streaming_nodes, patience_s)
+        routes = ShardRouter(runtime.clock, cache, streaming_nodes, patience_s)
         ids, reader = IdSource(coordinator), Reader(runtime, routes)
-        flusher = Flushes(runtime.clock, coordinator, routes)
+        flusher = Flusher(runtime.clock, coordinator, routes)
         self._writer = Writer(runtime, routes, ids, reader)
         self._file_resources = FileResources(runtime, services.events)
         parts = (
@@ -111,7 +111,7 @@ class Proxy(Frontend, ProxyCache):
         """Adopt this policy unless a newer one is already known."""
         self.access.take(policy)
 
-    def rights(self) -> Rights:
+    def rights(self) -> Authorizer:
         """Return the current privileges. Raises UnavailableError if the cached policy has expired."""
         return self.access.rights()
 

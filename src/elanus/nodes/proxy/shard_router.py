@@ -44,7 +44,7 @@ from elanus.model.errors import (
     SegmentNotFoundError,
     WriteConflictError,
 )
-from elanus.model.reads import Found, Hits, ShardRead
+from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import CollectionRequest
 from elanus.nodes.protocols.contracts import ShardPlace, ShardWrite, Streaming, WriteReply
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads
@@ -54,7 +54,7 @@ from elanus.nodes.proxy.collection_info import CollectionEntry, UnknownPartition
 
 T = TypeVar("T")
 
-PATIENCE_S: Final = 10.0
+RETRY_DEADLINE_S: Final = 10.0
 PAUSE_MIN_S: Final = 0.005
 PAUSE_MAX_S: Final = 0.5
 SUSPECT_S: Final = 2.0
@@ -81,14 +81,14 @@ STALE: Final = (
 """Errors that a stale entry can cause, retried once on a fresh one. `SchemaChangedError` is retried with backoff."""
 
 
-class Routes:
+class ShardRouter:
     """Finds the nodes that serve a shard, and retries calls to them when that is safe."""
 
     def __init__(
-        self, clock: Clock, cache: CollectionCache, nodes: Mapping[int, Streaming], patience_s: float = PATIENCE_S
+        self, clock: Clock, cache: CollectionCache, nodes: Mapping[int, Streaming], patience_s: float = RETRY_DEADLINE_S
     ) -> None:
         self._clock = clock
-        self._patience_s = patience_s
+        self._retry_deadline_s = patience_s
         self._cache = cache
         self._nodes = nodes
         self._suspect: dict[int, float] = {}
@@ -129,7 +129,7 @@ class Routes:
         return well[self._turn % len(well)]
 
     def _watched(self, node_id: int) -> Streaming:
-        return cast("Streaming", _Watched(self._nodes[node_id], partial(self._failed, node_id)))
+        return cast("Streaming", _MonitoredNode(self._nodes[node_id], partial(self._failed, node_id)))
 
     async def shortages(self) -> list[str]:
         """Return the distinct reasons why nodes reject writes now."""
@@ -140,7 +140,7 @@ class Routes:
 
     def retries(self) -> Retries:
         """Return the backoff state for one call."""
-        return Retries(self._clock, self._patience_s)
+        return Retries(self._clock, self._retry_deadline_s)
 
     async def with_entry(
         self,
@@ -206,12 +206,12 @@ class Routes:
             if not failures:
                 return [reply for reply in replies if reply is not None]
             if any(not _may_resend(writes[index], error) for index, error in failures) or not await retries.pause():
-                raise verdict([error for _, error in failures], len(writes))
+                raise write_error([error for _, error in failures], len(writes))
             pending = [index for index, _ in failures]
             try:
                 entry = await self.renewed(request, entry)
             except ElanusError as error:
-                raise verdict([error] * len(pending), len(writes)) from None
+                raise write_error([error] * len(pending), len(writes)) from None
 
     async def renewed(self, request: CollectionRequest, entry: CollectionEntry) -> CollectionEntry:
         """Fetch a fresh entry. Raises CollectionNotFoundError if the name now refers to another collection."""
@@ -234,7 +234,7 @@ class Routes:
             return error
 
 
-class _Watched:
+class _MonitoredNode:
     """Wraps a node's reads, reporting failures that another node might not have."""
 
     def __init__(self, node: Streaming, failed: Callable[[], None]) -> None:
@@ -244,7 +244,7 @@ class _Watched:
     async def search(self, read: ShardRead) -> Hits:
         return await self._watch(self._node.search(read))
 
-    async def query(self, read: ShardRead) -> Found:
+    async def query(self, read: ShardRead) -> QueryResult:
         return await self._watch(self._node.query(read))
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
@@ -292,7 +292,7 @@ def _may_resend(write: ShardWrite, error: ElanusError) -> bool:
     return write.guard_timestamp is None and isinstance(error, NOT_STAMPED)
 
 
-def verdict(errors: Sequence[ElanusError], total: int) -> ElanusError:
+def write_error(errors: Sequence[ElanusError], total: int) -> ElanusError:
     """Return the client's error when some of a write's `total` records failed.
 
     That is the rejection itself if nothing was written anywhere, otherwise OutcomeUnknownError.

@@ -5,14 +5,14 @@ from __future__ import annotations
 from elanus.base.errors import ElanusError
 from elanus.nodes.protocols.contracts import Coordinator, Restriction
 from elanus.nodes.proxy.admission import CallAdmission
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.quotas.errors import DiskQuotaError
 
 
 class ServerStatus:
     """The server's time, its health, and the calls that it currently refuses."""
 
-    def __init__(self, coordinator: Coordinator, routes: Routes, admission: CallAdmission) -> None:
+    def __init__(self, coordinator: Coordinator, routes: ShardRouter, admission: CallAdmission) -> None:
         self._coordinator = coordinator
         self._routes = routes
         self._admission = admission

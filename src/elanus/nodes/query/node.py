@@ -25,12 +25,12 @@ from weakref import WeakSet, WeakValueDictionary
 import numpy as np
 from msgspec.structs import replace
 
-from elanus.base.chunked_numpy import copied
-from elanus.base.errors import CorruptedError, UnavailableError, UnforeseenError, if_possible
+from elanus.base.chunked_numpy import copy_to_heap
+from elanus.base.errors import CorruptedError, UnavailableError, UnforeseenError, suppress_transient
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.base.runtime.offload import HIT_US, LoopTime, run_weighed
+from elanus.base.runtime.offload import HIT_US, LoopBudget, run_or_offload
 from elanus.index.contract import VectorIndex
 from elanus.index.registry import is_readable, is_scalar, lives_on_disk, load_scalar
 from elanus.index.registry import load as load_index
@@ -39,30 +39,30 @@ from elanus.index.scan.interim import build_codes
 from elanus.index.vectors import Vectors
 from elanus.model.errors import DeletesBehindError, SchemaChangedError, SegmentNotFoundError
 from elanus.model.index import Warmup
-from elanus.model.reads import Found, Hits, ShardRead
+from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry
 from elanus.model.types import Metric
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.crash_journal import CrashJournal
-from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, SegmentRepeat
-from elanus.nodes.prepared_search.segments import Ready, SearchAgain, SegmentsAgain
+from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, SealedSearchPlanner
+from elanus.nodes.prepared_search.segments import BoundSegmentSearch, PlannedSearchCall, PreparedSegmentSearch
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
-from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, asked_each
+from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, run_reads_singly
 from elanus.nodes.query.interim_memory import InterimMemory
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
 from elanus.objects.checksums import open_local, verify_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
-from elanus.search.execute import Execution, merged_on_node
-from elanus.search.fulltext.bm25_stats import weighed_alone
-from elanus.search.merging.query_results import merged
+from elanus.search.execute import SegmentExecutor, merged_on_node
+from elanus.search.fulltext.bm25_stats import apply_local_idf
+from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.parallel import Lanes
 from elanus.segment.cache.column_cache import DecodedMemory
-from elanus.segment.cache.file_cache import FileCache, NearFile, ShelvedFiles
+from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles, FileCache
 from elanus.segment.deletes import Deletes, concatenate_deletes
 from elanus.segment.formats.storage import fold_deletes, load_segment
-from elanus.segment.interim_index import built_head
+from elanus.segment.interim_index import build_interim_head
 from elanus.segment.memory_estimate import footprint
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import BuiltScalar, SealedSegment
@@ -89,7 +89,7 @@ class QueryNode:
         self,
         runtime: Runtime,
         objects: ObjectStore,
-        execution: Execution,
+        execution: SegmentExecutor,
         memory_bytes_max: int = 0,
         *,
         interim_indexes: bool = True,
@@ -106,7 +106,7 @@ class QueryNode:
         self._objects = objects
         self._execution = execution
         self._segments: dict[int, SealedSegment] = {}
-        self._files: dict[int, ShelvedFiles] = {}
+        self._files: dict[int, CachedSegmentFiles] = {}
         self._loading: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         """Per-segment locks, which exist only while a load holds or awaits them."""
         self._file_cache = FileCache(runtime, objects)
@@ -117,7 +117,7 @@ class QueryNode:
         runtime.memory.track(Consumer.CACHES, lambda: execution.masks.nbytes, execution.masks.evict)
         runtime.memory.track(Consumer.INDEXES, lambda: self._file_cache.copied_bytes + self._interims.total_bytes)
         self._lanes = Lanes(READS_AT_ONCE)
-        self._repeated: WeakSet[SegmentsAgain] = WeakSet()
+        self._repeated: WeakSet[BoundSegmentSearch] = WeakSet()
         """Prepared searches, which must release segments and indexes when this node does."""
         self._improving: Job | None = None
         self._improved_s = 0.0
@@ -143,7 +143,9 @@ class QueryNode:
         segment_id = entry.segment_id
         async with self._loading.setdefault(segment_id, asyncio.Lock()), self._journaled(entry, load):
             known = self._segments.get(segment_id)
-            files = self._files.setdefault(segment_id, ShelvedFiles(self._file_cache, load.manifest.collection_id))
+            files = self._files.setdefault(
+                segment_id, CachedSegmentFiles(self._file_cache, load.manifest.collection_id)
+            )
             try:
                 in_memory = [one for one in load.in_memory_fields if self._has_memory(entry.vectors.get(one))]
                 segment = known or await load_segment(
@@ -168,7 +170,7 @@ class QueryNode:
         return self.crashes.running((subject,), "release the collection and load it to try again")
 
     async def _bring_up_to_date(
-        self, segment: SealedSegment, files: ShelvedFiles, entry: SegmentEntry, load: SegmentLoad
+        self, segment: SealedSegment, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad
     ) -> None:
         segment.extend_schema(load.schema)
         await self._load_indexes(segment, files, entry, load)
@@ -176,12 +178,12 @@ class QueryNode:
         later = self._due(files, entry, load, Warmup.ASYNC)
         if later:
             self._runtime.tasks.spawn(self._try(lambda: files.warm(later)), name="files that may come later")
-        await self._index_meanwhile(segment, files, load.metrics)
+        await self._build_interim_indexes(segment, files, load.metrics)
         await files.read(lambda: self._fold_deletes(segment, load.manifest))
 
     def _due(
-        self, files: ShelvedFiles, entry: SegmentEntry, load: SegmentLoad, when: Warmup
-    ) -> Sequence[NearFile[Any]]:
+        self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, when: Warmup
+    ) -> Sequence[CachedFile[Any]]:
         """Return the files to fetch at this warmup stage.
 
         Without a cache limit, all are fetched synchronously except text files, which are fetched on demand.
@@ -193,7 +195,7 @@ class QueryNode:
         return [file for file in files.all if warmups.get(file.ref, Warmup.SYNC) == when]
 
     async def _load_indexes(
-        self, segment: SealedSegment, files: ShelvedFiles, entry: SegmentEntry, load: SegmentLoad
+        self, segment: SealedSegment, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad
     ) -> None:
         """Replace the segment's indexes with the entry's. The old ones serve until the new ones are warmed up."""
         index_ids = tuple(sorted(one.index_id for one in entry.indexes))
@@ -217,7 +219,7 @@ class QueryNode:
         wanted = {*entry.data_files, *(one.file for one in entry.indexes)}
         files.drop([file for file in files.all if file.ref not in wanted])
 
-    def _index_file(self, files: ShelvedFiles, index: IndexFile, in_memory: bool) -> NearFile[Any]:
+    def _index_file(self, files: CachedSegmentFiles, index: IndexFile, in_memory: bool) -> CachedFile[Any]:
         """Register an index file.
 
         `in_memory` copies it into process memory, except the parts read from disk on demand.
@@ -231,7 +233,7 @@ class QueryNode:
             if is_on_disk:
                 local = await open_local(self._runtime, self._objects, index.file)
                 return await run_io(load_index, data, local, in_memory)
-            data = await run_io(copied, data) if in_memory else data
+            data = await run_io(copy_to_heap, data) if in_memory else data
             return await (run_io(load_scalar, kind, data) if is_scalar(kind) else run_io(load_index, data))
 
         return files.add(index.file, opened, stays=in_memory and not is_on_disk)
@@ -241,7 +243,9 @@ class QueryNode:
         wanted = self._file_cache.copied_bytes + (0 if file is None else file.size_bytes)
         return not self._process_bytes_max or wanted <= self._process_bytes_max // IN_MEMORY_SHARE
 
-    async def _index_meanwhile(self, segment: SealedSegment, files: ShelvedFiles, metrics: Mapping[int, str]) -> None:
+    async def _build_interim_indexes(
+        self, segment: SealedSegment, files: CachedSegmentFiles, metrics: Mapping[int, str]
+    ) -> None:
         """Give large unindexed fields an interim index, and fields whose index is not resident quantized vectors.
 
         Until this returns, the growing rows or the segments that this one replaces serve the searches.
@@ -268,19 +272,19 @@ class QueryNode:
         elif segment.interim.begin(field_id, vectors, metric):
             try:
                 with memory.charge(Consumer.BUILDS, scratch):
-                    head = await self._runtime.compute.run_background(built_head, vectors, metric, {})
+                    head = await self._runtime.compute.run_background(build_interim_head, vectors, metric, {})
             except BaseException:
                 segment.interim.give_up(field_id)
                 raise
             segment.interim.end(field_id, head)
 
-    async def _code(self, segment: SealedSegment, files: ShelvedFiles, field_id: int, metric: Metric) -> None:
+    async def _code(self, segment: SealedSegment, files: CachedSegmentFiles, field_id: int, metric: Metric) -> None:
         """Quantize a dense field so that it can be searched while its index and vectors are not resident.
 
         The quantized vectors select the few rows to fetch. Building them reads all vectors once.
         """
         may_help = segment.interim.has(field_id) or not segment.interim.is_settled(field_id)
-        if field_id in segment.entry.vectors and may_help and not segment.can_do_without(field_id):
+        if field_id in segment.entry.vectors and may_help and not segment.can_search_without_index(field_id):
             await files.read(partial(self._build_codes, segment, field_id, metric))
             files.dismiss(segment.entry.vectors[field_id])
 
@@ -297,14 +301,14 @@ class QueryNode:
         for segment_id, segment in list(self._segments.items()):
             for index in segment.entry.indexes:
                 near = segment.indexes.get(index.field_id)
-                if not isinstance(near, NearFile) or segment_id not in self._files:
+                if not isinstance(near, CachedFile) or segment_id not in self._files:
                     continue
                 if near.miss_count >= MISSES_MIN:
                     near.miss_count = 0
                     await self._code(segment, self._files[segment_id], index.field_id, Metric(index.metric_type))
-                if segment.can_do_without(index.field_id):
+                if segment.can_search_without_index(index.field_id):
                     done_without.append(near)
-        while await self._file_cache.improve(done_without):
+        while await self._file_cache.prefetch_hottest(done_without):
             pass
 
     def _improve_soon(self) -> None:
@@ -317,7 +321,11 @@ class QueryNode:
     async def _try(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run optional background work, giving up if the store fails or the thread pools are full."""
         # A read that needs a damaged file reports it.
-        with suppress(CorruptedError, UnforeseenError), if_possible(), contained(self._runtime.tasks, "prefetching"):
+        with (
+            suppress(CorruptedError, UnforeseenError),
+            suppress_transient(),
+            isolate_errors(self._runtime.tasks, "prefetching"),
+        ):
             await work()
 
     async def scrub(self, segment_id: int, bytes_per_s: int) -> None:
@@ -329,7 +337,7 @@ class QueryNode:
             except (CorruptedError, ObjectNotFoundError):
                 if file not in file.files.all:
                     continue  # It was replaced or released meanwhile.
-                self._let_go(segment_id)
+                self._unload(segment_id)
                 self._execution.masks.forget_segment(segment_id)
                 copy = self._objects.local_path(file.ref.key) if self._file_cache.is_limited else None
                 if copy is not None:
@@ -342,10 +350,10 @@ class QueryNode:
     async def release(self, segment_ids: tuple[int, ...], coordinator_term: int) -> None:
         self._terms.accept(coordinator_term)
         for segment_id in segment_ids:
-            self._let_go(segment_id)
+            self._unload(segment_id)
             self._execution.masks.forget_segment(segment_id)
 
-    def _let_go(self, segment_id: int) -> None:
+    def _unload(self, segment_id: int) -> None:
         segment, files = self._segments.pop(segment_id, None), self._files.pop(segment_id, None)
         self._interims.forget(segment_id)
         if segment is not None:
@@ -364,27 +372,27 @@ class QueryNode:
     # --- reading ----------------------------------------------------------------------------------------------------
     async def search(self, read: SegmentRead) -> Hits:
         if read.read.corpus is not None:
-            known = await weighed_alone(read.read, lambda question: self.query(replace(read, read=question)))
+            known = await apply_local_idf(read.read, lambda question: self.query(replace(read, read=question)))
             return await self.search(replace(read, read=known))
         vector = read.read.vector
         assert vector is not None
-        if not self._may_be_away(read):
+        if not self._may_need_fetch(read):
             return (await self._answers(read, self._execution.search))[0]
         # A node-level function chain must run once, on the merged hits of all segments.
         before = replace(read.read, vector=replace(vector, node_chain=None))
         parts = await self._answers(replace(read, read=before), self._execution.search)
-        return await run_weighed(self._runtime.compute, merging_us(parts), merged_on_node, parts, vector)
+        return await run_or_offload(self._runtime.compute, merging_us(parts), merged_on_node, parts, vector)
 
-    async def query(self, read: SegmentRead) -> Found:
+    async def query(self, read: SegmentRead) -> QueryResult:
         parts = await self._answers(read, self._execution.query)
         if len(parts) == 1:
             return parts[0]
         if read.read.count_only:
-            return Found(row_count=sum(part.row_count for part in parts), read_timestamp=parts[0].read_timestamp)
-        return await run_weighed(self._runtime.compute, merging_us(parts), merged, parts, read.read)
+            return QueryResult(row_count=sum(part.row_count for part in parts), read_timestamp=parts[0].read_timestamp)
+        return await run_or_offload(self._runtime.compute, merging_us(parts), merge_query_results, parts, read.read)
 
     async def read_segments(self, reads: SegmentReads) -> tuple[ReadAnswer, ...]:
-        return await asked_each(self, reads)
+        return await run_reads_singly(self, reads)
 
     async def _answers(
         self,
@@ -411,24 +419,26 @@ class QueryNode:
 
         if self._file_cache.is_limited:
             self._improve_soon()
-        if self._may_be_away(read):
+        if self._may_need_fetch(read):
             return await self._lanes.each(segments, one)
         found = await answer(segments, read.read, schema, visibility)
         for segment in segments:
             self._note_decoded(segment)
         return [found]
 
-    def repeat(self, read: SegmentRead) -> SegmentRepeat | None:
+    def repeat(self, read: SegmentRead) -> SealedSearchPlanner | None:
         """Prepare a search of sealed segments (`protocols.prepared_search`)."""
         segments = tuple(self._segments[one] for one in read.segment_ids if one in self._segments)
         is_held = len(segments) == len(read.segment_ids) and _know_schema(segments, read)
-        if not is_held or self._may_be_away(read):
+        if not is_held or self._may_need_fetch(read):
             return None
-        again = SegmentsAgain(SearchAgain(self._execution, read.read, segments[0].schema), segments)
+        again = BoundSegmentSearch(PreparedSegmentSearch(self._execution, read.read, segments[0].schema), segments)
         decodes = read.read.filter or read.read.output_field_ids
         self._repeated.add(again)
 
-        def plan(queries: np.ndarray, loop_time: LoopTime, timestamp: int, deletes: RecentDeletes) -> Ready | Refusal:
+        def plan(
+            queries: np.ndarray, loop_time: LoopBudget, timestamp: int, deletes: RecentDeletes
+        ) -> PlannedSearchCall | Refusal:
             if not again.segments or not _know_schema(again.segments, read):
                 return Refusal.OUTDATED
             if not all(_catches_up(segment, deletes, loop_time) for segment in again.segments):
@@ -440,7 +450,7 @@ class QueryNode:
 
         return plan
 
-    def _noted(self, search: Ready, segments: Sequence[SealedSegment]) -> Hits | None:
+    def _noted(self, search: PlannedSearchCall, segments: Sequence[SealedSegment]) -> Hits | None:
         """Run the search and account for any columns that it decoded."""
         hits = search()
         for segment in segments:
@@ -451,7 +461,7 @@ class QueryNode:
         for again in self._repeated:
             again.let_go(segment)
 
-    def _may_be_away(self, read: SegmentRead) -> bool:
+    def _may_need_fetch(self, read: SegmentRead) -> bool:
         """Return whether the read may have to fetch a file first: any file with a cache limit, otherwise text files."""
         held = (self._segments.get(segment_id) for segment_id in read.segment_ids)
         return self._file_cache.is_limited or any(segment is not None and segment.entry.texts for segment in held)
@@ -493,7 +503,7 @@ def _know_schema(segments: Sequence[SealedSegment], read: SegmentRead) -> bool:
     return all(segment.schema.version == read.schema_version for segment in segments)
 
 
-def _catches_up(segment: SealedSegment, deletes: RecentDeletes, loop_time: LoopTime) -> bool:
+def _catches_up(segment: SealedSegment, deletes: RecentDeletes, loop_time: LoopBudget) -> bool:
     """Apply the missing deletes. Return False if some are only in files, or are too many for the event loop."""
     reached = segment.deletes_through
     if reached >= deletes.through:

@@ -23,9 +23,16 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 import msgspec
 import numpy as np
 
-from elanus.base.errors import PASSING, CorruptedError, ElanusError, FencedError, ReplyLostError, UnavailableError
+from elanus.base.errors import (
+    TRANSIENT_ACTIONS,
+    CorruptedError,
+    ElanusError,
+    FencedError,
+    ReplyLostError,
+    UnavailableError,
+)
 from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.telemetry.events import Events
 from elanus.meta.follow import follow
 from elanus.meta.manifests import Manifests
@@ -34,12 +41,12 @@ from elanus.meta.store import Item, MetaStore, Snapshot
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.prepared_search.contract import RepeatsSegments, RepeatsShards
+from elanus.nodes.prepared_search.contract import SegmentSearchPreparer, ShardSearchPreparer
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ProxyCache, Query, SegmentLoad, ShardTarget, Streaming
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.read_workers.protocol import Records, Teller
-from elanus.wal.worker_feed import FedLog, StoredRecord
+from elanus.wal.worker_feed import FeedingLog, StoredRecord
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
@@ -101,7 +108,7 @@ class ReadWorkers:
     """Replicates the primary's serving state, from its single query node, to workers. Implements `protocol.Origin`."""
 
     def __init__(
-        self, runtime: Runtime, events: Events, manifests: Manifests, log: FedLog, transport: Transport
+        self, runtime: Runtime, events: Events, manifests: Manifests, log: FeedingLog, transport: Transport
     ) -> None:
         self._runtime = runtime
         self._events = events
@@ -112,7 +119,7 @@ class ReadWorkers:
         self._shards: dict[str, _Shard] = {}
         self._vchannels: dict[int, str] = {}
         """Each segment's vchannel."""
-        self._mirrors: dict[str, _ReadWorker] = {}
+        self._read_workers: dict[str, _ReadWorker] = {}
         self._count = 0
         self._peers = Peers()
         self._controls_access = False
@@ -122,11 +129,11 @@ class ReadWorkers:
         self._peers = peers
         self._controls_access = controls_access
         self._runtime.tasks.spawn(self._follow_pointers(), name="sealed rows of mirrors")
-        Loop(self._runtime, "metrics of mirrors", self._ask, Pace(ASK_S), self._events).start()
+        Loop(self._runtime, "metrics of mirrors", self._ask, LoopSchedule(ASK_S), self._events).start()
 
     # --- intercepted coordinator commands ---------------------------------------------------------------------------
     def border(self, role: object, protocol: type[T]) -> T:
-        """Wrap one of the primary's roles so that the coordinator's commands are recorded. See `roles.Border`."""
+        """Wrap one of the primary's roles so that the coordinator's commands are recorded. See `roles.RoleBoundary`."""
         instead: dict[str, Callable[..., Any]] = {}
         if protocol is Streaming:
             self._streaming = cast("Streaming", role)
@@ -134,7 +141,7 @@ class ReadWorkers:
         elif protocol is Query:
             self._query = cast("Query", role)
             instead = {"load": self._load, "release": self._release}
-        return cast("T", _Noted(role, protocol, instead)) if instead else cast("T", role)
+        return cast("T", _InterceptedRole(role, protocol, instead)) if instead else cast("T", role)
 
     async def _load(self, load: SegmentLoad) -> None:
         if load.coordinator_term:  # A load from a delegator only repairs its own view.
@@ -159,7 +166,7 @@ class ReadWorkers:
             return  # Reads wait at the primary, to which workers forward shards that they do not serve.
         vchannel = target.manifest.vchannel
         self._shards.setdefault(vchannel, _Shard()).target = target
-        outdated = [name for name, mirror in self._mirrors.items() if mirror.serves_otherwise(target)]
+        outdated = [name for name, worker in self._read_workers.items() if worker.serves_otherwise(target)]
         self._mark(vchannel)
         for name in outdated:
             try:
@@ -168,65 +175,65 @@ class ReadWorkers:
                 self._give_up(name, f"it took too long to load the new view of {vchannel}")
 
     def _mark(self, vchannel: str) -> None:
-        for mirror in self._mirrors.values():
-            mirror.mark(vchannel)
+        for worker in self._read_workers.values():
+            worker.mark(vchannel)
 
     async def _until_served(self, name: str, vchannel: str) -> None:
         """Wait until the worker serves the shard as the primary does, or is evicted."""
-        while (mirror := self._mirrors.get(name)) and (vchannel in mirror.due or vchannel == mirror.current):
-            await mirror.turned.wait()
+        while (worker := self._read_workers.get(name)) and (vchannel in worker.due or vchannel == worker.current):
+            await worker.turned.wait()
 
     # --- synchronizing workers --------------------------------------------------------------------------------------
-    async def _keep(self, name: str, mirror: _ReadWorker) -> None:
+    async def _keep(self, name: str, worker: _ReadWorker) -> None:
         while True:
-            if not mirror.due:
-                await mirror.turned.wait()
+            if not worker.due:
+                await worker.turned.wait()
                 continue
-            vchannel = mirror.current = next(iter(mirror.due))
-            del mirror.due[vchannel]
+            vchannel = worker.current = next(iter(worker.due))
+            del worker.due[vchannel]
             try:
-                await self._bring(mirror, vchannel, self._shards.get(vchannel, _Shard()))
+                await self._synchronize(worker, vchannel, self._shards.get(vchannel, _Shard()))
             except ElanusError as error:
-                self._events.info("mirror.behind", mirror=mirror.number, shard=vchannel, error=error.message)
-                if name not in self._mirrors:
+                self._events.info("mirror.behind", mirror=worker.number, shard=vchannel, error=error.message)
+                if name not in self._read_workers:
                     return
                 await self._runtime.clock.sleep(AGAIN_S)
-                mirror.due[vchannel] = None
-            mirror.current = ""
-            mirror.turn()
+                worker.due[vchannel] = None
+            worker.current = ""
+            worker.turn()
             self._forget(vchannel)
 
-    async def _bring(self, mirror: _ReadWorker, vchannel: str, wanted: _Shard) -> None:
+    async def _synchronize(self, worker: _ReadWorker, vchannel: str, wanted: _Shard) -> None:
         """Bring a worker's shard to the wanted state. Concurrent changes mark the shard as due again."""
-        has, pchannel = mirror.shards.setdefault(vchannel, _Shard()), pchannel_of(vchannel)
+        has, pchannel = worker.shards.setdefault(vchannel, _Shard()), pchannel_of(vchannel)
         target, loads = wanted.target, wanted.loads
         missing = {id(load): load for one, load in loads.items() if has.loads.get(one) is not load}
         for load in missing.values():
             entries = tuple(one for one in load.manifest.segments if loads.get(one.segment_id) is load)
             part = msgspec.structs.replace(load.manifest, segments=entries)
-            await mirror.query.load(msgspec.structs.replace(load, manifest=part))
+            await worker.query.load(msgspec.structs.replace(load, manifest=part))
             has.loads.update({entry.segment_id: load for entry in entries})
-        if target is not None and target is not has.target and (target.loaded or pchannel in mirror.pchannels):
-            await mirror.streaming.follow(pchannel, target.coordinator_term)
-            mirror.pchannels.add(pchannel)
+        if target is not None and target is not has.target and (target.loaded or pchannel in worker.pchannels):
+            await worker.streaming.follow(pchannel, target.coordinator_term)
+            worker.pchannels.add(pchannel)
             has.target = target
             try:
-                await mirror.streaming.set_target(target)
+                await worker.streaming.set_target(target)
             except ElanusError as error:
                 has.target = None
                 if target.loaded or not isinstance(error, ChannelNotAvailableError):
                     raise
         surplus = tuple(sorted(has.loads.keys() - loads.keys()))
         if surplus:
-            await mirror.query.release(surplus, 0)
+            await worker.query.release(surplus, 0)
             has.loads = {one: load for one, load in has.loads.items() if one in loads}
         if not loads and not wanted.is_served:
-            mirror.shards.pop(vchannel, None)
+            worker.shards.pop(vchannel, None)
 
     def _forget(self, vchannel: str) -> None:
         """Drop the state of an unserved shard once every worker is up to date."""
         shard = self._shards.get(vchannel)
-        busy = any(vchannel in mirror.due or vchannel == mirror.current for mirror in self._mirrors.values())
+        busy = any(vchannel in worker.due or vchannel == worker.current for worker in self._read_workers.values())
         if shard is not None and not shard.loads and not shard.is_served and not busy:
             del self._shards[vchannel]
 
@@ -250,7 +257,7 @@ class ReadWorkers:
             try:
                 head = await self._manifests.read(vchannel)
             except ElanusError as error:
-                if error.action not in PASSING and not isinstance(error, CorruptedError):
+                if error.action not in TRANSIENT_ACTIONS and not isinstance(error, CorruptedError):
                     raise
                 return  # The rows are freed at the next flush instead.
             shard = self._shards.setdefault(vchannel, _Shard())
@@ -259,20 +266,20 @@ class ReadWorkers:
                 self._mark(vchannel)
 
     def _are_following(self, pchannel: str) -> bool:
-        return any(pchannel in mirror.pchannels for mirror in self._mirrors.values())
+        return any(pchannel in worker.pchannels for worker in self._read_workers.values())
 
     # --- membership -------------------------------------------------------------------------------------------------
-    async def join(self, mirror: str, address: str) -> int:
-        known = self._mirrors.get(mirror)
+    async def join(self, worker: str, address: str) -> int:
+        known = self._read_workers.get(worker)
         if known is None:
             self._count += 1
             number = max(self._peers.streaming, default=0) + self._count
             connect = self._transport.connect
             roles = connect(address, Streaming), connect(address, Query), connect(address, ProxyCache)
             due = dict.fromkeys(self._shards)
-            known = self._mirrors[mirror] = _ReadWorker(number, *roles, connect(address, Teller), due)
-            known.job = self._runtime.tasks.spawn(self._keep(mirror, known), name=f"mirror {number}")
-        await self._until_whole(mirror)
+            known = self._read_workers[worker] = _ReadWorker(number, *roles, connect(address, Teller), due)
+            known.job = self._runtime.tasks.spawn(self._keep(worker, known), name=f"mirror {number}")
+        await self._until_whole(worker)
         proxies, records = self._listed()
         proxies[known.number] = known.proxy
         records[known.number] = NodeRecord(
@@ -280,7 +287,7 @@ class ReadWorkers:
         )
         self._peers.changes.notify()
         # Loads up to here did not wait for this worker; later ones will.
-        await self._until_whole(mirror)
+        await self._until_whole(worker)
         return known.number
 
     async def _until_whole(self, name: str) -> None:
@@ -288,44 +295,44 @@ class ReadWorkers:
             await self._until_served(name, vchannel)
         self._check(name)
 
-    async def leave(self, mirror: str) -> None:
-        if mirror in self._mirrors:
-            self._remove(mirror)
+    async def leave(self, worker: str) -> None:
+        if worker in self._read_workers:
+            self._remove(worker)
 
     async def until_left(self, patience_s: float) -> None:
         """Wait until all workers have left, for at most `patience_s`."""
 
         async def left() -> None:
-            while self._mirrors:
-                await next(iter(self._mirrors.values())).turned.wait()
+            while self._read_workers:
+                await next(iter(self._read_workers.values())).turned.wait()
 
         with suppress(TimeoutError):
             await self._runtime.tasks.timeout(patience_s, left())
 
     async def _ask(self) -> None:
-        for name, mirror in list(self._mirrors.items()):
+        for name, worker in list(self._read_workers.items()):
             try:
-                mirror.metrics = await mirror.teller.metrics()
+                worker.metrics = await worker.teller.metrics()
             except (UnavailableError, ReplyLostError) as error:
                 self._give_up(name, error.message)
 
     def metrics(self) -> dict[str, bytes]:
         """Return each worker's latest metrics, by worker number."""
-        return {str(mirror.number): mirror.metrics for mirror in self._mirrors.values()}
+        return {str(worker.number): worker.metrics for worker in self._read_workers.values()}
 
     def _give_up(self, name: str, reason: str) -> None:
-        if name in self._mirrors:
-            self._events.warning("mirror.given_up", mirror=self._mirrors[name].number, reason=reason)
+        if name in self._read_workers:
+            self._events.warning("mirror.given_up", mirror=self._read_workers[name].number, reason=reason)
             self._remove(name)
 
     def _remove(self, name: str) -> None:
-        mirror = self._mirrors.pop(name)
+        worker = self._read_workers.pop(name)
         self._log.leave(name)
-        if mirror.job is not None:
-            mirror.job.cancel()
-        mirror.turn()
+        if worker.job is not None:
+            worker.job.cancel()
+        worker.turn()
         for listed in self._listed():
-            listed.pop(mirror.number, None)
+            listed.pop(worker.number, None)
         self._peers.changes.notify()
 
     def _listed(self) -> tuple[dict[int, ProxyCache], dict[int, NodeRecord]]:
@@ -333,17 +340,17 @@ class ReadWorkers:
         return cast("Any", self._peers.proxies), cast("Any", self._peers.records)
 
     def _check(self, name: str) -> None:
-        if name not in self._mirrors:
+        if name not in self._read_workers:
             raise FencedError("this read worker was given up because it did not respond; restart it")
 
     # --- calls from workers -----------------------------------------------------------------------------------------
-    async def records(self, mirror: str, pchannel: str, after: Position) -> Records:
-        self._check(mirror)
-        found = await self._log.next(mirror, pchannel, after)
+    async def records(self, worker: str, pchannel: str, after: Position) -> Records:
+        self._check(worker)
+        found = await self._log.next(worker, pchannel, after)
         return Records(tuple(at for at, _ in found), tuple(map(_sent, (data for _, data in found))))
 
-    async def log_end(self, mirror: str, pchannel: str) -> Position:
-        self._check(mirror)
+    async def log_end(self, worker: str, pchannel: str) -> Position:
+        self._check(worker)
         return self._log.last(pchannel)
 
     async def item(self, key: str) -> Item | None:
@@ -353,13 +360,13 @@ class ReadWorkers:
         return tuple(await self._meta.range(prefix))
 
 
-class _Noted:
+class _InterceptedRole:
     """Wraps a role, overriding some of its methods."""
 
     def __init__(self, role: object, protocol: type, instead: dict[str, Callable[..., Any]]) -> None:
         for name in methods(protocol):
             setattr(self, name, instead.get(name) or getattr(role, name))
-        if isinstance(role, RepeatsShards | RepeatsSegments):
+        if isinstance(role, ShardSearchPreparer | SegmentSearchPreparer):
             self.repeat = role.repeat
 
 

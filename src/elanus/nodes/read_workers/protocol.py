@@ -35,20 +35,20 @@ class Teller(Protocol):
 
 
 class Origin(Protocol):
-    """The primary's interface to its workers. Each worker (`mirror`) has a name that is never reused."""
+    """The primary's interface to its workers. Each worker (`worker`) has a name that is never reused."""
 
     @call(Effect.SAME, lasts=True)
-    async def join(self, mirror: str, address: str) -> int:
+    async def join(self, worker: str, address: str) -> int:
         """Register the worker at `address`. Once it has loaded all that the primary serves, return its proxy's id."""
         ...
 
     @repeatable
-    async def leave(self, mirror: str) -> None:
+    async def leave(self, worker: str) -> None:
         """Deregister a worker that has stopped serving."""
         ...
 
     @call(Effect.NOTHING, lasts=True)
-    async def records(self, mirror: str, pchannel: str, after: Position) -> Records:
+    async def records(self, worker: str, pchannel: str, after: Position) -> Records:
         """Wait for WAL records above `after` and return at least one.
 
         Raises FencedError if the worker was evicted, or TruncatedError if the records are gone.
@@ -56,7 +56,7 @@ class Origin(Protocol):
         ...
 
     @reads
-    async def log_end(self, mirror: str, pchannel: str) -> Position:
+    async def log_end(self, worker: str, pchannel: str) -> Position:
         """Return a position at or above every record acknowledged before the call.
 
         Raises FencedError after eviction.

@@ -1,8 +1,8 @@
 """A read worker's adapters to the primary process (see `protocol`).
 
-`OriginMeta` and `OriginLog` give the worker's streaming node the meta store and WAL that it needs to follow the
-primary. `NearestReads` is the only streaming node that the worker's proxy sees: it reads locally served shards itself
-and forwards everything else to the primary.
+`PrimaryMeta` and `PrimaryLog` give the worker's streaming node the meta store and WAL that it needs to follow the
+primary. `LocalFirstReads` is the only streaming node that the worker's proxy sees: it reads locally served shards
+itself and forwards everything else to the primary.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.store import Compare, Item, Operation, Snapshot, TransactionResult, WatchBatch
 from elanus.model.channel import Position
 from elanus.model.errors import CollectionNotLoadedError, UnsupportedError
-from elanus.model.reads import Found, Hits, ShardRead
-from elanus.nodes.prepared_search.contract import ShardRepeat
+from elanus.model.reads import Hits, QueryResult, ShardRead
+from elanus.nodes.prepared_search.contract import PreparedShardSearch
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ShardWrite, Streaming, WriteReply
-from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, asked_each
+from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, run_reads_singly
 from elanus.nodes.read_workers.protocol import Origin
 from elanus.wal.log import Confirm, Extent, LogWriter
 from elanus.wal.worker_feed import StoredRecord
@@ -32,7 +32,7 @@ def _refuse(what: str) -> NoReturn:
     raise UnsupportedError(f"{what} by a read worker, which leaves that to the primary process,")
 
 
-class OriginMeta:
+class PrimaryMeta:
     """A read-only `meta.store.MetaStore` that reads through the primary."""
 
     def __init__(self, origin: Origin) -> None:
@@ -66,7 +66,7 @@ class OriginMeta:
         """Do nothing: the primary's store stays open."""
 
 
-class OriginLog:
+class PrimaryLog:
     """A follow-only `wal.log.SharedLog` that reads through the primary, under the worker's name."""
 
     def __init__(self, runtime: Runtime, origin: Origin, name: str) -> None:
@@ -74,8 +74,8 @@ class OriginLog:
         self.origin = origin
         self.name = name
 
-    def follow(self, pchannel: str, after: Position) -> OriginFollower:
-        return OriginFollower(self, pchannel, after)
+    def follow(self, pchannel: str, after: Position) -> PrimaryFollower:
+        return PrimaryFollower(self, pchannel, after)
 
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> LogWriter:
         _refuse("writing")
@@ -90,10 +90,10 @@ class OriginLog:
         _refuse("an extent")
 
 
-class OriginFollower:
+class PrimaryFollower:
     """A `wal.log.Follower` of a channel that the primary writes."""
 
-    def __init__(self, log: OriginLog, pchannel: str, after: Position) -> None:
+    def __init__(self, log: PrimaryLog, pchannel: str, after: Position) -> None:
         self._runtime, self._origin, self._name = log.runtime, log.origin, log.name
         self._pchannel = pchannel
         self._position = after
@@ -122,8 +122,8 @@ class OriginFollower:
         """Do nothing: there is no read-ahead to cancel."""
 
 
-class Nearest(Protocol):
-    """What `NearestReads` needs from the worker's own streaming node."""
+class LocalStreamingNode(Protocol):
+    """What `LocalFirstReads` needs from the worker's own streaming node."""
 
     def is_serving(self, vchannel: str) -> bool:
         """Return whether this worker serves reads of the shard."""
@@ -134,14 +134,14 @@ class Nearest(Protocol):
         ...
 
     async def search(self, read: ShardRead) -> Hits: ...
-    async def query(self, read: ShardRead) -> Found: ...
-    def repeat(self, read: ShardRead) -> ShardRepeat | None: ...
+    async def query(self, read: ShardRead) -> QueryResult: ...
+    def repeat(self, read: ShardRead) -> PreparedShardSearch | None: ...
 
 
-class NearestReads:
+class LocalFirstReads:
     """Implements `contracts.Streaming` by reading locally when possible and forwarding the rest to the primary."""
 
-    def __init__(self, near: Nearest, owner: Streaming) -> None:
+    def __init__(self, near: LocalStreamingNode, owner: Streaming) -> None:
         for name in methods(Streaming):
             if not hasattr(self, name):
                 setattr(self, name, getattr(owner, name))
@@ -151,14 +151,14 @@ class NearestReads:
     async def search(self, read: ShardRead) -> Hits:
         return await self._read(read, self._near.search, self._owner.search)
 
-    async def query(self, read: ShardRead) -> Found:
+    async def query(self, read: ShardRead) -> QueryResult:
         return await self._read(read, self._near.query, self._owner.query)
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
         """Read each shard separately, locally if possible."""
-        return await asked_each(self, reads)
+        return await run_reads_singly(self, reads)
 
-    def repeat(self, read: ShardRead) -> ShardRepeat | None:
+    def repeat(self, read: ShardRead) -> PreparedShardSearch | None:
         """Prepare a search locally; the primary is behind an RPC boundary and cannot offer one."""
         return self._near.repeat(read)
 

@@ -39,7 +39,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import numpy as np
 
 from elanus.base.errors import (
-    PASSING,
+    TRANSIENT_ACTIONS,
     DiskFullError,
     ElanusError,
     FencedError,
@@ -55,10 +55,10 @@ from elanus.base.limits import (
     PENDING_WRITE_BYTES_MAX,
     PENDING_WRITES_MAX,
 )
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX, run_weighed
-from elanus.base.runtime.tasks import open_outcome, settle
+from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX, run_or_offload
+from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.errors import (
     ChannelNotAvailableError,
@@ -77,11 +77,11 @@ from elanus.model.wal_records import (
 )
 from elanus.nodes.protocols.contracts import Coordinator, ShardWrite, WriteReply
 from elanus.nodes.streaming.shard import Shard
-from elanus.nodes.streaming.timestamp_allocator import Stamps
+from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
 from elanus.nodes.streaming.usage import GrowingUsage, LogMeter
 from elanus.nodes.streaming.write_conflicts import TouchedKeys
 from elanus.objects import paths
-from elanus.segment.growing import TAKEN_BYTE_US
+from elanus.segment.growing import APPEND_BYTE_US
 from elanus.wal.log import LogWriter
 from elanus.wal.records import encode_record
 
@@ -161,7 +161,7 @@ class Channel:
         self.log_is_shared = log_is_shared
         self.term = 0
         self.shards: dict[str, Shard] = {}
-        self.stamps = Stamps(runtime.clock, coordinator)
+        self.stamps = TimestampAllocator(runtime.clock, coordinator)
         self.applied = ORIGIN
         self.usage = GrowingUsage()
         self.log_meter = LogMeter()
@@ -247,7 +247,7 @@ class Channel:
                 await self._coordinator.report_failed(self.pchannel, term)
                 return
             except ElanusError as error:
-                if error.action not in PASSING:
+                if error.action not in TRANSIENT_ACTIONS:
                     raise
             await self._runtime.clock.sleep(REPORT_RETRY_S)
 
@@ -302,7 +302,7 @@ class Channel:
             self._queue and self._queued_bytes + size_bytes > PENDING_WRITE_BYTES_MAX
         ):
             raise OverloadedError("too many writes are waiting for the log")
-        reply: asyncio.Future[WriteReply] = open_outcome()
+        reply: asyncio.Future[WriteReply] = create_detached_future()
         self._queue.append(_Pending(write, change, size_bytes, reply))
         self._queued_bytes += size_bytes
         self._wake.set()
@@ -355,8 +355,8 @@ class Channel:
         records = [self._stamp(pending) for pending in batch]
         try:
             size_bytes = sum(pending.size_bytes for pending in batch)
-            with contained(self._runtime.tasks, f"encoding of a batch for {self.pchannel}"):
-                payloads = await run_weighed(self._runtime.compute, BYTE_US * size_bytes, _encoded, records)
+            with isolate_errors(self._runtime.tasks, f"encoding of a batch for {self.pchannel}"):
+                payloads = await run_or_offload(self._runtime.compute, BYTE_US * size_bytes, _encoded, records)
             first = await writer.append(payloads)
         except ElanusError as error:
             for pending in batch:
@@ -371,13 +371,16 @@ class Channel:
 
     async def _stage(self, records: Sequence[Record], size_bytes: int) -> None:
         """Copy a large insert on a thread, so that applying it does not block the event loop."""
-        if len(records) != 1 or TAKEN_BYTE_US * size_bytes <= INLINE_US_MAX:
+        if len(records) != 1 or APPEND_BYTE_US * size_bytes <= INLINE_US_MAX:
             return
         (record,) = records
         shard = self.shards.get(record.vchannel)
         if shard is not None and isinstance(record, WriteRecord) and record.batch is not None:
             # If the thread pool is full, the rows are copied when they are applied.
-            with suppress(OverloadedError, UnforeseenError), contained(self._runtime.tasks, "staging of an insert"):
+            with (
+                suppress(OverloadedError, UnforeseenError),
+                isolate_errors(self._runtime.tasks, "staging of an insert"),
+            ):
                 await self._runtime.compute.run(shard.active.stage, record.batch)
 
     def _take_batch(self) -> list[_Pending]:
@@ -398,7 +401,7 @@ class Channel:
     def _admit(self, pending: _Pending) -> bool:
         """Run every check that can reject a request, since none may be skipped once timestamped."""
         try:
-            with contained(self._runtime.tasks, "admission of a write"):
+            with isolate_errors(self._runtime.tasks, "admission of a write"):
                 if pending.write is not None:
                     self._check_write(pending.write)
                 elif isinstance(pending.change, Definition):
@@ -509,7 +512,7 @@ class Channel:
         """Apply a record to its shard, or quarantine the shard if that fails: part of it may have been applied."""
         if not shard.quarantine:
             try:
-                with contained(self._runtime.tasks, f"applying a record to {shard.vchannel}"):
+                with isolate_errors(self._runtime.tasks, f"applying a record to {shard.vchannel}"):
                     if isinstance(record, ChangeRecord):
                         shard.apply_change(record, position)
                     else:

@@ -35,9 +35,9 @@ from elanus.base.errors import (
     UnavailableError,
 )
 from elanus.base.runtime.interfaces import Clock, Runtime
-from elanus.base.runtime.offload import HIT_US, run_weighed
+from elanus.base.runtime.offload import HIT_US, run_or_offload
 from elanus.base.telemetry.metrics import METRICS
-from elanus.expr import Filter, parse_weighed
+from elanus.expr import Filter, parse_filter_offloaded
 from elanus.index.errors import SearchParameterError
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.errors import (
@@ -47,20 +47,20 @@ from elanus.model.errors import (
     ReadTimeoutError,
     SegmentNotFoundError,
 )
-from elanus.model.reads import Found, Hits, ShardRead
+from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import SegmentEntry
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import DeleteRange, Query, SegmentLoad, SegmentRead
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.interim import InterimBuilds
-from elanus.nodes.streaming.query_batching import ALONE, Asking
+from elanus.nodes.streaming.query_batching import UNBATCHED, QueryNodeCaller
 from elanus.nodes.streaming.shard import Shard, View
 from elanus.objects.store import ObjectNotFoundError
-from elanus.search.execute import Execution
-from elanus.search.fulltext.bm25_stats import at_moment, weighed_alone
+from elanus.search.execute import SegmentExecutor
+from elanus.search.fulltext.bm25_stats import apply_local_idf, pin_read_timestamp
 from elanus.search.grouping.reduce import merge_searched
-from elanus.search.merging.query_results import merged
+from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.vector_pruning import ByNode
 from elanus.segment.deletes import Deletes, concatenate_deletes
@@ -81,10 +81,10 @@ _SEGMENTS: Final = METRICS.counter(
 _ASKED_FOR: Final = _SEGMENTS.of("searched")
 _RULED_OUT: Final = _SEGMENTS.of("ruled_out")
 
-R = TypeVar("R", Hits, Found)
+R = TypeVar("R", Hits, QueryResult)
 
 
-class Evidence:
+class TermCheck:
     """Batched term checks against a channel's record in the meta store.
 
     One read is in flight at a time, and all callers that arrive meanwhile share the next one.
@@ -121,7 +121,7 @@ class Evidence:
         if self._shown == term:
             self._begun_s = max(self._begun_s, begun_s)
 
-    async def at_most_old(self, term: int, seconds: float) -> None:
+    async def verify_within(self, term: int, seconds: float) -> None:
         """Like `begun_after_now`, but accept a read that started up to `seconds` ago."""
         if self.is_older(seconds):
             await self.begun_after_now(term)
@@ -138,9 +138,9 @@ class Delegator:
         self,
         runtime: Runtime,
         channel: Channel,
-        evidence: Evidence,
+        evidence: TermCheck,
         nodes: Mapping[int, Query],
-        execution: Execution,
+        execution: SegmentExecutor,
         interims: InterimBuilds,
     ) -> None:
         self._clock = runtime.clock
@@ -157,25 +157,25 @@ class Delegator:
         self.segment_ratio = 0.0
         """See `search.vector_pruning`."""
 
-    async def search(self, read: ShardRead, asking: Asking = ALONE) -> Hits:
+    async def search(self, read: ShardRead, asking: QueryNodeCaller = UNBATCHED) -> Hits:
         """Return the shard's best hits."""
         vector = read.vector
         assert vector is not None
         _, parts = await self._read(read, asking.before(self._search_growing), asking.search)
         if len(parts) == 1:
             return parts[0]
-        return await run_weighed(self._compute, merging_us(parts), merge_searched, parts, vector)
+        return await run_or_offload(self._compute, merging_us(parts), merge_searched, parts, vector)
 
-    async def query(self, read: ShardRead, asking: Asking = ALONE) -> Found:
+    async def query(self, read: ShardRead, asking: QueryNodeCaller = UNBATCHED) -> QueryResult:
         """Return the shard's matching rows in primary key order, or their count."""
         shard, parts = await self._read(read, asking.before(self._query_growing), asking.query)
         position = shard.last_position
         if read.count_only:
             total = sum(part.row_count for part in parts)
-            return Found(row_count=total, read_timestamp=parts[0].read_timestamp, read_position=position)
+            return QueryResult(row_count=total, read_timestamp=parts[0].read_timestamp, read_position=position)
         found = parts[0]
         if len(parts) > 1:
-            found = await run_weighed(self._compute, merging_us(parts), merged, parts, read)
+            found = await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
         return msgspec.structs.replace(found, read_position=position)
 
     # --- one read, retried on newer views ---------------------------------------------------------------------------
@@ -208,7 +208,7 @@ class Delegator:
                 # A follower may have exposed a record whose append has not returned here yet.
                 await self._channel.settle()
         elif read.level is ConsistencyLevel.BOUNDED:
-            await self._evidence.at_most_old(term, BOUNDED_STALENESS_S)
+            await self._evidence.verify_within(term, BOUNDED_STALENESS_S)
         wanted = max(read.guarantee_timestamp, read.at_timestamp)
         if wanted > shard.last_timestamp:
             await self._evidence.begun_after_now(term)
@@ -257,7 +257,9 @@ class Delegator:
         schema = shard.schema
         filter_ = None
         if read.filter and read.terms is None:
-            filter_ = await parse_weighed(self._compute, read.filter, schema, read.templates, read.timezone, read.casts)
+            filter_ = await parse_filter_offloaded(
+                self._compute, read.filter, schema, read.templates, read.timezone, read.casts
+            )
         with shard.pin() as view:
             if view is None:
                 raise SegmentNotFoundError(shard.vchannel)
@@ -283,7 +285,7 @@ class Delegator:
             unsent = {node_id: self._unsent_deletes(shard, view, node_id, through) for node_id in by_node}
             # Growing rows count toward the BM25 statistics even if they are not searched.
             if read.corpus is not None and (view.is_growing or not _are_whole(view, by_node)):
-                narrowed = await weighed_alone(at_moment(narrowed, timestamp), self.query)
+                narrowed = await apply_local_idf(pin_read_timestamp(narrowed, timestamp), self.query)
 
             def ask(chosen: ByNode) -> list[Awaitable[R]]:
                 calls: list[Awaitable[R]] = []
@@ -305,7 +307,7 @@ class Delegator:
                 calls.append(growing(schema, readers, narrowed, visibility))
             parts = [await calls[0]] if len(calls) == 1 else list(await asyncio.gather(*calls))
             if look is not None and read.vector is not None:
-                left = await run_weighed(self._compute, merging_us(parts), look.left, parts, read.vector)
+                left = await run_or_offload(self._compute, merging_us(parts), look.left, parts, read.vector)
                 _RULED_OUT.inc(len(look.others) - sum(map(len, left.values())))
                 parts += await asyncio.gather(*ask(left))
             return parts
@@ -315,7 +317,7 @@ class Delegator:
         shard: Shard,
         view: View,
         node_id: int,
-        unsent: _Unsent | None,
+        unsent: _UnsentDeletes | None,
         request: SegmentRead,
         sealed: Callable[[Query, SegmentRead], Awaitable[R]],
     ) -> R:
@@ -367,17 +369,17 @@ class Delegator:
         return node
 
     # --- deletes to query nodes -------------------------------------------------------------------------------------
-    def _unsent_deletes(self, shard: Shard, view: View, node_id: int, through: Position) -> _Unsent | None:
+    def _unsent_deletes(self, shard: Shard, view: View, node_id: int, through: Position) -> _UnsentDeletes | None:
         """Return the deletes up to `through` that are neither in the view's manifest nor already sent to the node."""
         after = self._sent.get((node_id, shard.vchannel, view.manifest.version), view.manifest.flushed_through)
         parts = shard.deletes.parts_between(after, through) if through > after else []
-        return _Unsent(shard.vchannel, after, through, parts) if parts else None
+        return _UnsentDeletes(shard.vchannel, after, through, parts) if parts else None
 
-    async def _send_deletes(self, view: View, node_id: int, unsent: _Unsent | None) -> None:
+    async def _send_deletes(self, view: View, node_id: int, unsent: _UnsentDeletes | None) -> None:
         if unsent is None:
             return
         cost_us = HIT_US * sum(map(len, unsent.parts))
-        deletes = await run_weighed(self._compute, cost_us, _joined_deletes, unsent)
+        deletes = await run_or_offload(self._compute, cost_us, _joined_deletes, unsent)
         await self._node(node_id).apply_deletes(deletes, tuple(view.locations))
         shard_key = (node_id, deletes.vchannel)
         self._sent = {key: at for key, at in self._sent.items() if key[:2] != shard_key}
@@ -410,11 +412,11 @@ class Delegator:
 
     async def _query_growing(
         self, schema: CollectionSchema, readers: list[GrowingReader], read: ShardRead, visibility: Visibility
-    ) -> Found:
+    ) -> QueryResult:
         return await self._execution.query(readers, read, schema, visibility)
 
 
-class _Unsent(NamedTuple):
+class _UnsentDeletes(NamedTuple):
     """Delete records of a shard that a node lacks: after < position <= through."""
 
     vchannel: str
@@ -423,7 +425,7 @@ class _Unsent(NamedTuple):
     parts: Sequence[Deletes]
 
 
-def _joined_deletes(unsent: _Unsent) -> DeleteRange:
+def _joined_deletes(unsent: _UnsentDeletes) -> DeleteRange:
     deletes = concatenate_deletes(unsent.parts)
     return DeleteRange(
         vchannel=unsent.vchannel,

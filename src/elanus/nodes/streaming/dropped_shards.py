@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from elanus.base.errors import if_possible
+from elanus.base.errors import suppress_transient
 from elanus.meta.catalog import fetch
 from elanus.meta.records import Collection, CollectionState, collection_key
 from elanus.nodes.streaming.channel import Channel
@@ -38,7 +38,7 @@ class DroppedShards:
         await self._truncate_after(channel, CHECKPOINT_WAIT_S)
         while channel.shards.get(shard.vchannel) is shard and not channel.is_closed:
             await self._truncate_after(channel, TOMBSTONE_S)
-            with if_possible():
+            with suppress_transient():
                 stored = await fetch(self._storage.meta, Collection, collection_key(shard.manifest.collection_id))
                 if stored is None or stored.record.state is not CollectionState.CREATED:
                     shard.discard()

@@ -28,8 +28,8 @@ import numpy as np
 from elanus.base.errors import FencedError
 from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import HIT_US, run_weighed
-from elanus.meta.manifests import Committed, Edit, Manifests, RecentHeads, Refused, ShardEdit
+from elanus.base.runtime.offload import HIT_US, run_or_offload
+from elanus.meta.manifests import CommitResult, Edit, EditRefusal, Manifests, RecentHeads, ShardEdit
 from elanus.meta.store import Compare, MetaStore
 from elanus.model.channel import Position
 from elanus.model.schema import CollectionSchema
@@ -39,10 +39,10 @@ from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.streaming.shard import Shard
 from elanus.objects import paths
 from elanus.objects.checksums import write_file
-from elanus.objects.paths import Right
+from elanus.objects.paths import FencingToken
 from elanus.objects.store import ObjectStore
 from elanus.segment.deletes import Deletes, concatenate_deletes, encode_deletes
-from elanus.segment.formats.storage import SegmentPlace, write_segment
+from elanus.segment.formats.storage import SegmentDestination, write_segment
 from elanus.segment.growing import GrowingReader
 from elanus.segment.merge import mergeable, sealed_rows
 
@@ -145,9 +145,9 @@ class Flusher:
         deletes = tuple(shard.deletes.parts_between(after, shard.last_position))
         retained_from = compose(max(0, self._storage.runtime.clock.now_ms() - self._retention_ms))
         purge_before = min(retained_from, shard.last_timestamp)
-        moment = self._moments.get(shard.vchannel, 0)
-        if shard.manifest.timestamp_max < moment:
-            purge_before = min(purge_before, moment)
+        timestamp = self._moments.get(shard.vchannel, 0)
+        if shard.manifest.timestamp_max < timestamp:
+            purge_before = min(purge_before, timestamp)
         return _Work(
             shard.schema,
             after,
@@ -159,12 +159,14 @@ class Flusher:
             purge_before,
         )
 
-    async def _commit(self, shard: Shard, guard: Compare, edit: Edit, right: Right, after: Position) -> Manifest | None:
+    async def _commit(
+        self, shard: Shard, guard: Compare, edit: Edit, right: FencingToken, after: Position
+    ) -> Manifest | None:
         """Commit the edit. `after` is the shard's `flushed_through` when the flush began."""
         storage = self._storage
         manifests = Manifests(storage.runtime, storage.meta, storage.objects, right, self._recent_heads)
         outcome = await manifests.commit((ShardEdit(shard.vchannel, edit),), (guard,))
-        if isinstance(outcome, Committed):
+        if isinstance(outcome, CommitResult):
             (manifest,) = outcome.manifests
             # If the reply was slow, the coordinator may already have installed a later manifest here.
             if manifest.version > shard.manifest.version:
@@ -181,7 +183,7 @@ class Flusher:
         return shard.manifest
 
     # --- files ------------------------------------------------------------------------------------------------------
-    async def _write_segments(self, shard: Shard, work: _Work, right: Right) -> tuple[SegmentEntry, ...]:
+    async def _write_segments(self, shard: Shard, work: _Work, right: FencingToken) -> tuple[SegmentEntry, ...]:
         partition_ids = sorted(
             {partition_id for reader in work.readers for partition_id in reader.segment.row_counts()}
             - shard.dropped_partitions
@@ -193,7 +195,7 @@ class Flusher:
             )
             if data is None:
                 continue
-            place = SegmentPlace(
+            place = SegmentDestination(
                 shard.manifest.collection_id,
                 shard.vchannel,
                 (await self._coordinator.allocate_ids(1)).first,
@@ -204,13 +206,13 @@ class Flusher:
             entries.append(await write_segment(self._storage.runtime, self._storage.objects, data, work.schema, place))
         return tuple(entries)
 
-    async def _write_deletes(self, shard: Shard, work: _Work, right: Right) -> DeleteFile | None:
+    async def _write_deletes(self, shard: Shard, work: _Work, right: FencingToken) -> DeleteFile | None:
         if not work.deletes:
             return None
         token = right.token(self._storage.runtime.random.token())
         key = paths.deletes(shard.manifest.collection_id, shard.vchannel, work.through, token)
         count = sum(map(len, work.deletes))
-        data = await run_weighed(self._storage.runtime.compute, HIT_US * count, _delete_file, work.deletes)
+        data = await run_or_offload(self._storage.runtime.compute, HIT_US * count, _delete_file, work.deletes)
         ref = await write_file(self._storage.runtime, self._storage.objects, key, data)
         return DeleteFile(work.after, work.through, count, ref, work.timestamp)
 
@@ -220,9 +222,9 @@ def _delete_file(parts: Sequence[Deletes]) -> memoryview:
 
 
 def _flush_edit(work: _Work, entries: tuple[SegmentEntry, ...], delete_file: DeleteFile | None, term: int) -> Edit:
-    def edit(manifest: Manifest) -> Manifest | Refused:
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
         if manifest.flushed_through != work.after:
-            return Refused(f"flushed through {manifest.flushed_through}, this flush began at {work.after}")
+            return EditRefusal(f"flushed through {manifest.flushed_through}, this flush began at {work.after}")
         kept = tuple(entry for entry in entries if entry.partition_id not in manifest.dropped_partitions)
         deletes = manifest.deletes
         if delete_file is not None and (manifest.segments or manifest.imports):

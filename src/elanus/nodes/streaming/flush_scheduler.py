@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final
 
-from elanus.base.errors import PASSING, Action, CorruptedError, ElanusError, FencedError
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.errors import TRANSIENT_ACTIONS, Action, CorruptedError, ElanusError, FencedError
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.model.channel import Position
@@ -83,7 +83,7 @@ class FlushScheduler:
             if not shard.committed:
                 return False
             term = owned.channel.term
-            with contained(self._runtime.tasks, f"flush of {vchannel}"):
+            with isolate_errors(self._runtime.tasks, f"flush of {vchannel}"):
                 while shard.manifest.flushed_through < request.through and not shard.dropped:
                     shard.check_quarantine()
                     await self._flusher.flush(shard, owned.guard, owned.channel.term)
@@ -109,5 +109,5 @@ async def _is_mended(channel: Channel, shard: Shard, error: ElanusError) -> bool
     try:
         await channel.report_damage(shard, error)
     except ElanusError as outcome:
-        return outcome.action in PASSING
+        return outcome.action in TRANSIENT_ACTIONS
     return False

@@ -13,13 +13,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from elanus.base.errors import PASSING, ElanusError, OverloadedError, UnavailableError
+from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, OverloadedError, UnavailableError
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.model.channel import Position
 from elanus.model.wal_records import Record, WriteRecord
 from elanus.nodes.streaming.channel import Channel
-from elanus.segment.growing import TAKEN_BYTE_US
+from elanus.segment.growing import APPEND_BYTE_US
 from elanus.wal.log import Follower, TruncatedError
 from elanus.wal.records import decode_record
 
@@ -28,7 +28,7 @@ CATCH_UP_S_MAX: Final = 10.0
 AGAIN_S: Final = 0.5
 
 
-class Following:
+class ChannelFollower:
     """Tails one channel's WAL and applies the records."""
 
     def __init__(self, runtime: Runtime, channel: Channel, follower: Follower, lost: Callable[[], None]) -> None:
@@ -54,7 +54,7 @@ class Following:
                 self._lost()
                 return
             except ElanusError as error:
-                if error.action not in PASSING:
+                if error.action not in TRANSIENT_ACTIONS:
                     raise
                 await self._runtime.clock.sleep(AGAIN_S)
                 continue
@@ -66,7 +66,7 @@ class Following:
 
     async def _stage(self, record: Record, size_bytes: int) -> None:
         """Copy a large insert on a thread, so that applying it does not block the event loop."""
-        if TAKEN_BYTE_US * size_bytes <= INLINE_US_MAX or not isinstance(record, WriteRecord) or record.batch is None:
+        if APPEND_BYTE_US * size_bytes <= INLINE_US_MAX or not isinstance(record, WriteRecord) or record.batch is None:
             return
         shard = self._channel.shards.get(record.vchannel)
         if shard is not None:

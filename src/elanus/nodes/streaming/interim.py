@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from elanus.base.errors import OverloadedError, UnforeseenError
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.index.columns.whole_query_scan import ScoredVectors
@@ -17,7 +17,7 @@ from elanus.index.vectors import Vectors
 from elanus.model.reads import VectorQuery
 from elanus.model.types import Metric
 from elanus.segment.growing import GrowingReader
-from elanus.segment.interim_index import InterimHeads, built_head
+from elanus.segment.interim_index import InterimHeads, build_interim_head
 
 
 class InterimBuilds:
@@ -60,8 +60,8 @@ class InterimBuilds:
         """Build an interim index. If the thread pool is full, a later search tries again."""
         metric, before = Metric(vector.metric), heads.head(vector.field_id)
         try:
-            with contained(self._runtime.tasks, f"interim index of field {vector.field_id}"):
-                head = await self._runtime.compute.run(built_head, vectors, metric, vector.params, before)
+            with isolate_errors(self._runtime.tasks, f"interim index of field {vector.field_id}"):
+                head = await self._runtime.compute.run(build_interim_head, vectors, metric, vector.params, before)
         except UnforeseenError:
             head = None  # The rows are scanned instead.
         except OverloadedError as error:

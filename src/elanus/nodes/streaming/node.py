@@ -31,7 +31,7 @@ from elanus.base.errors import (
     UnavailableError,
 )
 from elanus.base.process.memory_budget import Consumer
-from elanus.base.runtime.offload import LoopTime
+from elanus.base.runtime.offload import LoopBudget
 from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import fetch, fetch_channel, owns, run
 from elanus.meta.records import (
@@ -44,13 +44,13 @@ from elanus.meta.store import Transaction
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError, UnsupportedError
 from elanus.model.health import Condition, ConditionKind
-from elanus.model.reads import Found, Hits, ShardRead
+from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
 from elanus.model.wal_records import Definition, ShardChange
 from elanus.nodes.cluster.term_fence import HighestTerm
-from elanus.nodes.prepared_search.contract import Refusal, ShardRepeat
-from elanus.nodes.prepared_search.segments import Ready
-from elanus.nodes.prepared_search.shard import Searchers, shard_again
+from elanus.nodes.prepared_search.contract import PreparedShardSearch, Refusal
+from elanus.nodes.prepared_search.segments import PlannedSearchCall
+from elanus.nodes.prepared_search.shard import Searchers, prepare_shard_search
 from elanus.nodes.protocols.contracts import (
     Coordinator,
     FlushReply,
@@ -60,23 +60,23 @@ from elanus.nodes.protocols.contracts import (
     ShardWrite,
     WriteReply,
 )
-from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, answers
+from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, gather_answers
 from elanus.nodes.streaming.backpressure import Backpressure
 from elanus.nodes.streaming.channel import DEFINITIONS_KEPT_MAX, Channel
-from elanus.nodes.streaming.delegator import Delegator, Evidence
+from elanus.nodes.streaming.delegator import Delegator, TermCheck
 from elanus.nodes.streaming.dropped_shards import DroppedShards
 from elanus.nodes.streaming.flush import Flusher, Storage
 from elanus.nodes.streaming.flush_policy import FlushPolicy
 from elanus.nodes.streaming.flush_scheduler import FlushScheduler
-from elanus.nodes.streaming.follower import Following
+from elanus.nodes.streaming.follower import ChannelFollower
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
-from elanus.nodes.streaming.query_batching import Asking, Together
+from elanus.nodes.streaming.query_batching import BatchingCaller, QueryNodeCaller
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.wal_truncation import WalTruncator
-from elanus.search.execute import Execution
+from elanus.search.execute import SegmentExecutor
 from elanus.wal.log import Log, SharedLog
 
 
@@ -90,7 +90,7 @@ class StreamingNode:
         node_id: int,
         storage: Storage,
         log: Log,
-        execution: Execution,
+        execution: SegmentExecutor,
         limits: StreamingLimits,
         events: Events,
     ) -> None:
@@ -160,7 +160,7 @@ class StreamingNode:
             following = None if owned is None else owned.following
             await (following or await self._begin_to_follow(pchannel)).prove()
 
-    async def _begin_to_follow(self, pchannel: str) -> Following:
+    async def _begin_to_follow(self, pchannel: str) -> ChannelFollower:
         """Start following from scratch, dropping any state from owning the channel: the node may have missed its
         resignation.
         """
@@ -177,7 +177,7 @@ class StreamingNode:
         await self._recovery.load_shards(channel)
         channel.applied = record.replay_from.record.position
         follower = self._log.follow(pchannel, channel.applied)
-        owned.following = Following(self._storage.runtime, channel, follower, partial(self._lose, channel))
+        owned.following = ChannelFollower(self._storage.runtime, channel, follower, partial(self._lose, channel))
         owned.following.start()
         self._channels[pchannel] = owned
         return owned.following
@@ -190,13 +190,15 @@ class StreamingNode:
 
     def _lose(self, channel: Channel) -> None:
         """Drop the shards of a follower that cannot resume reading the WAL."""
-        self._let_go(channel, lambda owned: owned.following is not None)
+        self._drop_soon(channel, lambda owned: owned.following is not None)
 
     def fenced(self, channel: Channel) -> None:
         """Drop a fenced channel's stale shards, unless this node itself is opening the higher term."""
-        self._let_go(channel, lambda owned: not owned.channel.is_owned and not self._opening[channel.pchannel].locked())
+        self._drop_soon(
+            channel, lambda owned: not owned.channel.is_owned and not self._opening[channel.pchannel].locked()
+        )
 
-    def _let_go(self, channel: Channel, is_stale: Callable[[OpenChannel], bool]) -> None:
+    def _drop_soon(self, channel: Channel, is_stale: Callable[[OpenChannel], bool]) -> None:
         """Drop a channel in the background, if `is_stale` still holds then.
 
         The last append of a channel that was dropped long ago may call this late; a newer channel of the same name is
@@ -213,7 +215,7 @@ class StreamingNode:
     def _new_channel(self, pchannel: str) -> OpenChannel:
         runtime = self._storage.runtime
         channel = Channel(runtime, pchannel, self._coordinator, self, log_is_shared=isinstance(self._log, SharedLog))
-        evidence = Evidence(runtime.clock, lambda: self._current_term(channel))
+        evidence = TermCheck(runtime.clock, lambda: self._current_term(channel))
         delegator = Delegator(runtime, channel, evidence, self._nodes, self._execution, self._interims)
         delegator.segment_ratio = self._limits.segment_ratio
         return OpenChannel(channel, delegator, evidence)
@@ -246,7 +248,7 @@ class StreamingNode:
         await self._following(channel).prove()
         self._following(channel)
 
-    def _following(self, channel: Channel) -> Following:
+    def _following(self, channel: Channel) -> ChannelFollower:
         owned = self._channels.get(channel.pchannel)
         if owned is None or owned.channel is not channel or owned.following is None:
             raise UnavailableError(f"{channel.pchannel} is no longer followed here")
@@ -353,17 +355,17 @@ class StreamingNode:
         await self._know_schema(read.vchannel, read.schema_version)
         return await self._channels.of_shard(read.vchannel).delegator.search(read)
 
-    def repeat(self, read: ShardRead) -> ShardRepeat | None:
+    def repeat(self, read: ShardRead) -> PreparedShardSearch | None:
         """Prepare a search of a shard (`protocols.prepared_search`)."""
         vchannel, pchannel = read.vchannel, pchannel_of(read.vchannel)
         owned = self._channels.get(pchannel)
         shard = None if owned is None else owned.channel.shards.get(vchannel)
         searchers = Searchers(self._nodes, self._execution, self._interims)
-        again = None if shard is None else shard_again(searchers, shard, read)
+        again = None if shard is None else prepare_shard_search(searchers, shard, read)
         if again is None:
             return None
 
-        def plan(queries: np.ndarray, loop_time: LoopTime) -> Ready | Refusal:
+        def plan(queries: np.ndarray, loop_time: LoopBudget) -> PlannedSearchCall | Refusal:
             owned = self._channels.get(pchannel)
             shard = None if owned is None else owned.channel.shards.get(vchannel)
             if owned is None or shard is None:
@@ -372,15 +374,15 @@ class StreamingNode:
 
         return plan
 
-    async def query(self, read: ShardRead) -> Found:
+    async def query(self, read: ShardRead) -> QueryResult:
         await self._know_schema(read.vchannel, read.schema_version)
         return await self._channels.of_shard(read.vchannel).delegator.query(read)
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
-        asking = Together(self._storage.runtime.clock)
-        return await answers(self._read(one, asking) for one in reads.each)
+        asking = BatchingCaller(self._storage.runtime.clock)
+        return await gather_answers(self._read(one, asking) for one in reads.each)
 
-    async def _read(self, read: ShardRead, asking: Asking) -> Hits | Found:
+    async def _read(self, read: ShardRead, asking: QueryNodeCaller) -> Hits | QueryResult:
         await self._know_schema(read.vchannel, read.schema_version)
         delegator = self._channels.of_shard(read.vchannel).delegator
         if read.vector is None:

@@ -5,27 +5,27 @@ from __future__ import annotations
 import asyncio
 
 from elanus.base.errors import UnavailableError
-from elanus.meta.catalog import Stored, owns
+from elanus.meta.catalog import StoredRecord, owns
 from elanus.meta.records import Pchannel
 from elanus.meta.store import Compare
 from elanus.model.channel import pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.streaming.channel import Channel
-from elanus.nodes.streaming.delegator import Delegator, Evidence
-from elanus.nodes.streaming.follower import Following
+from elanus.nodes.streaming.delegator import Delegator, TermCheck
+from elanus.nodes.streaming.follower import ChannelFollower
 
 
 class OpenChannel:
     """One pchannel on this node."""
 
-    def __init__(self, channel: Channel, delegator: Delegator, evidence: Evidence) -> None:
+    def __init__(self, channel: Channel, delegator: Delegator, evidence: TermCheck) -> None:
         self.channel = channel
         self.delegator = delegator
         self.evidence = evidence
-        self.owner: Stored[Pchannel] | None = None
+        self.owner: StoredRecord[Pchannel] | None = None
         self.own_through = 0
         """This node was assigned every term from the channel's to this one."""
-        self.following: Following | None = None
+        self.following: ChannelFollower | None = None
         self.truncating = asyncio.Lock()
         """Serializes WAL truncation, which every shard of the channel requests after its flush."""
 

@@ -12,10 +12,10 @@ from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, cast
 
 from elanus.base.errors import ElanusError, ReplyLostError
 from elanus.base.runtime.interfaces import Clock
-from elanus.base.runtime.tasks import open_outcome, settle
-from elanus.model.reads import Found, Hits
+from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.model.reads import Hits, QueryResult
 from elanus.nodes.protocols.contracts import Query, SegmentRead
-from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, asked, asked_each
+from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
 
 P = ParamSpec("P")
@@ -28,13 +28,13 @@ A shard with growing rows or several nodes to call issues its request one iterat
 """
 
 
-class Asking:
+class QueryNodeCaller:
     """Calls query nodes with one call per read."""
 
     def search(self, node: Query, read: SegmentRead) -> Awaitable[Hits]:
         return node.search(read)
 
-    def query(self, node: Query, read: SegmentRead) -> Awaitable[Found]:
+    def query(self, node: Query, read: SegmentRead) -> Awaitable[QueryResult]:
         return node.query(read)
 
     def before(self, growing: Callable[P, Awaitable[R]]) -> Callable[P, Awaitable[R]]:
@@ -42,7 +42,7 @@ class Asking:
         return growing
 
 
-ALONE: Final = Asking()
+UNBATCHED: Final = QueryNodeCaller()
 
 
 class _Part(NamedTuple):
@@ -52,7 +52,7 @@ class _Part(NamedTuple):
     answer: asyncio.Future[Any]
 
 
-class Together(Asking):
+class BatchingCaller(QueryNodeCaller):
     """Batches the calls of one read's shards: the first shard to call a node sends the others' reads too."""
 
     def __init__(self, clock: Clock) -> None:
@@ -63,8 +63,8 @@ class Together(Asking):
     def search(self, node: Query, read: SegmentRead) -> Awaitable[Hits]:
         return cast("Awaitable[Hits]", self._ask(node, read))
 
-    def query(self, node: Query, read: SegmentRead) -> Awaitable[Found]:
-        return cast("Awaitable[Found]", self._ask(node, read))
+    def query(self, node: Query, read: SegmentRead) -> Awaitable[QueryResult]:
+        return cast("Awaitable[QueryResult]", self._ask(node, read))
 
     def before(self, growing: Callable[P, Awaitable[R]]) -> Callable[P, Awaitable[R]]:
         async def later(*positional: P.args, **named: P.kwargs) -> R:
@@ -75,11 +75,11 @@ class Together(Asking):
 
         return later
 
-    async def _ask(self, node: Query, read: SegmentRead) -> Hits | Found:
+    async def _ask(self, node: Query, read: SegmentRead) -> Hits | QueryResult:
         if node in self._waiting:
-            part = _Part(read, open_outcome())
+            part = _Part(read, create_detached_future())
             self._waiting[node].append(part)
-            return cast("Hits | Found", await part.answer)
+            return cast("Hits | QueryResult", await part.answer)
         others: list[_Part] = []
         self._waiting[node] = others
         try:
@@ -102,9 +102,9 @@ class Together(Asking):
         finally:
             del self._waiting[node]
         if not others:
-            return [await asked(node, read)]
+            return [await run_read(node, read)]
         reads = SegmentReads.of([read, *(part.read for part in others)])
         try:
             return await node.read_segments(reads)
         except NotOfferedError:  # The node runs an older release.
-            return await asked_each(node, reads)
+            return await run_reads_singly(node, reads)

@@ -10,24 +10,24 @@ from elanus.model.channel import Position, pchannel_of
 from elanus.nodes.protocols.contracts import ShardTarget
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.shard import Shard
-from elanus.wal.worker_feed import FedLog
+from elanus.wal.worker_feed import FeedingLog
 
 REACH_S_MAX: Final = 1.0
 """How long a write waits for a lagging worker to apply it."""
 
 
-class OriginStreamingNode(StreamingNode):
+class PrimaryStreamingNode(StreamingNode):
     """The primary's streaming node, which tells its WAL's followers what it has applied."""
 
     def batch_applied(self, shards: list[Shard]) -> None:
         super().batch_applied(shards)
-        assert isinstance(self._log, FedLog)
+        assert isinstance(self._log, FeedingLog)
         for pchannel in {pchannel_of(shard.vchannel) for shard in shards} & self._channels.keys():
             self._log.applied(pchannel, self._channels[pchannel].channel.applied)
 
     async def assign(self, pchannel: str, term: int) -> None:
         await super().assign(pchannel, term)
-        assert isinstance(self._log, FedLog)
+        assert isinstance(self._log, FeedingLog)
         self._log.replayed(pchannel, self._channels[pchannel].channel.applied)
 
 

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 
 from elanus.base.errors import CorruptedError, ElanusError, FencedError
 from elanus.base.process.memory_budget import Consumer
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import fetch, fetch_all
 from elanus.meta.integrity import WAY_OUT
@@ -140,7 +140,7 @@ class ChannelRecovery:
     async def _try_flush(self, shard: Shard, flush: Flush) -> None:
         """Flush the shard, or leave its rows in memory: a store on a full disk must still open."""
         try:
-            with contained(self._storage.runtime.tasks, f"flush of {shard.vchannel}"):
+            with isolate_errors(self._storage.runtime.tasks, f"flush of {shard.vchannel}"):
                 await flush(shard)
         except FencedError:
             raise

@@ -37,7 +37,7 @@ from elanus.search.pruning import SegmentRanges
 from elanus.search.vector_pruning import SegmentRegions
 from elanus.segment.deletes import DeleteLog, Deletes
 from elanus.segment.growing import GrowingSegment
-from elanus.segment.reader import filled_in
+from elanus.segment.reader import backfill_column
 
 SCHEMA_STEPS_MAX: Final = 8
 """Schema changes to remember. A proxy with an even older schema must refetch it from the coordinator."""
@@ -256,7 +256,7 @@ class Shard:
         for one in schema.fields:
             if one.field_id not in known:
                 try:
-                    filled_in(schema, one, 1, lambda _: None)
+                    backfill_column(schema, one, 1, lambda _: None)
                 except Exception as error:
                     reason = f"{type(error).__name__}: {error}"
                     raise BadParameterError(f"field {one.name} cannot be added to rows: {reason}") from error

@@ -19,7 +19,7 @@ _FAR: Final = compose(24 * 60 * 60 * 1000)
 """Assumed upper bound on clock skew within a cluster: one day."""
 
 
-class Stamps:
+class TimestampAllocator:
     """A channel's timestamp allocator. Only the appender allocates; reads merely raise the floor."""
 
     def __init__(self, clock: Clock, coordinator: Coordinator) -> None:

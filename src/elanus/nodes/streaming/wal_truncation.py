@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import advance_replay, fetch, fetch_channel, run
 from elanus.meta.records import SAVED_DEFINITION, SavedDefinition
@@ -42,7 +42,7 @@ class WalTruncator:
 
     async def _try(self, owned: OpenChannel) -> None:
         try:
-            with contained(self._storage.runtime.tasks, f"truncation of {owned.channel.pchannel}"):
+            with isolate_errors(self._storage.runtime.tasks, f"truncation of {owned.channel.pchannel}"):
                 await self.truncate(owned)
         except ElanusError as error:
             self._events.info("log.not_released", pchannel=owned.channel.pchannel, error=error.message)

@@ -20,12 +20,12 @@ import numpy as np
 from elanus.base.chunked_numpy import distinct
 from elanus.base.errors import check
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import INLINE_US_MAX, run_weighed
+from elanus.base.runtime.offload import INLINE_US_MAX, run_or_offload
 from elanus.index.columns.sparse import PADDING, Dimensions, SparseVectors
 from elanus.index.contract import RowMask
 from elanus.index.inverted_index.bm25 import MEAN_LENGTH, term_weights
 from elanus.index.inverted_index.term_statistics import statistics_cost_us, term_statistics
-from elanus.model.reads import Corpus, Found, ShardRead, TermQuestion, TermStatistics, VectorQuery
+from elanus.model.reads import Corpus, QueryResult, ShardRead, TermStatistics, TermStatisticsRequest, VectorQuery
 from elanus.model.types import ConsistencyLevel, Metric
 from elanus.segment.reader import SegmentReader
 
@@ -33,8 +33,8 @@ COUNTING_US: Final = 15.0
 """Cost per segment whose statistics are already available."""
 
 
-def counted_at_once(
-    readers: Sequence[SegmentReader], asked: TermQuestion, masks: Sequence[RowMask | None]
+def count_terms_inline(
+    readers: Sequence[SegmentReader], asked: TermStatisticsRequest, masks: Sequence[RowMask | None]
 ) -> Sequence[TermStatistics] | None:
     """Return each segment's statistics over its masked rows, or None if that is too slow for the event loop."""
     columns = [(one.index(asked.field_id), _texts_of(one, asked.field_id)) for one in readers]
@@ -44,13 +44,13 @@ def counted_at_once(
     return [term_statistics(*one, asked.terms, mask) for one, mask in zip(columns, masks, strict=True)]
 
 
-async def counted_terms(
-    compute: Compute, reader: SegmentReader, asked: TermQuestion, mask: RowMask | None
+async def count_segment_terms(
+    compute: Compute, reader: SegmentReader, asked: TermStatisticsRequest, mask: RowMask | None
 ) -> TermStatistics:
     """Return one segment's statistics over its masked rows."""
     texts, index = _texts_of(reader, asked.field_id), reader.index(asked.field_id)
     cost_us = statistics_cost_us(index, texts, mask)
-    return await run_weighed(compute, cost_us, term_statistics, index, texts, asked.terms, mask)
+    return await run_or_offload(compute, cost_us, term_statistics, index, texts, asked.terms, mask)
 
 
 def _texts_of(reader: SegmentReader, field_id: int) -> SparseVectors:
@@ -60,7 +60,7 @@ def _texts_of(reader: SegmentReader, field_id: int) -> SparseVectors:
     return texts
 
 
-def summed(parts: Sequence[TermStatistics], asked: TermQuestion) -> TermStatistics:
+def sum_statistics(parts: Sequence[TermStatistics], asked: TermStatisticsRequest) -> TermStatistics:
     """Sum the statistics of several segments or shards."""
     if len(parts) == 1:
         return parts[0]
@@ -71,25 +71,25 @@ def summed(parts: Sequence[TermStatistics], asked: TermQuestion) -> TermStatisti
     )
 
 
-def merged_terms(parts: Sequence[Found], asked: TermQuestion) -> Found:
+def merged_terms(parts: Sequence[QueryResult], asked: TermStatisticsRequest) -> QueryResult:
     """Merge one or more statistics results."""
     newest = max(parts, key=lambda part: part.read_timestamp)
-    return msgspec.structs.replace(newest, terms=summed([part.terms for part in parts if part.terms], asked))
+    return msgspec.structs.replace(newest, terms=sum_statistics([part.terms for part in parts if part.terms], asked))
 
 
-def is_of_texts(read: ShardRead) -> bool:
+def is_bm25_search(read: ShardRead) -> bool:
     """Return whether this is a BM25 search, whose queries are term counts."""
     return read.vector is not None and read.vector.metric == Metric.BM25
 
 
-def question_of(read: ShardRead, corpus: Corpus) -> ShardRead:
+def statistics_read(read: ShardRead, corpus: Corpus) -> ShardRead:
     """Return the read that collects the statistics of the search's terms."""
     assert read.vector is not None
     return msgspec.structs.replace(
         read,
         vector=None,
         corpus=None,
-        terms=TermQuestion(read.vector.field_id, _terms_of(read.vector)),
+        terms=TermStatisticsRequest(read.vector.field_id, _terms_of(read.vector)),
         partition_ids=corpus.partition_ids,
         filter="",
         templates={},
@@ -99,12 +99,12 @@ def question_of(read: ShardRead, corpus: Corpus) -> ShardRead:
     )
 
 
-def weighed(read: ShardRead, question: ShardRead, answers: Sequence[Found]) -> ShardRead:
+def apply_idf(read: ShardRead, question: ShardRead, answers: Sequence[QueryResult]) -> ShardRead:
     """Return the search with IDF weights in place of its term counts."""
     assert read.vector is not None
     assert question.terms is not None
     asked, queries = question.terms, read.vector.queries.copy()
-    whole = summed([answer.terms for answer in answers if answer.terms], asked)
+    whole = sum_statistics([answer.terms for answer in answers if answer.terms], asked)
     pairs = queries.reshape(-1, 2)
     counts = np.ascontiguousarray(pairs[:, 1]).view(np.float32)
     holders = whole.holder_counts
@@ -119,11 +119,11 @@ def weighed(read: ShardRead, question: ShardRead, answers: Sequence[Found]) -> S
     return msgspec.structs.replace(read, vector=vector, corpus=None)
 
 
-async def weighed_alone(read: ShardRead, ask: Callable[[ShardRead], Awaitable[Found]]) -> ShardRead:
-    """Like `weighed`, on a node that has the whole corpus. `ask` runs the statistics read."""
+async def apply_local_idf(read: ShardRead, ask: Callable[[ShardRead], Awaitable[QueryResult]]) -> ShardRead:
+    """Like `apply_idf`, on a node that has the whole corpus. `ask` runs the statistics read."""
     assert read.corpus is not None
-    question = question_of(read, read.corpus)
-    return weighed(read, question, [await ask(question)])
+    question = statistics_read(read, read.corpus)
+    return apply_idf(read, question, [await ask(question)])
 
 
 def _terms_of(vector: VectorQuery) -> Dimensions:
@@ -132,7 +132,7 @@ def _terms_of(vector: VectorQuery) -> Dimensions:
     return np.array(terms) if len(vector.queries) == 1 else distinct(terms[terms != PADDING])
 
 
-def at_moment(read: ShardRead, timestamp: int) -> ShardRead:
+def pin_read_timestamp(read: ShardRead, timestamp: int) -> ShardRead:
     """Return the read pinned to `timestamp`, up to which the shard is known to be complete."""
     return msgspec.structs.replace(
         read, level=ConsistencyLevel.CUSTOMIZED, guarantee_timestamp=timestamp, at_timestamp=timestamp

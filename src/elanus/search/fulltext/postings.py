@@ -16,7 +16,7 @@ import numpy as np
 from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX
 from elanus.index.columns.sparse import query_terms
 from elanus.index.contract import Floats, RowMask, SearchParams
-from elanus.index.inverted_index.sparse_index import PostingsIndex, Scoring
+from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseScoringParams
 from elanus.model.columns import Column
 from elanus.model.reads import Hits, ShardRead, VectorQuery
 from elanus.search.merging.reduce import merge_hits
@@ -63,7 +63,7 @@ def search_postings(segments: Sequence[SegmentPostings], read: ShardRead, params
     cost_us += len(segments) * (SEGMENT_US + HIT_US * vector.k) + BYTE_US * row_bytes * vector.k
     if not segments or cost_us > INLINE_US_MAX:
         return None
-    scoring, parts = Scoring.of(params, segments[0].postings.metric), list[Hits]()
+    scoring, parts = SparseScoringParams.of(params, segments[0].postings.metric), list[Hits]()
     for one, lists in zip(segments, asked, strict=True):
         scores, rows = one.postings.best(lists, vector.k, one.mask, scoring)
         if len(rows) == vector.k:

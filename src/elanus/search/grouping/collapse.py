@@ -9,7 +9,7 @@ import numpy as np
 
 from elanus.functions.rankers import AVERAGE, MAX, SUM
 from elanus.model.reads import Hits
-from elanus.search.merging.reduce import key_ranks, position_in_run, queries_of, taken
+from elanus.search.merging.reduce import key_ranks, position_in_run, queries_of, take_hits
 
 
 class Collapse(NamedTuple):
@@ -22,7 +22,7 @@ class Collapse(NamedTuple):
 BEST: Final = Collapse()
 
 
-def collapsed(hits: Hits, how: Collapse, *, larger_is_better: bool) -> Hits:
+def collapse_elements(hits: Hits, how: Collapse, *, larger_is_better: bool) -> Hits:
     """Return each row once per query, best first, with its best element's values. Row-level hits are unchanged."""
     if hits.elements is None or not len(hits.scores):
         return msgspec.structs.replace(hits, elements=None)
@@ -39,4 +39,4 @@ def collapsed(hits: Hits, how: Collapse, *, larger_is_better: bool) -> Hits:
     if how.strategy == AVERAGE:
         scores = scores / np.diff(starts, append=len(by_row)).astype(np.float32)
     order = np.lexsort((ranks[best], sign * scores, queries[best]))
-    return msgspec.structs.replace(taken(hits, queries, best[order]), scores=scores[order], elements=None)
+    return msgspec.structs.replace(take_hits(hits, queries, best[order]), scores=scores[order], elements=None)

@@ -84,9 +84,9 @@ def _numbers(integers: npt.NDArray[np.int64], valid: npt.NDArray[np.bool_], data
 def _texts(found: json_shredding.Shred) -> Column:
     """Convert JSON scalars to strings: strings unchanged, numbers and booleans in JSON notation."""
     kinds = found.kinds
-    truths = pa.array(["false", "true"], pa.large_string())
+    booleans = pa.array(["false", "true"], pa.large_string())
     texts = pc.if_else(pa.array(kinds == json_shredding.STRING), found.strings, pa.scalar("", pa.large_string()))
-    texts = pc.if_else(pa.array(kinds == json_shredding.BOOL), truths.take(pa.array(found.integers & 1)), texts)
+    texts = pc.if_else(pa.array(kinds == json_shredding.BOOL), booleans.take(pa.array(found.integers & 1)), texts)
     texts = pc.if_else(
         pa.array(kinds == json_shredding.INTEGER), pa.array(found.integers).cast(pa.large_string()), texts
     )
@@ -110,14 +110,14 @@ class RowGroups(NamedTuple):
         return self.codes.nbytes + self.examples.nbytes
 
 
-def known_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups | None:
+def cached_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups | None:
     """Return the groups cached by an earlier search of this sealed segment, if any."""
     return reader.shreds.get(_key(grouping), RowGroups) if isinstance(reader, SealedSegment) else None
 
 
 def row_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups:
     """Return the groups of all rows. A value of the wrong type is null here; it is an error only in a hit."""
-    known = known_groups(reader, grouping)
+    known = cached_groups(reader, grouping)
     if known is not None:
         return known
     codes = group_codes(group_values(reader, _lenient(grouping), np.arange(reader.row_count))) + 1  # null is 0
@@ -131,7 +131,7 @@ def row_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups:
 
 def row_groups_us(reader: SegmentReader, grouping: Grouping) -> float:
     """Estimate the cost of computing the groups and selecting rows by them."""
-    return reader.row_count * (HIT_US if known_groups(reader, grouping) is None else KNOWN_ROW_US)
+    return reader.row_count * (HIT_US if cached_groups(reader, grouping) is None else KNOWN_ROW_US)
 
 
 def rows_among(reader: SegmentReader, grouping: Grouping, wanted: Column, mask: RowMask | None) -> RowMask:

@@ -25,13 +25,13 @@ from elanus.model.columns import Column, Mask, Rows
 from elanus.model.reads import Hits, VectorQuery
 from elanus.search.merging.reduce import (
     best_rows,
+    concatenate_hits,
     hit_ranks,
-    joined,
     key_ranks,
     merge_hits,
     position_in_run,
     queries_of,
-    taken,
+    take_hits,
 )
 
 _ARROW_ENCODES_FROM: Final = 1 << 12
@@ -52,7 +52,7 @@ def group_codes(column: Column) -> Codes:
     return codes if column.valid is None else np.where(column.valid, codes, -1)
 
 
-def gathered(codes: Codes) -> tuple[Rows, Rows]:
+def group_by_code(codes: Codes) -> tuple[Rows, Rows]:
     """Group the positions of non-negative codes, in order of first appearance. Also return the group sizes."""
     # NumPy radix-sorts 16-bit integers.
     sortable = codes.astype(np.uint16) if codes.max(initial=0) < 1 << 16 else codes
@@ -62,10 +62,10 @@ def gathered(codes: Codes) -> tuple[Rows, Rows]:
     starts, counts = np.flatnonzero(begins), np.bincount(np.cumsum(begins) - 1)
     by_first = np.argsort(order[starts])
     counts = counts[by_first]
-    return order[np.repeat(starts[by_first], counts) + places_within(counts)], counts
+    return order[np.repeat(starts[by_first], counts) + offsets_within_runs(counts)], counts
 
 
-def places_within(counts: Rows) -> Rows:
+def offsets_within_runs(counts: Rows) -> Rows:
     """Return 0, 1, 2, ... within each run of the given lengths."""
     ends = np.cumsum(counts)
     return np.asarray(np.arange(ends[-1] if len(ends) else 0) - np.repeat(ends - counts, counts))
@@ -77,8 +77,8 @@ def grouped_rows(kept: Rows, queries: Rows, codes: Codes, limit: int, size: int)
     `kept` must be sorted by (query, cost). Return the rows group by group, and each row's rank in its group.
     """
     owners, groups = queries[kept], codes[kept] + 1  # null is 0
-    by_group, counts = gathered(owners * (groups.max(initial=0) + 1) + groups)
-    member = places_within(counts)
+    by_group, counts = group_by_code(owners * (groups.max(initial=0) + 1) + groups)
+    member = offsets_within_runs(counts)
     is_wanted = position_in_run(owners[by_group[member == 0]]) < limit
     chosen = np.flatnonzero(np.repeat(is_wanted, counts) & (member < size))
     return kept[by_group[chosen]], member[chosen]
@@ -110,7 +110,7 @@ def merge_searched(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
 def merge_groups(parts: Sequence[Hits], query_count: int, vector: VectorQuery, larger_is_better: bool) -> Hits:
     """Merge one or more grouped results into the top `vector.k` groups per query."""
     assert vector.grouping is not None
-    hits = joined([part for part in parts if len(part.scores)] or parts[:1])
+    hits = concatenate_hits([part for part in parts if len(part.scores)] or parts[:1])
     queries = queries_of([part for part in parts if len(part.scores)] or parts[:1], query_count)
     costs = -hits.scores if larger_is_better else hits.scores
     ranks = hit_ranks(key_ranks(hits.keys.values), hits.elements)
@@ -120,7 +120,7 @@ def merge_groups(parts: Sequence[Hits], query_count: int, vector: VectorQuery, l
     # Elements are grouped by their row, which only one partial result holds.
     may_miss = vector.grouping.is_strict and vector.grouping.size > 1 and len(parts) > 1 and hits.elements is None
     return msgspec.structs.replace(
-        taken(hits, queries, rows),
+        take_hits(hits, queries, rows),
         read_timestamp=max(part.read_timestamp for part in parts),
         searched_row_count=sum(part.searched_row_count for part in parts),
         may_miss_nearer=any(part.may_miss_nearer for part in parts)

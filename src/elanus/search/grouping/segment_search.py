@@ -24,11 +24,11 @@ from typing import Final, NamedTuple, TypeAlias
 import numpy as np
 
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import HIT_US, run_weighed
+from elanus.base.runtime.offload import HIT_US, run_or_offload
 from elanus.index.contract import BestRows, Bools, Floats, RowMask
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import Grouping, Hits, ShardRead, VectorQuery
-from elanus.search.grouping.keys import group_values, known_groups, row_groups, row_groups_us
+from elanus.search.grouping.keys import cached_groups, group_values, row_groups, row_groups_us
 from elanus.search.grouping.reduce import Codes, group_codes, grouped_rows
 from elanus.search.merging.reduce import best_rows, key_ranks
 from elanus.segment.reader import SegmentReader
@@ -39,7 +39,7 @@ FIRST_ROWS_PER_HIT: Final = 2
 """Rows fetched in the first round, per requested hit."""
 ENTRIES_MAX: Final = 4 << 20
 """Limit on queries times k in one search. More queries are searched in blocks."""
-SHARES_MAX: Final = 16
+BATCHES_MAX: Final = 16
 """Limit on separate query batches, as long as a deeper round for all is far from ranking every row."""
 DEEP_SHARE: Final = 16
 """A round is close to ranking every row once it fetches one row in this many."""
@@ -48,7 +48,7 @@ Search: TypeAlias = Callable[[Rows, int, RowMask | None], Awaitable[BestRows]]
 """Finds the k nearest rows for the queries with the given indexes, within a mask (None: all eligible rows)."""
 
 
-class _Seen(NamedTuple):
+class _Candidates(NamedTuple):
     """Hits, each with the index of its query."""
 
     queries: Rows
@@ -56,16 +56,16 @@ class _Seen(NamedTuple):
     scores: Floats
 
 
-class _Share(NamedTuple):
+class _QueryBatch(NamedTuple):
     """A batch of queries (ascending) that fetch their k nearest rows outside the complete groups `left_out`."""
 
     queries: Rows
     k: int
     left_out: Codes
-    known: _Seen
+    known: _Candidates
 
 
-class _Left(NamedTuple):
+class _UnfinishedQueries(NamedTuple):
     """The unfinished part of a batch.
 
     `queries` are the batch positions of the queries that still lack groups. `best` are the best hits so far of all
@@ -73,7 +73,7 @@ class _Left(NamedTuple):
     """
 
     queries: Rows
-    best: _Seen
+    best: _Candidates
     place: Rows
 
 
@@ -88,7 +88,7 @@ class _Groups(NamedTuple):
     repeated: Bools | None
 
 
-_NOTHING: Final = _Seen(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.float32))
+_NOTHING: Final = _Candidates(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.float32))
 
 
 @dataclass(frozen=True)
@@ -106,13 +106,13 @@ class GroupedSearch:
     async def run(self, read: ShardRead) -> Hits:
         """Return the best groups of each query."""
         first_k = max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * self.vector.k * self.grouping.size)
-        shares = [_Share(np.arange(len(self.vector.queries)), first_k, np.empty(0, np.int64), _NOTHING)]
-        ended: list[_Seen] = []
+        shares = [_QueryBatch(np.arange(len(self.vector.queries)), first_k, np.empty(0, np.int64), _NOTHING)]
+        ended: list[_Candidates] = []
         while shares:
             share = shares.pop()
             rest = self.mask
             if len(share.left_out):
-                rest = await run_weighed(self.compute, self._rows_us, self._rest, share.left_out)
+                rest = await run_or_offload(self.compute, self._rows_us, self._rest, share.left_out)
             row_count = self.reader.row_count if rest is None else rest.count
             k = min(share.k, row_count)
             step = max(1, ENTRIES_MAX // max(k, 1))
@@ -120,15 +120,17 @@ class GroupedSearch:
                 asked = share._replace(queries=share.queries[start : start + step], k=k)
                 found = await self.nearest(asked.queries, k, rest) if k else None
                 cost_us = HIT_US * k * len(asked.queries)
-                chosen, left = await run_weighed(self.compute, cost_us, self._choose, asked, found, k == row_count)
+                chosen, left = await run_or_offload(self.compute, cost_us, self._choose, asked, found, k == row_count)
                 ended.append(chosen)
                 if left is not None:
                     cost_us += self._rows_us
-                    shares += await run_weighed(self.compute, cost_us, self._asked_on, asked, left)
+                    shares += await run_or_offload(self.compute, cost_us, self._next_batches, asked, left)
         seen = _joined(ended)
-        return await run_weighed(self.compute, HIT_US * len(seen.rows), self._as_hits, read, seen)
+        return await run_or_offload(self.compute, HIT_US * len(seen.rows), self._as_hits, read, seen)
 
-    def _choose(self, share: _Share, nearest: BestRows | None, is_last: bool) -> tuple[_Seen, _Left | None]:
+    def _choose(
+        self, share: _QueryBatch, nearest: BestRows | None, is_last: bool
+    ) -> tuple[_Candidates, _UnfinishedQueries | None]:
         """Return the best groups of the finished queries, and the state of the unfinished ones, if any."""
         count = len(share.queries)
         is_first = not len(share.known.rows)
@@ -138,12 +140,12 @@ class GroupedSearch:
             is_done |= ~found[:, -1]
             if self.reader.may_repeat_keys:
                 found &= is_done[:, None] | (nearest.scores != nearest.scores[:, -1:])
-            new = _Seen(np.nonzero(found)[0], nearest.rows[found], nearest.scores[found])
+            new = _Candidates(np.nonzero(found)[0], nearest.rows[found], nearest.scores[found])
             seen = new if is_first else _joined([seen, new])
         queries, rows, scores = seen
         # The result of a single search is already sorted if the rows are in key order.
         kept = np.arange(len(rows)) if is_first and not self.reader.may_repeat_keys else self._best(seen)
-        known = known_groups(self.reader, self.grouping)
+        known = cached_groups(self.reader, self.grouping)
         if self.grouping.path and self.grouping.is_strict_cast:
             known = None  # A strict cast must inspect each hit's value.
         if known is not None:
@@ -158,17 +160,17 @@ class GroupedSearch:
         groups = np.bincount(queries[taken[place == 0]], minlength=count)
         members = np.bincount(queries[taken], minlength=count)
         is_done |= (members == limit * size) if self.grouping.is_strict else (groups == limit)
-        best = _Seen(queries[taken], rows[taken], scores[taken])
+        best = _Candidates(queries[taken], rows[taken], scores[taken])
         ended = is_done[best.queries]
-        chosen = _Seen(share.queries[best.queries[ended]], best.rows[ended], best.scores[ended])
-        return chosen, None if is_done.all() else _Left(np.flatnonzero(~is_done), best, place)
+        chosen = _Candidates(share.queries[best.queries[ended]], best.rows[ended], best.scores[ended])
+        return chosen, None if is_done.all() else _UnfinishedQueries(np.flatnonzero(~is_done), best, place)
 
-    def _best(self, seen: _Seen) -> Rows:
+    def _best(self, seen: _Candidates) -> Rows:
         """Return the positions of the hits in result order, with each key once."""
         ranks = key_ranks(Column(self.reader.keys).take(seen.rows).values)
         return best_rows(seen.queries, -seen.scores if self.larger_is_better else seen.scores, ranks, len(seen.rows))
 
-    def _asked_on(self, share: _Share, left: _Left) -> list[_Share]:
+    def _next_batches(self, share: _QueryBatch, left: _UnfinishedQueries) -> list[_QueryBatch]:
         """Return the next round's batches: the unfinished queries, batched by their set of complete groups."""
         k, (open_, best, place) = GROWTH * share.k, left
         codes, sizes, _ = self._groups
@@ -183,15 +185,17 @@ class GroupedSearch:
         by_groups: dict[bytes, list[int]] = {}
         for query, first, last in zip(open_.tolist(), firsts.tolist(), lasts.tolist(), strict=True):
             by_groups.setdefault(whole[first:last].tobytes(), []).append(query)
-        if len(by_groups) > SHARES_MAX and k * DEEP_SHARE < len(codes):
+        if len(by_groups) > BATCHES_MAX and k * DEEP_SHARE < len(codes):
             return [share._replace(queries=share.queries[open_], k=k)]
-        known = _Seen(share.queries[best.queries], best.rows, best.scores)
+        known = _Candidates(share.queries[best.queries], best.rows, best.scores)
         shares = []
         for key, places in by_groups.items():
             left_out, queries = np.frombuffer(key, np.int64), share.queries[places]
             mine = np.isin(known.queries, queries) & np.isin(codes[known.rows], left_out)
             shares.append(
-                _Share(queries, k, left_out, _Seen(known.queries[mine], known.rows[mine], known.scores[mine]))
+                _QueryBatch(
+                    queries, k, left_out, _Candidates(known.queries[mine], known.rows[mine], known.scores[mine])
+                )
             )
         return shares
 
@@ -226,7 +230,7 @@ class GroupedSearch:
         keep = keep if repeated is None else keep | repeated
         return RowMask.of(keep if self.mask is None else keep & self.mask.keep)
 
-    def _as_hits(self, read: ShardRead, seen: _Seen) -> Hits:
+    def _as_hits(self, read: ShardRead, seen: _Candidates) -> Hits:
         order = np.argsort(seen.queries, kind="stable")
         rows = seen.rows[order]
         fields = {field_id: self.reader.column(field_id).take(rows) for field_id in read.output_field_ids}
@@ -242,13 +246,13 @@ class GroupedSearch:
         )
 
 
-def _joined(parts: list[_Seen]) -> _Seen:
+def _joined(parts: list[_Candidates]) -> _Candidates:
     """Concatenate one or more sets of hits."""
     queries, rows, scores = zip(*parts, strict=True)
-    return _Seen(np.concatenate(queries), np.concatenate(rows), np.concatenate(scores))
+    return _Candidates(np.concatenate(queries), np.concatenate(rows), np.concatenate(scores))
 
 
-def _among(seen: _Seen, queries: Rows) -> _Seen:
+def _among(seen: _Candidates, queries: Rows) -> _Candidates:
     """Return the hits of these ascending queries, renumbered by position in `queries`."""
     mine = np.isin(seen.queries, queries)
-    return _Seen(queries.searchsorted(seen.queries[mine]), seen.rows[mine], seen.scores[mine])
+    return _Candidates(queries.searchsorted(seen.queries[mine]), seen.rows[mine], seen.scores[mine])

@@ -18,14 +18,14 @@ from elanus.base.errors import check
 from elanus.base.limits import QUERY_GROUP_COUNT_MAX
 from elanus.model.columns import Column, Rows, arrow_type, from_arrow, to_arrow
 from elanus.model.errors import BadParameterError, RequestError
-from elanus.model.reads import Aggregate, Aggregation, Found
+from elanus.model.reads import Aggregate, Aggregation, QueryResult
 from elanus.model.schema import CollectionSchema
 from elanus.segment.reader import SegmentReader
 
 _MERGED = {"count": "sum", "sum": "sum", "min": "min", "max": "max"}
 
 
-def partial_groups(reader: SegmentReader, rows: Rows, aggregation: Aggregation, read_timestamp: int) -> Found:
+def partial_groups(reader: SegmentReader, rows: Rows, aggregation: Aggregation, read_timestamp: int) -> QueryResult:
     """Return the partial aggregates of these rows of one segment."""
     valued = {
         *aggregation.group_field_ids,
@@ -46,7 +46,7 @@ def _presence(reader: SegmentReader, field_id: int, rows: Rows) -> pa.Array:
     return pa.array(np.zeros(len(rows), np.int8), mask=None if valid is None else ~valid[rows])
 
 
-def no_groups(schema: CollectionSchema, aggregation: Aggregation, read_timestamp: int) -> Found:
+def no_groups(schema: CollectionSchema, aggregation: Aggregation, read_timestamp: int) -> QueryResult:
     """Return the partial aggregates of an empty input."""
     columns = {}
     for field_id in _field_ids(aggregation):
@@ -61,7 +61,9 @@ def _field_ids(aggregation: Aggregation) -> set[int]:
     return {*aggregation.group_field_ids, *(one.field_id for one in aggregation.aggregates if one.field_id)}
 
 
-def _partial(columns: Mapping[int, pa.Array], row_count: int, aggregation: Aggregation, read_timestamp: int) -> Found:
+def _partial(
+    columns: Mapping[int, pa.Array], row_count: int, aggregation: Aggregation, read_timestamp: int
+) -> QueryResult:
     names = _group_names(aggregation)
     arrays = [columns[field_id] for field_id in aggregation.group_field_ids]
     folds: list[tuple[str, str]] = []
@@ -73,7 +75,7 @@ def _partial(columns: Mapping[int, pa.Array], row_count: int, aggregation: Aggre
     return _folded(table, names, folds, read_timestamp)
 
 
-def merged_groups(parts: Sequence[Found], aggregation: Aggregation) -> Found:
+def merged_groups(parts: Sequence[QueryResult], aggregation: Aggregation) -> QueryResult:
     """Merge several partial aggregates."""
     names = _group_names(aggregation)
     folds = [(f"s{place}", _MERGED[kind]) for place, (_, kind) in enumerate(_states(aggregation))]
@@ -84,7 +86,7 @@ def merged_groups(parts: Sequence[Found], aggregation: Aggregation) -> Found:
     return _folded(pa.concat_tables(tables), names, folds, max(part.read_timestamp for part in parts))
 
 
-def finished(found: Found, aggregation: Aggregation) -> tuple[list[Column], list[Column]]:
+def finalize_aggregates(found: QueryResult, aggregation: Aggregation) -> tuple[list[Column], list[Column]]:
     """Return the group keys and the final aggregates, in the requested order. The count of no rows is 0."""
     group_count = len(aggregation.group_field_ids)
     states = list(found.groups[group_count:])
@@ -112,7 +114,7 @@ def _states(aggregation: Aggregation) -> list[tuple[Aggregate, str]]:
     return states
 
 
-def _folded(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], read_timestamp: int) -> Found:
+def _folded(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], read_timestamp: int) -> QueryResult:
     checked = [name for name, kind in folds if kind == "sum" and table.schema.field(name).type == pa.int64()]
     for name in checked:
         table = table.append_column(f"{name}_float", pc.cast(table.column(name), pa.float64(), safe=False))
@@ -126,7 +128,7 @@ def _folded(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]],
         )
     columns = [*names, *(f"{name}_{kind}" for name, kind in folds)]
     groups = tuple(from_arrow(grouped.column(name)) for name in columns)
-    return Found(row_count=grouped.num_rows, groups=groups, read_timestamp=read_timestamp)
+    return QueryResult(row_count=grouped.num_rows, groups=groups, read_timestamp=read_timestamp)
 
 
 def check_sums(sums: np.ndarray, estimates: np.ndarray) -> None:

@@ -15,7 +15,7 @@ import numpy as np
 
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import Aggregate, Hits, OrderKey
-from elanus.search.grouping.reduce import Codes, gathered, group_begins, group_codes
+from elanus.search.grouping.reduce import Codes, group_begins, group_by_code, group_codes
 from elanus.search.merging.aggregate import check_sums
 from elanus.search.merging.order_by import sorted_within
 from elanus.search.merging.reduce import position_in_run, queries_of
@@ -72,17 +72,19 @@ def buckets_of(hits: Hits, levels: Sequence[BoundLevel], order: Rows | None = No
     parents, parent_count = queries_of([hits], len(hits.counts))[rows], len(hits.counts)
     if order is None and len(levels) == 1 and hits.groups is not None:
         counts = np.diff(np.flatnonzero(group_begins(hits)), append=len(rows))
-        return [_filled(columns, levels[0], _Together(rows, parents, rows, counts), parent_count)[0]]
+        return [_build_level(columns, levels[0], _BucketedRows(rows, parents, rows, counts), parent_count)[0]]
     found = []
     for level in levels:
         codes = _codes(parents, [columns[field_id] for field_id in level.key_ids], rows)
-        buckets, rows, parents = _filled(columns, level, _Together(rows, parents, *gathered(codes)), parent_count)
+        buckets, rows, parents = _build_level(
+            columns, level, _BucketedRows(rows, parents, *group_by_code(codes)), parent_count
+        )
         parent_count = len(buckets.counts)
         found.append(buckets)
     return found
 
 
-class _Together(NamedTuple):
+class _BucketedRows(NamedTuple):
     """Rows with their parent indexes. `by_bucket` orders their positions by bucket; `counts` are the bucket sizes."""
 
     rows: Rows
@@ -91,15 +93,15 @@ class _Together(NamedTuple):
     counts: Rows
 
 
-def _filled(
-    columns: Mapping[int, Column], level: BoundLevel, together: _Together, parent_count: int
+def _build_level(
+    columns: Mapping[int, Column], level: BoundLevel, together: _BucketedRows, parent_count: int
 ) -> tuple[Buckets, Rows, Rows]:
     """Return one level's buckets, the rows in them, and each row's bucket index."""
     rows, parents, by_bucket, counts = together
     starts = np.cumsum(counts) - counts
     firsts = by_bucket[starts]
     owners, examples = parents[firsts], rows[firsts]
-    grouped = _Grouped(rows[by_bucket], starts, counts)
+    grouped = _BucketHits(rows[by_bucket], starts, counts)
     made = {COUNT_ID: Column(counts)}
     for place, one in enumerate(level.metrics):
         made[metric_id(place)] = grouped.metric(one, columns[one.field_id] if one.field_id else None)
@@ -139,7 +141,7 @@ def _codes(parents: Rows, keys: Sequence[Column], rows: Rows) -> Codes:
     return np.asarray(codes)
 
 
-class _Grouped(NamedTuple):
+class _BucketHits(NamedTuple):
     """The hits of all buckets, contiguous by bucket, with each bucket's start and size."""
 
     hits: Rows

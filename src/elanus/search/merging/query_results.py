@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from elanus.model.reads import Found, ShardRead
+from elanus.model.reads import QueryResult, ShardRead
 from elanus.search.fulltext.bm25_stats import merged_terms
 from elanus.search.merging.aggregate import merged_groups
 from elanus.search.merging.order_by import ordered_rows
 from elanus.search.merging.reduce import key_ranks, merge_found, taken_rows
 
 
-def merged(parts: Sequence[Found], read: ShardRead) -> Found:
+def merge_query_results(parts: Sequence[QueryResult], read: ShardRead) -> QueryResult:
     """Merge one or more results into at most `read.limit` rows (or all groups), keeping each key's newest row."""
     if read.terms is not None:
         return merged_terms(parts, read.terms)
@@ -22,7 +22,7 @@ def merged(parts: Sequence[Found], read: ShardRead) -> Found:
     return in_order(merge_found(parts, -1), read)
 
 
-def in_order(found: Found, read: ShardRead) -> Found:
+def in_order(found: QueryResult, read: ShardRead) -> QueryResult:
     """Return the first `read.limit` rows in the read's ORDER BY order."""
     if not found.row_count or found.keys is None:
         return found

@@ -17,13 +17,13 @@ import pyarrow.compute as pc
 
 from elanus.base.runtime.offload import BYTE_US, HIT_US
 from elanus.model.columns import Column, Rows, Values, concatenate
-from elanus.model.reads import Found, Hits
+from elanus.model.reads import Hits, QueryResult
 
-FEW: Final = 200
+SMALL_HIT_COUNT: Final = 200
 """Up to this many keys, a Python set finds duplicates faster than NumPy."""
 
 
-def merging_us(parts: Sequence[Hits] | Sequence[Found]) -> float:
+def merging_us(parts: Sequence[Hits] | Sequence[QueryResult]) -> float:
     """Estimate the cost of merging these results."""
     cost_us = 0.0
     for part in parts:
@@ -78,7 +78,7 @@ def _is_merged(hits: Hits, larger_is_better: bool) -> bool:
     """Return whether one query's few hits need no merge: they are sorted, with distinct keys and scores."""
     keys, scores = hits.keys.values, hits.scores
     is_plain = hits.elements is None and hits.groups is None and isinstance(keys, np.ndarray)
-    if not is_plain or len(scores) > FEW:
+    if not is_plain or len(scores) > SMALL_HIT_COUNT:
         return False
     ordered = scores.tolist()
     is_better = gt if larger_is_better else lt
@@ -128,7 +128,7 @@ def best_rows(queries: Rows, costs: npt.NDArray[np.floating[Any]], ranks: Rows, 
 def _best_of_one(costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) -> Rows:
     """Compute `best_rows` for the common case of a single query, in a third of the steps."""
     order = np.lexsort((ranks, costs))
-    if len(ranks) <= FEW and len(set(ranks.tolist())) == len(ranks):
+    if len(ranks) <= SMALL_HIT_COUNT and len(set(ranks.tolist())) == len(ranks):
         return order[:limit]
     firsts = np.unique(ranks[order], return_index=True)[1]
     return order[np.sort(firsts)[:limit]]
@@ -145,7 +145,7 @@ def position_in_run(sorted_values: npt.NDArray[Any]) -> Rows:
     return places - np.maximum.accumulate(np.where(begins, places, 0))
 
 
-def merge_found(parts: Sequence[Found], limit: int) -> Found:
+def merge_found(parts: Sequence[QueryResult], limit: int) -> QueryResult:
     """Merge partial query results in key order, keeping each key's newest row and at most `limit` (-1: all)."""
     read_timestamp = max(part.read_timestamp for part in parts)
     read_position = max(part.read_position for part in parts)
@@ -153,7 +153,7 @@ def merge_found(parts: Sequence[Found], limit: int) -> Found:
     keys = concatenate([_keys_of(part) for part in parts])
     timestamps = np.concatenate([_timestamps_of(part) for part in parts])
     kept = newest_rows(key_ranks(keys.values), timestamps, limit)
-    return Found(
+    return QueryResult(
         row_count=len(kept),
         keys=keys.take(kept),
         timestamps=timestamps[kept],
@@ -163,7 +163,7 @@ def merge_found(parts: Sequence[Found], limit: int) -> Found:
     )
 
 
-def taken_rows(found: Found, rows: Rows) -> Found:
+def taken_rows(found: QueryResult, rows: Rows) -> QueryResult:
     """Return these rows of a query result, in the given order."""
     return msgspec.structs.replace(
         found,
@@ -190,7 +190,7 @@ def queries_of(parts: Sequence[Hits], query_count: int) -> Rows:
     return np.concatenate([np.repeat(np.arange(query_count), part.counts) for part in parts])
 
 
-def joined(parts: Sequence[Hits]) -> Hits:
+def concatenate_hits(parts: Sequence[Hits]) -> Hits:
     """Concatenate the hits of several parts without regrouping them by query. `counts` are summed."""
     columns = [part.groups for part in parts if part.groups is not None]
     return Hits(
@@ -205,7 +205,7 @@ def joined(parts: Sequence[Hits]) -> Hits:
     )
 
 
-def taken(hits: Hits, queries: Rows, rows: Rows) -> Hits:
+def take_hits(hits: Hits, queries: Rows, rows: Rows) -> Hits:
     """Select the hits at `rows`, which must be grouped by query. `queries` is each input hit's query index."""
     return msgspec.structs.replace(
         hits,
@@ -218,11 +218,11 @@ def taken(hits: Hits, queries: Rows, rows: Rows) -> Hits:
     )
 
 
-def _keys_of(part: Found) -> Column:
+def _keys_of(part: QueryResult) -> Column:
     return part.keys if part.keys is not None else Column(np.empty(0, np.int64))
 
 
-def _timestamps_of(part: Found) -> npt.NDArray[np.uint64]:
+def _timestamps_of(part: QueryResult) -> npt.NDArray[np.uint64]:
     return part.timestamps if part.timestamps is not None else np.empty(0, np.uint64)
 
 

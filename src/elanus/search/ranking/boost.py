@@ -17,7 +17,7 @@ from elanus.base.runtime.interfaces import Random
 from elanus.expr import Filter, evaluate
 from elanus.index.contract import BestRows
 from elanus.model.columns import Rows
-from elanus.model.reads import Boost, Boosting
+from elanus.model.reads import Boost, BoostSet
 from elanus.segment.reader import SegmentReader
 
 _GOLDEN: Final = np.uint64(0x9E3779B97F4A7C15)
@@ -25,10 +25,10 @@ _FIRST: Final = np.uint64(0xBF58476D1CE4E5B9)
 _SECOND: Final = np.uint64(0x94D049BB133111EB)
 
 
-def boosted(
+def apply_boosts(
     nearest: BestRows,
     reader: SegmentReader,
-    boosting: Boosting,
+    boosting: BoostSet,
     filters: Sequence[Filter],
     chance: Random,
     larger: bool,

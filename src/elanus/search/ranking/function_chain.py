@@ -8,11 +8,11 @@ import numpy.typing as npt
 
 from elanus.base.errors import InvariantError
 from elanus.functions.rankers import Decay
-from elanus.model.chains import KEY, SCORE, Chain, Combine, Fall, Limit, Map, RoundTo, Sort
+from elanus.model.chains import KEY, SCORE, Chain, Combine, DecayFactor, Limit, Map, RoundTo, Sort
 from elanus.model.columns import Column
 from elanus.model.reads import Hits, OrderKey
 from elanus.search.merging.order_by import sorted_within
-from elanus.search.merging.reduce import position_in_run, queries_of, taken
+from elanus.search.merging.reduce import position_in_run, queries_of, take_hits
 
 Numbers = npt.NDArray[np.float64]
 
@@ -74,7 +74,7 @@ class ChainRun:
         return queries_of([self._hits], len(self._hits.counts))
 
     def _keep(self, rows: npt.NDArray[np.int64]) -> None:
-        self._hits = taken(self._hits, self._queries, rows)
+        self._hits = take_hits(self._hits, self._queries, rows)
         self._made = {name: column.take(rows) for name, column in self._made.items()}
 
     def _computed(self, expression: object) -> Column:
@@ -84,7 +84,7 @@ class ChainRun:
                 masks = [column.valid for column in columns if column.valid is not None]
                 numbers = np.stack([np.asarray(column.values, np.float64) for column in columns])
                 return Column(_combined(numbers, mode, weights), np.logical_and.reduce(masks) if masks else None)
-            case Fall():
+            case DecayFactor():
                 column = self.column(expression.input)
                 decay = Decay(
                     shape=expression.shape,
@@ -116,7 +116,7 @@ def _combined(numbers: Numbers, mode: str, weights: tuple[float, ...]) -> Number
     return np.asarray((numbers * np.array(weights)[:, None]).sum(axis=0))
 
 
-def chained(hits: Hits, chain: Chain, *, turned: bool = False) -> Hits:
+def apply_chain(hits: Hits, chain: Chain, *, turned: bool = False) -> Hits:
     """Run a chain that calls no model, and return the resulting hits."""
     run = ChainRun(hits, chain, turned=turned)
     for step in chain.steps:

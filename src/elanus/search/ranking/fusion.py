@@ -23,7 +23,7 @@ from elanus.model.columns import Rows
 from elanus.model.reads import Hits
 from elanus.model.types import Metric
 from elanus.search.grouping.reduce import group_codes, grouped_rows, groups_of
-from elanus.search.merging.reduce import hit_ranks, joined, key_ranks, position_in_run, queries_of, taken
+from elanus.search.merging.reduce import concatenate_hits, hit_ranks, key_ranks, position_in_run, queries_of, take_hits
 
 
 class GroupOrder(NamedTuple):
@@ -42,11 +42,11 @@ def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order
     if not filled:
         return parts[0]
     used = [parts[number] for number in filled]
-    hits = joined(used)
+    hits = concatenate_hits(used)
     queries = queries_of(used, len(hits.counts))
     ranks = hit_ranks(key_ranks(hits.keys.values), hits.elements)
     slots, first = _distinct(queries, ranks)
-    merged = _Merged(len(first))
+    merged = _ScoreAccumulator(len(first))
     begin = 0
     for number, part in zip(filled, used, strict=True):
         stop = begin + len(part.scores)
@@ -62,7 +62,7 @@ def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order
     if order is not None:
         codes = group_codes(groups_of(hits))
         by_cost = _in_groups(by_cost, _Rows(queries[first], codes[first], ranks[first], costs), order)
-    fused = taken(hits, queries, first[by_cost])
+    fused = take_hits(hits, queries, first[by_cost])
     return msgspec.structs.replace(
         fused,
         scores=scores[by_cost],
@@ -80,7 +80,7 @@ def _distinct(queries: Rows, ranks: Rows) -> tuple[Rows, Rows]:
     return slots, order[new]
 
 
-class _Merged:
+class _ScoreAccumulator:
     """Accumulates each row's score contributions in float32, one search at a time."""
 
     def __init__(self, count: int) -> None:

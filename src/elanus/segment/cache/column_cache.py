@@ -9,7 +9,7 @@ from collections import OrderedDict
 from typing import Protocol
 
 
-class Decoder(Protocol):
+class DecodedDataHolder(Protocol):
     """A segment that caches decoded data."""
 
     @property
@@ -28,10 +28,10 @@ class DecodedMemory:
     def __init__(self, bytes_max: int = 0) -> None:
         self.total_bytes = 0
         self._bytes_max = bytes_max
-        self._held: OrderedDict[Decoder, int] = OrderedDict()
+        self._held: OrderedDict[DecodedDataHolder, int] = OrderedDict()
         """Decoded bytes by segment, least recently used first."""
 
-    def note(self, used: Decoder) -> None:
+    def note(self, used: DecodedDataHolder) -> None:
         """Record a read of the segment, then evict until the total is within the limit."""
         held = used.decoded_bytes
         self.total_bytes += held - self._held.pop(used, 0)
@@ -49,6 +49,6 @@ class DecodedMemory:
         self.total_bytes -= freed
         return freed
 
-    def forget(self, gone: Decoder) -> None:
+    def forget(self, gone: DecodedDataHolder) -> None:
         """Stop tracking a released segment."""
         self.total_bytes -= self._held.pop(gone, 0)

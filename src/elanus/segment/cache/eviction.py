@@ -17,7 +17,7 @@ from typing import Final, Protocol, TypeVar
 IDLE_S: Final = 600.0
 HALF_LIFE_S: Final = 600.0
 """Half-life of a file's use count."""
-COLDER_TIMES: Final = 4.0
+COLDNESS_RATIO: Final = 4.0
 """A file is evicted in place of the newest one only if the newest is used this many times more often.
 
 Files that are always used together differ by a smaller factor at any time.
@@ -43,7 +43,7 @@ class Usage:
         return self._count * math.exp2((self.last_s - now_s) / HALF_LIFE_S)
 
 
-class Tenant(Protocol):
+class EvictionCandidate(Protocol):
     """A file that occupies cache space."""
 
     @property
@@ -54,10 +54,10 @@ class Tenant(Protocol):
     def usage(self) -> Usage: ...
 
 
-T = TypeVar("T", bound=Tenant)
+T = TypeVar("T", bound=EvictionCandidate)
 
 
-def next_to_leave(tenants: Sequence[T], may_leave: Callable[[T], bool], now_s: float) -> T | None:
+def choose_victim(tenants: Sequence[T], may_leave: Callable[[T], bool], now_s: float) -> T | None:
     """Return the file to evict, or None if no file is evictable. `tenants` must be in insertion order."""
     free = [one for one in tenants if may_leave(one)]
     if not free:
@@ -71,4 +71,4 @@ def next_to_leave(tenants: Sequence[T], may_leave: Callable[[T], bool], now_s: f
     most = max((held[one.collection_id], one.collection_id) for one in free)[1]
     own = [one for one in free if one.collection_id == most]
     coldest, last = min(own, key=lambda one: one.usage.count(now_s)), own[-1]
-    return coldest if COLDER_TIMES * coldest.usage.count(now_s) < last.usage.count(now_s) else last
+    return coldest if COLDNESS_RATIO * coldest.usage.count(now_s) < last.usage.count(now_s) else last

@@ -1,8 +1,8 @@
 """Cache of memory-mapped segment files. On a miss, the file is fetched from the object store and the read is retried.
 
-Search code assumes that every file is resident. If one is not, `NearFile.get` raises `AwayError`. `ShelvedFiles.read`,
-which wraps every read of a segment, then fetches the file and reruns the read. This is safe because the files are
-immutable, and costs nothing when all files are resident.
+Search code assumes that every file is resident. If one is not, `CachedFile.get` raises `AwayError`.
+`CachedSegmentFiles.read`, which wraps every read of a segment, then fetches the file and reruns the read. This is safe
+because the files are immutable, and costs nothing when all files are resident.
 
 With a local object store nothing is evicted, and files close with their segment. With a size-limited disk cache
 (`objects.cache_pins`), whole files are evicted as `eviction` chooses. The rules:
@@ -25,43 +25,43 @@ from typing import Any, Final, Generic, TypeVar
 
 from elanus.base.errors import Action, ElanusError, OutcomeUnknownError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.tasks import open_outcome, settle
+from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import map_verified
-from elanus.objects.store import Lender, ObjectStore
-from elanus.segment.cache.eviction import Usage, next_to_leave
-from elanus.segment.cache.remote_rows import FarRows, FarRowsError, KeptPieces, VectorPiece
+from elanus.objects.store import ObjectStore, PinningStore
+from elanus.segment.cache.eviction import Usage, choose_victim
+from elanus.segment.cache.remote_rows import FarRowsError, RemoteRows, VectorChunk, VectorChunkCache
 
 T = TypeVar("T")
 R = TypeVar("R")
 
-WISHES_MIN: Final = 2.0
+PREFETCH_USES_MIN: Final = 2.0
 """An optional file is fetched once its decayed use count reaches this value."""
 
 Opener = Callable[[memoryview], Awaitable[T]]
 
 
 class AwayError(ElanusError):
-    """Cache miss: the requested file is not resident. `ShelvedFiles.read` handles it."""
+    """Cache miss: the requested file is not resident. `CachedSegmentFiles.read` handles it."""
 
     code = 2
     action = Action.RETRY
 
-    def __init__(self, file: NearFile[Any]) -> None:
+    def __init__(self, file: CachedFile[Any]) -> None:
         super().__init__(f"{file.ref.key} is away")
         self.file = file
 
 
-class _Work:
+class _ReadAttempt:
     """One attempt to read a segment. The files in `held` are pinned until it ends."""
 
     __slots__ = ("held",)
 
-    def __init__(self, held: Sequence[NearFile[Any]] = ()) -> None:
+    def __init__(self, held: Sequence[CachedFile[Any]] = ()) -> None:
         self.held = held
 
 
-class NearFile(Generic[T]):
+class CachedFile(Generic[T]):
     """Cache entry for one opened segment file. `get` is thread-safe; only the `FileCache` uses the rest."""
 
     __slots__ = (
@@ -69,7 +69,7 @@ class NearFile(Generic[T]):
         *("open", "ref", "stays", "usage", "value"),
     )
 
-    def __init__(self, files: ShelvedFiles, ref: FileRef, open: Opener[T], *, stays: bool) -> None:
+    def __init__(self, files: CachedSegmentFiles, ref: FileRef, open: Opener[T], *, stays: bool) -> None:
         self.files = files
         self.ref = ref
         self.open = open
@@ -111,41 +111,41 @@ class NearFile(Generic[T]):
         return self.ref.size_bytes
 
 
-class ShelvedFiles:
+class CachedSegmentFiles:
     """The cached files of one segment, and its reads in flight."""
 
     def __init__(self, file_cache: FileCache, collection_id: int) -> None:
         self.collection_id = collection_id
-        self.all: list[NearFile[Any]] = []
-        self.dropped: list[NearFile[Any]] = []
-        self.works: set[_Work] = set()
-        self.leaving: dict[NearFile[Any], set[_Work]] = {}
+        self.all: list[CachedFile[Any]] = []
+        self.dropped: list[CachedFile[Any]] = []
+        self.works: set[_ReadAttempt] = set()
+        self.leaving: dict[CachedFile[Any], set[_ReadAttempt]] = {}
         """For each evicted file that still occupies space, the reads that may view it."""
         self.file_cache = file_cache
 
-    def add(self, ref: FileRef, open: Opener[T], *, stays: bool = False) -> NearFile[T]:
+    def add(self, ref: FileRef, open: Opener[T], *, stays: bool = False) -> CachedFile[T]:
         """Register a file, to be fetched on first use. `open` turns its bytes into the value that readers get.
 
         Pass `stays` if that value does not view the bytes; it is then retained until the file is dropped.
         """
-        file = NearFile(self, ref, open, stays=stays)
+        file = CachedFile(self, ref, open, stays=stays)
         self.all.append(file)
         self.file_cache.copied_bytes += file.size_bytes if stays else 0
         return file
 
-    def drop(self, files: Iterable[NearFile[Any]]) -> None:
+    def drop(self, files: Iterable[CachedFile[Any]]) -> None:
         """Remove files from the segment. They are evicted once no read is in flight."""
         gone = tuple(files)
         self.file_cache.copied_bytes -= sum(file.size_bytes for file in self.all if file.stays and file in gone)
         self.all = [file for file in self.all if file not in gone]
         self.dropped += gone
-        self.file_cache.tidy(self)
+        self.file_cache.evict_dropped(self)
 
     def dismiss(self, ref: FileRef) -> None:
         """Evict a file that is no longer needed, unless it is pinned."""
         for file in self.all:
             if file.ref == ref:
-                self.file_cache.send_away(file)
+                self.file_cache.evict(file)
 
     async def read(self, work: Callable[[], Awaitable[R]]) -> R:
         """Return the result of `work`, rerunning it after each miss of a file or of remote rows.
@@ -153,11 +153,11 @@ class ShelvedFiles:
         `work` may read any file of the segment, but must not await another `read`. Raises CorruptedError,
         ObjectNotFoundError or StorageError if a fetch fails.
         """
-        missed: tuple[NearFile[Any], ...] = ()
-        pieces: list[Sequence[VectorPiece]] = []
+        missed: tuple[CachedFile[Any], ...] = ()
+        pieces: list[Sequence[VectorChunk]] = []
         while True:
             going = await self.file_cache.bring(self, missed) if missed else self.file_cache.begin(self)
-            far: tuple[FarRows, Sequence[int]] | None = None
+            far: tuple[RemoteRows, Sequence[int]] | None = None
             try:
                 return await work()
             except FarRowsError as away:
@@ -171,7 +171,7 @@ class ShelvedFiles:
             if far is not None:
                 pieces.append(await far[0].fetch(far[1]))
 
-    async def warm(self, files: Sequence[NearFile[Any]]) -> None:
+    async def warm(self, files: Sequence[CachedFile[Any]]) -> None:
         """Prefetch the files that fit without evicting others. Raises the same errors as `read`."""
         self.file_cache.end(self, await self.file_cache.bring(self, files, only_if_free=True))
 
@@ -180,17 +180,17 @@ class FileCache:
     """The segment file cache of one process. Use it only on the event loop."""
 
     def __init__(self, runtime: Runtime, objects: ObjectStore) -> None:
-        self.near_bytes = 0
+        self.resident_bytes = 0
         """Total size of the files that occupy cache space."""
         self.copied_bytes = 0
         """Total size of the files that are copied into process memory instead of being mapped."""
         self._runtime = runtime
         self._objects = objects
-        self._lender = objects if isinstance(objects, Lender) else None
-        self._near: dict[NearFile[Any], None] = {}
+        self._lender = objects if isinstance(objects, PinningStore) else None
+        self._near: dict[CachedFile[Any], None] = {}
         """Files that occupy cache space (resident, being fetched or being evicted), in insertion order."""
-        self.kept_pieces = KeptPieces()
-        self._line = asyncio.Lock()
+        self.chunk_cache = VectorChunkCache()
+        self._admission_lock = asyncio.Lock()
         self._changed = asyncio.Event()
 
     @property
@@ -204,13 +204,13 @@ class FileCache:
         return float("inf") if self._lender is None else self._lender.lent_bytes_max
 
     # --- reads ------------------------------------------------------------------------------------------------------
-    def begin(self, files: ShelvedFiles) -> _Work:
+    def begin(self, files: CachedSegmentFiles) -> _ReadAttempt:
         """Register a read of the segment without fetching anything."""
-        going = _Work()
+        going = _ReadAttempt()
         files.works.add(going)
         return going
 
-    def end(self, files: ShelvedFiles, going: _Work) -> None:
+    def end(self, files: CachedSegmentFiles, going: _ReadAttempt) -> None:
         """Unregister a read, which must no longer view any file, and release its pins."""
         files.works.discard(going)
         for file in going.held:
@@ -222,7 +222,7 @@ class FileCache:
                     del files.leaving[file]
                     self._free(file)
         if files.dropped:
-            self.tidy(files)
+            self.evict_dropped(files)
         if self._lender is not None:
             now_s = self._runtime.clock.monotonic_s()
             for file in files.all:
@@ -232,15 +232,17 @@ class FileCache:
             self._changed.set()
 
     # --- fetching ---------------------------------------------------------------------------------------------------
-    async def bring(self, files: ShelvedFiles, wanted: Sequence[NearFile[Any]], *, only_if_free: bool = False) -> _Work:
+    async def bring(
+        self, files: CachedSegmentFiles, wanted: Sequence[CachedFile[Any]], *, only_if_free: bool = False
+    ) -> _ReadAttempt:
         """Fetch and pin the files (with `only_if_free`, those that fit) and register a read of their segment."""
-        async with self._line:
+        async with self._admission_lock:
             if only_if_free:
                 wanted = self._fitting(wanted)
             else:
                 await self._make_room(wanted)
                 wanted[-1].miss_count += 1
-            going = _Work(wanted)
+            going = _ReadAttempt(wanted)
             files.works.add(going)
             # Files that were dropped from the segment but that this read needs are evicted again when it ends.
             files.dropped += [file for file in wanted if file not in files.all and file not in files.dropped]
@@ -255,52 +257,52 @@ class FileCache:
             raise
         return going
 
-    def _fitting(self, wanted: Sequence[NearFile[Any]]) -> Sequence[NearFile[Any]]:
-        room, found = self.bytes_max - self.near_bytes, []
+    def _fitting(self, wanted: Sequence[CachedFile[Any]]) -> Sequence[CachedFile[Any]]:
+        room, found = self.bytes_max - self.resident_bytes, []
         for file in wanted:
             if file not in self._near and file.value is None and file.size_bytes <= room:
                 room -= file.size_bytes
                 found.append(file)
         return found
 
-    async def _make_room(self, wanted: Sequence[NearFile[Any]]) -> None:
+    async def _make_room(self, wanted: Sequence[CachedFile[Any]]) -> None:
         while True:
             needed = sum(file.size_bytes for file in wanted if file not in self._near and file.value is None)
             leaving = [file for file in self._near if file in file.files.leaving]
-            lacking = self.near_bytes + needed - self.bytes_max
+            lacking = self.resident_bytes + needed - self.bytes_max
             others = any(file not in wanted for file in self._near)
             if not any(file in leaving for file in wanted) and (lacking <= 0 or not others):
                 return
-            if lacking > sum(file.size_bytes for file in leaving) and self._send_away(wanted):
+            if lacking > sum(file.size_bytes for file in leaving) and self._evict_one(wanted):
                 continue
             self._changed.clear()
             await self._changed.wait()
 
-    def _send_away(self, wanted: Sequence[NearFile[Any]]) -> bool:
+    def _evict_one(self, wanted: Sequence[CachedFile[Any]]) -> bool:
         """Evict one file that is not in `wanted`. Return False if none is evictable."""
 
-        def may_leave(file: NearFile[Any]) -> bool:
-            return self._may_leave(file) and file not in wanted
+        def may_leave(file: CachedFile[Any]) -> bool:
+            return self._is_evictable(file) and file not in wanted
 
-        found = next_to_leave(list(self._near), may_leave, self._runtime.clock.monotonic_s())
+        found = choose_victim(list(self._near), may_leave, self._runtime.clock.monotonic_s())
         if found is not None:
             self._remove(found)
         return found is not None
 
-    def _may_leave(self, file: NearFile[Any]) -> bool:
+    def _is_evictable(self, file: CachedFile[Any]) -> bool:
         return file.value is not None and not file.holder_count
 
-    def _fetch(self, file: NearFile[Any]) -> asyncio.Future[None]:
+    def _fetch(self, file: CachedFile[Any]) -> asyncio.Future[None]:
         """Start or join the download. It has its own task because the first requester may be cancelled."""
         if file.coming is None:
-            file.coming = open_outcome()
+            file.coming = create_detached_future()
             file.usage.note(self._runtime.clock.monotonic_s(), 0)
             self._near[file] = None
-            self.near_bytes += file.size_bytes
+            self.resident_bytes += file.size_bytes
             self._runtime.tasks.spawn(self._open(file, file.coming), name=f"open {file.ref.key}")
         return file.coming
 
-    async def _open(self, file: NearFile[Any], outcome: asyncio.Future[None]) -> None:
+    async def _open(self, file: CachedFile[Any], outcome: asyncio.Future[None]) -> None:
         try:
             # Pass any exception on to the waiters: plug-in code opens files, too.
             (failure,) = await asyncio.gather(self._opened(file), return_exceptions=True)
@@ -309,11 +311,11 @@ class FileCache:
             file.coming = None
             if file.value is None or file.stays:
                 self._free(file)
-            self.tidy(file.files)
+            self.evict_dropped(file.files)
             self._changed.set()
             settle(outcome, OutcomeUnknownError(f"opening {file.ref.key} was interrupted"))
 
-    async def _opened(self, file: NearFile[Any]) -> None:
+    async def _opened(self, file: CachedFile[Any]) -> None:
         if self._lender is not None:
             data = await self._lender.lend(file.ref)
             file.is_lent = True
@@ -321,28 +323,28 @@ class FileCache:
             data = await map_verified(self._runtime, self._objects, file.ref)
         file.value = await file.open(data)
 
-    async def improve(self, done_without: Iterable[NearFile[Any]]) -> bool:
+    async def prefetch_hottest(self, done_without: Iterable[CachedFile[Any]]) -> bool:
         """Fetch the most requested optional file if it fits or the policy prefers it. Return whether it was fetched."""
         now_s = self._runtime.clock.monotonic_s()
         away = [file for file in done_without if file.value is None and file not in self._near]
         wished = max(away, key=lambda file: file.usage.count(now_s), default=None)
-        if wished is None or wished.usage.count(now_s) < WISHES_MIN:
+        if wished is None or wished.usage.count(now_s) < PREFETCH_USES_MIN:
             return False
-        if self.near_bytes + wished.size_bytes > self.bytes_max:
+        if self.resident_bytes + wished.size_bytes > self.bytes_max:
             tenants = [*self._near, wished]
-            leaving = next_to_leave(tenants, lambda file: file is wished or self._may_leave(file), now_s)
+            leaving = choose_victim(tenants, lambda file: file is wished or self._is_evictable(file), now_s)
             if leaving is wished:
                 return False
         self.end(wished.files, await self.bring(wished.files, [wished]))
         return True
 
     # --- eviction ---------------------------------------------------------------------------------------------------
-    def send_away(self, file: NearFile[Any]) -> None:
+    def evict(self, file: CachedFile[Any]) -> None:
         """Evict a file if it is resident and not pinned."""
-        if self._may_leave(file):
+        if self._is_evictable(file):
             self._remove(file)
 
-    def tidy(self, files: ShelvedFiles) -> None:
+    def evict_dropped(self, files: CachedSegmentFiles) -> None:
         """Evict the segment's dropped files unless a read is in flight.
 
         This removes the cache's references, so an opened file is freed with its last reader and not by the cyclic
@@ -354,7 +356,7 @@ class FileCache:
             self._remove(file)
         files.dropped = [file for file in files.dropped if file in self._near]
 
-    def _remove(self, file: NearFile[Any]) -> None:
+    def _remove(self, file: CachedFile[Any]) -> None:
         """Evict a resident file. A local file stays open until its segment closes, as it may still be read."""
         if file.value is None or file not in self._near:
             return
@@ -365,9 +367,9 @@ class FileCache:
                 return
         self._free(file)
 
-    def _free(self, file: NearFile[Any]) -> None:
+    def _free(self, file: CachedFile[Any]) -> None:
         del self._near[file]
-        self.near_bytes -= file.size_bytes
+        self.resident_bytes -= file.size_bytes
         if self._lender is not None and file.is_lent:
             file.is_lent = False
             self._lender.give_back(file.ref)

@@ -18,30 +18,30 @@ from elanus.index.declaration import DENSE_TYPES
 from elanus.index.vectors import WIDENING_NS, Stored, Vectors, as_float32
 from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values
 from elanus.model.schema import FieldSchema
-from elanus.segment.cache.remote_rows import FarRows
-from elanus.segment.formats.open_files import Opened, VectorFile
+from elanus.segment.cache.remote_rows import RemoteRows
+from elanus.segment.formats.open_files import FileHandle, VectorFile
 from elanus.segment.reader import missing_column
 
 FETCHED_BYTE_NS: Final = 3.0
 """Cost of reading one byte from the object store. It steers the planner towards plans that read few vectors."""
 
 
-class FiledColumn(Column):
+class LazyVectorColumn(Column):
     """A lazily fetched vector column in its stored type."""
 
-    file: Opened[VectorFile]
+    file: FileHandle[VectorFile]
     field: FieldSchema
     row_count: int
-    rows: Mapping[int, FarRows]
+    rows: Mapping[int, RemoteRows]
     """Remote row readers by field id. A field has one once its file has been resident."""
 
     def __init__(
-        self, file: Opened[VectorFile], field: FieldSchema, row_count: int, rows: Mapping[int, FarRows]
+        self, file: FileHandle[VectorFile], field: FieldSchema, row_count: int, rows: Mapping[int, RemoteRows]
     ) -> None:
         self.__dict__.update(file=file, field=field, row_count=row_count, rows=rows)  # Column is frozen
 
     @property
-    def far(self) -> FarRows | None:
+    def far(self) -> RemoteRows | None:
         """The remote row reader, if the file is not resident and supports range reads."""
         return self.rows.get(self.field.field_id) if self.file.value is None else None
 
@@ -87,12 +87,12 @@ class FiledColumn(Column):
         return super().slice(start, stop) if start < stop else missing_column(self.field, 0)
 
 
-class FiledVectors(Vectors):
+class LazyVectors(Vectors):
     """A lazily fetched dense column, prepared for search. Norms are computed on first use and cached."""
 
-    column: FiledColumn
+    column: LazyVectorColumn
 
-    def __init__(self, column: FiledColumn) -> None:
+    def __init__(self, column: LazyVectorColumn) -> None:
         self.__dict__.update(column=column)  # Vectors is frozen
 
     def __len__(self) -> int:

@@ -24,14 +24,14 @@ from elanus.model.columns import Rows
 from elanus.model.segment import FileRef
 from elanus.objects.store import ObjectStore
 
-PIECE_BYTES: Final = 16 * KIB
+CHUNK_BYTES: Final = 16 * KIB
 """Chunk size. Nearest neighbours are rarely adjacent in a file, so larger chunks would waste reads."""
-KEPT_BYTES_MAX: Final = 32 * MIB
+CHUNK_CACHE_BYTES_MAX: Final = 32 * MIB
 ROWS_SHARE_MAX: Final = 1 / 16
 """Largest fraction of a file's rows to read by range. Beyond it, fetching the whole file is faster."""
 
 
-class VectorPiece:
+class VectorChunk:
     """A chunk of consecutive vectors in their stored type."""
 
     __slots__ = ("__weakref__", "values")
@@ -40,15 +40,15 @@ class VectorPiece:
         self.values = values
 
 
-class KeptPieces:
+class VectorChunkCache:
     """LRU cache of vector chunks, shared by all files."""
 
-    def __init__(self, bytes_max: int = KEPT_BYTES_MAX) -> None:
+    def __init__(self, bytes_max: int = CHUNK_CACHE_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self.nbytes = 0
-        self._pieces: OrderedDict[VectorPiece, None] = OrderedDict()
+        self._pieces: OrderedDict[VectorChunk, None] = OrderedDict()
 
-    def keep(self, pieces: Sequence[VectorPiece]) -> None:
+    def keep(self, pieces: Sequence[VectorChunk]) -> None:
         """Mark the chunks as recently used and evict down to the limit."""
         for piece in pieces:
             if piece in self._pieces:
@@ -61,31 +61,33 @@ class KeptPieces:
 
 
 class FarRowsError(ElanusError):
-    """Cache miss: the requested rows are not in memory. `file_cache.ShelvedFiles.read` handles it."""
+    """Cache miss: the requested rows are not in memory. `file_cache.CachedSegmentFiles.read` handles it."""
 
     code = 2
     action = Action.RETRY
 
-    def __init__(self, rows: FarRows, numbers: Sequence[int]) -> None:
+    def __init__(self, rows: RemoteRows, numbers: Sequence[int]) -> None:
         super().__init__(f"{len(numbers)} chunks of {rows.file.key} are not cached")
         self.rows = rows
         self.numbers = numbers
 
 
-class FarRows:
+class RemoteRows:
     """Range reader for one vector file, created from the resident file `data` and its dense column `values`."""
 
-    def __init__(self, objects: ObjectStore, kept: KeptPieces, file: FileRef, data: memoryview, values: Stored) -> None:
+    def __init__(
+        self, objects: ObjectStore, kept: VectorChunkCache, file: FileRef, data: memoryview, values: Stored
+    ) -> None:
         self.file = file
         self._objects = objects
         self._kept = kept
         self._dtype, self._shape = values.dtype, values.shape
         self._start = values.ctypes.data - np.frombuffer(data, np.uint8).ctypes.data
         self._row_bytes = int(values.dtype.itemsize * values.shape[1])
-        self._piece_rows = max(1, PIECE_BYTES // self._row_bytes)
+        self._piece_rows = max(1, CHUNK_BYTES // self._row_bytes)
         pieces = (values[start : start + self._piece_rows] for start in range(0, len(values), self._piece_rows))
         self._checksums = np.fromiter((crc32(piece.data) for piece in pieces), np.uint32)
-        self._pieces: WeakValueDictionary[int, VectorPiece] = WeakValueDictionary()
+        self._pieces: WeakValueDictionary[int, VectorChunk] = WeakValueDictionary()
 
     def are_few(self, rows: Rows) -> bool:
         """Return whether range reads of these rows are faster than fetching the file."""
@@ -106,7 +108,7 @@ class FarRows:
             out[at] = piece.values[rows[at] % self._piece_rows]
         return out
 
-    async def fetch(self, numbers: Sequence[int]) -> Sequence[VectorPiece]:
+    async def fetch(self, numbers: Sequence[int]) -> Sequence[VectorChunk]:
         """Fetch and return these chunks; the caller must hold them while it needs them.
 
         Raises CorruptedError on a checksum mismatch, and the object store's errors.
@@ -118,7 +120,7 @@ class FarRows:
         self._kept.keep(pieces)
         return pieces
 
-    async def _fetch(self, number: int) -> VectorPiece:
+    async def _fetch(self, number: int) -> VectorChunk:
         first = number * self._piece_rows
         count = min(self._piece_rows, self._shape[0] - first)
         start = self._start + first * self._row_bytes
@@ -126,4 +128,4 @@ class FarRows:
         if len(data) != count * self._row_bytes or crc32(data) != self._checksums[number]:
             raise CorruptedError(f"{self.file.key} is damaged at byte {start}")
         # A concurrent read may have fetched the chunk meanwhile and hold that instance.
-        return self._pieces.setdefault(number, VectorPiece(np.frombuffer(data, self._dtype).reshape(count, -1)))
+        return self._pieces.setdefault(number, VectorChunk(np.frombuffer(data, self._dtype).reshape(count, -1)))

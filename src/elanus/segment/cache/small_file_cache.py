@@ -16,17 +16,17 @@ T = TypeVar("T")
 
 SMALL_BYTES: Final = 64 * KIB
 """Files up to this size are decoded eagerly: one column costs as much as all of them."""
-KEPT_BYTES_MAX: Final = 16 * KIB
-KEPT_FILES_MAX: Final = 128
-"""Cached files per decoder; each is at most `KEPT_BYTES_MAX` long."""
+CACHED_FILE_BYTES_MAX: Final = 16 * KIB
+CACHED_FILES_MAX: Final = 128
+"""Cached files per decoder; each is at most `CACHED_FILE_BYTES_MAX` long."""
 
 
-def once_if_small(decode: Callable[[bytes | memoryview], T]) -> Callable[[bytes | memoryview], T]:
+def cache_small_files(decode: Callable[[bytes | memoryview], T]) -> Callable[[bytes | memoryview], T]:
     """Wrap `decode` so that its results for small files are cached. Exceptions are not cached."""
-    kept = lru_cache(maxsize=KEPT_FILES_MAX)(decode)
+    kept = lru_cache(maxsize=CACHED_FILES_MAX)(decode)
 
     def decoded(data: bytes | memoryview) -> T:
-        return kept(_as_bytes(data)) if len(data) <= KEPT_BYTES_MAX else decode(data)
+        return kept(_as_bytes(data)) if len(data) <= CACHED_FILE_BYTES_MAX else decode(data)
 
     return decoded
 

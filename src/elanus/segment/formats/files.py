@@ -22,13 +22,13 @@ import pyarrow.parquet as pq
 from elanus.base.errors import CorruptedError
 from elanus.model.columns import Batch, Column, from_arrow, to_arrow
 from elanus.model.schema import CollectionSchema
-from elanus.segment.cache.small_file_cache import SMALL_BYTES, once_if_small
+from elanus.segment.cache.small_file_cache import SMALL_BYTES, cache_small_files
 from elanus.segment.deletes import Timestamps
-from elanus.segment.formats.text_files import PackedTexts, piece_bounds
+from elanus.segment.formats.text_files import CompressedTexts, chunk_bounds
 from elanus.segment.stacked_vectors import StackedVectors
 
 FORMAT_VERSION: Final = "1"
-PACKED_VERSION: Final = "2"
+COMPRESSED_TEXT_VERSION: Final = "2"
 """Format version of text files. Version 1 was not compressed."""
 TIMESTAMP_COLUMN: Final = "$timestamp"
 DELETED_AT_COLUMN: Final = "$deleted_at"
@@ -80,10 +80,10 @@ def scalar_bytes(data: SegmentData, schema: CollectionSchema) -> int:
 def _encode_scalars(columns: Mapping[str, tuple[int, pa.Array]]) -> pa.Buffer:
     fields = [_scalar_field(name, array.type, field_id) for name, (field_id, array) in columns.items()]
     arrow_schema = pa.schema(fields, metadata={_VERSION_KEY: FORMAT_VERSION.encode()})
-    return _written(pa.Table.from_arrays([array for _, array in columns.values()], schema=arrow_schema))
+    return _write_parquet(pa.Table.from_arrays([array for _, array in columns.values()], schema=arrow_schema))
 
 
-def marked_anew(data: bytes | memoryview, deleted_at: Timestamps | None) -> pa.Buffer:
+def replace_deleted_at(data: bytes | memoryview, deleted_at: Timestamps | None) -> pa.Buffer:
     """Return a copy of a scalar file with its `$deleted_at` column replaced."""
     table = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data))).read(use_threads=False)
     if DELETED_AT_COLUMN in table.column_names:
@@ -91,14 +91,14 @@ def marked_anew(data: bytes | memoryview, deleted_at: Timestamps | None) -> pa.B
     if deleted_at is not None:
         marks = pa.array(deleted_at)
         table = table.append_column(_scalar_field(DELETED_AT_COLUMN, marks.type, _DELETED_AT_ID), marks)
-    return _written(table)
+    return _write_parquet(table)
 
 
 def _scalar_field(name: str, kind: pa.DataType, field_id: int) -> pa.Field:
     return pa.field(name, kind, metadata={_FIELD_ID_KEY: str(field_id).encode()})
 
 
-def _written(table: pa.Table) -> pa.Buffer:
+def _write_parquet(table: pa.Table) -> pa.Buffer:
     sink = pa.BufferOutputStream()
     pq.write_table(table, sink, compression="zstd", compression_level=1, write_statistics=True)
     return sink.getvalue()
@@ -121,8 +121,8 @@ class _Parts:
 
 def encode_texts(texts: pa.Array) -> Sequence[memoryview]:
     """Encode a file of out-of-line TEXT values."""
-    bounds = piece_bounds(texts).tolist()
-    metadata = {_VERSION_KEY: PACKED_VERSION.encode(), _BOUNDS_KEY: " ".join(map(str, bounds)).encode()}
+    bounds = chunk_bounds(texts).tolist()
+    metadata = {_VERSION_KEY: COMPRESSED_TEXT_VERSION.encode(), _BOUNDS_KEY: " ".join(map(str, bounds)).encode()}
     arrow_schema = pa.schema([pa.field("text", texts.type)], metadata=metadata)
     file = _Parts()
     options = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
@@ -137,19 +137,19 @@ def _encode_vectors(column: Column) -> Sequence[memoryview]:
     if isinstance(column, StackedVectors):
         # Arrow needs one array. Write an uninitialized placeholder, then substitute the real parts for it.
         blank = np.empty((len(column), *column.parts[0].shape[1:]), column.parts[0].dtype)
-        file = _encode_alone("vector", to_arrow(Column(blank)))
+        file = _encode_single_column("vector", to_arrow(Column(blank)))
         for place, part in enumerate(file):
             if pa.py_buffer(part).address == blank.ctypes.data:
                 return [*file[:place], *map(_bytes_of, column.parts), *file[place + 1 :]]
         column = Column(column.values)  # this Arrow version copies what it writes
-    return _encode_alone("vector", to_arrow(column))
+    return _encode_single_column("vector", to_arrow(column))
 
 
 def _bytes_of(array: npt.NDArray[Any]) -> memoryview:
     return np.ascontiguousarray(array).reshape(-1).view(np.uint8).data
 
 
-def _encode_alone(name: str, array: pa.Array) -> Sequence[memoryview]:
+def _encode_single_column(name: str, array: pa.Array) -> Sequence[memoryview]:
     arrow_schema = pa.schema([pa.field(name, array.type)], metadata={_VERSION_KEY: FORMAT_VERSION.encode()})
     file = _Parts()
     with pa.ipc.new_file(file, arrow_schema) as writer:
@@ -159,22 +159,22 @@ def _encode_alone(name: str, array: pa.Array) -> Sequence[memoryview]:
 
 def open_vectors(data: memoryview | bytes, name: str) -> Column:
     """Return the column of a vector file as a view of `data`."""
-    return from_arrow(_open_alone(data, name, "vector"))
+    return from_arrow(_open_single_column(data, name, "vector"))
 
 
-def open_texts(data: memoryview | bytes, name: str) -> pa.Array | PackedTexts:
+def open_texts(data: memoryview | bytes, name: str) -> pa.Array | CompressedTexts:
     """Return the values of a text file as a view of `data`."""
     try:
         with pa.ipc.open_file(pa.py_buffer(data)) as reader:
             metadata = reader.schema.metadata
     except pa.ArrowInvalid as error:
         raise CorruptedError(f"{name}: not a text file: {error}") from error
-    if _version_of(metadata) != PACKED_VERSION:
-        return _open_alone(data, name, "text")
-    return PackedTexts(data, np.array([*map(int, metadata[_BOUNDS_KEY].split())], np.int64))
+    if _version_of(metadata) != COMPRESSED_TEXT_VERSION:
+        return _open_single_column(data, name, "text")
+    return CompressedTexts(data, np.array([*map(int, metadata[_BOUNDS_KEY].split())], np.int64))
 
 
-def _open_alone(data: memoryview | bytes, name: str, kind: str) -> pa.Array:
+def _open_single_column(data: memoryview | bytes, name: str, kind: str) -> pa.Array:
     try:
         with pa.ipc.open_file(pa.py_buffer(data)) as reader:
             _check_version(reader.schema.metadata, name)
@@ -211,7 +211,7 @@ class _Scalars:
         return column
 
 
-@once_if_small
+@cache_small_files
 def _scalars_of(data: memoryview | bytes) -> _Scalars:
     """Open a scalar file. A small file is decoded in full, so that the shared result is never modified."""
     file = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data)))

@@ -15,7 +15,7 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
-class Opened(Protocol[T_co]):
+class FileHandle(Protocol[T_co]):
     """A handle to an opened file that may not be resident."""
 
     @property
@@ -37,7 +37,7 @@ class Opened(Protocol[T_co]):
         ...
 
 
-class HeldFile(Generic[T]):
+class ResidentFile(Generic[T]):
     """A handle to a file that is always resident."""
 
     __slots__ = ("value",)
@@ -53,7 +53,7 @@ class HeldFile(Generic[T]):
         """Do nothing: uses are counted only for evictable files."""
 
 
-class Unread:
+class UnopenedFile:
     """A placeholder for a file that the reader chose not to open."""
 
     may_leave = False

@@ -10,9 +10,9 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from elanus.base.chunked_numpy import copied
+from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.offload import run_or_offload
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -22,8 +22,8 @@ from elanus.model.types import DataType
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified, read_verified, write_file
 from elanus.objects.store import ObjectStore
-from elanus.segment.cache.file_cache import ShelvedFiles
-from elanus.segment.cache.remote_rows import FarRows
+from elanus.segment.cache.file_cache import CachedSegmentFiles
+from elanus.segment.cache.remote_rows import RemoteRows
 from elanus.segment.deletes import decode_deletes
 from elanus.segment.formats.files import (
     ScalarFile,
@@ -34,8 +34,8 @@ from elanus.segment.formats.files import (
     open_vectors,
     scalar_bytes,
 )
-from elanus.segment.formats.open_files import HeldFile, Unread, VectorFile
-from elanus.segment.formats.text_files import PlacedTexts, Texts, arranged, texts_of
+from elanus.segment.formats.open_files import ResidentFile, UnopenedFile, VectorFile
+from elanus.segment.formats.text_files import TextLocatorColumn, TextSource, plan_text_layout, texts_of
 from elanus.segment.min_max_stats import value_ranges, vector_regions
 from elanus.segment.sealed import SealedSegment
 from elanus.segment.virtual_columns import is_large_virtual
@@ -47,7 +47,7 @@ _DELETE_BYTE_US: Final = 0.02
 
 
 @dataclass(frozen=True, slots=True)
-class SegmentPlace:
+class SegmentDestination:
     """The identity of a new segment, the position through which deletes are applied, and the writer's token."""
 
     collection_id: int
@@ -59,12 +59,12 @@ class SegmentPlace:
 
 
 async def write_segment(
-    runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, place: SegmentPlace
+    runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, place: SegmentDestination
 ) -> SegmentEntry:
     """Encode the rows off the event loop, store the files, and return the segment's manifest entry."""
     folder = paths.segment_folder(place.collection_id, place.vchannel, place.segment_id, place.token)
     data, schema = _without_virtual(data, schema)
-    data, texts = await _with_texts_apart(runtime, objects, data, schema, folder)
+    data, texts = await _write_text_files(runtime, objects, data, schema, folder)
     files = await runtime.compute.run_background(encode_segment, data, schema)
     ranges, regions = await runtime.compute.run_background(
         lambda: (value_ranges(data.batch, schema), vector_regions(data.batch, schema))
@@ -110,18 +110,18 @@ def _without_virtual(data: SegmentData, schema: CollectionSchema) -> tuple[Segme
     return replace(data, batch=Batch(data.batch.row_count, columns)), msgspec.structs.replace(schema, fields=fields)
 
 
-async def _with_texts_apart(
+async def _write_text_files(
     runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, folder: str
 ) -> tuple[SegmentData, dict[int, tuple[TextFile, ...]]]:
     """Store TEXT values out of line. Return the rows with locators in their place, and the text files by field."""
     columns, texts = dict(data.batch.columns), dict[int, tuple[TextFile, ...]]()
     for field_id in (field.field_id for field in schema.fields if field.data_type is DataType.TEXT):
         column = columns[field_id]
-        arrangement = await runtime.compute.run_background(arranged, column)
+        arrangement = await runtime.compute.run_background(plan_text_layout, column)
         columns[field_id], texts[field_id] = arrangement.places, arrangement.files
         if len(arrangement.copied):
-            if isinstance(column, PlacedTexts):
-                column = await _with_read(runtime, objects, column, arrangement.read)
+            if isinstance(column, TextLocatorColumn):
+                column = await _open_text_sources(runtime, objects, column, arrangement.read)
             copies = await runtime.compute.run_background(texts_of, column, arrangement.copied)
             key = paths.texts(folder, field_id, len(arrangement.files))
             file = await write_file(runtime, objects, key, await runtime.compute.run_background(encode_texts, copies))
@@ -129,20 +129,22 @@ async def _with_texts_apart(
     return (replace(data, batch=Batch(data.batch.row_count, columns)), texts) if texts else (data, texts)
 
 
-async def _with_read(runtime: Runtime, objects: ObjectStore, column: PlacedTexts, wanted: Sequence[int]) -> PlacedTexts:
+async def _open_text_sources(
+    runtime: Runtime, objects: ObjectStore, column: TextLocatorColumn, wanted: Sequence[int]
+) -> TextLocatorColumn:
     """Return the column with the `wanted` source files opened, if they were skipped."""
     sources = list(column.sources)
     for number in wanted:
         file = sources[number].file
         if file is not None and sources[number].opened.value is None:
             sources[number] = await read_texts(runtime, objects, file)
-    return PlacedTexts(sources, Column(column.places, column.valid))
+    return TextLocatorColumn(sources, Column(column.places, column.valid))
 
 
-async def read_texts(runtime: Runtime, objects: ObjectStore, file: TextFile) -> Texts:
+async def read_texts(runtime: Runtime, objects: ObjectStore, file: TextFile) -> TextSource:
     """Verify and map a text file. Raises CorruptedError or ObjectNotFoundError."""
     data = await map_verified(runtime, objects, file.file)
-    return Texts(HeldFile(open_texts(data, file.file.key)), file)
+    return TextSource(ResidentFile(open_texts(data, file.file.key)), file)
 
 
 def _is_unfilled(data: SegmentData, field: FieldSchema) -> bool:
@@ -161,17 +163,19 @@ async def open_segment(
     """
     scalars = await map_verified(runtime, objects, entry.scalars)
     vectors = {
-        field_id: HeldFile(opened_vectors(file, await map_verified(runtime, objects, file)))
+        field_id: ResidentFile(open_vector_file(file, await map_verified(runtime, objects, file)))
         for field_id, file in entry.vectors.items()
     }
 
     texts = {
-        field_id: [await read_texts(runtime, objects, one) if reads_texts else Texts(Unread(), one) for one in files]
+        field_id: [
+            await read_texts(runtime, objects, one) if reads_texts else TextSource(UnopenedFile(), one) for one in files
+        ]
         for field_id, files in entry.texts.items()
     }
 
     def opened() -> SealedSegment:
-        return SealedSegment(entry, schema, HeldFile(ScalarFile(scalars, entry.scalars.key)), vectors, texts=texts)
+        return SealedSegment(entry, schema, ResidentFile(ScalarFile(scalars, entry.scalars.key)), vectors, texts=texts)
 
     return await runtime.compute.run_io(opened)
 
@@ -179,7 +183,7 @@ async def open_segment(
 async def load_segment(
     runtime: Runtime,
     objects: ObjectStore,
-    files: ShelvedFiles,
+    files: CachedSegmentFiles,
     entry: SegmentEntry,
     schema: CollectionSchema,
     in_memory: Container[int],
@@ -187,20 +191,22 @@ async def load_segment(
     """Return a segment whose data files are registered with `files` and fetched on demand.
 
     Vectors of the fields in `in_memory` are copied into process memory when they are fetched. Raises the same errors as
-    `ShelvedFiles.read`.
+    `CachedSegmentFiles.read`.
     """
-    run_io, far_rows = runtime.compute.run_io, dict[int, FarRows]()
+    run_io, far_rows = runtime.compute.run_io, dict[int, RemoteRows]()
 
     def opened_vectors_of(field_id: int, data: memoryview) -> VectorFile:
         file = entry.vectors[field_id]
-        opened = opened_vectors(file, data, is_copied=field_id in in_memory)
+        opened = open_vector_file(file, data, is_copied=field_id in in_memory)
         values = opened.column.values
         if files.file_cache.is_limited and isinstance(values, np.ndarray) and field_id not in far_rows:
-            far_rows[field_id] = FarRows(objects, files.file_cache.kept_pieces, file, memoryview(opened.data), values)
+            far_rows[field_id] = RemoteRows(
+                objects, files.file_cache.chunk_cache, file, memoryview(opened.data), values
+            )
         return opened
 
-    def shelved(one: TextFile) -> Texts:
-        return Texts(files.add(one.file, lambda data: run_io(open_texts, data, one.file.key)), one)
+    def shelved(one: TextFile) -> TextSource:
+        return TextSource(files.add(one.file, lambda data: run_io(open_texts, data, one.file.key)), one)
 
     scalars = files.add(entry.scalars, lambda data: run_io(ScalarFile, data, entry.scalars.key))
     texts = {field_id: tuple(map(shelved, own)) for field_id, own in entry.texts.items()}
@@ -211,9 +217,9 @@ async def load_segment(
     return await files.read(lambda: run_io(SealedSegment, entry, schema, scalars, vectors, far_rows, texts))
 
 
-def opened_vectors(file: FileRef, data: memoryview, *, is_copied: bool = False) -> VectorFile:
+def open_vector_file(file: FileRef, data: memoryview, *, is_copied: bool = False) -> VectorFile:
     """Open a vector file as a view of `data`, or of a copy in process memory if `is_copied`."""
-    data = copied(data) if is_copied else data
+    data = copy_to_heap(data) if is_copied else data
     return VectorFile(open_vectors(data, file.key), data)
 
 
@@ -222,7 +228,7 @@ async def fold_deletes(runtime: Runtime, objects: ObjectStore, segment: SealedSe
     for file in manifest.deletes:
         if file.through > segment.deletes_through:
             data = await read_verified(runtime, objects, file.file)
-            deletes = await run_weighed(
+            deletes = await run_or_offload(
                 runtime.compute, _DELETE_BYTE_US * len(data), decode_deletes, data, file.file.key
             )
             segment.apply_deletes(deletes, file.through)

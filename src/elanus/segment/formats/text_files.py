@@ -28,22 +28,22 @@ import pyarrow.compute as pc
 from elanus.base.limits import KIB, MIB
 from elanus.model.columns import Column, Rows
 from elanus.model.segment import TextFile
-from elanus.segment.formats.open_files import HeldFile, Opened
+from elanus.segment.formats.open_files import FileHandle, ResidentFile
 
-PIECE_BYTES: Final = 64 * KIB
+CHUNK_BYTES: Final = 64 * KIB
 """Target uncompressed size of a chunk. A chunk may be up to twice as large."""
 
 
-def piece_bounds(texts: pa.Array) -> Rows:
+def chunk_bounds(texts: pa.Array) -> Rows:
     """Return the chunk boundaries: chunk p holds the values [bounds[p], bounds[p + 1])."""
     lengths = np.asarray(pc.binary_length(texts)).astype(np.int64)
-    is_long = lengths > PIECE_BYTES
+    is_long = lengths > CHUNK_BYTES
     begins = np.ones(len(lengths) + 1, np.bool_)
-    begins[1:-1] = (np.diff(np.cumsum(lengths) // PIECE_BYTES) > 0) | is_long[1:] | is_long[:-1]
+    begins[1:-1] = (np.diff(np.cumsum(lengths) // CHUNK_BYTES) > 0) | is_long[1:] | is_long[:-1]
     return np.flatnonzero(begins)
 
 
-class PackedTexts:
+class CompressedTexts:
     """The values of a text file, decompressed on demand."""
 
     def __init__(self, data: memoryview | bytes, bounds: Rows) -> None:
@@ -78,36 +78,36 @@ class PackedTexts:
         return found.take(pa.array(back))
 
 
-HANDED_ON_BYTES_MIN: Final = 8 * MIB
+REUSED_FILE_BYTES_MIN: Final = 8 * MIB
 """Smaller files are merged instead of reused, so that a segment has few files."""
 _TEXT_BITS: Final = 32
 _TEXT_MASK: Final = (1 << _TEXT_BITS) - 1
 
 
 @dataclass(frozen=True, slots=True)
-class Texts:
+class TextSource:
     """A source of TEXT values: a text file, or an array that has not been written yet."""
 
-    opened: Opened[pa.Array | PackedTexts]
+    opened: FileHandle[pa.Array | CompressedTexts]
     file: TextFile | None = None
 
 
 @cache
-def _empty() -> Texts:
+def _empty() -> TextSource:
     """Return the source used for nulls. Created lazily because converting to Arrow may import pandas."""
-    return Texts(HeldFile(pa.array([""], pa.large_string())))
+    return TextSource(ResidentFile(pa.array([""], pa.large_string())))
 
 
-class PlacedTexts(Column):
+class TextLocatorColumn(Column):
     """A TEXT column of locators: an index into `sources` in the high bits, an offset in that source in the low bits.
 
     The locator of a null is undefined.
     """
 
-    sources: Sequence[Texts]
+    sources: Sequence[TextSource]
     places: Rows
 
-    def __init__(self, sources: Sequence[Texts], places: Column) -> None:
+    def __init__(self, sources: Sequence[TextSource], places: Column) -> None:
         self.__dict__.update(sources=sources, places=np.asarray(places.values))  # Column is frozen
         object.__setattr__(self, "valid", places.valid)
 
@@ -137,9 +137,11 @@ class PlacedTexts(Column):
         """Total size of all values in the source files."""
         return sum(0 if one.file is None else one.file.text_bytes for one in self.sources)
 
-    def placed(self, rows: Rows) -> PlacedTexts:
+    def placed(self, rows: Rows) -> TextLocatorColumn:
         """Select these rows, in the given order, without reading their values."""
-        return PlacedTexts(self.sources, Column(self.places[rows], None if self.valid is None else self.valid[rows]))
+        return TextLocatorColumn(
+            self.sources, Column(self.places[rows], None if self.valid is None else self.valid[rows])
+        )
 
     def take(self, rows: Rows) -> Column:
         """Read the values of these rows, in the given order."""
@@ -151,23 +153,23 @@ class PlacedTexts(Column):
         return self.placed(np.arange(start, min(stop, len(self))))
 
 
-def joined(columns: Sequence[Column]) -> PlacedTexts:
+def concatenate_texts(columns: Sequence[Column]) -> TextLocatorColumn:
     """Concatenate TEXT columns without reading their values."""
-    placed = [column if isinstance(column, PlacedTexts) else _in_memory(column) for column in columns]
+    placed = [column if isinstance(column, TextLocatorColumn) else _in_memory(column) for column in columns]
     firsts = np.cumsum([0, *(len(column.sources) for column in placed)])
     places = [column.places + (first << _TEXT_BITS) for column, first in zip(placed, firsts, strict=False)]
     valid = [np.ones(len(column), np.bool_) if column.valid is None else column.valid for column in placed]
     sources = [source for column in placed for source in column.sources]
     mask = None if all(column.valid is None for column in placed) else np.concatenate(valid)
-    return PlacedTexts(sources, Column(np.concatenate(places), mask))
+    return TextLocatorColumn(sources, Column(np.concatenate(places), mask))
 
 
-def _in_memory(column: Column) -> PlacedTexts:
-    return PlacedTexts((Texts(HeldFile(column.values)),), Column(np.arange(len(column)), column.valid))
+def _in_memory(column: Column) -> TextLocatorColumn:
+    return TextLocatorColumn((TextSource(ResidentFile(column.values)),), Column(np.arange(len(column)), column.valid))
 
 
 @dataclass(frozen=True, slots=True)
-class Arrangement:
+class TextLayout:
     """Layout of a new segment's TEXT column.
 
     `files` are reused. The values of the rows in `copied` go to one new file, numbered after them. `read` lists the
@@ -180,17 +182,17 @@ class Arrangement:
     read: tuple[int, ...] = ()
 
 
-def arranged(column: Column) -> Arrangement:
+def plan_text_layout(column: Column) -> TextLayout:
     """Decide which text files to reuse and which values to copy."""
     present = np.ones(len(column), np.bool_) if column.valid is None else column.valid
     places, is_copied = np.zeros(len(column), np.int64), present.copy()
     files, read = list[TextFile](), list[int]()
-    if isinstance(column, PlacedTexts):
+    if isinstance(column, TextLocatorColumn):
         owners = column.places >> _TEXT_BITS
         for number, source in enumerate(column.sources):
             own, file = present & (owners == number), source.file
             count = np.count_nonzero(own)
-            if file is not None and count == file.text_count and file.file.size_bytes >= HANDED_ON_BYTES_MIN:
+            if file is not None and count == file.text_count and file.file.size_bytes >= REUSED_FILE_BYTES_MIN:
                 places[own] = (column.places[own] & _TEXT_MASK) | (len(files) << _TEXT_BITS)
                 is_copied &= ~own
                 files.append(file)
@@ -198,7 +200,7 @@ def arranged(column: Column) -> Arrangement:
                 read.append(number)
     copied = np.flatnonzero(is_copied)
     places[copied] = np.arange(len(copied)) | (len(files) << _TEXT_BITS)
-    return Arrangement(tuple(files), Column(places, column.valid), copied, tuple(read))
+    return TextLayout(tuple(files), Column(places, column.valid), copied, tuple(read))
 
 
 def texts_of(column: Column, rows: Rows) -> pa.Array:

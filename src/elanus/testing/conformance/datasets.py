@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.index.columns.binary import BinaryVectors
-from elanus.index.columns.sparse import SparseVectors, packed_queries, query_terms
+from elanus.index.columns.sparse import SparseVectors, pack_sparse_queries, query_terms
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, Bools, Floats, Rows
 from elanus.index.vectors import Vectors, as_float32
@@ -30,7 +30,7 @@ DENSE_TYPES: Final = (
 
 
 @dataclass(frozen=True)
-class Truth:
+class GroundTruth:
     """Ground truth: all scores (q, n), and each query's full ranking, best first with ties by row."""
 
     scores: np.ndarray
@@ -38,14 +38,14 @@ class Truth:
     ranking: Rows
 
     @classmethod
-    def of(cls, scores: np.ndarray, metric: Metric) -> Truth:
+    def of(cls, scores: np.ndarray, metric: Metric) -> GroundTruth:
         """Derive the ranking from the scores."""
         scores.flags.writeable = False
         return cls(scores, metric, np.argsort(-scores if metric.larger_is_better else scores, axis=1, kind="stable"))
 
-    def first(self, count: int) -> Truth:
+    def first(self, count: int) -> GroundTruth:
         """Return the ground truth of the first `count` queries."""
-        return Truth(self.scores[:count], self.metric, self.ranking[:count])
+        return GroundTruth(self.scores[:count], self.metric, self.ranking[:count])
 
     def best(self, k: int, keeps: Bools) -> Rows:
         """Return each query's k best rows under its mask `keeps` (q, n), padded with -1."""
@@ -65,7 +65,7 @@ class Data:
 
     stored: np.ndarray
     queries: np.ndarray
-    _truths: dict[Metric, Truth] = field(init=False, repr=False, compare=False, default_factory=dict)
+    _truths: dict[Metric, GroundTruth] = field(init=False, repr=False, compare=False, default_factory=dict)
 
     @property
     def is_binary(self) -> bool:
@@ -103,10 +103,10 @@ class Data:
         """Return all scores (q, n)."""
         return self.truth(metric).scores
 
-    def truth(self, metric: Metric) -> Truth:
+    def truth(self, metric: Metric) -> GroundTruth:
         """Return the scores and their ranking, cached."""
         if metric not in self._truths:
-            self._truths[metric] = Truth.of(self._scored(metric), metric)
+            self._truths[metric] = GroundTruth.of(self._scored(metric), metric)
         return self._truths[metric]
 
     def _scored(self, metric: Metric) -> np.ndarray:
@@ -138,7 +138,7 @@ class SparseData(Data):
         return len(self.stored), int(np.flatnonzero(self.stored.any(axis=0))[-1]) + 1
 
     def query_of(self, row: int) -> np.ndarray:
-        return packed_queries([entries_of(self.stored[row])])
+        return pack_sparse_queries([entries_of(self.stored[row])])
 
     def first(self, count: int) -> Data:
         return SparseData(self.stored[:count].copy(), self.queries)
@@ -165,7 +165,7 @@ def _sparse_data(rows: int) -> SparseData:
     dense = np.where(has, random.gamma(2.0, 1.0, has.shape), 0).astype(np.float32)
     dense[:, 0] += np.float32(0.01)
     dense[rows // 3 : rows // 3 + 20] = dense[rows // 3]
-    return SparseData(dense[:rows], packed_queries([entries_of(row) for row in dense[rows:]]))
+    return SparseData(dense[:rows], pack_sparse_queries([entries_of(row) for row in dense[rows:]]))
 
 
 @cache

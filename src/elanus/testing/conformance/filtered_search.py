@@ -16,7 +16,7 @@ from elanus.index.contract import BestRows, Bools, CompleteIndex, RowMask, Rows,
 from elanus.index.planner import NEARLY_ALL, VectorSearch, search_planned
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
-from elanus.testing.conformance.datasets import Data, Truth, assert_well_formed, recalls_by_score
+from elanus.testing.conformance.datasets import Data, GroundTruth, assert_well_formed, recalls_by_score
 
 K: Final = 10
 RECALL_MIN: Final = 0.95
@@ -96,7 +96,7 @@ def check_correlated(subject: Subject) -> None:
         assert np.mean(recalls) >= RECALL_MIN, f"recall {np.mean(recalls):.3f} over all shares, {kind}"
 
 
-def _check_promise(found: BestRows, keeps: Bools, truth: Truth) -> np.ndarray:
+def _check_promise(found: BestRows, keeps: Bools, truth: GroundTruth) -> np.ndarray:
     """Check that each query has min(k, passing) passing rows with correct scores. Return each query's recall."""
     assert_well_formed(found, truth.scores, K, truth.metric)
     present = found.rows >= 0

@@ -20,7 +20,7 @@ import numpy as np
 from elanus.base.errors import CorruptedError
 from elanus.base.runtime.posix_files import PosixFiles
 from elanus.index import registry
-from elanus.index.columns.custom_metric import as_compared
+from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.columns.minhash import BANDS, BITS
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, ResolvedIndex, RowMask, VectorIndex
@@ -87,7 +87,7 @@ class IndexCase:
     @property
     def column(self) -> Vectors | ScoredVectors:
         """The vectors in the form that a search with this metric takes."""
-        return as_compared(self.data.column, self.metric, self.strong)
+        return column_for_metric(self.data.column, self.metric, self.strong)
 
 
 _GRAPH: Final = {"M": "16", "efConstruction": "100"}
@@ -100,7 +100,7 @@ _ALL: Final = {"nprobe": 32}
 _MUCH: Final = {"ef": 400, "refine_k": 20.0}
 
 
-class _Way(NamedTuple):
+class _IndexRecipe(NamedTuple):
     """An index type's build and search parameters, for every vector type and metric."""
 
     index_type: str
@@ -110,21 +110,21 @@ class _Way(NamedTuple):
     recall_min: float = RECALL_MIN
 
 
-_WAYS: Final = (
-    _Way("HNSW", _GRAPH, {"ef": K}, {"ef": 400}),
-    _Way("HNSW_SQ", _GRAPH | _REFINED | {"sq_type": "SQ4U"}, {"ef": K}, _MUCH),
-    _Way("HNSW_PQ", _GRAPH | _REFINED | _PARTS, {"ef": K}, _MUCH),
-    _Way("HNSW_PRQ", _GRAPH | _REFINED | {"m": "6", "nbits": "5", "nrq": "2"}, {"ef": K}, _MUCH),
-    _Way("IVF_FLAT", _LISTS, _FEW, _ALL),
-    _Way("IVF_SQ8", _LISTS, _FEW, _ALL),
-    _Way("IVF_PQ", _LISTS | _PARTS, _FEW, _ALL, recall_min=0.6),
-    _Way("IVF_RABITQ", _LISTS | _REFINED, _FEW, _ALL | {"refine_k": 20.0}),
-    _Way("SCANN", _LISTS, _FEW, _ALL | {"reorder_k": 200}),
-    _Way("DISKANN", _DISK, {"search_list": K}, {"search_list": 300}),
-    _Way("BIN_IVF_FLAT", _LISTS, _FEW, _ALL),
-    _Way("MINHASH_LSH", {}, {BITS.name: 8, BANDS.name: 4}, {BITS.name: 8, BANDS.name: 0}),
-    _Way("SPARSE_INVERTED_INDEX", {}, {"drop_ratio_search": 0.6}, {}),
-    _Way("SPARSE_WAND", {}, {"drop_ratio_search": 0.6}, {}),
+_RECIPES: Final = (
+    _IndexRecipe("HNSW", _GRAPH, {"ef": K}, {"ef": 400}),
+    _IndexRecipe("HNSW_SQ", _GRAPH | _REFINED | {"sq_type": "SQ4U"}, {"ef": K}, _MUCH),
+    _IndexRecipe("HNSW_PQ", _GRAPH | _REFINED | _PARTS, {"ef": K}, _MUCH),
+    _IndexRecipe("HNSW_PRQ", _GRAPH | _REFINED | {"m": "6", "nbits": "5", "nrq": "2"}, {"ef": K}, _MUCH),
+    _IndexRecipe("IVF_FLAT", _LISTS, _FEW, _ALL),
+    _IndexRecipe("IVF_SQ8", _LISTS, _FEW, _ALL),
+    _IndexRecipe("IVF_PQ", _LISTS | _PARTS, _FEW, _ALL, recall_min=0.6),
+    _IndexRecipe("IVF_RABITQ", _LISTS | _REFINED, _FEW, _ALL | {"refine_k": 20.0}),
+    _IndexRecipe("SCANN", _LISTS, _FEW, _ALL | {"reorder_k": 200}),
+    _IndexRecipe("DISKANN", _DISK, {"search_list": K}, {"search_list": 300}),
+    _IndexRecipe("BIN_IVF_FLAT", _LISTS, _FEW, _ALL),
+    _IndexRecipe("MINHASH_LSH", {}, {BITS.name: 8, BANDS.name: 4}, {BITS.name: 8, BANDS.name: 0}),
+    _IndexRecipe("SPARSE_INVERTED_INDEX", {}, {"drop_ratio_search": 0.6}, {}),
+    _IndexRecipe("SPARSE_WAND", {}, {"drop_ratio_search": 0.6}, {}),
 )
 
 
@@ -133,7 +133,7 @@ def index_cases() -> Iterator[IndexCase]:
 
     Vector arrays are omitted because their rows are not single vectors, and BM25 because its scores depend on all rows.
     """
-    for way in _WAYS:
+    for way in _RECIPES:
         kind = registry.find_index_type(way.index_type)
         for data_type in sorted(kind.data_types - {DataType.ARRAY_OF_VECTOR}):
             for metric in sorted(registry.metrics_of(kind, data_type) - {Metric.BM25}):

@@ -10,7 +10,7 @@ from typing import Final
 
 import numpy as np
 
-from elanus.index.columns.custom_metric import BLOCK_FLOATS, ComparedVectors, as_compared
+from elanus.index.columns.custom_metric import BLOCK_FLOATS, CustomMetricVectors, column_for_metric
 from elanus.index.contract import Floats, RowMask
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.vectors import Vectors, as_float32
@@ -60,8 +60,8 @@ def check_search(name: str, reference: Reference, data_type: DataType) -> None:
     """Check planned searches: the best rows in order, with every mask, with a radius, and with k above the
     row count."""
     metric, data = Metric(name), data_of(data_type)
-    column = as_compared(Vectors(data.stored), metric, {})
-    assert isinstance(column, ComparedVectors)
+    column = column_for_metric(Vectors(data.stored), metric, {})
+    assert isinstance(column, CustomMetricVectors)
     queries = data.queries[:QUERIES]
     scores = _reference_scores(as_float32(data.stored), queries, reference)
     random = np.random.default_rng(5)

@@ -12,7 +12,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from elanus.functions.providers.local import BATCH, EMBEDDINGS, RERANKERS, Task, Told
+from elanus.functions.providers.local import BATCH, EMBEDDINGS, RERANKERS, ArrayReply, Task
 from elanus.functions.providers.worker import ModelWorker
 
 TEXTS: Final = (
@@ -56,7 +56,7 @@ def check_reranker(name: str) -> None:
 
 def _answer(worker: ModelWorker, task: Task) -> npt.NDArray[Any]:
     """Run a task through the same encoding that a server uses."""
-    told = msgspec.msgpack.decode(worker.answer(msgspec.msgpack.encode(task)), type=Told)
+    told = msgspec.msgpack.decode(worker.answer(msgspec.msgpack.encode(task)), type=ArrayReply)
     values = np.frombuffer(told.data, told.dtype).reshape(told.shape)
     assert np.isfinite(values).all(), "a number is missing, or none"
     return values

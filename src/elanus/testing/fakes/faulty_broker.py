@@ -20,7 +20,7 @@ from elanus.base.errors import OutcomeUnknownError, StorageError
 from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.wal.log import TruncatedError
-from elanus.wal.mq.client import Beginning, Offset
+from elanus.wal.mq.client import FirstMessage, Offset
 
 MESSAGES_READ_MAX: Final = 16
 SENT_AGAIN_MAX: Final = 6
@@ -66,7 +66,7 @@ def _unheard(_: str) -> None:
 
 
 @dataclass
-class Trouble:
+class FaultRates:
     """One process's fault rates, as fractions of its messages. They may change at any time."""
 
     copies: float = 0.0
@@ -83,7 +83,9 @@ class Trouble:
 class HostileBroker:
     """One process's view of the broker. Implements `wal.mq.client.Broker`."""
 
-    def __init__(self, runtime: Runtime, shared: StoredTopics, trouble: Trouble, message_bytes_max: int = KIB) -> None:
+    def __init__(
+        self, runtime: Runtime, shared: StoredTopics, trouble: FaultRates, message_bytes_max: int = KIB
+    ) -> None:
         self._runtime = runtime
         self._shared = shared
         self._trouble = trouble
@@ -103,7 +105,7 @@ class HostileTopic:
     """One process's view of a topic. Implements `wal.mq.client.Topic`."""
 
     def __init__(
-        self, runtime: Runtime, name: str, stored: StoredTopic, trouble: Trouble, message_bytes_max: int = KIB
+        self, runtime: Runtime, name: str, stored: StoredTopic, trouble: FaultRates, message_bytes_max: int = KIB
     ) -> None:
         self.name = name
         self.message_bytes_max = message_bytes_max
@@ -123,9 +125,9 @@ class HostileTopic:
             self._runtime.tasks.spawn(self._send_all(), name=f"send to {self.name}")
         return answer
 
-    async def beginning(self) -> Beginning:
+    async def beginning(self) -> FirstMessage:
         await self._travel()
-        return Beginning(self._stored.beginning, cut=self._stored.deleted is not None)
+        return FirstMessage(self._stored.beginning, cut=self._stored.deleted is not None)
 
     def read(self, start: Offset) -> HostileReader:
         return HostileReader(self._runtime, self.name, self._stored, self._trouble, start)
@@ -213,7 +215,7 @@ class HostileTopic:
 class HostileReader:
     """Implements `wal.mq.client.TopicReader`."""
 
-    def __init__(self, runtime: Runtime, name: str, stored: StoredTopic, trouble: Trouble, start: Offset) -> None:
+    def __init__(self, runtime: Runtime, name: str, stored: StoredTopic, trouble: FaultRates, start: Offset) -> None:
         self._runtime = runtime
         self._name = name
         self._stored = stored

@@ -31,7 +31,7 @@ from elanus.meta.local import LocalMetaStore
 from elanus.meta.state import State
 from elanus.meta.store import Compare, Item, MetaStore, Operation, Snapshot, TransactionResult, WatchBatch
 from elanus.model.channel import pchannel_of
-from elanus.model.reads import Found, ShardRead
+from elanus.model.reads import QueryResult, ShardRead
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.contracts import Frontend, ShardStatus
 from elanus.nodes.streaming.node import StreamingNode
@@ -307,12 +307,12 @@ class ClusterWorld:
         await self.clock.sleep(seconds)
 
     @property
-    def process(self) -> Whole:
+    def process(self) -> ClusterAsProcess:
         """The cluster presented as a single process, for `testing.invariants`."""
-        return Whole(self)
+        return ClusterAsProcess(self)
 
 
-class Whole:
+class ClusterAsProcess:
     """Presents the roles of all processes as one, routing reads to the shards' owners."""
 
     def __init__(self, world: ClusterWorld) -> None:
@@ -332,7 +332,7 @@ class Whole:
         name = self._world.owner(pchannel_of(vchannel))
         return cast("StreamingNode", self._world.members[name].process.streaming)
 
-    async def query(self, read: ShardRead) -> Found:
+    async def query(self, read: ShardRead) -> QueryResult:
         """Query the shard's owner."""
         return await self._owner(read.vchannel).query(read)
 

@@ -43,7 +43,7 @@ from elanus.model.resource_groups import (
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType, LoadStatus
 from elanus.nodes.protocols.contracts import Frontend
-from elanus.testing.client import FIELDS, Client, Place, row
+from elanus.testing.client import FIELDS, Client, ClientEnvironment, row
 
 Catalog: TypeAlias = dict[str, Any]
 Call: TypeAlias = Coroutine[Any, Any, Any]
@@ -77,10 +77,10 @@ async def read_definitions(proxy: Frontend) -> Catalog:
     return found
 
 
-class Definer:
+class DdlWorkload:
     """Issues random DDL and compares the catalog with the acknowledged calls."""
 
-    def __init__(self, place: Place, chance: random.Random) -> None:
+    def __init__(self, place: ClientEnvironment, chance: random.Random) -> None:
         self.known: Catalog = {}
         self._place = place
         self._chance = chance
@@ -306,36 +306,36 @@ class Definer:
         return None if name is None else (self._proxy.flush(FlushRequest(collections=(name,))), {})
 
 
-STEPS: Final[tuple[Callable[[Definer], Step | None], ...]] = (
-    Definer.create,
-    Definer.create,
-    Definer.drop,
-    Definer.rename,
-    Definer.alter,
-    Definer.add_field,
-    Definer.create_partition,
-    Definer.drop_partition,
-    Definer.truncate,
-    Definer.create_index,
-    Definer.drop_index,
-    Definer.load,
-    Definer.load,
-    Definer.release,
-    Definer.create_alias,
-    Definer.alter_alias,
-    Definer.drop_alias,
-    Definer.create_database,
-    Definer.alter_database,
-    Definer.drop_database,
-    Definer.create_group,
-    Definer.alter_group,
-    Definer.drop_group,
-    Definer.create_role,
-    Definer.drop_role,
-    Definer.write,
-    Definer.write,
-    Definer.flush,
-    Definer.flush,
+STEPS: Final[tuple[Callable[[DdlWorkload], Step | None], ...]] = (
+    DdlWorkload.create,
+    DdlWorkload.create,
+    DdlWorkload.drop,
+    DdlWorkload.rename,
+    DdlWorkload.alter,
+    DdlWorkload.add_field,
+    DdlWorkload.create_partition,
+    DdlWorkload.drop_partition,
+    DdlWorkload.truncate,
+    DdlWorkload.create_index,
+    DdlWorkload.drop_index,
+    DdlWorkload.load,
+    DdlWorkload.load,
+    DdlWorkload.release,
+    DdlWorkload.create_alias,
+    DdlWorkload.alter_alias,
+    DdlWorkload.drop_alias,
+    DdlWorkload.create_database,
+    DdlWorkload.alter_database,
+    DdlWorkload.drop_database,
+    DdlWorkload.create_group,
+    DdlWorkload.alter_group,
+    DdlWorkload.drop_group,
+    DdlWorkload.create_role,
+    DdlWorkload.drop_role,
+    DdlWorkload.write,
+    DdlWorkload.write,
+    DdlWorkload.flush,
+    DdlWorkload.flush,
 )
 
 

@@ -21,7 +21,7 @@ from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectStore
-from elanus.search.execute import Execution
+from elanus.search.execute import SegmentExecutor
 from elanus.wal.local.log import FileLog
 from elanus.wal.log import Log
 
@@ -79,7 +79,7 @@ class Parts:
         """Create the streaming node."""
         return StreamingNode(*arguments)
 
-    def query(self, runtime: Runtime, objects: ObjectStore, execution: Execution) -> QueryNode:
+    def query(self, runtime: Runtime, objects: ObjectStore, execution: SegmentExecutor) -> QueryNode:
         """Create a query node."""
         return QueryNode(runtime, objects, execution)
 

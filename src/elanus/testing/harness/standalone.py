@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, Protocol, TypeVar, cast
 
-from elanus.app.server.roles import Border, MakeRoles, ProcessContext, Roles, no_border
+from elanus.app.server.roles import MakeRoles, ProcessContext, RoleBoundary, Roles, no_boundary
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import RealRuntime, real_runtime
@@ -31,7 +31,7 @@ from elanus.meta.sqlite import open_sqlite
 from elanus.meta.state import State
 from elanus.meta.store import NO_LEASE, MetaStore
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
-from elanus.nodes.coordinator.election import SoleLead
+from elanus.nodes.coordinator.election import SoleLeadership
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.codec import through_codec
@@ -41,7 +41,7 @@ from elanus.nodes.query.node import QueryNode
 from elanus.nodes.read_workers.primary import ReadWorkers
 from elanus.nodes.read_workers.protocol import Origin
 from elanus.nodes.streaming.node import StreamingNode
-from elanus.nodes.streaming.read_worker import OriginStreamingNode
+from elanus.nodes.streaming.read_worker import PrimaryStreamingNode
 from elanus.objects.store import ObjectStore
 from elanus.testing.fakes.disk import ForgettingDisk, PowerCut
 from elanus.testing.fakes.virtual_time import InlineCompute, SeededRandom, VirtualClock, VirtualLoop
@@ -49,7 +49,7 @@ from elanus.testing.harness.options import Options as Options
 from elanus.testing.harness.options import Parts as Parts
 from elanus.testing.history import LogHistory, ObjectHistory, RecordingLog, RecordingObjects
 from elanus.wal.log import Log
-from elanus.wal.worker_feed import FedLog
+from elanus.wal.worker_feed import FeedingLog
 
 T = TypeVar("T")
 
@@ -162,7 +162,7 @@ class World:
     origin: str = ""
     _process: Process | None = None
     _starting: Runtime | None = None
-    _lead: SoleLead | None = None
+    _lead: SoleLeadership | None = None
 
     @property
     def process(self) -> Process:
@@ -194,8 +194,8 @@ class World:
         given = roles.context
         objects, log = RecordingObjects(given.objects, self.object_history), RecordingLog(given.log, self.log_history)
         roles.context = replace(given, objects=objects, log=log)
-        border: Border = through_codec if self.options.codec else no_border
-        mirrors = None if self.transport is None else self._mirrors(self.transport, roles)
+        border: RoleBoundary = through_codec if self.options.codec else no_boundary
+        mirrors = None if self.transport is None else self._read_workers(self.transport, roles)
         made = roles.together(NODE_ID, self.options.query_nodes, border if mirrors is None else mirrors.border)
         proxy = border(made.proxy, Frontend)
         self._process = Process(
@@ -208,11 +208,11 @@ class World:
             self.origin = await self.transport.serve(cast("dict[type, object]", offered))
 
     @staticmethod
-    def _mirrors(transport: Transport, roles: Roles) -> ReadWorkers:
+    def _read_workers(transport: Transport, roles: Roles) -> ReadWorkers:
         given = roles.context
-        log = FedLog(given.log)
+        log = FeedingLog(given.log)
         roles.context = replace(given, log=log)
-        roles.streaming_kind = OriginStreamingNode
+        roles.streaming_kind = PrimaryStreamingNode
         return ReadWorkers(
             given.runtime, given.events, Manifests(given.runtime, given.meta, given.objects), log, transport
         )

@@ -17,7 +17,7 @@ from functools import partial
 from itertools import count, islice
 from typing import Final
 
-from elanus.testing.sim.forked import apart, settle
+from elanus.testing.sim.forked import run_forked, settle
 from elanus.testing.sim.plan import SHAPES, plan_of
 from elanus.testing.sim.report import Tally
 from elanus.testing.sim.run import Outcome, play
@@ -37,7 +37,7 @@ def _say(lines: Iterable[str]) -> None:
     sys.stdout.flush()
 
 
-def start_anew() -> None:
+def reexec_deterministic() -> None:
     """Re-execute this command in the fixed environment, unless it is already set."""
     if any(os.environ.get(name) != value for name, value in FIXED.items()):
         command = [sys.executable, "-m", "elanus.testing.sim", *sys.argv[1:]]
@@ -98,7 +98,7 @@ def batch(seeds: Iterable[int], counted_max: int, shape: str, cpu_s: float, repo
     left = iter(seeds)
     while tally.counted < counted_max and tally.cpu_s < cpu_s:
         some = tuple(islice(left, min(_SEEDS_APART, counted_max - tally.counted)))
-        given, used_s = apart(partial(_tally_of, some, shape))
+        given, used_s = run_forked(partial(_tally_of, some, shape))
         one: Tally = pickle.loads(given)
         tally.merge(one, used_s)
         _say(f"seed {failed}: {why}" for failed, why in one.failures)
@@ -148,5 +148,5 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # The reader of a timeline may exit early.
-    start_anew()
+    reexec_deterministic()
     sys.exit(main())

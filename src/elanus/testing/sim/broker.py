@@ -6,7 +6,7 @@ from typing import Final
 
 from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
+from elanus.testing.fakes.faulty_broker import FaultRates, HostileBroker, StoredTopics
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.trace import Trace
 from elanus.wal.mq.log import BrokerLog
@@ -22,15 +22,15 @@ class SimBroker:
     def __init__(self, trace: Trace) -> None:
         self._trace = trace
         self._topics: StoredTopics = {}
-        self._troubles: dict[str, Trouble] = {}
+        self._troubles: dict[str, FaultRates] = {}
 
-    def trouble(self, host: Host) -> Trouble:
+    def trouble(self, host: Host) -> FaultRates:
         """Return the host's mutable fault rates."""
 
         def struck(what: str) -> None:
             self._trace.strike(f"broker_{what}", host.role, host.name)
 
-        return self._troubles.setdefault(host.name, Trouble(delay_s=DELAY_S, struck=struck))
+        return self._troubles.setdefault(host.name, FaultRates(delay_s=DELAY_S, struck=struck))
 
     def log(self, host: Host, runtime: Runtime) -> BrokerLog:
         """Create the log for the host's process."""

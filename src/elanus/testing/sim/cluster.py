@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from elanus.access.authorize import Rights
+from elanus.access.authorize import Authorizer
 from elanus.app.config.settings import (
     AccessSettings,
     ClusterSettings,
@@ -29,7 +29,7 @@ from elanus.base.telemetry.events import Event, Events, Level
 from elanus.meta.records import ELECTION, PCHANNELS, Pchannel, decode, node_key, owner_key
 from elanus.meta.store import WatchBatch
 from elanus.model.channel import Position, pchannel_name, pchannel_of
-from elanus.model.reads import Found, ShardRead
+from elanus.model.reads import QueryResult, ShardRead
 from elanus.nodes.protocols.contracts import Frontend, ShardStatus
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.testing.harness.standalone import World
@@ -41,7 +41,7 @@ from elanus.testing.sim.etcd import MetaServer
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.meta import MetaClient
 from elanus.testing.sim.network import Network, SimTransport
-from elanus.testing.sim.online_checks import Onlooker
+from elanus.testing.sim.online_checks import OnlineChecker
 from elanus.testing.sim.plan import CLUSTER_MACHINES, Plan
 from elanus.testing.sim.trace import Trace
 from elanus.wal.log import Log
@@ -74,7 +74,7 @@ class Cluster:
         self.exits = 0
         self.moves = 0
         self._owners: dict[str, int] = {}
-        onlooker = Onlooker(self.meta_server.state.items, self.bucket, self.broken.append)
+        onlooker = OnlineChecker(self.meta_server.state.items, self.bucket, self.broken.append)
         self.meta_server.seen += [self._count_moves, onlooker.changed]
         self.bucket.seen_deletes.append(onlooker.deleted)
         self._make = make
@@ -179,7 +179,7 @@ class Cluster:
         """Return the addresses of the proxies."""
         return [name for name, host in self.hosts.items() if host.role == "proxy"]
 
-    def rights(self) -> dict[str, Rights]:
+    def rights(self) -> dict[str, Authorizer]:
         """Return the privileges that each live proxy would enforce now, even if it is partitioned or paused."""
         found = {}
         for name, process in self.processes.items():
@@ -256,7 +256,7 @@ class Inspector:
         """A stand-in for the streaming node that routes reads to the shards' owners."""
         return self
 
-    async def query(self, read: ShardRead) -> Found:
+    async def query(self, read: ShardRead) -> QueryResult:
         """Query the shard's owner."""
         return await self._cluster.owner(pchannel_of(read.vchannel))[0].query(read)
 

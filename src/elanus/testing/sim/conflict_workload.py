@@ -24,7 +24,7 @@ WEIGHTS: Final = {"raise": 60, "upsert": 6, "delete": 4, "query": 30}
 FIELDS: Final = ("value", "other")
 
 
-class Rival(Worker):
+class ConflictWorker(Worker):
     """One contending client."""
 
     def __init__(self, site: Site, load: Load, record: Record, chance: random.Random, versions: Iterator[int]) -> None:

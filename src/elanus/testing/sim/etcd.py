@@ -61,7 +61,7 @@ _CHANGES_MAX: Final = 64
 Metadata = Sequence[tuple[str, str]]
 
 
-class Alone(NamedTuple):
+class IsolatedMember(NamedTuple):
     """The stale state of a partitioned member, and the probability that a call reaches it."""
 
     items: Mapping[str, Item]
@@ -69,7 +69,7 @@ class Alone(NamedTuple):
     likely: float
 
 
-def refusal(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
+def etcd_error(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
     """Build an etcd error as gRPC raises it."""
     return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), f"etcdserver: {details}")
 
@@ -120,7 +120,7 @@ class MetaFaults:
         """The store is unreachable."""
         self.full = 0.0
         """The transaction fails for lack of space, though it may have been applied."""
-        self.alone: Alone | None = None
+        self.alone: IsolatedMember | None = None
         """A partitioned member that receives some of the calls."""
 
 
@@ -180,9 +180,9 @@ class MetaServer:
             tell(change, by)
         self._wake(keys)
 
-    def alone(self, likely: float) -> Alone:
+    def alone(self, likely: float) -> IsolatedMember:
         """Return a member that is partitioned as of now."""
-        return Alone(dict(self.state.items), self.state.revision, likely)
+        return IsolatedMember(dict(self.state.items), self.state.revision, likely)
 
     def encoded(self, item: Item) -> bytes:
         """Return an item in wire format; cached because most are sent many times."""
@@ -272,7 +272,7 @@ class EtcdChannel:
             return chunk(2, self._token().encode())
         if not self.knows(metadata):
             self.strike("meta_restart")
-            raise refusal(grpc.StatusCode.UNAUTHENTICATED, "invalid auth token")
+            raise etcd_error(grpc.StatusCode.UNAUTHENTICATED, "invalid auth token")
         message = fields(request)
         if path == wire.TXN:
             return await self._transact(message, timeout)
@@ -313,9 +313,9 @@ class EtcdChannel:
         fault = self.server.silence(self._faults)
         if fault:
             self.strike(fault)
-            raise refusal(grpc.StatusCode.UNAVAILABLE, "connection refused")
+            raise etcd_error(grpc.StatusCode.UNAVAILABLE, "connection refused")
 
-    def _alone(self) -> Alone | None:
+    def _alone(self) -> IsolatedMember | None:
         """Return the partitioned member if this call is routed to it."""
         alone = self._faults.alone
         return None if alone is None or self.server.chance.random() >= alone.likely else alone
@@ -328,14 +328,14 @@ class EtcdChannel:
     async def _no_majority(self, timeout: float) -> None:
         self.strike("meta_alone")
         await nap(timeout)
-        raise refusal(grpc.StatusCode.DEADLINE_EXCEEDED, "request timed out")
+        raise etcd_error(grpc.StatusCode.DEADLINE_EXCEEDED, "request timed out")
 
     def strike(self, fault: str) -> None:
         """Record that a fault took effect."""
         self.server.trace.strike(fault, self._host.role, self._host.name)
 
     # --- reads ------------------------------------------------------------------------------------------------------
-    def _range(self, message: Fields, alone: Alone | None) -> bytes:
+    def _range(self, message: Fields, alone: IsolatedMember | None) -> bytes:
         """Read one key or a prefix, without pagination."""
         state, name = self.server.state, _name(content(message, 1))
         items, revision = (state.items, state.revision) if alone is None else (alone.items, alone.revision)
@@ -359,10 +359,10 @@ class EtcdChannel:
         if chance.random() < 0.6:
             self._execute(message)
             if chance.random() < 0.3:
-                raise refusal(grpc.StatusCode.UNAVAILABLE, "request timed out")
-        raise refusal(grpc.StatusCode.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
+                raise etcd_error(grpc.StatusCode.UNAVAILABLE, "request timed out")
+        raise etcd_error(grpc.StatusCode.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
 
-    async def _transact_alone(self, message: Fields, known: Alone, timeout: float) -> bytes:
+    async def _transact_alone(self, message: Fields, known: IsolatedMember, timeout: float) -> bytes:
         """Run a transaction on the partitioned member.
 
         It needs a quorum unless it contains only `serializable` reads, which includes having no operations.
@@ -389,7 +389,7 @@ class EtcdChannel:
         try:
             revision = self.server.execute(operations, self._by)
         except LeaseGoneError:
-            raise refusal(grpc.StatusCode.NOT_FOUND, "requested lease not found") from None
+            raise etcd_error(grpc.StatusCode.NOT_FOUND, "requested lease not found") from None
         call = CALL.get()
         if succeeded and call is not None:
             call.times_done += 1
@@ -456,7 +456,7 @@ class EtcdStream:
             await nap(_NEWS_S)
             self._channel.check_way()
             if not self._channel.knows(self._metadata):
-                raise refusal(grpc.StatusCode.UNAVAILABLE, "server stopped")
+                raise etcd_error(grpc.StatusCode.UNAVAILABLE, "server stopped")
             if self._channel.misses():
                 return self._compacted()
 

@@ -24,7 +24,7 @@ def settle() -> None:
     gc.freeze()
 
 
-def apart(work: Callable[[], bytes]) -> tuple[bytes, float]:
+def run_forked(work: Callable[[], bytes]) -> tuple[bytes, float]:
     """Run `work` in a forked process with garbage collection off; return its result and CPU seconds, including the
     fork.
 

@@ -140,7 +140,7 @@ def check(history: ClientHistory, bounded_s: float) -> None:
             if not register.possible(read.value, read.ended, _promised(register, read, bounded_s)):
                 raise Inconsistent(f"T1: {_told(read)}: {read.level} read, but {_why(register, read)}")
         strong = [read for read in register.reads if read.level == "STRONG"]
-        if not explained(register.writes, strong, register.skipped):
+        if not is_linearizable(register.writes, strong, register.skipped):
             story = _story(register.writes, strong, register.skipped)
             raise Inconsistent(f"T1: key {key} is not linearizable at Strong: {story}")
 
@@ -198,7 +198,7 @@ def is_greater(missing: MissingRow, value: int | None, there: int | None) -> boo
     return value > there
 
 
-def explained(writes: Sequence[Write], reads: Sequence[Read], skipped: Sequence[Write] = ()) -> bool:
+def is_linearizable(writes: Sequence[Write], reads: Sequence[Read], skipped: Sequence[Write] = ()) -> bool:
     """Return whether some order of the writes explains the reads and the outcomes of conditional writes."""
     named = {read.value for read in reads}
     all_count = bool(skipped) or any(one.missing is not None for one in writes)

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     import grpc
 
 TRAVEL_S: Final = (0.0002, 0.001)
-PATIENCE_S: Final = 2.0
+CLIENT_TIMEOUT_S: Final = 2.0
 LATE_S_MAX: Final = 3.0
 LOST: Final = 0.7
 """The fraction of disturbed replies that are lost; the rest arrive late."""
@@ -73,7 +73,7 @@ class MetaClient:
         fault = self._server.silence(self._faults)
         if fault:
             self._strike(fault)
-            await nap(self._server.chance.random() * PATIENCE_S)
+            await nap(self._server.chance.random() * CLIENT_TIMEOUT_S)
             raise UnavailableError("the meta store does not answer")
 
     def _strike(self, fault: str, detail: object = "") -> None:
@@ -121,7 +121,7 @@ class MetaClient:
         result = await self._told(compares, operations)
         await self._travel()
         if server.silence(faults) or self._strikes("meta_lost", faults.lost_reply):
-            await nap(server.chance.random() * PATIENCE_S)
+            await nap(server.chance.random() * CLIENT_TIMEOUT_S)
             if server.silence(faults) or server.chance.random() < LOST:
                 raise OutcomeUnknownError("the answer to a meta transaction was lost")
         return result

@@ -35,7 +35,7 @@ GRACE_S: Final = 5.0
 CONNECT_S: Final = 0.2
 
 
-class Weather:
+class NetworkFaults:
     """The current network faults for messages from or to one host."""
 
     def __init__(self) -> None:
@@ -95,7 +95,7 @@ class Network:
         self._calls: dict[int, _Call] = {}
         self._next_call = 0
         self._due: dict[tuple[str, str], float] = {}
-        self._weather: dict[str, Weather] = {}
+        self._weather: dict[str, NetworkFaults] = {}
         self.cuts: dict[tuple[str, str], str] = {}
         """The blocked links: (source host, target host) to the fault that blocks the link."""
         self.failed: list[Exception] = []
@@ -105,9 +105,9 @@ class Network:
         """Run `step` after a delay, even if the calling process is paused or dies."""
         self._loop.call_later(delay_s, step, context=contextvars.Context())
 
-    def weather(self, name: str) -> Weather:
+    def weather(self, name: str) -> NetworkFaults:
         """Return the host's mutable network faults."""
-        return self._weather.setdefault(name, Weather())
+        return self._weather.setdefault(name, NetworkFaults())
 
     def serve(self, host: Host, offered: Mapping[type, object], address: str) -> None:
         """Serve these roles at an address until the process ends."""

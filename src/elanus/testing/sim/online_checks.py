@@ -43,7 +43,7 @@ OPERATOR: Final = "operator"
 """The host on which operator commands run."""
 
 
-class Onlooker:
+class OnlineChecker:
     """Checks T8 and T9 on every change, and calls `found` for each violation."""
 
     def __init__(self, items: Mapping[str, Item], bucket: Bucket, found: Callable[[BrokenPromise], None]) -> None:

@@ -15,7 +15,7 @@ LASTS_S: Final = 8.0
 FAULT_COUNT: Final = 36
 
 STANDALONE_KINDS: Final[Mapping[str, Sequence[str]]] = {"server": (*NETWORK, *DISK, *PROCESS)}
-MIRRORED_KINDS: Final[Mapping[str, Sequence[str]]] = {
+READ_WORKER_KINDS: Final[Mapping[str, Sequence[str]]] = {
     **STANDALONE_KINDS,
     **{f"mirror-{number}": ("delay", "loss", "partition", "pause", "crash") for number in (1, 2)},
 }
@@ -99,9 +99,9 @@ def plan_standalone(seed: int) -> Plan:
     )
 
 
-def plan_mirrored(seed: int) -> Plan:
+def plan_with_read_workers(seed: int) -> Plan:
     """Plan a standalone run with two read workers on the same machine."""
-    faults = draw(random.Random(f"{seed} mirrors"), MIRRORED_KINDS, FAULT_COUNT, LASTS_S)
+    faults = draw(random.Random(f"{seed} mirrors"), READ_WORKER_KINDS, FAULT_COUNT, LASTS_S)
     return msgspec.structs.replace(plan_standalone(seed), shape="mirrored", mirrors=2, faults=faults)
 
 
@@ -183,10 +183,12 @@ def _possible(kinds: Mapping[str, Sequence[str]], roles: Mapping[str, str]) -> f
 _SHAPES: Final[Mapping[str, Shape]] = {
     "standalone": Shape(plan_standalone, ("standalone",), 0, _possible(STANDALONE_KINDS, {"server": "standalone"})),
     "mirrored": Shape(
-        plan_mirrored,
+        plan_with_read_workers,
         ("standalone", "mirror"),
         0,
-        _possible(MIRRORED_KINDS, {name: "mirror" if name != "server" else "standalone" for name in MIRRORED_KINDS}),
+        _possible(
+            READ_WORKER_KINDS, {name: "mirror" if name != "server" else "standalone" for name in READ_WORKER_KINDS}
+        ),
     ),
     "cluster": Shape(
         plan_cluster,

@@ -34,7 +34,7 @@ class Tally:
 
     def add(self, outcome: Outcome, cpu_s: float) -> None:
         """Add one run."""
-        lacks = lacking(outcome, self.shape)
+        lacks = missed_requirements(outcome, self.shape)
         self.runs += 1
         self.counted += not lacks
         self.lacked.update(lacks)
@@ -99,7 +99,7 @@ def table(struck: Counter[tuple[str, str]], possible: Collection[tuple[str, str]
     return [head, *(f"{fault:<16}" + "".join(f"{cell(fault, role):>13}" for role in roles) for fault in faults)]
 
 
-def lacking(outcome: Outcome, shape: str) -> list[str]:
+def missed_requirements(outcome: Outcome, shape: str) -> list[str]:
     """Return the requirements that a run missed.
 
     To count, a run needs 300 operations, 20 faults of 5 kinds, a crash of every role, a flush, a compaction, and the

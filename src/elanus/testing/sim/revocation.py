@@ -16,7 +16,7 @@ from elanus.access.grants import ChangeWideGrant
 from elanus.access.policy import Role, User
 from elanus.access.restore import PolicyChange
 from elanus.base.errors import ElanusError
-from elanus.nodes.protocols.contracts import UNHEARD_S_MAX
+from elanus.nodes.protocols.contracts import POLICY_TTL_S
 from elanus.testing.history import BrokenPromise
 from elanus.testing.sim.run import MakeShape, Outcome
 from elanus.testing.sim.scenario import VirtualCluster, simulate
@@ -52,7 +52,7 @@ async def _revoke(chance: random.Random, cluster: VirtualCluster) -> None:
         await cluster.proxy.change_policy(change)
     while len(_allowing(cluster)) < 2:
         await cluster.sleep(LOOK_S)
-    await cluster.sleep(chance.choice((0.0, UNHEARD_S_MAX, UNHEARD_S_MAX)))  # A new leader waits for all proxies.
+    await cluster.sleep(chance.choice((0.0, POLICY_TTL_S, POLICY_TTL_S)))  # A new leader waits for all proxies.
     for _ in range(chance.randint(2, FAULTS_MAX)):
         cluster.inject(chance.choice(KINDS), chance.choice(VICTIMS), chance.choice((3.0, 40.0, 40.0)), chance.random())
         await cluster.sleep(chance.choice((0.0, 0.5, 3.0)))

@@ -26,7 +26,7 @@ from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import Action, ElanusError
 from elanus.index.scan.faiss_kernels import initialize_thread
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.coordinator.election import Lead
+from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S
@@ -34,7 +34,7 @@ from elanus.testing.client import Client
 from elanus.testing.fakes.virtual_time import Deadlock
 from elanus.testing.history import BrokenPromise
 from elanus.testing.sim.cluster import Cluster
-from elanus.testing.sim.conflict_workload import Rival
+from elanus.testing.sim.conflict_workload import ConflictWorker
 from elanus.testing.sim.faults import Injector, Machines
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.linearizability import ClientHistory, check
@@ -43,7 +43,7 @@ from elanus.testing.sim.network import Network, SimTransport
 from elanus.testing.sim.plan import LASTS_S, Plan
 from elanus.testing.sim.standalone import Standalone
 from elanus.testing.sim.trace import Trace
-from elanus.testing.sim.workload import FIELDS, MAIN, PARTITIONS, Definer, NoAnswer, Record, Score, Worker
+from elanus.testing.sim.workload import FIELDS, MAIN, PARTITIONS, DdlClient, NoAnswer, Record, Score, Worker
 
 LASTS_S_MAX: Final = 120.0
 REST_S: Final = 1.0
@@ -169,12 +169,12 @@ class Run:
             worker = Worker(site, plan.load, self.record, random.Random(f"{plan.seed} client {number}"), number)
             working.append(site.life.start(worker.run(), site.name))
         site = ClientSite(self, "definer")
-        definer = Definer(site, self.score, random.Random(f"{plan.seed} definer"))
+        definer = DdlClient(site, self.score, random.Random(f"{plan.seed} definer"))
         working.append(site.life.start(definer.run(plan.load.collections), site.name))
         versions = itertools.count(1)
         for number in range(1, plan.load.rivals + 1):
             site = ClientSite(self, f"rival-{number}")
-            rival = Rival(site, plan.load, self.record, random.Random(f"{plan.seed} rival {number}"), versions)
+            rival = ConflictWorker(site, plan.load, self.record, random.Random(f"{plan.seed} rival {number}"), versions)
             working.append(site.life.start(rival.run(), site.name))
         await asyncio.wait(working, timeout=LASTS_S)
         self.injector.heal()
@@ -238,7 +238,7 @@ class Run:
                 await asyncio.sleep(REST_S)
         self._unbroken()
 
-    async def look_into(self) -> None:
+    async def diagnose(self) -> None:
         """Diagnose a stuck run by raising any violation that is visible now.
 
         Retries, so that a crash-looping process can be inspected between two crashes.
@@ -299,7 +299,7 @@ def _indexing(plan: Plan, make: MakeRoles) -> MakeRoles:
         roles = make(context)
         made_leader = roles.leader
 
-        def leader(lead: Lead, peers: Peers, limits: LeaderLimits) -> Leader:
+        def leader(lead: Leadership, peers: Peers, limits: LeaderLimits) -> Leader:
             background = msgspec.structs.replace(limits.background, index_rows_min=INDEXED_ROWS_MIN)
             return made_leader(lead, peers, replace(limits, background=background))
 
@@ -351,7 +351,7 @@ def play_steps(plan: Plan, steps: Steps, make: MakeShape | None = None, lasts_s_
                 await steps(run)
         except TimeoutError:
             outcome.failure = f"stuck after {lasts_s_max} virtual seconds"
-            await run.look_into()
+            await run.diagnose()
         finally:
             outcome.exits, outcome.moves = run.shape.exits, run.shape.moves
             for host in run.shape.hosts.values():

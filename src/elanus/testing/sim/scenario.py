@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, cast
 
-from elanus.access.authorize import Rights
+from elanus.access.authorize import Authorizer
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.store import Delete, MetaStore
@@ -57,7 +57,7 @@ class VirtualCluster:
         """A proxy, for `testing.client.Client`."""
         return self._site.proxy
 
-    def rights(self) -> dict[str, Rights]:
+    def rights(self) -> dict[str, Authorizer]:
         """Return the privileges that each proxy would enforce now. Requires `simulate(controls_access=True)`."""
         return self.shape.rights()
 

@@ -20,7 +20,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events, Level, discard
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.nodes.read_workers.protocol import Origin
-from elanus.nodes.read_workers.worker import OriginLog, OriginMeta
+from elanus.nodes.read_workers.worker import PrimaryLog, PrimaryMeta
 from elanus.objects.posix import open_posix
 from elanus.testing.harness.options import Options
 from elanus.testing.harness.standalone import VirtualBackend, World
@@ -109,27 +109,27 @@ class Standalone:
             return
         self.network.serve(host, {Frontend: world.proxy}, ADDRESS)
         self.trace.note(host.name, "serves", "")
-        for mirror in self._mirrors:
-            self._begin_mirror(mirror)
+        for worker in self._read_workers:
+            self._start_read_worker(worker)
         await died
         self._exit(*world.failures[-1])
 
     @property
-    def _mirrors(self) -> list[Host]:
+    def _read_workers(self) -> list[Host]:
         return [host for host in self.hosts.values() if host.role == "mirror"]
 
-    def _begin_mirror(self, host: Host) -> None:
+    def _start_read_worker(self, host: Host) -> None:
         if not host.is_up and self.host.is_up and self.world.origin:
             host.begin().start(self._mirror(host, self.world.origin), host.name)
 
     async def _mirror(self, host: Host, origin: str) -> None:
-        runtime = replace(host.runtime(self._mirror_exit), files=self.host.disk)
+        runtime = replace(host.runtime(self._worker_exit), files=self.host.disk)
 
         name = runtime.random.token()
 
         def make(origin: Origin) -> Roles:
             events = Events(runtime.clock.now_ms, level=Level.ERROR, sink=discard)
-            meta, log = OriginMeta(origin), OriginLog(runtime, origin, name)
+            meta, log = PrimaryMeta(origin), PrimaryLog(runtime, origin, name)
             return self._parts(
                 ProcessContext(runtime, meta, objects, log, events, self._options.settings(), lambda: 1 << 40)
             )
@@ -139,15 +139,15 @@ class Standalone:
             roles = ReadWorkerRoles(SimTransport(self.network, host), origin, make, name)
             await roles.join()
         except ElanusError as error:
-            self._mirror_exit(host, "join", error)
+            self._worker_exit(host, "join", error)
             return
         self.network.serve(host, {Frontend: roles.proxy}, host.name)
         self.trace.note(host.name, "serves", f"as {roles.node_id}")
 
     def _exit(self, task: str, error: BaseException) -> None:
-        self._mirror_exit(self.host, task, error)
+        self._worker_exit(self.host, task, error)
 
-    def _mirror_exit(self, host: Host, task: str, error: BaseException) -> None:
+    def _worker_exit(self, host: Host, task: str, error: BaseException) -> None:
         """Crash the process after one of its tasks has failed."""
         self.trace.note(host.name, "exit", f"{task}: {type(error).__name__}: {error}")
         self.exits += 1
@@ -159,10 +159,10 @@ class Standalone:
         """Kill the host's process and schedule its restart."""
         if host.role == "mirror":
             host.end()
-            self.network.later(self._chance.random() * DOWN_S_MAX, partial(self._begin_mirror, host))
+            self.network.later(self._chance.random() * DOWN_S_MAX, partial(self._start_read_worker, host))
             return
-        for mirror in self._mirrors:
-            mirror.end()
+        for worker in self._read_workers:
+            worker.end()
         host.end(power_seed=power_seed)
         self._backend.disk = host.disk
         self.network.later(self._chance.random() * DOWN_S_MAX, self._restart)
@@ -185,7 +185,7 @@ class Standalone:
     # --- for clients ------------------------------------------------------------------------------------------------
     def addresses(self) -> list[str]:
         """Return the addresses of the proxies."""
-        return [ADDRESS, *(host.name for host in self._mirrors)]
+        return [ADDRESS, *(host.name for host in self._read_workers)]
 
     def balance(self) -> bool:
         """Return False, because there is no other node to move a channel to."""

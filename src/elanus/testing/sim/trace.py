@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 FAULT_MARK: Final = "!!"
 
 
-class Noted(NamedTuple):
+class TraceEvent(NamedTuple):
     """One event: at `at_s`, `who` did `what`. `is_fault` marks an injected fault."""
 
     at_s: float
@@ -33,18 +33,18 @@ class Trace:
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self.events: list[Noted] = []
+        self.events: list[TraceEvent] = []
         self.struck: Counter[tuple[str, str]] = Counter()
         """The number of hits by (fault, role)."""
 
     def note(self, who: str, what: str, detail: object = "") -> None:
         """Record an event. `detail` must not be mutated later."""
-        self.events.append(Noted(self._now_s(), who, what, detail))
+        self.events.append(TraceEvent(self._now_s(), who, what, detail))
 
     def strike(self, fault: str, role: str, who: str, detail: object = "") -> None:
         """Record that a fault took effect on a process of `role`."""
         self.struck[fault, role] += 1
-        self.events.append(Noted(self._now_s(), who, fault, detail, True))
+        self.events.append(TraceEvent(self._now_s(), who, fault, detail, True))
 
     def lines(self, *, messages: bool = True) -> Iterable[str]:
         """Return the timeline, optionally without network messages."""

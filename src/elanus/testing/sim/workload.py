@@ -344,7 +344,7 @@ class Worker:
         self._score.acknowledged["balance"] += await self._site.balance()
 
 
-class Definer:
+class DdlClient:
     """A client that creates and drops its own collections.
 
     It uses each name once, because a call with an unknown outcome may be applied much later. Effects that such a call

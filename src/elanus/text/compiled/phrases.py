@@ -12,7 +12,7 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.array_types import Ints64, Uints8, Uints16, Uints32
-from elanus.base.chunked_numpy import distinct, repeated
+from elanus.base.chunked_numpy import distinct, repeat_in_chunks
 from elanus.base.jit import kernel, part
 
 _SEARCH_COST: Final = 32
@@ -24,14 +24,14 @@ SCANNED: Final = 64
 """The second term's occurrences are scanned in full if they are at most this many times the first term's."""
 
 
-class Stands(NamedTuple):
+class PhraseOccurrences(NamedTuple):
     """Term occurrences as in `positions.Occurrences`: ascending text numbers, and the position in each text."""
 
     texts: Uints32
     positions: Uints16
 
 
-class Asked(NamedTuple):
+class PhraseQuery(NamedTuple):
     """A phrase query: each term's occurrence range [begins, ends) and its offset in the phrase, rarest term first."""
 
     begins: Ints64
@@ -40,7 +40,7 @@ class Asked(NamedTuple):
     slop: int
 
 
-def texts_with_phrase_numpy(stands: Stands, asked: Asked, text_count: int) -> Uints8:
+def texts_with_phrase_numpy(stands: PhraseOccurrences, asked: PhraseQuery, text_count: int) -> Uints8:
     """NumPy fallback of `texts_with_phrase`.
 
     It looks for the leftmost occurrence of a match: one from which every term occurs within `slop` positions.
@@ -65,7 +65,9 @@ def texts_with_phrase_numpy(stands: Stands, asked: Asked, text_count: int) -> Ui
     return mask
 
 
-def _shared(stands: Stands, asked: Asked, text_count: int) -> list[tuple[npt.NDArray[Any], npt.NDArray[Any]]]:
+def _shared(
+    stands: PhraseOccurrences, asked: PhraseQuery, text_count: int
+) -> list[tuple[npt.NDArray[Any], npt.NDArray[Any]]]:
     """Return each term's texts and positions, narrowed to roughly the texts that contain all terms."""
     found: list[tuple[npt.NDArray[Any], npt.NDArray[Any]]] = []
     for begin, end in zip(asked.begins.tolist(), asked.ends.tolist(), strict=True):
@@ -89,7 +91,7 @@ def _inside(held: npt.NDArray[Any], texts: npt.NDArray[Any], text_count: int) ->
     firsts = np.searchsorted(held, texts)
     counts = np.searchsorted(held, texts, side="right") - firsts
     ends = np.cumsum(counts)
-    return np.asarray(np.arange(int(ends[-1]) if len(ends) else 0) + repeated(firsts - ends + counts, counts))
+    return np.asarray(np.arange(int(ends[-1]) if len(ends) else 0) + repeat_in_chunks(firsts - ends + counts, counts))
 
 
 @part
@@ -109,7 +111,7 @@ def _text_from(texts: Uints32, begin: int, end: int, text: int) -> int:
 
 
 @part
-def _stand_close(positions: Uints16, begins: Ints64, ends: Ints64, asked: Asked) -> bool:
+def _within_slop(positions: Uints16, begins: Ints64, ends: Ints64, asked: PhraseQuery) -> bool:
     """Return whether the occurrences [begins, ends) in one text contain a match within the slop.
 
     Positions ascend, so after a mismatch only the leftmost occurrence needs to advance. Modifies `begins`.
@@ -130,7 +132,7 @@ def _stand_close(positions: Uints16, begins: Ints64, ends: Ints64, asked: Asked)
 
 
 @part
-def _shared_places(texts: Uints32, asked: Asked, mask: Uints8) -> Ints64:
+def _shared_places(texts: Uints32, asked: PhraseQuery, mask: Uints8) -> Ints64:
     """Mark the first term's texts with 1, or 2 if they have the second term too; return where it starts in those.
 
     There is no searching, so no memory access depends on another.
@@ -147,7 +149,7 @@ def _shared_places(texts: Uints32, asked: Asked, mask: Uints8) -> Ints64:
 
 
 @kernel(texts_with_phrase_numpy)
-def texts_with_phrase(stands: Stands, asked: Asked, text_count: int) -> Uints8:
+def texts_with_phrase(stands: PhraseOccurrences, asked: PhraseQuery, text_count: int) -> Uints8:
     """Return 1 for each matching text and 0 otherwise, iterating over the texts of the rarest term."""
     mask = np.zeros(text_count, np.uint8)
     texts, stops, term_count = stands.texts, asked.ends, len(asked.begins)
@@ -175,5 +177,5 @@ def texts_with_phrase(stands: Stands, asked: Asked, text_count: int) -> Uints8:
                 break
             met += 1
         if met == term_count:
-            mask[text] = _stand_close(stands.positions, begins, ends, asked)
+            mask[text] = _within_slop(stands.positions, begins, ends, asked)
     return mask

@@ -33,7 +33,7 @@ class LogBatch(NamedTuple):
 
 
 @dataclass(slots=True)
-class Waiting:
+class PendingBatch:
     """A queued batch and the future that its caller awaits."""
 
     batch: LogBatch
@@ -49,7 +49,7 @@ class Admission:
     def __init__(self) -> None:
         self.ended: ElanusError | None = None
         self.waiting_bytes = 0
-        self._waiting: deque[Waiting] = deque()
+        self._waiting: deque[PendingBatch] = deque()
         self._next_sequence = 0
 
     def __bool__(self) -> bool:
@@ -61,7 +61,7 @@ class Admission:
         """Sequence number of the first queued batch."""
         return self._waiting[0].batch.sequence
 
-    def admit(self, records: Sequence[Payload]) -> Waiting:
+    def admit(self, records: Sequence[Payload]) -> PendingBatch:
         """Number a batch and queue it. Raises OverloadedError if the queue is full, or the reason given to `end`."""
         if self.ended is not None:
             raise self.ended.copy()
@@ -71,13 +71,13 @@ class Admission:
             raise OverloadedError(
                 f"too many pending WAL writes: {len(self._waiting)} batches, {self.waiting_bytes} bytes"
             )
-        waiting = Waiting(LogBatch(self._next_sequence, records, size), asyncio.get_running_loop().create_future())
+        waiting = PendingBatch(LogBatch(self._next_sequence, records, size), asyncio.get_running_loop().create_future())
         self._next_sequence += 1
         self._waiting.append(waiting)
         self.waiting_bytes += size
         return waiting
 
-    def take(self) -> Waiting:
+    def take(self) -> PendingBatch:
         """Remove and return the first queued batch."""
         waiting = self._waiting.popleft()
         self.waiting_bytes -= waiting.batch.size

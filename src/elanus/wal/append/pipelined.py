@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from elanus.base.errors import DiskFullError, ElanusError, FencedError, OutcomeUnknownError, StorageError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Job, Tasks
-from elanus.wal.append.admission import Admission, LogBatch, Waiting
+from elanus.wal.append.admission import Admission, LogBatch, PendingBatch
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
@@ -36,10 +36,10 @@ SLOT_STRIDE: Final = 64
 
 
 @dataclass(slots=True)
-class _Flight:
+class _SlotInFlight:
     """A slot being stored."""
 
-    batches: list[Waiting]
+    batches: list[PendingBatch]
     job: Job | None = None
     landed: bool = False
     error: ElanusError | None = None
@@ -64,7 +64,7 @@ class AppendWindow:
         self._store = store
         self._settled = settled
         self._waiting = Admission()
-        self._flying: deque[_Flight] = deque()
+        self._flying: deque[_SlotInFlight] = deque()
         self._failed = False
         """Set after a failure has been reported to every batch. Slots still in flight are then ignored."""
 
@@ -89,7 +89,7 @@ class AppendWindow:
     # --- slots ------------------------------------------------------------------------------------------------------
     def _launch(self) -> None:
         while self._waiting and self._may_launch():
-            flight = _Flight(self._cut())
+            flight = _SlotInFlight(self._cut())
             self._flying.append(flight)
             flight.job = self._tasks.spawn(self._fly(flight), name=self._name)
 
@@ -97,9 +97,9 @@ class AppendWindow:
         flying = len(self._flying)
         return flying < SLOTS_EAGER or (flying < SLOTS_IN_FLIGHT_MAX and self._waiting.waiting_bytes >= SLOT_BYTES)
 
-    def _cut(self) -> list[Waiting]:
+    def _cut(self) -> list[PendingBatch]:
         """Take the batches of the next slot from the queue."""
-        cut: list[Waiting] = []
+        cut: list[PendingBatch] = []
         taken = 0
         while self._waiting and taken < SLOT_BYTES:
             if cut and self._waiting.next_sequence % SLOT_STRIDE == 0:
@@ -108,7 +108,7 @@ class AppendWindow:
             taken += cut[-1].batch.size
         return cut
 
-    async def _fly(self, flight: _Flight) -> None:
+    async def _fly(self, flight: _SlotInFlight) -> None:
         # This error applies if the task is cancelled or crashes while the slot is being stored.
         flight.error = OutcomeUnknownError(f"{self._name} was interrupted")
         try:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from elanus.base.errors import ElanusError, FencedError, OutcomeUnknownError, StorageError
 from elanus.base.limits import LOG_BATCH_BYTES_MAX
 from elanus.base.runtime.interfaces import Job, Tasks
-from elanus.wal.append.admission import Admission, LogBatch, Waiting
+from elanus.wal.append.admission import Admission, LogBatch, PendingBatch
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
@@ -79,15 +79,15 @@ class AppendQueue:
         finally:
             self._job = None
 
-    def _take_run(self) -> list[Waiting]:
-        run: list[Waiting] = []
+    def _take_run(self) -> list[PendingBatch]:
+        run: list[PendingBatch] = []
         taken = 0
         while self._waiting and taken < RUN_BYTES_MAX:
             run.append(self._waiting.take())
             taken += run[-1].batch.size
         return run
 
-    def _settle(self, run: list[Waiting], outcome: Outcome) -> None:
+    def _settle(self, run: list[PendingBatch], outcome: Outcome) -> None:
         error = outcome.error
         for one in run[: outcome.durable]:
             one.settle(None)

@@ -38,14 +38,14 @@ from elanus.wal.append.admission import LogBatch
 from elanus.wal.append.serial import AppendQueue, Outcome
 from elanus.wal.local.format import FILE_HEADER_BYTES, FileName, frames, records_of
 from elanus.wal.local.recovery import ChainFile, ChainReader
-from elanus.wal.local.writer import Tail
+from elanus.wal.local.writer import ChainWriter
 from elanus.wal.log import Confirm, OpenReport, StoredAt, TruncatedError
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
 
 READ_FRAMES_PER_STEP: Final = 1024
-PLACES_MAX: Final = 2 * PENDING_WRITES_MAX
+LOCATIONS_MAX: Final = 2 * PENDING_WRITES_MAX
 
 
 def _always() -> None:
@@ -55,7 +55,9 @@ def _always() -> None:
 class FileWriter:
     """A `LogWriter` for one chain of files."""
 
-    def __init__(self, runtime: Runtime, tail: Tail, term: int, report: OpenReport, guard: Callable[[], None]) -> None:
+    def __init__(
+        self, runtime: Runtime, tail: ChainWriter, term: int, report: OpenReport, guard: Callable[[], None]
+    ) -> None:
         self._compute = runtime.compute
         self._tail = tail
         self._term = term
@@ -116,7 +118,7 @@ class FileWriter:
         self._closed += self._tail.take_closed()
         self._active = self._tail.active
         # Retain the previous run's locations for callers that have not read them yet.
-        self._placed = dict([*self._placed.items(), *self._tail.take_placed()][-PLACES_MAX:])
+        self._placed = dict([*self._placed.items(), *self._tail.take_placed()][-LOCATIONS_MAX:])
         return outcome
 
 
@@ -143,7 +145,7 @@ class FileLog:
     """A `Log` in a local directory.
 
     `folder` is absolute and has one subdirectory per pchannel. `guard` runs on an I/O thread before each write and
-    raises if this process no longer holds the data directory (`FolderLock.check`).
+    raises if this process no longer holds the data directory (`DirectoryLock.check`).
     """
 
     def __init__(
@@ -176,7 +178,7 @@ class FileLog:
         recovery = await run_io(channel.reader.recover, term, replay_from)
         channel.still(term)
         self._tell(pchannel, term, recovery.report)
-        tail = Tail(files, folder, pchannel, term, self._file_bytes_max)
+        tail = ChainWriter(files, folder, pchannel, term, self._file_bytes_max)
         try:
             await run_io(tail.begin, recovery)
             await confirm()

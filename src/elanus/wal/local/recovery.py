@@ -48,7 +48,8 @@ from elanus.wal.log import OpenReport
 
 @dataclass(frozen=True, slots=True)
 class ChainFile:
-    """A file whose first `kept_bytes` are in the chain. `before` is the last record before it, `last` its own last."""
+    """A file whose first `node_cache_bytes` are in the chain. `before` is the last record before it, `last` its own
+    last."""
 
     name: FileName
     kept_bytes: int
@@ -79,7 +80,7 @@ class Recovery:
 
 
 @dataclass(frozen=True, slots=True)
-class _Loaded:
+class _ScannedFile:
     """A file, scanned up to its first invalid frame."""
 
     header: FileHeader
@@ -128,7 +129,7 @@ class ChainReader:
             return Recovery(surplus=tuple(names), report=report)
         return self._from_head(head, abandoned, names, replay_from)
 
-    def _head(self, names: list[FileName]) -> tuple[_Loaded | None, list[FileName]]:
+    def _head(self, names: list[FileName]) -> tuple[_ScannedFile | None, list[FileName]]:
         """Return the newest complete file, and the newer files that never served (cases 1 and 2)."""
         abandoned: list[FileName] = []
         proven: dict[FileName, int] = {}
@@ -148,7 +149,7 @@ class ChainReader:
         return None, abandoned
 
     def _from_head(
-        self, head: _Loaded, abandoned: list[FileName], names: list[FileName], replay_from: Position
+        self, head: _ScannedFile, abandoned: list[FileName], names: list[FileName], replay_from: Position
     ) -> Recovery:
         name, mark, tail, last = head.header.name, head.mark, head.tail, head.marked_last
         link = Predecessor(*name, mark) if mark else head.header.link
@@ -185,7 +186,7 @@ class ChainReader:
             header = loaded.header
         return tuple(reversed(found)), total
 
-    def _load_kept(self, name: FileName, kept_bytes: int) -> _Loaded:
+    def _load_kept(self, name: FileName, kept_bytes: int) -> _ScannedFile:
         path = self.path(name)
         try:
             data = self._files.map(path)[:kept_bytes]
@@ -197,7 +198,7 @@ class ChainReader:
             raise CorruptedError(f"{path}: damaged at offset {place}, below {kept_bytes} which was synced")
         return loaded
 
-    def _load(self, name: FileName, data: memoryview) -> _Loaded | None:
+    def _load(self, name: FileName, data: memoryview) -> _ScannedFile | None:
         """Scan a file once. To bound memory, retain only the frames after the newest sync mark."""
         header = decode_file_header(data, name, self.pchannel)
         if header is None:
@@ -217,9 +218,9 @@ class ChainReader:
                     marked = tail.popleft()
             sound_bytes = frame.end
         marked_last = marked.last if isinstance(marked, Frame) else marked
-        return _Loaded(header, data, sound_bytes, mark, marked_last, tuple(tail))
+        return _ScannedFile(header, data, sound_bytes, mark, marked_last, tuple(tail))
 
-    def _refuse_damage_below_a_mark(self, loaded: _Loaded, proven: int) -> None:
+    def _refuse_damage_below_a_mark(self, loaded: _ScannedFile, proven: int) -> None:
         """Detect corruption as in case 3. `proven` is the synced length that newer files' links record."""
         name = loaded.header.name
         later = frame_headers_after(loaded.data, loaded.sound_bytes, name.seed(self.pchannel))

@@ -29,12 +29,12 @@ from elanus.wal.local.format import (
     table_bytes,
 )
 from elanus.wal.local.recovery import ChainFile, Recovery
-from elanus.wal.log import APART_BYTES_MIN, StoredAt
+from elanus.wal.log import BY_REFERENCE_BYTES_MIN, StoredAt
 
 _COPY_PARTS_MAX: Final = 1020
 
 
-class Tail:
+class ChainWriter:
     """Writes the files of one term: the active file, and those that it has rolled over."""
 
     def __init__(self, files: Files, folder: str, pchannel: str, term: int, file_bytes_max: int) -> None:
@@ -87,7 +87,7 @@ class Tail:
         synced = written = 0
         try:
             guard()
-            self._check_room(batches)
+            self._check_free_space(batches)
             for batch in batches:
                 if self._is_full(batch):
                     self._sync(batches[synced:written])
@@ -145,7 +145,7 @@ class Tail:
         self._seed = header.name.seed(self._pchannel)
         self._place = self._synced = header.own_from
 
-    def _check_room(self, batches: Sequence[LogBatch]) -> None:
+    def _check_free_space(self, batches: Sequence[LogBatch]) -> None:
         """Raise DiskFullError before writing if the batches do not fit, so that the outcome is usually certain."""
         needed = sum(batch.size for batch in batches) + FILE_HEADER_BYTES
         free = self._files.free_bytes(self._folder)
@@ -168,7 +168,7 @@ class Tail:
         self._open_file().gather(parts)
         self._writing = False
         self._place = frame.end
-        if batch.size >= APART_BYTES_MIN:
+        if batch.size >= BY_REFERENCE_BYTES_MIN:
             records_from = frame.body_from + table_bytes(frame.record_count)
             self._placed.append((batch.sequence, StoredAt(f"{self._folder}/{self._header.name}", records_from)))
 

@@ -32,7 +32,7 @@ class Offset(NamedTuple):
         return self.run == other.run and self.number == other.number + 1
 
 
-class Beginning(NamedTuple):
+class FirstMessage(NamedTuple):
     """The first message that the topic retains."""
 
     offset: Offset
@@ -70,7 +70,7 @@ class Topic(Protocol):
         """
         ...
 
-    async def beginning(self) -> Beginning:
+    async def beginning(self) -> FirstMessage:
         """Return the topic's current start; if it is empty, the offset of its first message. Raises StorageError."""
         ...
 

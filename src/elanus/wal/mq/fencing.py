@@ -45,7 +45,7 @@ class Claim(NamedTuple):
     """
 
 
-class Standing(NamedTuple):
+class FencingState(NamedTuple):
     """The state of the rule after the messages so far."""
 
     term: int = 0
@@ -56,19 +56,19 @@ class Standing(NamedTuple):
     """Whether reading started after the log's first message."""
 
 
-WHOLE: Final = Standing()
-CUT: Final = Standing(cut=True)
+WHOLE: Final = FencingState()
+CUT: Final = FencingState(cut=True)
 
 
-def accept(standing: Standing, claim: Claim) -> Standing | None:
+def accept(standing: FencingState, claim: Claim) -> FencingState | None:
     """Return the state after an accepted message, or None if the message is ignored."""
     kind, term, number, token = claim
     if kind == Kind.OPEN and term > standing.term:
-        return Standing(term, 0, token, standing.cut)
+        return FencingState(term, 0, token, standing.cut)
     if kind != Kind.DATA:
         return None
     if (term, number) == (standing.term, standing.next_number):
         return standing._replace(next_number=number + 1)
     if standing.cut and term > standing.term:
-        return Standing(term, number + 1, 0, standing.cut)
+        return FencingState(term, number + 1, 0, standing.cut)
     return None

@@ -16,7 +16,7 @@ from elanus.model.channel import Position
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import Broker, Offset, Topic, TopicReader
 from elanus.wal.mq.fencing import CUT, WHOLE, Kind
-from elanus.wal.mq.reader import Counting, Entry, append_note, records_of
+from elanus.wal.mq.reader import Entry, EntryAssembler, append_control_message, records_of
 
 
 class BrokerFollower:
@@ -30,7 +30,7 @@ class BrokerFollower:
         self._reading = asyncio.Lock()
         self._topic: Topic | None = None
         self._reader: TopicReader | None = None
-        self._counting: Counting
+        self._counting: EntryAssembler
         self._whole = False
         """Whether no needed record is missing: the topic was never truncated, or its first entry is early enough."""
         self._passed: Offset | None = None
@@ -51,7 +51,7 @@ class BrokerFollower:
     async def at_end(self) -> bool:
         if not self._found:
             topic = await self._begin()
-            mark = await append_note(topic, Kind.MARK)
+            mark = await append_control_message(topic, Kind.MARK)
             await self._read_until(lambda: bool(self._found) or self._has_read(mark))
         return not self._found
 
@@ -77,7 +77,7 @@ class BrokerFollower:
                 topic = await self._broker.topic(self._pchannel)
                 beginning = await topic.beginning()
                 self._whole = not beginning.cut
-                self._counting = Counting(topic.name, CUT if beginning.cut else WHOLE)
+                self._counting = EntryAssembler(topic.name, CUT if beginning.cut else WHOLE)
                 self._reader = topic.read(beginning.offset)
                 self._topic = topic
             return self._topic

@@ -49,7 +49,7 @@ class Message(NamedTuple):
         return self.part + 1 == self.part_count
 
 
-def encode_note(kind: Kind, term: int, token: int) -> bytes:
+def encode_control_message(kind: Kind, term: int, token: int) -> bytes:
     """Encode an OPEN or MARK message."""
     return _header(Claim(kind, term, 0, token), 0, 0, 1)
 

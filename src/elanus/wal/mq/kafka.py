@@ -20,11 +20,11 @@ from typing import Any, Final
 
 import msgspec
 
-from elanus.base.errors import ElanusError, OutcomeUnknownError, OverloadedError, StorageError, if_possible
+from elanus.base.errors import ElanusError, OutcomeUnknownError, OverloadedError, StorageError, suppress_transient
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.remote import MissingLibraryError, StoreRefusesError
 from elanus.wal.log import TruncatedError
-from elanus.wal.mq.client import Beginning, Offset, UnsafeTopicError
+from elanus.wal.mq.client import FirstMessage, Offset, UnsafeTopicError
 
 REPLICAS: Final = 3
 COPIES_MIN: Final = 2
@@ -47,14 +47,16 @@ CLIENT_PROPERTIES: Final = (
 )
 """The librdkafka connection properties that can be set through the environment."""
 
-KEPT: Final = {
+REQUIRED_TOPIC_SETTINGS: Final = {
     "cleanup.policy": "delete",
     "retention.ms": "-1",
     "retention.bytes": "-1",
     "unclean.leader.election.enable": "false",
 }
 """Required topic settings. With other values a topic can lose acknowledged records."""
-_REDPANDA_REQUIRED: Final = {name: KEPT[name] for name in ("cleanup.policy", "retention.ms", "retention.bytes")}
+_REDPANDA_REQUIRED: Final = {
+    name: REQUIRED_TOPIC_SETTINGS[name] for name in ("cleanup.policy", "retention.ms", "retention.bytes")
+}
 """Redpanda has no unclean leader election, and does not report that setting."""
 
 
@@ -89,13 +91,13 @@ def new_topic(brokers: int) -> tuple[int, dict[str, str]]:
     if replicas == 1:
         copies["flush.messages"] = "1"
     # With CreateTime, Kafka rejects records from a client whose clock is ahead.
-    return replicas, {**KEPT, **copies, "message.timestamp.type": "LogAppendTime"}
+    return replicas, {**REQUIRED_TOPIC_SETTINGS, **copies, "message.timestamp.type": "LogAppendTime"}
 
 
-def faults(replicas: int, settings: Mapping[str, Any]) -> list[str]:
+def unsafe_settings(replicas: int, settings: Mapping[str, Any]) -> list[str]:
     """Return the changes that the operator must make before a topic with these settings is safe."""
     is_redpanda = any(name.startswith("redpanda.") for name in settings)
-    required = _REDPANDA_REQUIRED if is_redpanda else KEPT
+    required = _REDPANDA_REQUIRED if is_redpanda else REQUIRED_TOPIC_SETTINGS
     found = [
         f"{name}={value} (now {settings.get(name)})" for name, value in required.items() if settings.get(name) != value
     ]
@@ -185,7 +187,7 @@ class KafkaBroker:
         resource = admin.ConfigResource(admin.ConfigResource.Type.TOPIC, name)
         found = await self.answer(self.admin.describe_configs([resource])[resource])
         settings = {key: entry.value for key, entry in found.items()}
-        if wrong := faults(len(partitions[0].replicas), settings):
+        if wrong := unsafe_settings(len(partitions[0].replicas), settings):
             raise UnsafeTopicError(f"{name}: may lose acknowledged writes. Give the topic {'; '.join(wrong)}")
         return KafkaTopic(self, name, min(MESSAGE_BYTES_MAX, int(settings["max.message.bytes"]) - ENVELOPE_BYTES))
 
@@ -271,7 +273,7 @@ class KafkaBroker:
         if len(self._idle) < IDLE_CONSUMERS_MAX:
             self._idle.append(consumer)
         else:
-            with if_possible():
+            with suppress_transient():
                 await self.runtime.compute.run_io(consumer.close)
 
 
@@ -364,12 +366,12 @@ class KafkaTopic:
     def append(self, message: bytes) -> asyncio.Future[Offset | None]:
         return self._broker.send(self.name, message)
 
-    async def beginning(self) -> Beginning:
+    async def beginning(self) -> FirstMessage:
         admin = self._broker.library.admin
         partition = self._partition()
         asked = self._broker.admin.list_offsets({partition: admin.OffsetSpec.earliest()})
         offset = (await self._broker.answer(asked[partition])).offset
-        return Beginning(Offset(0, offset), cut=offset > 0)
+        return FirstMessage(Offset(0, offset), cut=offset > 0)
 
     def read(self, start: Offset) -> KafkaReader:
         return KafkaReader(self._broker, self._partition(start.number))

@@ -37,22 +37,29 @@ from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError
-from elanus.wal.mq.client import Beginning, Broker, Offset, Topic
-from elanus.wal.mq.fencing import CUT, WHOLE, Kind, Standing
+from elanus.wal.mq.client import Broker, FirstMessage, Offset, Topic
+from elanus.wal.mq.fencing import CUT, WHOLE, FencingState, Kind
 from elanus.wal.mq.follower import BrokerFollower
-from elanus.wal.mq.reader import Counting, Entry, append_note, entries_through, messages_through, records_of
+from elanus.wal.mq.reader import (
+    Entry,
+    EntryAssembler,
+    append_control_message,
+    entries_through,
+    messages_through,
+    records_of,
+)
 from elanus.wal.mq.writer import BrokerWriter, Ownership
 
-KEPT_BYTES_MAX: Final = 256 * MIB
+REPLAY_CACHE_BYTES_MAX: Final = 256 * MIB
 """Limit on the entries that an open caches for the replay that follows."""
-LANDMARKS_MAX: Final = 8192
+OFFSET_INDEX_ENTRIES_MAX: Final = 8192
 _NO_REPLAY: Final = Position((1 << 63) - 1, 0)
 """A position after every record, so that none is cached for replay."""
-BEGINNINGS_MAX: Final = 8
+OPEN_ATTEMPTS_MAX: Final = 8
 """Number of times that an open starts over because of concurrent truncation."""
 
 
-class Landmarks:
+class OffsetIndex:
     """A sparse index from WAL positions to topic offsets. It drops every second entry when it grows too large."""
 
     def __init__(self) -> None:
@@ -63,7 +70,7 @@ class Landmarks:
         """Add an accepted entry, which must follow all others."""
         self._positions.append(position)
         self._offsets.append(offset)
-        if len(self._positions) > LANDMARKS_MAX:
+        if len(self._positions) > OFFSET_INDEX_ENTRIES_MAX:
             del self._positions[1::2], self._offsets[1::2]
 
     def at_or_below(self, position: Position) -> Offset | None:
@@ -81,12 +88,12 @@ class Landmarks:
 
 
 @dataclass
-class _Opened:
+class _OpenState:
     """What an open has learned about one pchannel's log."""
 
     topic: Topic
-    beginning: Beginning
-    landmarks: Landmarks = field(default_factory=Landmarks)
+    beginning: FirstMessage
+    landmarks: OffsetIndex = field(default_factory=OffsetIndex)
     kept: list[Entry] = field(default_factory=list)
     """The first consecutive entries with records after `replay_from`, cached for the replay."""
     replay_from: Position = ORIGIN
@@ -98,7 +105,7 @@ class _Opened:
     """Whether that term was opened in this log, even if it has no record."""
     messages: int = 0
     bytes_read: int = 0
-    kept_bytes_max: int = KEPT_BYTES_MAX
+    kept_bytes_max: int = REPLAY_CACHE_BYTES_MAX
     _kept_bytes: int = 0
 
     def saw(self, entry: Entry) -> None:
@@ -124,13 +131,13 @@ class BrokerLog:
         self._runtime = runtime
         self._broker = broker
         self._writers: dict[str, BrokerWriter] = {}
-        self._opened: dict[str, _Opened] = {}
+        self._opened: dict[str, _OpenState] = {}
 
     # --- opening ----------------------------------------------------------------------------------------------------
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> BrokerWriter:
         topic = await self._broker.topic(pchannel)
         token = int(self._runtime.random.token(), 16)
-        own = await append_note(topic, Kind.OPEN, term, token)
+        own = await append_control_message(topic, Kind.OPEN, term, token)
         try:
             opened, standing = await self._read_up_to(own, topic, replay_from)
             if (standing.term, standing.opener) != (term, token):
@@ -152,23 +159,23 @@ class BrokerLog:
         self._opened[pchannel], self._writers[pchannel] = opened, writer
         return writer
 
-    async def _read_up_to(self, own: Offset, topic: Topic, replay_from: Position) -> tuple[_Opened, Standing]:
+    async def _read_up_to(self, own: Offset, topic: Topic, replay_from: Position) -> tuple[_OpenState, FencingState]:
         """Read the topic up to our own message.
 
         Return what was accepted and the rule's state. Raises CorruptedError.
         """
-        for _ in range(BEGINNINGS_MAX):
-            opened = _Opened(topic, await topic.beginning(), replay_from=replay_from)
-            opened.kept_bytes_max = self._runtime.memory.buffer_bytes(KEPT_BYTES_MAX)
+        for _ in range(OPEN_ATTEMPTS_MAX):
+            opened = _OpenState(topic, await topic.beginning(), replay_from=replay_from)
+            opened.kept_bytes_max = self._runtime.memory.buffer_bytes(REPLAY_CACHE_BYTES_MAX)
             try:
                 return opened, await self._count(own, opened)
             except TruncatedError:
                 continue
         raise StorageError(f"{topic.name}: was truncated repeatedly while it was being read")
 
-    async def _count(self, own: Offset, opened: _Opened) -> Standing:
+    async def _count(self, own: Offset, opened: _OpenState) -> FencingState:
         topic, beginning = opened.topic, opened.beginning
-        counting = Counting(topic.name, CUT if beginning.cut else WHOLE)
+        counting = EntryAssembler(topic.name, CUT if beginning.cut else WHOLE)
         async with aclosing(messages_through(topic, beginning.offset, own)) as messages:
             async for offset, data in messages:
                 opened.messages += 1
@@ -184,7 +191,7 @@ class BrokerLog:
 
     async def extent(self, pchannel: str) -> Extent:
         topic = await self._broker.topic(pchannel)
-        mark = await append_note(topic, Kind.MARK)
+        mark = await append_control_message(topic, Kind.MARK)
         opened, standing = await self._read_up_to(mark, topic, _NO_REPLAY)
         begins = opened.first if opened.beginning.cut else None
         return Extent(standing.term, begins or ORIGIN)
@@ -221,16 +228,16 @@ class BrokerLog:
         opened = self._of(pchannel)[1]
         offset = opened.landmarks.cut(before)
         if offset is not None:
-            opened.beginning = Beginning(offset, cut=True)
+            opened.beginning = FirstMessage(offset, cut=True)
             await opened.topic.truncate(offset)
 
-    def _of(self, pchannel: str) -> tuple[BrokerWriter, _Opened]:
+    def _of(self, pchannel: str) -> tuple[BrokerWriter, _OpenState]:
         if pchannel not in self._writers:
             raise StorageError(f"{pchannel}: the log must be opened before it is read or truncated")
         return self._writers[pchannel], self._opened[pchannel]
 
 
-def _check_whole(opened: _Opened, last: Position | None) -> None:
+def _check_whole(opened: _OpenState, last: Position | None) -> None:
     """Raise CorruptedError unless the log has everything from `replay_from` on. `last` is that term's last record.
 
     Messages of other terms prove nothing, because rejected opens also leave an OPEN.

@@ -25,13 +25,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
-from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, if_possible
+from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, suppress_transient
 from elanus.base.limits import MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.remote import MissingLibraryError
 from elanus.wal.log import TruncatedError
-from elanus.wal.mq.client import Beginning, Offset
+from elanus.wal.mq.client import FirstMessage, Offset
 from elanus.wal.mq.pulsar_admin import PulsarAdmin, read_token
 from elanus.wal.mq.pulsar_settings import PulsarLocation
 
@@ -109,7 +109,7 @@ class PulsarTopic:
             self._runtime.tasks.spawn(self._connect(), name=f"connect {self.name}")
         return answer
 
-    async def beginning(self) -> Beginning:
+    async def beginning(self) -> FirstMessage:
         return await self._admin.beginning(self._path)
 
     def read(self, start: Offset) -> PulsarReader:
@@ -325,7 +325,7 @@ class _Client:
 
     async def end(self, connected: Any, topic: str) -> None:
         """Close an unused producer or reader. If that fails, the broker cleans it up."""
-        with if_possible():
+        with suppress_transient():
             await self.run(connected.close, topic)
 
     def error(self, result: Any, topic: str) -> ElanusError | None:

@@ -2,7 +2,7 @@
 
 A topic retains the messages that its subscriptions have not consumed. So each topic gets a subscription without
 consumers, `SUBSCRIPTION`, before its first message, and truncation moves that cursor. Policies that would delete
-messages anyway are rejected (`forgets`).
+messages anyway are rejected (`unsafe_retention`).
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from elanus.base.errors import ElanusError, StorageError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.remote import StoreRefusesError
-from elanus.wal.mq.client import Beginning, Offset, UnsafeTopicError
-from elanus.wal.mq.pulsar_settings import PulsarLocation, forgets
+from elanus.wal.mq.client import FirstMessage, Offset, UnsafeTopicError
+from elanus.wal.mq.pulsar_settings import PulsarLocation, unsafe_retention
 
 SUBSCRIPTION: Final = "replay"
 CALL_WITHIN_S: Final = 30.0
@@ -66,7 +66,7 @@ class PulsarAdmin:
         replies = await asyncio.gather(*(self._call("GET", path) for path in paths))
         policies = dict(zip(_TOPIC_POLICIES, (reply.body for reply in replies), strict=True))
         policies["subscriptionExpirationTime"] = await self._expiration_minutes()
-        _refuse(topic, forgets(policies))
+        _refuse(topic, unsafe_retention(policies))
 
     async def _expiration_minutes(self) -> int:
         """Return the time after which a subscription without consumers is deleted; 0 for never."""
@@ -77,11 +77,11 @@ class PulsarAdmin:
         brokers = await self._call("GET", "brokers/configuration/runtime", but=(401, 403))
         return int(brokers.body.get("subscriptionExpirationTimeMinutes", 0)) if brokers.status == 200 else 0
 
-    async def beginning(self, topic: str) -> Beginning:
+    async def beginning(self, topic: str) -> FirstMessage:
         """Return the topic's start. The offset may be the end of a ledger and not a message."""
         offset = await self.first_kept(topic)
         properties = await self._call("GET", f"persistent/{topic}/subscription/{SUBSCRIPTION}/properties")
-        return Beginning(offset, cut=offset.number > 0 or bool(properties.body))
+        return FirstMessage(offset, cut=offset.number > 0 or bool(properties.body))
 
     async def first_kept(self, topic: str) -> Offset:
         """Return the offset from which no message has been deleted."""

@@ -105,7 +105,7 @@ def _identity(plugin: str, parameters: str) -> dict[str, str]:
     )
 
 
-def forgets(policies: Mapping[str, Any]) -> str:
+def unsafe_retention(policies: Mapping[str, Any]) -> str:
     """Return why topics with these policies may lose needed messages and what to set, or "" if they are safe."""
     if policies.get("messageTTL"):
         return f"messages expire after {policies['messageTTL']} seconds: set messageTTL to 0"

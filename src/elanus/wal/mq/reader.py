@@ -11,19 +11,19 @@ from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
 from elanus.wal.mq.client import Offset, Topic
-from elanus.wal.mq.fencing import Kind, Standing, accept
-from elanus.wal.mq.format import decode_entry, decode_message, encode_note
+from elanus.wal.mq.fencing import FencingState, Kind, accept
+from elanus.wal.mq.format import decode_entry, decode_message, encode_control_message
 
 MARKS_MAX: Final = 8
 INLINE_BYTES_MAX: Final = 64 * KIB
 """Up to this size, computing checksums is cheaper than switching threads."""
 
 
-async def append_note(topic: Topic, kind: Kind, term: int = 0, token: int = 0) -> Offset:
+async def append_control_message(topic: Topic, kind: Kind, term: int = 0, token: int = 0) -> Offset:
     """Append an OPEN or MARK. Return its offset, or a later one if the broker reports none. Raises StorageError."""
     for _ in range(MARKS_MAX):
         try:
-            told = await topic.append(encode_note(kind, term, token))
+            told = await topic.append(encode_control_message(kind, term, token))
         except OutcomeUnknownError as error:
             raise StorageError(error.message) from None
         if told is not None:
@@ -46,10 +46,10 @@ class Entry(NamedTuple):
         return sum(map(len, self.bodies))
 
 
-class Counting:
+class EntryAssembler:
     """Applies the acceptance rule to messages in order, and joins the accepted ones into entries."""
 
-    def __init__(self, name: str, standing: Standing) -> None:
+    def __init__(self, name: str, standing: FencingState) -> None:
         self.standing = standing
         self._name = name
         self._bodies: list[memoryview] = []
@@ -86,9 +86,11 @@ async def messages_through(topic: Topic, start: Offset, last: Offset) -> AsyncGe
         await reader.close()
 
 
-async def entries_through(topic: Topic, standing: Standing, start: Offset, last: Offset) -> AsyncGenerator[Entry, None]:
+async def entries_through(
+    topic: Topic, standing: FencingState, start: Offset, last: Offset
+) -> AsyncGenerator[Entry, None]:
     """Yield the complete entries between two offsets."""
-    counting = Counting(topic.name, standing)
+    counting = EntryAssembler(topic.name, standing)
     async with aclosing(messages_through(topic, start, last)) as messages:
         async for offset, data in messages:
             entry = counting.take(offset, data)

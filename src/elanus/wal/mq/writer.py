@@ -20,9 +20,9 @@ from elanus.wal.append.admission import LogBatch
 from elanus.wal.append.pipelined import AppendWindow
 from elanus.wal.log import OpenReport, TruncatedError
 from elanus.wal.mq.client import Offset, Topic
-from elanus.wal.mq.fencing import Claim, Kind, Standing, accept
+from elanus.wal.mq.fencing import Claim, FencingState, Kind, accept
 from elanus.wal.mq.format import decode_message, encode_entry
-from elanus.wal.mq.reader import INLINE_BYTES_MAX, append_note, messages_through
+from elanus.wal.mq.reader import INLINE_BYTES_MAX, append_control_message, messages_through
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
@@ -34,7 +34,7 @@ GAP_WITHIN_S: Final = 30.0
 class Ownership:
     """The acceptance rule as the owner of `term` applies it. `last` is the last message processed."""
 
-    def __init__(self, runtime: Runtime, topic: Topic, standing: Standing, last: Offset) -> None:
+    def __init__(self, runtime: Runtime, topic: Topic, standing: FencingState, last: Offset) -> None:
         self.term = standing.term
         self.standing = standing
         self.last = last
@@ -43,14 +43,14 @@ class Ownership:
         self._counted: dict[int, Offset] = {}
         """Offsets of our accepted messages that have not been asked for yet, by message number."""
 
-    async def where_counted(self, claim: Claim, told: Offset | None) -> Offset | None:
+    async def accepted_offset(self, claim: Claim, told: Offset | None) -> Offset | None:
         """Return the offset at which our message was accepted, given the offset `told` that the broker reported.
 
         Return None if it was not accepted up to there. Call this in message number order. Raises StorageError or
         OutcomeUnknownError.
         """
         if claim.number not in self._counted:
-            offset = told or await append_note(self._topic, Kind.MARK)
+            offset = told or await append_control_message(self._topic, Kind.MARK)
             if offset == told and offset.follows(self.last):
                 self._take(offset, claim)
             elif offset > self.last:
@@ -153,7 +153,7 @@ class BrokerWriter:
 
     async def _where_counted(self, claim: Claim, told: Offset | None) -> Offset:
         try:
-            offset = await self._ownership.where_counted(claim, told)
+            offset = await self._ownership.accepted_offset(claim, told)
         except (TimeoutError, TruncatedError) as error:
             raise OutcomeUnknownError(f"{self._topic.name} cannot be read: {error}") from None
         if offset is not None:

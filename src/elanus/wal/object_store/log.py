@@ -46,7 +46,7 @@ from elanus.wal.append.admission import LogBatch
 from elanus.wal.append.pipelined import SLOT_STRIDE, SLOTS_IN_FLIGHT_MAX, AppendWindow
 from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError
 from elanus.wal.object_store.format import ROOT, Key, Slot, encode_data, encode_fence
-from elanus.wal.object_store.reader import Slots, Walk
+from elanus.wal.object_store.reader import SlotCursor, Slots
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
@@ -55,7 +55,7 @@ PUT_WITHIN_S: Final = 60.0
 """Retry deadline for a slot. If its outcome is still unknown then, the writer ends."""
 CLAIM_WITHIN_S: Final = 60.0
 CHASE_CLAIMS: Final = 3
-KEPT_BYTES_MAX: Final = 256 * MIB
+REPLAY_CACHE_BYTES_MAX: Final = 256 * MIB
 """Limit on the slots that an open caches for the replay that follows."""
 POLL_S: Final = 0.02
 POLL_MAX_S: Final = 0.5
@@ -69,7 +69,7 @@ _CALLS_AT_ONCE: Final = 32
 class ObjectWriter:
     """A `LogWriter` for a chain of slots."""
 
-    def __init__(self, slots: Slots, store: ObjectStore, opened: _Opened) -> None:
+    def __init__(self, slots: Slots, store: ObjectStore, opened: _OpenState) -> None:
         self._slots = slots
         self._runtime = slots.runtime
         self._store = store
@@ -127,7 +127,7 @@ class ObjectWriter:
 
 
 @dataclass
-class _Opened:
+class _OpenState:
     """What an open found: the chain's last record, and the slots cached for the replay."""
 
     term: int
@@ -138,7 +138,7 @@ class _Opened:
     bytes_read: int = 0
     kept: dict[Key, Slot] = field(default_factory=dict)
     kept_bytes: int = 0
-    kept_bytes_max: int = KEPT_BYTES_MAX
+    kept_bytes_max: int = REPLAY_CACHE_BYTES_MAX
 
     @property
     def report(self) -> OpenReport:
@@ -161,7 +161,7 @@ class ObjectFollower:
     def __init__(self, slots: Slots, after: Position) -> None:
         self._slots = slots
         self._position = after
-        self._walk = Walk(slots, ROOT)
+        self._walk = SlotCursor(slots, ROOT)
         self._next: Key | None = None
         """The slot after those already returned; None until it is first looked up."""
 
@@ -219,7 +219,7 @@ class ObjectLog:
         self._runtime = runtime
         self._store = store
         self._writers: dict[str, ObjectWriter] = {}
-        self._opened: dict[str, _Opened] = {}
+        self._opened: dict[str, _OpenState] = {}
         self._fences: dict[str, set[Key]] = {}
 
     # --- opening ----------------------------------------------------------------------------------------------------
@@ -227,9 +227,9 @@ class ObjectLog:
         slots = self._slots(pchannel)
         try:
             start = await self._start(slots, replay_from)
-            opened = _Opened(term, self._runtime.random.token(), replay_from, start)
-            opened.kept_bytes_max = self._runtime.memory.buffer_bytes(KEPT_BYTES_MAX)
-            await self._walk_and_claim(slots, Walk(slots, start), opened, replay_from)
+            opened = _OpenState(term, self._runtime.random.token(), replay_from, start)
+            opened.kept_bytes_max = self._runtime.memory.buffer_bytes(REPLAY_CACHE_BYTES_MAX)
+            await self._walk_and_claim(slots, SlotCursor(slots, start), opened, replay_from)
         except CorruptedError:
             await confirm()  # a newer owner may have truncated the log meanwhile
             raise
@@ -268,7 +268,7 @@ class ObjectLog:
             raise CorruptedError(f"{slots.pchannel}: the slot below {replay_from}, from which to replay, is missing")
         return below[-1]
 
-    async def _walk_and_claim(self, slots: Slots, walk: Walk, opened: _Opened, replay_from: Position) -> None:
+    async def _walk_and_claim(self, slots: Slots, walk: SlotCursor, opened: _OpenState, replay_from: Position) -> None:
         """Walk to the end of the chain and fence it. Raises FencedError, CorruptedError or StorageError."""
         try:
             last = await self._walk_to_own_fence(slots, walk, opened, replay_from)
@@ -277,7 +277,9 @@ class ObjectLog:
         if last is not None:
             opened.end, opened.bound = (await _records_of(self._runtime, last))[-1][0], last.next
 
-    async def _walk_to_own_fence(self, slots: Slots, walk: Walk, opened: _Opened, replay_from: Position) -> Slot | None:
+    async def _walk_to_own_fence(
+        self, slots: Slots, walk: SlotCursor, opened: _OpenState, replay_from: Position
+    ) -> Slot | None:
         """Walk until our own fence is in place, and return the last data slot before it."""
         last: Slot | None = None
         lost = 0
@@ -303,7 +305,7 @@ class ObjectLog:
                 )
             self._fences.setdefault(slots.pchannel, set()).add(slot.key)
 
-    async def _claim(self, slots: Slots, key: Key, opened: _Opened) -> bool:
+    async def _claim(self, slots: Slots, key: Key, opened: _OpenState) -> bool:
         """Put our fence at `key` and return whether it won. Raises StorageError at the retry deadline."""
         fence = encode_fence(slots.pchannel, key, opened.writer, opened.term)
         deadline_s, pause_s = self._runtime.clock.monotonic_s() + CLAIM_WITHIN_S, _BACKOFF_S
@@ -331,7 +333,7 @@ class ObjectLog:
             raise StorageError(f"{pchannel}: the log must be opened before it is read")
         slots, end, bound = self._slots(pchannel), writer.end, writer.bound
         kept = self._opened.pop(pchannel).kept if pchannel in self._opened else {}
-        walk = Walk(slots, await slots.beginning(after))
+        walk = SlotCursor(slots, await slots.beginning(after))
         try:
             while walk.key < bound:
                 slot = kept.pop(walk.key, None)

@@ -17,7 +17,7 @@ from typing import Final
 from elanus.base.errors import CorruptedError, ElanusError, OutcomeUnknownError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.base.runtime.tasks import open_outcome, settle
+from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.channel import Position
 from elanus.objects import paths
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
@@ -104,7 +104,7 @@ class Slots:
         return slot is not None and (slot.is_fence or slot.next >= wanted)
 
 
-class Walk:
+class SlotCursor:
     """A cursor over the slot chain. `key` is always the next slot to read."""
 
     def __init__(self, slots: Slots, key: Key) -> None:
@@ -151,7 +151,7 @@ class Walk:
         allowed = max(2, min(READ_AHEAD_SLOTS, int(READ_AHEAD_BYTES / self._bytes_mean)))
         while self._hints and len(self._ahead) < allowed:
             key = self._hints.popleft()
-            found: asyncio.Future[Slot | None] = open_outcome()
+            found: asyncio.Future[Slot | None] = create_detached_future()
             job = self._slots.runtime.tasks.spawn(self._fetch(key, found), name=f"log read {self._slots.pchannel}")
             self._ahead[key] = (job, found)
 

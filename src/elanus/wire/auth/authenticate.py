@@ -16,7 +16,7 @@ from hashlib import blake2b
 from math import inf
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
-from elanus.access.authorize import Rights
+from elanus.access.authorize import Authorizer
 from elanus.access.passwords import matches
 from elanus.base.errors import OverloadedError
 from elanus.base.runtime.interfaces import Runtime
@@ -48,12 +48,12 @@ def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) 
 
 T = TypeVar("T")
 
-REMEMBERED_MAX: Final = 4096
+CACHED_CREDENTIALS_MAX: Final = 4096
 """Size of the cache of correct passwords, and of the cache of wrong ones."""
 WAITING_MAX: Final = 256
 WAITING_EACH_MAX: Final = 4
 """Limit on queued verifications per user and address. All unknown user names count as one user."""
-REST_S: Final = 0.2
+FAILURE_DELAY_S: Final = 0.2
 """Pause after a wrong password, which limits guessing to a fifth of a core."""
 NO_HASH: Final = "$2b$10$8HsZ/OD9znLeKa9CYDYnLeQxLewN2ukKeYKljzXsxyqFSplBaVzxC"
 """Hash of an unknown password.
@@ -75,7 +75,7 @@ class Credential(NamedTuple):
         return f"Credential({self.user!r})"
 
 
-class Logins:
+class Authenticator:
     """Authenticates callers against the policy's password hashes."""
 
     def __init__(self, runtime: Runtime) -> None:
@@ -90,7 +90,7 @@ class Logins:
         self._turn = asyncio.Lock()
         self._waiting: Counter[tuple[Source, bytes]] = Counter()
 
-    async def user_of(self, caller: Caller, rights: Rights) -> str:
+    async def user_of(self, caller: Caller, rights: Authorizer) -> str:
         """Return the authenticated user's name.
 
         Raises NotAuthenticatedError for wrong credentials, and OverloadedError if too many verifications are queued.
@@ -127,14 +127,14 @@ class Logins:
                     _remember(self._right, digest, (credential.user, password_hash))
                 else:
                     _remember(self._wrong, digest, password_hash)
-                    await self._clock.sleep(REST_S)
+                    await self._clock.sleep(FAILURE_DELAY_S)
         finally:
             self._waiting[key] -= 1
             if not self._waiting[key]:
                 del self._waiting[key]
 
 
-def hash_of(user: str, rights: Rights) -> str:
+def hash_of(user: str, rights: Authorizer) -> str:
     """Return the user's password hash, or "" for an unknown user."""
     known = rights.user(user)
     return "" if known is None else known.password_hash
@@ -159,5 +159,5 @@ def credential_of(authorization: str) -> Credential:
 def _remember(known: dict[bytes, T], digest: bytes, value: T) -> None:
     known.pop(digest, None)
     known[digest] = value
-    if len(known) > REMEMBERED_MAX:
+    if len(known) > CACHED_CREDENTIALS_MAX:
         del known[next(iter(known))]

@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from elanus.access.authorize import Rights
-from elanus.access.grants import GrantQuestion
+from elanus.access.authorize import Authorizer
+from elanus.access.grants import GrantFilter
 from elanus.access.policy import ANY
 from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel
 from elanus.model.caller import Caller
@@ -24,18 +24,18 @@ from elanus.model.imports import ImportJobReply, ImportJobsRequest
 from elanus.model.requests import AddFieldRequest, CollectionRequest, Request
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreReply
-from elanus.wire.auth.authenticate import Logins
-from elanus.wire.rpc_spec import Call, Need
+from elanus.wire.auth.authenticate import Authenticator
+from elanus.wire.rpc_spec import Call, RequiredPrivilege
 
-_ADDING: Final = Need("AddCollectionField", ("collection",))
+_ADDING: Final = RequiredPrivilege("AddCollectionField", ("collection",))
 _ID_FIELDS: Final = {"collection": "authorized_id", "alias": "authorized_alias_id"}
 """For each request field that names a collection, the field that receives its id."""
 
 
-class Known(Protocol):
+class AccessState(Protocol):
     """What the gate needs from the proxy."""
 
-    def rights(self) -> Rights:
+    def rights(self) -> Authorizer:
         """Return the rights of the newest policy. Raises UnavailableError if the cached policy has expired."""
         ...
 
@@ -66,7 +66,7 @@ class Subject(NamedTuple):
 class AccessGate:
     """Implements `wire.dispatch.Gate`."""
 
-    def __init__(self, known: Known, logins: Logins) -> None:
+    def __init__(self, known: AccessState, logins: Authenticator) -> None:
         self._known = known
         self._logins = logins
 
@@ -85,7 +85,7 @@ class AccessGate:
         rights = self._known.rights()
         if rights.allows(user, need.privilege, ANY, ANY):
             return request
-        if isinstance(request, GrantQuestion) and rights.has_role(user, request.role):
+        if isinstance(request, GrantFilter) and rights.has_role(user, request.role):
             return request  # Every user may see the grants of their own roles.
         if isinstance(request, ImportJobsRequest | RestoreJobsRequest) and request.job_id is not None:
             if not await self._owns_job(user, need.privilege, request):
@@ -98,7 +98,7 @@ class AccessGate:
             return request
         return await self._checked(user, need, request)
 
-    async def _checked(self, user: str, need: Need, request: Any) -> Any:
+    async def _checked(self, user: str, need: RequiredPrivilege, request: Any) -> Any:
         """Check a request, or each request in a tuple, and return it with the ids that its names resolved to."""
         if isinstance(request, tuple):
             return tuple([await self._checked(user, need, part) for part in request])
@@ -147,7 +147,7 @@ class AccessGate:
         return reply if call.seen is None else call.seen(self._known.rights(), user, reply)
 
 
-def subjects_of(need: Need, request: Request) -> list[Subject]:
+def subjects_of(need: RequiredPrivilege, request: Request) -> list[Subject]:
     """Return the objects on which the request needs the privilege."""
     database = request.database or DEFAULT_DATABASE
     subjects = [

@@ -15,7 +15,7 @@ import numpy.typing as npt
 import pyarrow as pa
 from google.protobuf.message import DecodeError
 
-from elanus.index.columns.vector_arrays import padded_lists
+from elanus.index.columns.vector_arrays import pack_vector_array_queries
 from elanus.model.columns import NUMPY_DTYPES, Column
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.requests import (
@@ -387,7 +387,7 @@ def _objects(placeholder: Any) -> tuple[npt.NDArray[Any], DataType]:
 def _embedding_lists(lists: list[bytes], vector_type: DataType) -> npt.NDArray[Any]:
     if any(len(one) % np.dtype(NUMPY_DTYPES[vector_type]).itemsize for one in lists):
         raise RequestError(f"a query of a search is not a list of {vector_type.label}")
-    return padded_lists(lists, vector_type)
+    return pack_vector_array_queries(lists, vector_type)
 
 
 def _decoded(value: bytes) -> str:

@@ -20,7 +20,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.limits import DIMENSION_MAX, FILLED_BYTES_MAX
 from elanus.model.columns import NUMPY_DTYPES, Column, Values, arrow_type, as_stored
 from elanus.model.elements import NULL_VALUES, null_vectors
@@ -337,7 +337,7 @@ def _with_nulls(
     counts = np.where(told > 0, told, lengths)
     starts = np.cumsum(counts) - counts
     is_given = np.ones(int(counts.sum()), np.bool_)
-    is_given[repeated(told > 0, counts)] = np.fromiter(chain.from_iterable(flags), np.bool_, int(told.sum()))
+    is_given[repeat_in_chunks(told > 0, counts)] = np.fromiter(chain.from_iterable(flags), np.bool_, int(told.sum()))
     before = np.concatenate((np.zeros(1, np.int64), np.cumsum(is_given)))
     sent = before[starts + counts] - before[starts]
     is_whole = lengths == counts
@@ -346,9 +346,11 @@ def _with_nulls(
         raise BadParameterError(
             f"row {row} of field {name} has {lengths[row]} elements, and its valid_data says {sent[row]}"
         )
-    own = np.arange(len(is_given)) - repeated(starts, counts)
-    rank = before[:-1] - repeated(before[starts], counts)
-    places = repeated(np.cumsum(lengths) - lengths, counts) + np.where(repeated(is_whole, counts), own, rank)
+    own = np.arange(len(is_given)) - repeat_in_chunks(starts, counts)
+    rank = before[:-1] - repeat_in_chunks(before[starts], counts)
+    places = repeat_in_chunks(np.cumsum(lengths) - lengths, counts) + np.where(
+        repeat_in_chunks(is_whole, counts), own, rank
+    )
     return counts, np.where(is_given, places, -1)
 
 

@@ -60,12 +60,12 @@ def success() -> bytes:
     return b""
 
 
-def success_alone() -> bytes:
+def status_only() -> bytes:
     """Return a response with only a success status. Some clients treat a missing status as an error."""
     return writer.chunk(1, success())
 
 
-def truth(value: bool) -> bytes:
+def bool_response(value: bool) -> bytes:
     return _serialized(messages().BoolResponse(value=value))
 
 

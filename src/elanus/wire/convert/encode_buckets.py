@@ -55,15 +55,17 @@ def encode_buckets(levels: Sequence[BucketsReply]) -> list[writer.Part]:
         parts += _numbers(_COUNT, level.counts)
         parts += [part for one in level.metrics for part in _metric(one)]
         if len(level.scores):
-            parts.append(_together(writer.beside(_hits(level), len(level.scores)), level.per_bucket))
-        buckets = writer.beside(_message(_BELOW if place else _BUCKETS, parts + below), len(level.counts))
-        below = [_together(buckets, level.per_parent)]
+            parts.append(_merge_rows(writer.concatenate_row_parts(_hits(level), len(level.scores)), level.per_bucket))
+        buckets = writer.concatenate_row_parts(
+            _message(_BELOW if place else _BUCKETS, parts + below), len(level.counts)
+        )
+        below = [_merge_rows(buckets, level.per_parent)]
     if not below:
         return []
     return [below[0][0].tobytes(), writer.chunk(_COUNTS, writer.packed_varints(levels[0].per_parent))]
 
 
-def _together(rows: writer.ByteRows, counts: writer.Lengths) -> writer.ByteRows:
+def _merge_rows(rows: writer.ByteRows, counts: writer.Lengths) -> writer.ByteRows:
     """Merge each run of `counts` consecutive rows into one row."""
     return rows[0], writer.group_lengths(rows[1], np.concatenate((np.zeros(1, np.int64), np.cumsum(counts))))
 
@@ -89,7 +91,7 @@ def _metric(one: OutgoingField) -> _Parts:
 
 def _message(number: int, parts: _Parts) -> _Parts:
     """Wrap one or more parts in a length-delimited field of each row, without copying."""
-    tag, size = writer.varint(number << 3 | _DELIMITED), writer.size_beside(parts)
+    tag, size = writer.varint(number << 3 | _DELIMITED), writer.row_sizes(parts)
     if isinstance(size, int):
         return [tag + writer.varint(size), *parts]
     return [tag, writer.packed_varint_rows(size), *parts]
@@ -104,7 +106,7 @@ def _values(one: OutgoingField, members: Mapping[DataType, int]) -> _Parts:
     if column.valid is None:
         return _present(number, column)
     present = column.take(np.flatnonzero(column.valid))
-    content, own = writer.beside(_present(number, present), len(present))
+    content, own = writer.concatenate_row_parts(_present(number, present), len(present))
     lengths = np.zeros(len(column), np.int64)
     lengths[column.valid] = own
     return [(content, lengths)]

@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from elanus.base.errors import InvariantError
 from elanus.model.columns import NUMPY_DTYPES, Column, Values
-from elanus.model.elements import element_vectors, filled, given, given_vectors, vector_bytes
+from elanus.model.elements import element_vectors, fill_null_elements, non_null_mask, non_null_vector_mask, vector_bytes
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
@@ -167,7 +167,7 @@ def _iso_texts(values: npt.NDArray[Any]) -> pa.Array:
 def _arrays(values: pa.Array, element_type: DataType, omits_nulls: bool) -> bytes:
     """Encode an `ArrayArray`: one `ScalarField` per row, with validity flags if any element is null."""
     found = values.flatten()
-    elements, is_given = filled(found), given(found)
+    elements, is_given = fill_null_elements(found), non_null_mask(found)
     if len(values) < _ARRAYS_VECTORISED_FROM and is_given is None:
         name = ELEMENT_MEMBERS[element_type]
         rows = [{name: {"data": row}} for row in values.to_pylist()]
@@ -186,7 +186,7 @@ def _arrays(values: pa.Array, element_type: DataType, omits_nulls: bool) -> byte
     content, row_lengths = writer.delimited(_SCALAR_MEMBERS[element_type], row_lengths, content)
     if is_given is not None:
         flags = writer.delimited(_SCALAR_FLAGS, np.diff(offsets), is_given.view(np.uint8))
-        content, row_lengths = writer.beside([(content, row_lengths), flags], len(values))
+        content, row_lengths = writer.concatenate_row_parts([(content, row_lengths), flags], len(values))
     content, _ = writer.delimited(1, row_lengths, content)
     return content.tobytes() + writer.integer(2, int(element_type))
 
@@ -213,7 +213,7 @@ def _vector_lists(field: FieldSchema, values: pa.Array) -> bytes:
     lengths, data = row_bytes(values)
     width = vector_bytes(field)
     vectors = element_vectors(field, data)
-    is_given = given_vectors(vectors)
+    is_given = non_null_vector_mask(vectors)
     flags: writer.ByteRows | None = None
     if is_given is not None:
         counts = lengths // width
@@ -225,7 +225,7 @@ def _vector_lists(field: FieldSchema, values: pa.Array) -> bytes:
         data, lengths = writer.delimited(1, lengths, data)
     content, lengths = writer.delimited(_BYTE_VECTOR_MEMBERS.get(field.vector_type, _FLOAT_VECTOR), lengths, data)
     if flags is not None:
-        content, lengths = writer.beside([(content, lengths), flags], len(values))
+        content, lengths = writer.concatenate_row_parts([(content, lengths), flags], len(values))
     head = np.frombuffer(writer.integer(1, field.dimension), np.uint8)
     content, lengths = writer.prefixed(head, lengths, content)
     content, _ = writer.delimited(2, lengths, content)

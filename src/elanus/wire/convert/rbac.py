@@ -15,7 +15,7 @@ from elanus.access.grants import (
     ChangeWideGrant,
     CreateGroup,
     DropGroup,
-    GrantQuestion,
+    GrantFilter,
     found_grants,
 )
 from elanus.access.passwords import is_hash
@@ -167,9 +167,9 @@ def granted_by(request: ChangeGrant | ChangeWideGrant, user: str) -> ChangeGrant
     return msgspec.structs.replace(request, grant=msgspec.structs.replace(request.grant, grantor=user))
 
 
-def grant_question(data: bytes, database: str) -> GrantQuestion:
+def grant_question(data: bytes, database: str) -> GrantFilter:
     entity = parse("SelectGrantRequest", data).entity
-    return GrantQuestion(
+    return GrantFilter(
         role=entity.role.name,
         object_type=entity.object.name,
         object_name=entity.object_name,
@@ -179,7 +179,7 @@ def grant_question(data: bytes, database: str) -> GrantQuestion:
     )
 
 
-async def find_grants(frontend: Frontend, question: GrantQuestion) -> tuple[Grant, ...]:
+async def find_grants(frontend: Frontend, question: GrantFilter) -> tuple[Grant, ...]:
     """Return the matching grants of a role, which must exist."""
     return found_grants(await frontend.policy(), question)
 

@@ -21,7 +21,7 @@ from elanus.model.schema import FieldSchema
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.text.analyzer import Analyzer, make_analyzer
 from elanus.text.errors import TextError
-from elanus.text.fields import field_analyzer, is_analyzed, several_analyzers
+from elanus.text.fields import field_analyzer, is_analyzed, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_waiting
 from elanus.text.tokens import Tokens
 from elanus.wire.handlers import loading_progress
@@ -121,7 +121,7 @@ def _analyzers(field: FieldSchema, asked: AnalyzeRequest) -> tuple[Analyzer, ...
             f"analyzer runner for field {field.field_id} not exist, now only support run analyzer by field if field "
             "was bm25 input field"
         )
-    analyzers = several_analyzers(field)
+    analyzers = multi_analyzer_of(field)
     if analyzers is None:
         return (field_analyzer(field),) * text_count
     if not name_count:

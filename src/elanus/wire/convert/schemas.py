@@ -9,7 +9,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from elanus.model.errors import BadParameterError
-from elanus.model.index import flattened
+from elanus.model.index import flatten_params
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema, StructSchema
 from elanus.model.types import DataType
 from elanus.wire.convert.decode_fields import data_type_of
@@ -51,7 +51,7 @@ def pairs(message: Iterable[Any]) -> dict[str, str]:
 
 def flat_params(message: Iterable[Any]) -> dict[str, str]:
     """Convert index parameters to a flat dictionary."""
-    return flattened(pairs(message))
+    return flatten_params(pairs(message))
 
 
 def set_pairs(target: Any, values: Mapping[str, str]) -> None:

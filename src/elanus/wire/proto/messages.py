@@ -23,7 +23,7 @@ from typing import Any, Final
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from elanus.base.errors import InvariantError
-from elanus.wire.proto.milvus3_messages import add_later
+from elanus.wire.proto.milvus3_messages import add_milvus3_definitions
 from elanus.wire.proto.request_fields import READ, is_harmless
 
 SERVICE: Final = "milvus.proto.milvus.MilvusService"
@@ -88,7 +88,7 @@ def load_messages(folder: str) -> Messages:
     unread: dict[tuple[str, int], str] = {}
     complete: list[bytes] = []
     for file in files:
-        add_later(file)
+        add_milvus3_definitions(file)
         complete.append(file.SerializeToString())
         unread |= _leave_out_unread(file)
         pool.AddSerializedFile(file.SerializeToString())

@@ -24,7 +24,7 @@ _JOB: Final = (
     "1 int64 job_id, 2 string snapshot_name, 3 string db_name, 4 string collection_name, "
     "5 int32 state, 6 int32 progress, 7 string reason, 8 uint64 start_time, 9 uint64 time_cost"
 )
-LATER: Final[Mapping[str, str]] = {
+MILVUS3_FIELDS: Final[Mapping[str, str]] = {
     # writes
     "milvus.InsertRequest": f"10 {_PRINCIPAL.format(11)}",
     "milvus.UpsertRequest": f"12 {_PRINCIPAL.format(13)}, 14 milvus.WriteCondition write_condition",
@@ -133,7 +133,7 @@ LATER: Final[Mapping[str, str]] = {
     "milvus.RestoreExternalSnapshotResponse": "1 common.Status status, 2 int64 job_id",
 }
 """Fields by `package.Message`, or by `package.Outer.Inner` for a nested message, which must follow its parent."""
-LATER_CALLS: Final = (
+MILVUS3_CALLS: Final = (
     "AlterCollectionSchema AddCollectionStructField "
     "CreateSnapshot DropSnapshot ListSnapshots DescribeSnapshot RestoreSnapshot GetRestoreSnapshotState "
     "ListRestoreSnapshotJobs PinSnapshotData UnpinSnapshotData "
@@ -142,12 +142,12 @@ LATER_CALLS: Final = (
 """The added RPCs that are served. Each returns `<name>Response` if that exists, else a plain `Status`."""
 
 
-def add_later(file: Any) -> None:
+def add_milvus3_definitions(file: Any) -> None:
     """Add the missing messages, fields and RPCs to a file descriptor."""
     package = file.package.rpartition(".")[2]
     found = {message.name: message for message in file.message_type}
     found |= {f"{name}.{inner.name}": inner for name, outer in found.items() for inner in outer.nested_type}
-    for path, fields in LATER.items():
+    for path, fields in MILVUS3_FIELDS.items():
         owner, _, name = path.partition(".")
         if owner != package:
             continue
@@ -166,7 +166,7 @@ def add_later(file: Any) -> None:
 
 def _add_calls(service: Any, names: Set[str]) -> None:
     known = {method.name for method in service.method}
-    for name in LATER_CALLS.split():
+    for name in MILVUS3_CALLS.split():
         if name not in known:
             reply = f"milvus.{name}Response" if f"{name}Response" in names else "common.Status"
             package = f".{ROOT_PACKAGE}"

@@ -25,23 +25,23 @@ def parse(name: str, data: bytes) -> Any:
 
     Raises UnsupportedError, naming the field, if it has one that is not read, and DecodeError if it is malformed.
     """
-    return parse_rows(name, data) if len(data) <= _COMPARED_BYTES_MAX else _looked_through(name, data)
+    return parse_rows(name, data) if len(data) <= _COMPARED_BYTES_MAX else _parse_and_check(name, data)
 
 
 def parse_rows(name: str, data: bytes) -> Any:
     """Like `parse`, but always compare lengths first, which suits messages with many sub-messages."""
     message = getattr(messages(), name).FromString(data)
     message.DiscardUnknownFields()
-    return message if message.ByteSize() == len(data) else _looked_through(name, data)
+    return message if message.ByteSize() == len(data) else _parse_and_check(name, data)
 
 
-def _looked_through(name: str, data: bytes) -> Any:
+def _parse_and_check(name: str, data: bytes) -> Any:
     message = getattr(messages(), name).FromString(data)
-    _look_through(message)
+    _reject_unread_fields(message)
     return message
 
 
-def _look_through(message: Any) -> None:
+def _reject_unread_fields(message: Any) -> None:
     """Reject unread fields in the message and its sub-messages, unless they hold their default value."""
     for unknown in UnknownFieldSet(message):
         if unknown.data:
@@ -54,7 +54,7 @@ def _look_through(message: Any) -> None:
         else:
             parts = (getattr(message, field),) if message.HasField(field) else ()
         for part in parts:
-            _look_through(part)
+            _reject_unread_fields(part)
 
 
 def _refuse_unless_harmless(message: str, number: int) -> None:

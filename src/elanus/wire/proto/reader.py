@@ -70,7 +70,7 @@ def first(data: bytes, start: int, stop: int, number: int | None) -> list[Entry]
     return found
 
 
-def place(data: bytes, start: int, stop: int, number: int) -> tuple[int, int]:
+def field_bounds(data: bytes, start: int, stop: int, number: int) -> tuple[int, int]:
     """Return the bounds of the first length-delimited field `number`. Faster than `first`, for numbers below 16."""
     wanted = number << 3 | DELIMITED
     position = start

@@ -151,14 +151,14 @@ def prefixed(
     return out, row_lengths
 
 
-def size_beside(parts: Sequence[RowPart]) -> Lengths | int:
-    """Return the length of each row that `beside` would build, or one int if all are equal."""
+def row_sizes(parts: Sequence[RowPart]) -> Lengths | int:
+    """Return the length of each row that `concatenate_row_parts` would build, or one int if all are equal."""
     return sum(len(part) if isinstance(part, bytes) else part[1] for part in parts)
 
 
-def beside(parts: Sequence[RowPart], count: int) -> ByteRows:
+def concatenate_row_parts(parts: Sequence[RowPart], count: int) -> ByteRows:
     """Build `count` rows, each the concatenation of its parts."""
-    row_lengths, widths = size_beside(parts), [_width(part) for part in parts]
+    row_lengths, widths = row_sizes(parts), [_width(part) for part in parts]
     if isinstance(row_lengths, int):
         return _even_rows(parts, widths, count), np.full(count, row_lengths)
     if count * sum(widths) > PADDING_MAX * int(row_lengths.sum()):
@@ -180,7 +180,8 @@ def beside(parts: Sequence[RowPart], count: int) -> ByteRows:
 
 
 def _even_rows(parts: Sequence[RowPart], widths: Sequence[int], count: int) -> npt.NDArray[np.uint8]:
-    """Implement `beside` for equal-length rows: repeat a template of the constant parts and fill in the others."""
+    """Implement `concatenate_row_parts` for equal-length rows: repeat a template of the constant parts and fill in the
+    others."""
     row = b"".join(part if isinstance(part, bytes) else bytes(width) for part, width in zip(parts, widths, strict=True))
     table = np.frombuffer(bytearray(row) * count, np.uint8).reshape(count, len(row))
     stop = 0
@@ -199,7 +200,7 @@ def _width(part: RowPart) -> int:
 
 
 def _scattered(parts: Sequence[RowPart], row_lengths: Lengths) -> npt.NDArray[np.uint8]:
-    """Implement `beside` for rows so uneven that a padded table would be mostly empty."""
+    """Implement `concatenate_row_parts` for rows so uneven that a padded table would be mostly empty."""
     places = np.cumsum(row_lengths) - row_lengths
     out = np.empty(int(row_lengths.sum()), np.uint8)
     for part in parts:

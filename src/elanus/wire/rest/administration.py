@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from elanus.base.parse_int import whole_number
+from elanus.base.parse_int import parse_int64
 from elanus.model.requests import CollectionRequest
 from elanus.wire.convert.encode import SEGMENT_LEVEL
 from elanus.wire.rest import bodies as b
@@ -19,7 +19,7 @@ from elanus.wire.rest import imports
 from elanus.wire.rest.caller import BadFormatError, RestCaller
 from elanus.wire.rest.schemas import function_of
 
-Answering: TypeAlias = Callable[[RestCaller, Any], Coroutine[Any, Any, Any]]
+RestHandler: TypeAlias = Callable[[RestCaller, Any], Coroutine[Any, Any, Any]]
 _ADD, _REMOVE = 0, 1
 _TOKEN_DETAILS: Final = {
     "startOffset": "start_offset",
@@ -148,7 +148,7 @@ class AnalyzerBody(b.Body, frozen=True, kw_only=True):
 
 def exchange(
     call: str, fields: Callable[[Any], Mapping[str, Any]], data: Callable[[Any], Any] = lambda answer: {}
-) -> Answering:
+) -> RestHandler:
     """Return a handler that makes one call. `fields` maps the body to the request; `data` maps the response."""
 
     async def answer(caller: RestCaller, body: Any) -> Any:
@@ -289,7 +289,7 @@ async def describe_segments(caller: RestCaller, body: SegmentsBody) -> Any:
 
 
 def _id(given: int | str) -> int:
-    number = whole_number(str(given))
+    number = parse_int64(str(given))
     if number is None:
         raise BadFormatError(f"error: the id {given} is not an integer")
     return number
@@ -299,7 +299,7 @@ def _nothing(body: Any) -> dict[str, Any]:
     return {}
 
 
-ADMINISTRATION: Final[Mapping[str, tuple[type, Answering]]] = {
+ADMINISTRATION: Final[Mapping[str, tuple[type, RestHandler]]] = {
     "users/list": (b.Body, exchange("ListCredUsers", _nothing, lambda answer: list(answer.usernames))),
     "users/describe": (
         UserBody,

@@ -10,7 +10,7 @@ import msgspec
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.offload import run_or_offload
 from elanus.model.errors import CollectionNotFoundError
 from elanus.model.requests import CollectionReply, CollectionRequest
 from elanus.wire.status import missing_collection_text
@@ -108,7 +108,7 @@ class RestCaller:
 
     async def converted(self, size_bytes: int, function: Callable[..., T], *arguments: Any) -> T:
         """Run a conversion of `size_bytes` of JSON, off the event loop if it is large."""
-        return await run_weighed(self.compute, JSON_BYTE_US * size_bytes, function, *arguments)
+        return await run_or_offload(self.compute, JSON_BYTE_US * size_bytes, function, *arguments)
 
 
 class RestAnswer(msgspec.Struct, kw_only=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from elanus.base.parse_int import whole_number
+from elanus.base.parse_int import parse_int64
 from elanus.model.errors import BadParameterError, CollectionNotFoundError, NoIndexError, NotPermittedError
 from elanus.model.requests import (
     AddFieldRequest,
@@ -180,7 +180,7 @@ def _level(body: b.CreateCollectionBody) -> ConsistencyLevel:
 
 def _number(params: Mapping[str, Any], key: str, default: int) -> int:
     value = text(params.get(key, default))
-    number = whole_number(value)
+    number = parse_int64(value)
     if number is None or number < 0:
         raise BadParameterError(f"{key} is not a whole number", expected="a whole number", actual=value)
     return number
@@ -258,7 +258,7 @@ async def compact(caller: RestCaller, body: b.CompactBody) -> Any:
 
 async def compaction_state(caller: RestCaller, body: b.JobBody) -> Any:
     given = text(body.job_id or body.compaction_id)
-    compaction_id = whole_number(given)
+    compaction_id = parse_int64(given)
     if compaction_id is None:
         raise BadParameterError("jobID is not a whole number", expected="a whole number", actual=given)
     state = await caller.perform("GetCompactionState", compaction_id)

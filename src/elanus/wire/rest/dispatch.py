@@ -20,9 +20,9 @@ from elanus.http.headers import Headers
 from elanus.model.caller import Caller
 from elanus.model.errors import CallerError, NotAuthenticatedError
 from elanus.quotas.errors import RateLimitError
-from elanus.wire.dispatch import Calls
+from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.rest import version1
-from elanus.wire.rest.administration import Answering
+from elanus.wire.rest.administration import RestHandler
 from elanus.wire.rest.caller import RestAnswer, RestCaller
 from elanus.wire.rest.docs_page import PAGE, POLICY
 from elanus.wire.rest.openapi import document
@@ -41,10 +41,10 @@ _JSON: Final[Headers] = ((b"content-type", b"application/json; charset=utf-8"), 
 _HEADERS: Final = b"authorization, content-type, db-name, request-timeout, accept-type-allow-int64"
 
 
-class RestFront:
+class RestDispatcher:
     """Serves the REST API and its documentation pages."""
 
-    def __init__(self, runtime: Runtime, calls: Calls, *, version: str, allowed: frozenset[str]) -> None:
+    def __init__(self, runtime: Runtime, calls: RpcDispatcher, *, version: str, allowed: frozenset[str]) -> None:
         """Create the dispatcher. `allowed` has the permitted web origins and host names; see `origin_check`."""
         self._runtime = runtime
         self._calls = calls
@@ -55,14 +55,14 @@ class RestFront:
         headers = dict(request.headers)
         reason = refusal(headers, request.peer, self._allowed)
         if reason:
-            return _told(403, 65535, reason)
-        shared = self._sharing(headers)
+            return _error_response(403, 65535, reason)
+        shared = self._cors_headers(headers)
         if request.method == "OPTIONS":
             return HttpResponse(204, shared)
         response = await self._route(request, headers)
         return HttpResponse(response.status, (*response.headers, *shared), response.body)
 
-    def _sharing(self, headers: Mapping[bytes, bytes]) -> Headers:
+    def _cors_headers(self, headers: Mapping[bytes, bytes]) -> Headers:
         """Return the CORS headers for a request from an allowed origin."""
         origin = headers.get(b"origin", b"")
         if origin.decode("latin-1") not in self._allowed and "*" not in self._allowed:
@@ -111,7 +111,7 @@ class RestFront:
         )
 
     async def _answer(
-        self, found: tuple[type, Answering], data: bytes, sender: Caller, headers: Mapping[bytes, bytes]
+        self, found: tuple[type, RestHandler], data: bytes, sender: Caller, headers: Mapping[bytes, bytes]
     ) -> Any:
         """Run the route's handler and return its result, or an error response."""
         caller = RestCaller(
@@ -131,19 +131,19 @@ class RestFront:
         try:
             return await self._runtime.tasks.timeout(_seconds(headers), answer())
         except TimeoutError:
-            return _told(408, TIMED_OUT, "request timeout")
+            return _error_response(408, TIMED_OUT, "request timeout")
         except NotAuthenticatedError as error:
-            return _told(401, error.code, "user hasn't authenticated")
+            return _error_response(401, error.code, "user hasn't authenticated")
         except CallerError as error:
-            return _told(403, error.code, error.message)
+            return _error_response(403, error.code, error.message)
         except RateLimitError as error:
-            return _told(200, LIMITED, f"request is rejected by limiter, error: {error.message}")
+            return _error_response(200, LIMITED, f"request is rejected by limiter, error: {error.message}")
         except ElanusError as error:
-            error.__traceback__ = None  # as in `Calls.answer`: its frames hold the request in a reference cycle
-            return _told(200, error.code, error.message)
+            error.__traceback__ = None  # as in `RpcDispatcher.answer`: its frames hold the request in a reference cycle
+            return _error_response(200, error.code, error.message)
         except Exception as error:
             self._calls.report(error)
-            return _told(500, INTERNAL_CODE, INTERNAL_TEXT)
+            return _error_response(500, INTERNAL_CODE, INTERNAL_TEXT)
 
 
 def _seconds(headers: Mapping[bytes, bytes]) -> float:
@@ -154,5 +154,5 @@ def _seconds(headers: Mapping[bytes, bytes]) -> float:
     return min(wanted, TIMEOUT_S_MAX) if wanted > 0 else TIMEOUT_S
 
 
-def _told(status: int, code: int, message: str) -> HttpResponse:
+def _error_response(status: int, code: int, message: str) -> HttpResponse:
     return HttpResponse(status, _JSON, msgspec.json.encode({"code": code, "message": message}))

@@ -9,7 +9,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from elanus.index.columns.vector_arrays import padded_lists
+from elanus.index.columns.vector_arrays import pack_vector_array_queries
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.requests import (
@@ -33,7 +33,7 @@ from elanus.wire.rest.caller import BadFormatError, BadKeyError, MissingError, R
 from elanus.wire.rest.facets import buckets_answer, levels_of
 from elanus.wire.rest.rows import columns_of, rows_of, shortest, values_of
 from elanus.wire.rest.schemas import consistency_of, function_of, text, texts
-from elanus.wire.rest.updates import condition_of, spelled_out, updates_of
+from elanus.wire.rest.updates import condition_of, prepare_path_updates, updates_of
 
 _RENAMED: Final = {"ignoreGrowing": "ignore_growing"}
 _COUNT: Final = "count(*)"
@@ -71,7 +71,7 @@ async def _rows(caller: RestCaller, body: b.InsertBody) -> InsertRequest:
             request, partial_update=body.partial_update, updates=updates_of(body), condition=condition_of(body)
         )
     schema = await schema_of(caller, body)
-    meant = spelled_out(schema, request.updates, rows)
+    meant = prepare_path_updates(schema, request.updates, rows)
     fields = await caller.converted(caller.body_bytes, lambda: columns_of(schema, meant, partial=request.is_partial))
     return msgspec.structs.replace(request, fields=fields)
 
@@ -125,7 +125,7 @@ def _order_key(key: b.OrderBody) -> str:
 async def get(caller: RestCaller, body: b.GetBody) -> Any:
     """Get rows by primary key. The keys are passed as a filter template, so strings need no escaping."""
     schema = await schema_of(caller, body)
-    keys = given_keys(schema, body.id if isinstance(body.id, list) else [body.id])
+    keys = convert_keys(schema, body.id if isinstance(body.id, list) else [body.id])
     outputs = ("*",) if body.output_fields is None else tuple(body.output_fields)
     return await _query(caller, body, f"{schema.primary.name} in {{keys}}", outputs, {}, {"keys": keys})
 
@@ -162,7 +162,7 @@ def _found(caller: RestCaller, reply: QueryReply) -> msgspec.Raw:
     return msgspec.Raw(msgspec.json.encode(rows))
 
 
-def given_keys(schema: CollectionSchema, keys: list[Any]) -> list[Any]:
+def convert_keys(schema: CollectionSchema, keys: list[Any]) -> list[Any]:
     """Convert keys to the primary key's type. Integers may be given as strings."""
     is_text = schema.primary.data_type is DataType.VARCHAR
     try:
@@ -241,7 +241,7 @@ def _highlighter(body: b.HighlighterBody | None) -> dict[str, str] | None:
 
 
 def _ids(schema: CollectionSchema, ids: list[Any]) -> Column:
-    keys = given_keys(schema, ids)
+    keys = convert_keys(schema, ids)
     is_text = schema.primary.data_type is DataType.VARCHAR
     try:
         return Column(pa.array(keys, pa.large_string()) if is_text else np.array(keys, np.int64))
@@ -306,7 +306,7 @@ def _queries(schema: CollectionSchema, name: str, data: list[Any]) -> tuple[np.n
         return np.array([str(one) for one in data], object), DataType.VARCHAR
     try:
         if kind is DataType.ARRAY_OF_VECTOR and _are_lists(data):
-            return padded_lists([vector_list(field, one) for one in data], field.vector_type), kind
+            return pack_vector_array_queries([vector_list(field, one) for one in data], field.vector_type), kind
         kind = field.vector_type
         column = vectors(kind, data)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any
 
-from elanus.base.parse_int import whole_number
+from elanus.base.parse_int import parse_int64
 from elanus.model.errors import ImportFailedError
 from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest
 from elanus.wire.rest import bodies as b
@@ -45,7 +45,7 @@ async def listed(caller: RestCaller, body: b.AliasesBody) -> Any:
 
 
 async def describe(caller: RestCaller, body: ImportJobBody) -> Any:
-    job_id = whole_number(body.job_id)
+    job_id = parse_int64(body.job_id)
     if not job_id:
         raise ImportFailedError(f"import job does not exist, jobID={body.job_id}")
     request = ImportJobsRequest(database=caller.database_of(body), job_id=job_id)

@@ -39,7 +39,7 @@ def body_of(kind: type, data: bytes) -> Any:
             return _decoder(kind).decode(data)
         except msgspec.DecodeError:
             value = _first_value(data)
-            return msgspec.convert(_meant(_shape(kind), {} if value is None else value), kind)
+            return msgspec.convert(_normalize(_shape(kind), {} if value is None else value), kind)
     except msgspec.ValidationError as error:
         if any(words in str(error) for words in _MISSING_WORDS):
             raise MissingError(error) from error
@@ -69,17 +69,17 @@ def _shape(kind: type) -> inspect.Type:
     return inspect.type_info(kind)
 
 
-def _meant(info: inspect.Type, value: Any) -> Any:
+def _normalize(info: inspect.Type, value: Any) -> Any:
     """Normalize member names to those of the type, recursively, and drop null and unknown members."""
     if isinstance(info, inspect.UnionType):
         for one in info.types:
-            value = _meant(one, value)
+            value = _normalize(one, value)
     elif isinstance(info, inspect.StructType) and isinstance(value, dict):
         return _members(info, value)
     elif isinstance(info, inspect.ListType) and isinstance(value, list) and _is_typed(info.item_type):
-        return [_meant(info.item_type, one) for one in value if one is not None]
+        return [_normalize(info.item_type, one) for one in value if one is not None]
     elif isinstance(info, inspect.DictType) and isinstance(value, dict) and _is_typed(info.value_type):
-        return {name: _meant(info.value_type, one) for name, one in value.items() if one is not None}
+        return {name: _normalize(info.value_type, one) for name, one in value.items() if one is not None}
     return value
 
 
@@ -95,7 +95,7 @@ def _members(info: inspect.StructType, value: dict[str, Any]) -> dict[str, Any]:
         field = known.get(name.lower())
         if field is not None:
             if member is not None:
-                found[field.encode_name] = _meant(field.type, member)
+                found[field.encode_name] = _normalize(field.type, member)
         elif name.lower() in _UNSERVED:
             raise UnsupportedError(name)
     return found

@@ -10,11 +10,11 @@ from elanus.wire.rest import bodies as b
 from elanus.wire.rest import ddl as d
 from elanus.wire.rest import entities as e
 from elanus.wire.rest import schema_changes as s
-from elanus.wire.rest.administration import ADMINISTRATION, Answering
+from elanus.wire.rest.administration import ADMINISTRATION, RestHandler
 from elanus.wire.rest.caller import RestCaller
 from elanus.wire.rest.snapshots import SNAPSHOTS
 
-_DEFINITIONS: Final[Mapping[str, tuple[type, Answering]]] = {
+_DEFINITIONS: Final[Mapping[str, tuple[type, RestHandler]]] = {
     "collections/list": (b.Body, d.list_collections),
     "collections/has": (b.CollectionBody, d.has_collection),
     "collections/describe": (b.CollectionBody, d.describe_collection),
@@ -64,7 +64,7 @@ _DEFINITIONS: Final[Mapping[str, tuple[type, Answering]]] = {
     "databases/alter_properties": (b.DatabaseBody, d.alter_database),
     "databases/drop_properties": (b.DatabaseKeysBody, d.drop_database_properties),
 }
-_ENTITIES: Final[Mapping[str, tuple[type, Answering]]] = {
+_ENTITIES: Final[Mapping[str, tuple[type, RestHandler]]] = {
     "entities/insert": (b.InsertBody, e.insert),
     "entities/upsert": (b.UpsertBody, e.upsert),
     "entities/delete": (b.DeleteBody, e.delete),
@@ -74,7 +74,7 @@ _ENTITIES: Final[Mapping[str, tuple[type, Answering]]] = {
     "entities/hybrid_search": (b.HybridBody, e.hybrid_search),
     "entities/advanced_search": (b.HybridBody, e.hybrid_search),
 }
-PATHS: Final[Mapping[str, tuple[type, Answering]]] = {
+PATHS: Final[Mapping[str, tuple[type, RestHandler]]] = {
     **_DEFINITIONS,
     **_ENTITIES,
     **SNAPSHOTS,
@@ -83,7 +83,7 @@ PATHS: Final[Mapping[str, tuple[type, Answering]]] = {
 }
 
 
-def _refusing(what: str) -> tuple[type, Answering]:
+def _refusing(what: str) -> tuple[type, RestHandler]:
     async def refuse(caller: RestCaller, body: Any) -> Any:
         raise UnsupportedError(what)
 
@@ -91,7 +91,7 @@ def _refusing(what: str) -> tuple[type, Answering]:
 
 
 _EXTERNAL: Final = _refusing("external collections (jobs/import/create brings files into ordinary ones)")
-UNSERVED: Final[Mapping[str, tuple[type, Answering]]] = {
+UNSERVED: Final[Mapping[str, tuple[type, RestHandler]]] = {
     "jobs/import/commit": _refusing("committing an import (each does so itself once all its rows are there)"),
     "jobs/import/abort": _refusing("aborting an import (the option timeout of jobs/import/create ends one)"),
     "jobs/external_collection/refresh": _EXTERNAL,

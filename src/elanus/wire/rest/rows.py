@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.model.columns import Column
-from elanus.model.elements import element_vectors, filled, given, given_vectors
+from elanus.model.elements import element_vectors, fill_null_elements, non_null_mask, non_null_vector_mask
 from elanus.model.requests import IncomingField, OutgoingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
@@ -118,7 +118,7 @@ def _element_lists(one: OutgoingField, *, takes_int64: bool) -> Sequence[list[An
 def _vectors(row: bytes, field: FieldSchema) -> list[Any]:
     """Return the elements of one vector array row as JSON values, with None for a null element."""
     stored = element_vectors(field, row)
-    is_given = given_vectors(stored)
+    is_given = non_null_vector_mask(stored)
     shown = _plain(field.vector_type, DataType.NONE, stored, takes_int64=True)
     return shown if is_given is None else [one if there else None for one, there in zip(shown, is_given, strict=True)]
 
@@ -155,8 +155,8 @@ def _plain(kind: DataType, element: DataType, values: Any, *, takes_int64: bool)
 def _lists(values: pa.LargeListArray, element: DataType, *, takes_int64: bool) -> list[list[Any]]:
     """Return each array's elements, with None for nulls."""
     elements = values.values
-    flat = _plain(element, DataType.NONE, from_arrow_numbers(filled(elements)), takes_int64=takes_int64)
-    is_given = given(elements)
+    flat = _plain(element, DataType.NONE, from_arrow_numbers(fill_null_elements(elements)), takes_int64=takes_int64)
+    is_given = non_null_mask(elements)
     if is_given is not None:
         flat = [value if there else None for value, there in zip(flat, is_given, strict=True)]
     return [flat[start:stop] for start, stop in pairwise(np.asarray(values.offsets).tolist())]

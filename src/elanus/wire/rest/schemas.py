@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from elanus.model.errors import BadParameterError
-from elanus.model.index import NESTED, flattened
+from elanus.model.index import NESTED, flatten_params
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema, StructSchema
 from elanus.model.types import ConsistencyLevel, DataType, FunctionType
 from elanus.wire.rest.bodies import (
@@ -42,7 +42,7 @@ def index_params(index: IndexBody) -> dict[str, str]:
     given = {"index_type": index.index_type, "metric_type": index.metric_type}
     if index.params:
         given[NESTED] = msgspec.json.encode(index.params, order="sorted").decode()
-    return flattened({key: value for key, value in given.items() if value})
+    return flatten_params({key: value for key, value in given.items() if value})
 
 
 def consistency_of(name: str) -> ConsistencyLevel:

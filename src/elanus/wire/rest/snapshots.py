@@ -7,7 +7,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from elanus.base.parse_int import whole_number
+from elanus.base.parse_int import parse_int64
 from elanus.model.errors import BadParameterError, UnsupportedError
 from elanus.model.requests import CollectionRequest
 from elanus.model.snapshots import (
@@ -25,7 +25,7 @@ from elanus.model.snapshots import (
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller
 
-_Answering: TypeAlias = Callable[[RestCaller, Any], Coroutine[Any, Any, Any]]
+_RestHandler: TypeAlias = Callable[[RestCaller, Any], Coroutine[Any, Any, Any]]
 
 
 class SnapshotBody(b.CollectionBody, frozen=True, kw_only=True):
@@ -94,7 +94,7 @@ def _request(caller: RestCaller, body: SnapshotBody) -> dict[str, Any]:
 
 def _number(given: int | str) -> int:
     """Parse an id sent as a number or a string. Raises BadParameterError if it is not an integer."""
-    number = whole_number(str(given))
+    number = parse_int64(str(given))
     if number is None:
         raise BadParameterError(f"{given!r} is not a valid id")
     return number
@@ -208,7 +208,7 @@ def _job(reply: SnapshotRestoreReply | SnapshotExportReply) -> dict[str, Any]:
     }
 
 
-SNAPSHOTS: Final[Mapping[str, tuple[type, _Answering]]] = {
+SNAPSHOTS: Final[Mapping[str, tuple[type, _RestHandler]]] = {
     "snapshots/create": (NewSnapshotBody, create),
     "snapshots/drop": (SnapshotBody, drop),
     "snapshots/list": (b.AliasesBody, listed),

@@ -48,7 +48,7 @@ def _named(known: Mapping[str, T], what: str, name: str) -> T:
     return known[name]
 
 
-def spelled_out(
+def prepare_path_updates(
     schema: CollectionSchema, updates: Sequence[FieldUpdate], rows: Sequence[Mapping[str, Any]]
 ) -> Sequence[Mapping[str, Any]]:
     """Prepare rows for PATH_REPLACE: serialize values for JSON fields, and split struct values by sub-field.

@@ -12,7 +12,7 @@ from elanus.model.schema import DEFAULT_DATABASE
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest import ddl as d
 from elanus.wire.rest import entities as e
-from elanus.wire.rest.administration import Answering
+from elanus.wire.rest.administration import RestHandler
 from elanus.wire.rest.caller import RestAnswer, RestCaller
 
 SUCCESS: Final = 200
@@ -109,7 +109,7 @@ async def delete(caller: RestCaller, body: DeleteBody) -> Any:
     filter, templates = body.filter, {}
     if body.id is not None:
         schema = await e.schema_of(caller, body)
-        keys = e.given_keys(schema, body.id if isinstance(body.id, list) else [body.id])
+        keys = e.convert_keys(schema, body.id if isinstance(body.id, list) else [body.id])
         filter, templates = f"{schema.primary.name} in {{keys}}", {"keys": keys}
     whole = b.DeleteBody(
         db_name=body.db_name, collection_name=body.collection_name, filter=filter, expr_params=templates
@@ -118,12 +118,12 @@ async def delete(caller: RestCaller, body: DeleteBody) -> Any:
     return {}
 
 
-GET_PATHS: Final[Mapping[str, tuple[type, Answering]]] = {
+GET_PATHS: Final[Mapping[str, tuple[type, RestHandler]]] = {
     "collections": (b.Body, d.list_collections),
     "collections/describe": (b.CollectionBody, describe),
 }
 """GET routes, which take the body's members from the query string."""
-POST_PATHS: Final[Mapping[str, tuple[type, Answering]]] = {
+POST_PATHS: Final[Mapping[str, tuple[type, RestHandler]]] = {
     "collections/create": (CreateBody, create),
     "collections/drop": (b.CollectionBody, drop),
     "insert": (b.InsertBody, e.insert),

@@ -21,6 +21,6 @@ def socket_path(address: str) -> str:
     return path
 
 
-def taken(address: str) -> InUseError:
+def address_in_use(address: str) -> InUseError:
     """Return the error for an address that cannot be bound."""
     return InUseError(f"cannot listen on {address}: it is in use, or not an address of this host")

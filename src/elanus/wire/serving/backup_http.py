@@ -20,9 +20,9 @@ from elanus.nodes.protocols.backup import Backups, NewFile, NewPart, PieceReques
 from elanus.nodes.protocols.codec import encode_error
 from elanus.quotas.rates import Quota
 from elanus.wire.auth.authenticate import caller_of
-from elanus.wire.dispatch import Calls
+from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.rest.origin_check import refusal
-from elanus.wire.rpc_spec import Call, Need, needs
+from elanus.wire.rpc_spec import Call, RequiredPrivilege, needs
 
 PREFIX: Final = "/elanus/"
 REFUSED: Final = 409
@@ -34,7 +34,7 @@ _RESTORE: Final = needs("RestoreStore")
 class _Path(NamedTuple):
     """A call's required privilege and the type of its only argument (None: no argument)."""
 
-    need: Need
+    need: RequiredPrivilege
     argument: Any
 
 
@@ -54,10 +54,10 @@ PATHS: Final[Mapping[str, _Path]] = {
 }
 
 
-class BackupFront:
+class BackupDispatcher:
     """Serves the backup and restore routes."""
 
-    def __init__(self, runtime: Runtime, calls: Calls, backups: Backups, allowed: frozenset[str]) -> None:
+    def __init__(self, runtime: Runtime, calls: RpcDispatcher, backups: Backups, allowed: frozenset[str]) -> None:
         """Create the dispatcher. `allowed` has the permitted web origins and host names; see `rest.origin_check`."""
         self._clock = runtime.clock
         self._calls = calls

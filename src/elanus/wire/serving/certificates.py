@@ -41,7 +41,7 @@ class CertificateFiles(msgspec.Struct, frozen=True):
     authority: str = ""
 
 
-class Loaded(msgspec.Struct, frozen=True):
+class LoadedCertificate(msgspec.Struct, frozen=True):
     """The loaded files and their SSL context. `ends_ms` is the certificate's expiry time."""
 
     certificate: bytes
@@ -83,7 +83,7 @@ class Certificates:
         except (FileNotFoundError, StorageError):
             return b""
 
-    def _load(self, seen: tuple[bytes, ...]) -> Loaded:
+    def _load(self, seen: tuple[bytes, ...]) -> LoadedCertificate:
         files = self._files
         for path, content in zip(msgspec.structs.astuple(files), seen, strict=True):
             if path and not content:
@@ -97,7 +97,7 @@ class Certificates:
         certificate, key, authority = seen
         if not _BLOCK.search(certificate):
             raise CertificateError(f"the file {files.certificate} has no line -----BEGIN CERTIFICATE-----")
-        return Loaded(certificate, key, authority, context, ends_ms(certificate))
+        return LoadedCertificate(certificate, key, authority, context, ends_ms(certificate))
 
 
 def ends_ms(pem: bytes) -> int:

@@ -20,11 +20,11 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.caller import Caller
 from elanus.model.errors import CallerError
 from elanus.nodes.protocols.contracts import Frontend
-from elanus.wire.dispatch import Calls, Gate, Observe, Report, too_large
+from elanus.wire.dispatch import Gate, Observe, Report, RpcDispatcher, too_large
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rpc_table import CALLS
-from elanus.wire.serving.addresses import socket_path, taken
-from elanus.wire.serving.certificates import Certificates, Loaded
+from elanus.wire.serving.addresses import address_in_use, socket_path
+from elanus.wire.serving.certificates import Certificates, LoadedCertificate
 from elanus.wire.serving.health import CHECK, WATCH, Health
 
 
@@ -48,7 +48,7 @@ def subject_of(context: Any) -> str:
     return str(subject, "latin-1")
 
 
-def _configuration(loaded: Loaded) -> Any:
+def _configuration(loaded: LoadedCertificate) -> Any:
     return grpc.ssl_server_certificate_configuration([(loaded.key, loaded.certificate)], loaded.authority or None)
 
 
@@ -87,7 +87,7 @@ class GrpcServer:
         self._runtime = runtime
         self._health = Health()
         self._credentials: Any = None
-        self._calls = Calls(frontend, runtime, report=report, observe=observe)
+        self._calls = RpcDispatcher(frontend, runtime, report=report, observe=observe)
         self._handlers: dict[str, Any] = {
             f"/{SERVICE}/{name}": grpc.unary_unary_rpc_method_handler(partial(self._answer, name))
             for name in self._calls.names
@@ -137,7 +137,7 @@ class GrpcServer:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, too_large(len(data)))
         answering = self._calls.answer(name, data, self._caller(context))
         try:
-            response = await (self._calls.to_its_end(name, answering) if CALLS[name].mutates else answering)
+            response = await (self._calls.run_shielded(name, answering) if CALLS[name].mutates else answering)
         except CallerError as error:
             await context.abort(grpc.StatusCode[error.grpc_status], error.message)
             raise AssertionError("abort raises") from error
@@ -177,7 +177,7 @@ def _bind(server: Any, address: str, credentials: Any) -> int:
     try:
         port = int(server.add_secure_port(address, credentials) if is_encrypted else server.add_insecure_port(address))
     except RuntimeError as error:
-        raise taken(address) from error
+        raise address_in_use(address) from error
     if not port:
-        raise taken(address)
+        raise address_in_use(address)
     return port

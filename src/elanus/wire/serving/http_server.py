@@ -17,13 +17,13 @@ from elanus.model.errors import CallerError
 from elanus.nodes.protocols.backup import Backups
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.wire.auth.authenticate import caller_of
-from elanus.wire.dispatch import Calls, Gate, Observe, Report, too_large
+from elanus.wire.dispatch import Gate, Observe, Report, RpcDispatcher, too_large
 from elanus.wire.proto.messages import SERVICE
-from elanus.wire.rest.dispatch import RestFront
+from elanus.wire.rest.dispatch import RestDispatcher
 from elanus.wire.rpc_table import CALLS
 from elanus.wire.serving import reflection
-from elanus.wire.serving.addresses import socket_path, taken
-from elanus.wire.serving.backup_http import PREFIX, BackupFront
+from elanus.wire.serving.addresses import address_in_use, socket_path
+from elanus.wire.serving.backup_http import PREFIX, BackupDispatcher
 from elanus.wire.serving.certificates import Certificates
 from elanus.wire.serving.health import CHECK, WATCH, Health
 
@@ -43,7 +43,7 @@ class HttpServer:
     ) -> None:
         """Create the server. See `GrpcServer` for `connection_age_s_max` and `rest.origin_check` for `web_origins`."""
         self._runtime = runtime
-        self._calls = Calls(frontend, runtime, report=report, observe=observe)
+        self._calls = RpcDispatcher(frontend, runtime, report=report, observe=observe)
         self._connection_age_s_max = connection_age_s_max
         self._health = Health()
         self._tls: Callable[[], ssl.SSLContext] | None = None
@@ -54,10 +54,10 @@ class HttpServer:
         methods[CHECK.encode()] = Method(self._health.check)
         methods[WATCH.encode()] = Method(stream=self._health.watch)
         methods |= dict.fromkeys(reflection.PATHS, Method(answer_each=reflection.answer))
-        rest = RestFront(runtime, self._calls, version=__version__, allowed=web_origins)
+        rest = RestDispatcher(runtime, self._calls, version=__version__, allowed=web_origins)
         limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large)
         self._rest = rest
-        self._backups: BackupFront | None = None
+        self._backups: BackupDispatcher | None = None
         self._allowed = web_origins
         self._server = Server(Site(methods, self._respond), report=report, limits=limits)
 
@@ -71,7 +71,7 @@ class HttpServer:
 
     def offer_backups(self, backups: Backups) -> None:
         """Also serve `elanus backup` and `elanus restore`. Call this before `start`."""
-        self._backups = BackupFront(self._runtime, self._calls, backups, self._allowed)
+        self._backups = BackupDispatcher(self._runtime, self._calls, backups, self._allowed)
 
     async def _respond(self, request: HttpRequest) -> HttpResponse:
         """Handle a request that is not gRPC."""
@@ -85,7 +85,7 @@ class HttpServer:
         With `shares_port`, other processes may listen on the same ports. Raises InUseError if an address cannot be
         bound.
         """
-        self._server.tell_time(lambda: self._runtime.clock.now_ms() / 1000)
+        self._server.set_clock(lambda: self._runtime.clock.now_ms() / 1000)
         if self._connection_age_s_max:
             self._server.limit_age(self._connection_age_s_max, self._runtime.random.uniform)
         return tuple([await self._listen(address, shares_port) for address in addresses])
@@ -100,7 +100,7 @@ class HttpServer:
             host = host.strip("[]")
             return await self._server.listen(host, int(port), tls=self._tls, shares_port=shares_port)
         except OSError as error:
-            raise taken(address) from error
+            raise address_in_use(address) from error
 
     async def stop(self, grace_s: float) -> None:
         """Reject new calls, wait up to `grace_s` for those in flight, and cancel the rest."""

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
-from elanus.meta.backup_manifest import encode_moment
+from elanus.meta.backup_manifest import encode_backup_manifest
 from elanus.meta.catalog import replace
 from elanus.meta.records import RestoreState
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, uninterrupted
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.backup import capture, restores
 from elanus.nodes.coordinator.metadata.ddl_intents import RestoreCollections
-from elanus.nodes.protocols.backup import KeptMoment, Restoration, RestoreDraft, RestoreRequest
+from elanus.nodes.protocols.backup import PinnedBackupPoint, Restoration, RestoreDraft, RestoreRequest
 from elanus.objects import paths
 from elanus.objects.checksums import write_file
 
@@ -24,7 +24,7 @@ class Backups(Service):
         self._access = access
 
     # --- backups ----------------------------------------------------------------------------------------------------
-    async def take_moment(self) -> KeptMoment:
+    async def take_moment(self) -> PinnedBackupPoint:
         await capture.flush_before(self.leader, capture.collections_of(self.leader))
         async with self.ddl.exclusive():
             return await capture.take(self.leader, capture.collections_of(self.leader))
@@ -55,14 +55,14 @@ class Backups(Service):
             record = stored.record
             if record.state is RestoreState.DONE:
                 return
-            moment = await restores.completed(leader, record, request.moment)
+            point = await restores.completed(leader, record, request.moment)
             access = await restores.with_access(leader, request.moment)
             key = paths.restoration(record.restore_id, record.token)
-            file = await write_file(leader.context.runtime, leader.context.objects, key, encode_moment(moment))
+            file = await write_file(leader.context.runtime, leader.context.objects, key, encode_backup_manifest(point))
             finishing = replace(stored, msgspec.structs.replace(record, state=RestoreState.FINISHING))
             intent_id = (await leader.ids.allocate(1)).first
             await leader.ddl.begin(intent_id, RestoreCollections(record.restore_id, file), finishing + access)
             await leader.catalog.refresh()
             for collection_id in record.collection_ids:
                 await self.ddl.changed(collection_id)
-            await self._access.tell_grants()
+            await self._access.push_policy()

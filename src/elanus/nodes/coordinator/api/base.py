@@ -22,8 +22,8 @@ from typing import Any, TypeVar
 import msgspec
 
 from elanus.base.errors import Action, ElanusError, OutcomeUnknownError, UnforeseenError
-from elanus.base.runtime.error_isolation import contained
-from elanus.base.runtime.tasks import open_outcome, settle
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.meta.catalog import replace, run
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
@@ -66,7 +66,7 @@ class DdlRunner:
                 "the coordinator stepped down before running this request; it is safe to retry"
             ) from None
         try:
-            async with refusals_confirmed(self.leader):
+            async with confirm_on_rejection(self.leader):
                 yield
                 if self.active is not None:
                     self.active.snapshots.mark()
@@ -122,13 +122,13 @@ class Service:
         return self.ddl.leader
 
 
-async def to_the_end(leader: Leader, steps: Coroutine[Any, Any, None], name: str) -> None:
+async def run_shielded(leader: Leader, steps: Coroutine[Any, Any, None], name: str) -> None:
     """Run `steps` in a separate task and wait for it; cancelling the caller only ends the wait."""
-    outcome: asyncio.Future[None] = open_outcome()
+    outcome: asyncio.Future[None] = create_detached_future()
 
     async def take() -> None:
         try:
-            with contained(leader.tasks, name):
+            with isolate_errors(leader.tasks, name):
                 await steps
             settle(outcome, None)
         except ElanusError as error:
@@ -148,13 +148,13 @@ def uninterrupted(call: Call[S, Q]) -> Call[S, Q]:
 
     @wraps(call)
     async def run_call(self: S, request: Q) -> None:
-        await to_the_end(self.leader, call(self, request), call.__name__)
+        await run_shielded(self.leader, call(self, request), call.__name__)
 
     return run_call
 
 
 @asynccontextmanager
-async def refusals_confirmed(leader: Leader) -> AsyncIterator[None]:
+async def confirm_on_rejection(leader: Leader) -> AsyncIterator[None]:
     """Verify leadership before an error that blames the request escapes, since the catalog may be stale.
 
     Raises UnavailableError, or the metadata store's own error, if leadership cannot be verified."""
@@ -172,7 +172,7 @@ def confirmed(call: Callable[..., Coroutine[Any, Any, A]]) -> Callable[..., Coro
     @wraps(call)
     async def answer(self: Service, *positional: Any, **named: Any) -> A:
         leader = self.leader
-        async with refusals_confirmed(leader):
+        async with confirm_on_rejection(leader):
             found = await call(self, *positional, **named)
         await leader.confirm()
         return found

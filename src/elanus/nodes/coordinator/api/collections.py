@@ -41,7 +41,7 @@ from elanus.model.schema_changes import AddFunctionField, AddIndexedField, Chang
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
-from elanus.nodes.coordinator.api.indexes import Indexing, is_same_index
+from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
 from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.backup.restores import new_vchannels
@@ -69,7 +69,7 @@ MAX_COLLECTIONS: Final = "database.max.collections"
 class CollectionDdl(Service):
     """Creates, alters, drops and describes collections."""
 
-    def __init__(self, ddl: DdlRunner, access: AccessControl, indexing: Indexing, views: QueryViews) -> None:
+    def __init__(self, ddl: DdlRunner, access: AccessControl, indexing: IndexService, views: QueryViews) -> None:
         super().__init__(ddl)
         self._access = access
         self._indexing = indexing
@@ -162,7 +162,7 @@ class CollectionDdl(Service):
             intent_id = (await leader.ids.allocate(1)).first
             await leader.ddl.begin(intent_id, DropCollection(collection.collection_id))
             await self.ddl.changed(collection.collection_id)
-            await self._access.tell_grants()
+            await self._access.push_policy()
 
     @uninterrupted
     async def rename_collection(self, request: RenameCollectionRequest) -> None:
@@ -193,7 +193,7 @@ class CollectionDdl(Service):
             )
             await self.ddl.commit(replace(stored, renamed) + grants, renamed.collection_id)
             await self.ddl.changed(renamed.collection_id)
-            await self._access.tell_grants()
+            await self._access.push_policy()
 
     @uninterrupted
     async def alter_collection(self, request: AlterPropertiesRequest) -> None:

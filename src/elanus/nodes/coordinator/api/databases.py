@@ -60,7 +60,7 @@ class DatabaseDdl(Service):
                     f"database:{request.database} not empty, must drop all collections before drop database"
                 )
             await self.ddl.commit(remove(stored) + await self._access.dropped_grants(request.database))
-            await self._access.tell_grants()
+            await self._access.push_policy()
 
     @confirmed
     async def list_databases(self) -> tuple[DatabaseReply, ...]:

@@ -7,7 +7,7 @@ from elanus.meta.records import ImportJob
 from elanus.model.errors import ImportFailedError, PartitionNotFoundError
 from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest
 from elanus.model.schema import DEFAULT_PARTITION
-from elanus.nodes.coordinator.api.base import Service, confirmed, to_the_end
+from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded
 from elanus.rows.routing import numbered_partitions
 
 
@@ -17,7 +17,7 @@ class BulkImport(Service):
     async def begin_import(self, request: ImportRequest) -> int:
         """Start an import job and return its id."""
         job_id = (await self.leader.ids.allocate(1)).first
-        await to_the_end(self.leader, self._begin(request, job_id), "begin_import")
+        await run_shielded(self.leader, self._begin(request, job_id), "begin_import")
         await self.leader.imports.wait_marked(job_id)
         return job_id
 

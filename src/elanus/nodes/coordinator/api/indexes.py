@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from elanus.index.registry import check_switches
+from elanus.index.registry import check_index_properties
 from elanus.meta.records import Collection
 from elanus.model.errors import (
     BadParameterError,
@@ -12,7 +12,7 @@ from elanus.model.errors import (
     NoIndexError,
     RequestError,
 )
-from elanus.model.index import NESTED, IndexDefinition, as_given
+from elanus.model.index import NESTED, IndexDefinition, unflatten_params
 from elanus.model.requests import (
     AlterPropertiesRequest,
     CreateIndexRequest,
@@ -26,7 +26,7 @@ from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.alter import altered
 
 
-class Indexing(Service):
+class IndexService(Service):
     """Defines indexes and reports their progress; `jobs/scheduler.py` builds them."""
 
     @uninterrupted
@@ -78,7 +78,7 @@ class Indexing(Service):
             raise IndexNotFoundError(request.index_name)
         for index in record.indexes:
             if index.name == request.index_name:
-                check_switches(index.index_type, request.properties)
+                check_index_properties(index.index_type, request.properties)
         indexes = tuple(
             msgspec.structs.replace(index, params=altered(index.params, request.properties, request.delete_keys))
             if index.name == request.index_name
@@ -131,7 +131,7 @@ async def index_reply(leader: Leader, record: Collection, index: IndexDefinition
         index_id=index.index_id,
         name=index.name,
         field_name=index.field_name,
-        params=as_given(index.params),
+        params=unflatten_params(index.params),
         indexed_rows=total - pending,
         total_rows=total,
         pending_rows=pending,

@@ -46,7 +46,7 @@ class QueryViews(Service):
             old = leader.catalog.loads.get(record.collection_id)
             known = None if old is None else old.record
             if request.refresh and known is not None:
-                request = loaded_again(record, request, known)
+                request = refresh_request(record, request, known)
             groups = replica_groups(leader, record, request, known)
             check_loadable(record, request, known, groups)
             if known is None or known.group_of_each != groups:
@@ -182,7 +182,7 @@ def check_nodes(leader: Leader, groups: tuple[str, ...]) -> None:
 
     The first replica in the default group is accepted without one and waits for a node to join.
     """
-    streaming = len(leader.peers.lasting(leader.peers.streaming))
+    streaming = len(leader.peers.non_draining(leader.peers.streaming))
     if len(groups) > max(1, streaming):
         raise RequestError(
             f"when load {len(groups)} replica count: service resource insufficient"
@@ -282,7 +282,7 @@ def _loaded_field_ids(schema: CollectionSchema, request: LoadRequest) -> tuple[i
     return () if len(ids) == len(schema.fields) else ids
 
 
-def loaded_again(record: Collection, request: LoadRequest, load: LoadRecord) -> LoadRequest:
+def refresh_request(record: Collection, request: LoadRequest, load: LoadRecord) -> LoadRequest:
     """Rewrite a refresh request to name the fields that are currently loaded."""
     if not load.field_ids:
         return request

@@ -6,27 +6,27 @@ import msgspec
 
 from elanus.access.grants import with_renamed, without_database
 from elanus.access.policy import FIRST_POLICY, ROOT, Policy, User
-from elanus.access.restore import PolicyChange, takes_away
+from elanus.access.restore import PolicyChange, revokes_access
 from elanus.meta.access import fetch_policy
 from elanus.meta.catalog import run
 from elanus.meta.store import Transaction
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
-from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyHolders
+from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyPropagator
 from elanus.nodes.coordinator.leader import Leader
 
 
 class AccessControl(Service):
     """Stores the RBAC policy and propagates it to the proxies."""
 
-    _holders: tuple[Leader, PolicyHolders] | None = None
+    _holders: tuple[Leader, PolicyPropagator] | None = None
     _told_version = FIRST_POLICY.version
 
     @property
-    def holders(self) -> PolicyHolders:
+    def holders(self) -> PolicyPropagator:
         """The tracker of proxies that cache the policy, for the current term."""
         leader = self.leader
         if self._holders is None or self._holders[0] is not leader:
-            self._holders = leader, PolicyHolders(leader.context.runtime, leader.peers)
+            self._holders = leader, PolicyPropagator(leader.context.runtime, leader.peers)
         return self._holders[1]
 
     # --- reading ----------------------------------------------------------------------------------------------------
@@ -60,7 +60,7 @@ class AccessControl(Service):
             await run(leader.context.meta, changed, (leader.guard,))
             new = (await fetch_policy(leader.context.meta)).policy
         await holders.tell(new)
-        if takes_away(request):
+        if revokes_access(request):
             await holders.wait_for(new.version)
 
     async def moved_grants(self, old: tuple[str, str], new: tuple[str, str]) -> Transaction:
@@ -73,7 +73,7 @@ class AccessControl(Service):
         known = await fetch_policy(self.leader.context.meta)
         return known.changed(without_database(known.policy, database))
 
-    async def tell_grants(self) -> None:
+    async def push_policy(self) -> None:
         """Push the policy to the proxies after a drop or rename.
 
         Does not wait for unreachable proxies: the old name no longer exists, so a stale grant exposes nothing.

@@ -14,18 +14,18 @@ import msgspec
 
 from elanus.base.limits import REASON_LENGTH_MAX
 from elanus.meta.backup_manifest import backup_key, backup_name
-from elanus.meta.catalog import Stored
-from elanus.meta.records import MomentRecord
+from elanus.meta.catalog import StoredRecord
+from elanus.meta.records import BackupPointRecord
 from elanus.model.errors import BadParameterError
 from elanus.model.snapshots import (
     ExportSnapshotRequest,
-    KeptSnapshot,
     SnapshotExport,
     SnapshotExportReply,
     SnapshotExportState,
+    SnapshotMetadata,
 )
-from elanus.nodes.backup.snapshot_export import Export, for_others, split_address
-from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, to_the_end
+from elanus.nodes.backup.snapshot_export import Export, split_address, strip_for_export
+from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, run_shielded
 from elanus.nodes.coordinator.api.snapshots import Snapshots
 
 EXPORTS_MAX: Final = 64
@@ -47,7 +47,7 @@ class SnapshotExports(Service):
             if export.state is SnapshotExportState.EXECUTING:
                 self._spawn_export(job_id)
 
-    async def _exports(self) -> list[tuple[Stored[MomentRecord], int, SnapshotExport]]:
+    async def _exports(self) -> list[tuple[StoredRecord[BackupPointRecord], int, SnapshotExport]]:
         """Return every retained job with its snapshot record."""
         return [
             (stored, job_id, export)
@@ -55,7 +55,9 @@ class SnapshotExports(Service):
             for job_id, export in (stored.record.snapshot.exports if stored.record.snapshot else {}).items()
         ]
 
-    async def _one_export(self, job_id: int) -> tuple[Stored[MomentRecord], KeptSnapshot, SnapshotExport]:
+    async def _one_export(
+        self, job_id: int
+    ) -> tuple[StoredRecord[BackupPointRecord], SnapshotMetadata, SnapshotExport]:
         """Look up a job. Raises BadParameterError if it is unknown."""
         for stored, found, export in await self._exports():
             if found == job_id and stored.record.snapshot is not None:
@@ -70,21 +72,21 @@ class SnapshotExports(Service):
             async with self.ddl.exclusive():
                 leader, runtime = self.leader, self.leader.context.runtime
                 stored, snapshot = await self._snapshots.find(request)
-                moment = for_others(await self._snapshots.read_backup_point(stored.record))
+                point = strip_for_export(await self._snapshots.read_backup_point(stored.record))
                 job_id = await leader.ids.allocate_handle()
                 export = SnapshotExport(
                     place=request.place,
-                    file=f"{request.place.rstrip('/')}/{backup_key(backup_name(moment, runtime.random.token()))}",
-                    file_count=len(moment.files),
-                    size_bytes=sum(file.size_bytes for file in moment.files.values()),
+                    file=f"{request.place.rstrip('/')}/{backup_key(backup_name(point, runtime.random.token()))}",
+                    file_count=len(point.files),
+                    size_bytes=sum(file.size_bytes for file in point.files.values()),
                     started_ms=runtime.clock.now_ms(),
                 )
-                changed = msgspec.structs.replace(snapshot, exports={**_remembered(snapshot), job_id: export})
+                changed = msgspec.structs.replace(snapshot, exports={**_retained_exports(snapshot), job_id: export})
                 await leader.keeping.change_snapshot(stored, changed)
                 self._spawn_export(job_id)
                 begun.append(self._export_reply(job_id, changed, export))
 
-        await to_the_end(self.leader, begin(), "export_snapshot")
+        await run_shielded(self.leader, begin(), "export_snapshot")
         return begun[0]
 
     def _spawn_export(self, job_id: int) -> None:
@@ -93,14 +95,14 @@ class SnapshotExports(Service):
     async def _export(self, job_id: int) -> None:
         context = self.leader.context
         stored, _, export = await self._one_export(job_id)
-        moment = for_others(await self._snapshots.read_backup_point(stored.record))
+        point = strip_for_export(await self._snapshots.read_backup_point(stored.record))
         place = await context.places.open(export.place, writes=True)
 
         def copied() -> None:
             self._copied[job_id] += 1
 
         try:
-            await Export(context.runtime, context.objects, place).copy(moment, split_address(export.file)[1], copied)
+            await Export(context.runtime, context.objects, place).copy(point, split_address(export.file)[1], copied)
             await self._end_export(job_id)
         finally:
             del self._copied[job_id]
@@ -118,7 +120,7 @@ class SnapshotExports(Service):
         _, snapshot, export = await self._one_export(job_id)
         return self._export_reply(job_id, snapshot, export)
 
-    def _export_reply(self, job_id: int, snapshot: KeptSnapshot, export: SnapshotExport) -> SnapshotExportReply:
+    def _export_reply(self, job_id: int, snapshot: SnapshotMetadata, export: SnapshotExport) -> SnapshotExportReply:
         is_done = export.state is SnapshotExportState.COMPLETED
         copied_count = export.file_count if is_done else self._copied[job_id]
         return SnapshotExportReply(
@@ -138,7 +140,7 @@ class SnapshotExports(Service):
         )
 
 
-def _remembered(snapshot: KeptSnapshot) -> dict[int, SnapshotExport]:
+def _retained_exports(snapshot: SnapshotMetadata) -> dict[int, SnapshotExport]:
     """Return the jobs to retain when adding one. Raises BadParameterError if too many are running."""
     over = [job_id for job_id, export in snapshot.exports.items() if export.ended_ms]
     excess = len(snapshot.exports) - EXPORTS_MAX + 1

@@ -14,35 +14,40 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import PASSING, Action, ElanusError
-from elanus.base.runtime.error_isolation import contained
-from elanus.meta.backup_manifest import CollectionMoment, Moment, decode_moment, parse_backup_key
-from elanus.meta.catalog import Stored
-from elanus.meta.records import MomentRecord, RestoreRecord, RestoreState
+from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.meta.backup_manifest import (
+    BackupManifest,
+    CollectionBackupManifest,
+    decode_backup_manifest,
+    parse_backup_key,
+)
+from elanus.meta.catalog import StoredRecord
+from elanus.meta.records import BackupPointRecord, RestoreRecord, RestoreState
 from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import (
     CreateSnapshotRequest,
-    KeptSnapshot,
     PinSnapshotRequest,
     RestoreExternalRequest,
     RestoreJobsRequest,
     RestoreSnapshotRequest,
+    SnapshotMetadata,
     SnapshotReply,
     SnapshotRequest,
     SnapshotRestore,
     SnapshotRestoreReply,
     SnapshotRestoreState,
 )
-from elanus.nodes.backup.restore_plan import Copying, Moving, ids_of, renamed
-from elanus.nodes.backup.snapshot_export import blaming, read_description, split_address
+from elanus.nodes.backup.restore_plan import CollectionRelocator, CopyingCarrier, count_needed_ids, renamed
+from elanus.nodes.backup.snapshot_export import as_bad_parameter, read_description, split_address
 from elanus.nodes.coordinator.api.backups import Backups
-from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, to_the_end, uninterrupted
+from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, run_shielded, uninterrupted
 from elanus.nodes.coordinator.backup import capture, restores
 from elanus.nodes.protocols.backup import NewCollection, Restoration, RestoreDraft, RestorePlace, RestoreRequest
 from elanus.objects.checksums import read_verified
-from elanus.objects.export_locations import Place
+from elanus.objects.export_locations import ExportLocation
 
 SNAPSHOTS_MAX: Final = 1024
 """Total across all collections."""
@@ -65,7 +70,7 @@ class Snapshots(Service):
     def __init__(self, ddl: DdlRunner, backups: Backups) -> None:
         super().__init__(ddl)
         self._backups = backups
-        self._moving: dict[int, tuple[Moving, int]] = {}
+        self._moving: dict[int, tuple[CollectionRelocator, int]] = {}
         """The copy in progress for each restore job, and its number of segments."""
 
     async def resume(self) -> None:
@@ -75,7 +80,9 @@ class Snapshots(Service):
                 self._spawn(record.restore_id)
 
     # --- snapshots --------------------------------------------------------------------------------------------------
-    async def _found(self, request: CollectionRequest) -> list[tuple[Stored[MomentRecord], KeptSnapshot]]:
+    async def _found(
+        self, request: CollectionRequest
+    ) -> list[tuple[StoredRecord[BackupPointRecord], SnapshotMetadata]]:
         """Return the snapshots of the collection that the request names, or of its database if it names none.
 
         A snapshot belongs to its collection's id. The name that the collection had also finds it, but only for callers
@@ -99,7 +106,7 @@ class Snapshots(Service):
             )
         ]
 
-    async def find(self, request: SnapshotRequest) -> tuple[Stored[MomentRecord], KeptSnapshot]:
+    async def find(self, request: SnapshotRequest) -> tuple[StoredRecord[BackupPointRecord], SnapshotMetadata]:
         """Return the newest snapshot with the requested name. Raises SnapshotNotFoundError if there is none."""
         found = [one for one in await self._found(request) if one[1].name == request.name]
         if not found:
@@ -116,7 +123,7 @@ class Snapshots(Service):
                 raise BadParameterError(f"snapshot {request.name} of {record.name} already exists")
             if len(await leader.keeping.snapshots()) >= SNAPSHOTS_MAX:
                 raise BadParameterError(f"there are {SNAPSHOTS_MAX} snapshots: drop one first")
-            snapshot = KeptSnapshot(
+            snapshot = SnapshotMetadata(
                 name=request.name,
                 description=request.description,
                 database=leader.catalog.database_name(record.database_id),
@@ -194,13 +201,13 @@ class Snapshots(Service):
                     await self._begin_restore((await self.read_backup_point(stored.record)).collections[0], job)
                 )
 
-        await to_the_end(self.leader, begin(), "restore_snapshot")
+        await run_shielded(self.leader, begin(), "restore_snapshot")
         return begun[0]
 
     async def restore_external_snapshot(self, request: RestoreExternalRequest) -> int:
         begun: list[int] = []
         address, key = split_address(request.file)
-        moment = await read_description(await self.leader.context.places.open(address, writes=False), key)
+        point = await read_description(await self.leader.context.places.open(address, writes=False), key)
         job = SnapshotRestore(
             snapshot_id=0,
             snapshot=parse_backup_key(key),
@@ -212,23 +219,23 @@ class Snapshots(Service):
 
         async def begin() -> None:
             async with self.ddl.exclusive():
-                begun.append(await self._begin_restore(moment.collections[0], job))
+                begun.append(await self._begin_restore(point.collections[0], job))
 
-        await to_the_end(self.leader, begin(), "restore_external_snapshot")
+        await run_shielded(self.leader, begin(), "restore_external_snapshot")
         return begun[0]
 
-    async def _begin_restore(self, one: CollectionMoment, job: SnapshotRestore) -> int:
+    async def _begin_restore(self, one: CollectionBackupManifest, job: SnapshotRestore) -> int:
         """Start a restore job and return its id. Raises RequestError if the new name is taken."""
         wanted = NewCollection(database=job.database, name=job.collection, shard_count=len(one.collection.vchannels))
-        request = RestoreRequest(collections=(wanted,), id_count=ids_of(one))
+        request = RestoreRequest(collections=(wanted,), id_count=count_needed_ids(one))
         draft = await restores.draft(self.leader, request, job)
         self._spawn(draft.restore_id)
         return draft.restore_id
 
-    async def read_backup_point(self, record: MomentRecord) -> Moment:
+    async def read_backup_point(self, record: BackupPointRecord) -> BackupManifest:
         context = self.leader.context
         data = await read_verified(context.runtime, context.objects, record.file)
-        return decode_moment(data, record.file.key)
+        return decode_backup_manifest(data, record.file.key)
 
     def _spawn(self, restore_id: int) -> None:
         self.run_job(
@@ -245,14 +252,14 @@ class Snapshots(Service):
             until_s = clock.monotonic_s() + FAILING_S_MAX
             while True:
                 try:
-                    with contained(tasks, f"job {job_id} of a snapshot"):
+                    with isolate_errors(tasks, f"job {job_id} of a snapshot"):
                         await step()
                     return None
                 except ElanusError as error:
                     if error.action is Action.FENCED:
                         raise
                     events.info("snapshot.job_failed", job=job_id, error=error.message)
-                    if error.action not in PASSING or clock.monotonic_s() > until_s:
+                    if error.action not in TRANSIENT_ACTIONS or clock.monotonic_s() > until_s:
                         return error.message
                 await clock.sleep(RETRY_S)
 
@@ -263,7 +270,7 @@ class Snapshots(Service):
 
         tasks.spawn(run(), name=f"job {job_id} of a snapshot")
 
-    async def _source(self, job: SnapshotRestore) -> tuple[Moment, Place]:
+    async def _source(self, job: SnapshotRestore) -> tuple[BackupManifest, ExportLocation]:
         """Return a job's backup manifest and file location. Raises SnapshotNotFoundError or BadParameterError."""
         context = self.leader.context
         if job.file:
@@ -273,14 +280,14 @@ class Snapshots(Service):
         snapshots = {one.record.moment_id: one.record for one in await self.leader.keeping.snapshots()}
         if job.snapshot_id not in snapshots:
             raise SnapshotNotFoundError(job.snapshot)
-        return await self.read_backup_point(snapshots[job.snapshot_id]), Place(context.objects)
+        return await self.read_backup_point(snapshots[job.snapshot_id]), ExportLocation(context.objects)
 
     async def _restore(self, restore_id: int) -> None:
         stored = await self.leader.keeping.restore(restore_id)
         record, context, job = stored.record, self.leader.context, stored.record.job
         assert job is not None
-        moment, source = await self._source(job)
-        one = renamed(moment.collections[0], (job.database, job.collection))
+        point, source = await self._source(job)
+        one = renamed(point.collections[0], (job.database, job.collection))
         (collection_id,) = record.collection_ids
         vchannels = restores.new_vchannels(self.leader.pchannels, collection_id, len(one.collection.vchannels))
         draft = RestoreDraft(
@@ -289,12 +296,14 @@ class Snapshots(Service):
             first_id=job.first_id,
             token=job.file_token,
         )
-        moving = Moving(context.runtime, Copying(context.runtime, source, context.objects), draft, moment.timestamp)
+        moving = CollectionRelocator(
+            context.runtime, CopyingCarrier(context.runtime, source, context.objects), draft, point.timestamp
+        )
         self._moving[restore_id] = moving, sum(len(manifest.segments) for manifest in one.manifests)
         try:
-            with blaming(job.snapshot) if job.file else nullcontext():
+            with as_bad_parameter(job.snapshot) if job.file else nullcontext():
                 collections = await moving.all((one,))
-            moved = Moment(timestamp=moment.timestamp, databases=moment.databases, collections=collections)
+            moved = BackupManifest(timestamp=point.timestamp, databases=point.databases, collections=collections)
             await self._backups.finish_restore(Restoration(restore_id=restore_id, moment=moved))
         finally:
             self._moving.pop(restore_id, None)

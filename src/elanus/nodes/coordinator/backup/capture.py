@@ -18,8 +18,8 @@ import msgspec
 
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.tasks import gather_all
-from elanus.meta.backup_manifest import CollectionMoment, Moment
-from elanus.meta.catalog import Stored, fetch, fetch_all
+from elanus.meta.backup_manifest import BackupManifest, CollectionBackupManifest
+from elanus.meta.catalog import StoredRecord, fetch, fetch_all
 from elanus.meta.records import (
     ACCESS,
     CLUSTER,
@@ -31,10 +31,10 @@ from elanus.meta.records import (
     ShardPointer,
 )
 from elanus.model.channel import pchannel_of
-from elanus.model.snapshots import KeptSnapshot
+from elanus.model.snapshots import SnapshotMetadata
 from elanus.model.timestamp import compose, physical_ms
 from elanus.nodes.coordinator.leader import Leader
-from elanus.nodes.protocols.backup import KeptMoment
+from elanus.nodes.protocols.backup import PinnedBackupPoint
 from elanus.nodes.protocols.contracts import ShardStatus
 
 T = TypeVar("T")
@@ -50,7 +50,7 @@ POLL_S_MAX: Final = 0.5
 
 async def flush_before(leader: Leader, collections: Sequence[Collection]) -> None:
     """Flush most of the data in advance, so that the capture blocks DDL only briefly."""
-    await _in_time(leader, FLUSH_S_MAX, _flush(leader, collections, await leader.oracle.next()))
+    await _with_timeout(leader, FLUSH_S_MAX, _flush(leader, collections, await leader.oracle.next()))
 
 
 def collections_of(leader: Leader) -> list[Collection]:
@@ -59,15 +59,17 @@ def collections_of(leader: Leader) -> list[Collection]:
     return [record for record in records if record.state is CollectionState.CREATED]
 
 
-async def take(leader: Leader, collections: Sequence[Collection], snapshot: KeptSnapshot | None = None) -> KeptMoment:
+async def take(
+    leader: Leader, collections: Sequence[Collection], snapshot: SnapshotMetadata | None = None
+) -> PinnedBackupPoint:
     """Capture a backup point and pin its files. The caller must hold the DDL lock."""
     moment_id = (await leader.ids.allocate(1)).first
-    with leader.collector.resting():
-        moment = await _in_time(leader, TAKE_S_MAX, _taken(leader, collections))
-        return await leader.keeping.keep(moment_id, moment, snapshot)
+    with leader.collector.suspended():
+        point = await _with_timeout(leader, TAKE_S_MAX, _capture(leader, collections))
+        return await leader.keeping.keep(moment_id, point, snapshot)
 
 
-async def _in_time(leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]) -> T:
+async def _with_timeout(leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]) -> T:
     try:
         return await leader.context.runtime.tasks.timeout(seconds, steps)
     except TimeoutError:
@@ -76,13 +78,13 @@ async def _in_time(leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]
         ) from None
 
 
-async def _taken(leader: Leader, collections: Sequence[Collection]) -> Moment:
-    timestamp = await _pass(leader)
+async def _capture(leader: Leader, collections: Sequence[Collection]) -> BackupManifest:
+    timestamp = await _advance_channels(leader)
     await _flush(leader, collections, timestamp)
     pointers = {one.record.vchannel: one for one in await fetch_all(leader.context.meta, ShardPointer, SHARDS)}
     cluster = await fetch(leader.context.meta, Cluster, CLUSTER)
     access = await fetch(leader.context.meta, AccessRecord, ACCESS)
-    return Moment(
+    return BackupManifest(
         cluster_id="" if cluster is None else cluster.record.cluster_id,
         timestamp=timestamp,
         databases=tuple(one.record for one in leader.catalog.databases.values()),
@@ -91,7 +93,7 @@ async def _taken(leader: Leader, collections: Sequence[Collection]) -> Moment:
     )
 
 
-async def _pass(leader: Leader) -> int:
+async def _advance_channels(leader: Leader) -> int:
     """Return a timestamp above every past write and below every future write.
 
     It is the last timestamp of its millisecond, because channels count independently within a millisecond.
@@ -128,13 +130,13 @@ async def _flush_shard(leader: Leader, vchannel: str, timestamp: int) -> None:
 
 
 async def _collection(
-    leader: Leader, collection: Collection, pointers: Mapping[str, Stored[ShardPointer]], timestamp: int
-) -> CollectionMoment:
+    leader: Leader, collection: Collection, pointers: Mapping[str, StoredRecord[ShardPointer]], timestamp: int
+) -> CollectionBackupManifest:
     load = leader.catalog.loads.get(collection.collection_id)
     manifests = [await leader.context.manifests.named(pointers[vchannel]) for vchannel in collection.vchannels]
     if any(manifest.readable_from > timestamp for manifest in manifests):
         raise UnavailableError(f"{collection.name}: a compaction purged rows that the backup point needs; try again")
-    return CollectionMoment(
+    return CollectionBackupManifest(
         database=leader.catalog.database_name(collection.database_id),
         collection=collection,
         manifests=tuple(msgspec.structs.replace(manifest, imports=()) for manifest in manifests),

@@ -14,29 +14,29 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import CorruptedError, ElanusError, if_possible
+from elanus.base.errors import CorruptedError, ElanusError, suppress_transient
 from elanus.base.limits import REASON_LENGTH_MAX
-from elanus.base.runtime.periodic import Loop, Pace
-from elanus.meta.backup_manifest import Moment, decode_moment, encode_moment
-from elanus.meta.catalog import Stored, create, fetch, fetch_all, remove, replace, run
+from elanus.base.runtime.periodic import Loop, LoopSchedule
+from elanus.meta.backup_manifest import BackupManifest, decode_backup_manifest, encode_backup_manifest
+from elanus.meta.catalog import StoredRecord, create, fetch, fetch_all, remove, replace, run
 from elanus.meta.records import (
-    MOMENTS,
+    BACKUP_POINTS,
     RESTORES,
-    Dropped,
-    MomentRecord,
+    BackupPointRecord,
+    DroppedCollection,
     RestoreRecord,
     RestoreState,
+    backup_point_key,
     encode,
-    moment_key,
     restore_key,
 )
 from elanus.meta.store import Compare, Delete, Put, Transaction
 from elanus.model.segment import FileRef
-from elanus.model.snapshots import KeptSnapshot, SnapshotRestore
+from elanus.model.snapshots import SnapshotMetadata, SnapshotRestore
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
-from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
-from elanus.nodes.protocols.backup import KEPT_S, KeptMoment, LetGoError
+from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
+from elanus.nodes.protocols.backup import KEPT_S, LetGoError, PinnedBackupPoint
 from elanus.nodes.protocols.spill import collect_expired
 from elanus.objects import paths
 from elanus.objects.checksums import checksum, read_verified
@@ -48,7 +48,7 @@ JOB_KEPT_MS: Final = 3 * 3600 * 1000
 LOOK_S: Final = 60.0
 
 
-class Keeping:
+class FilePins:
     """Stores, renews and expires the pins of backup points and restores."""
 
     def __init__(
@@ -56,7 +56,7 @@ class Keeping:
         context: CoordinatorContext,
         guard: Compare,
         collector: Collector,
-        definitions: DefinitionLog,
+        definitions: DdlLog,
         mark: Callable[[int], None],
     ) -> None:
         """`mark` schedules garbage collection for a collection."""
@@ -66,11 +66,11 @@ class Keeping:
         self._collector = collector
         self._definitions = definitions
         self._mark = mark
-        self._loop = Loop(context.runtime, "keeping of files", self.end_old, Pace(LOOK_S), context.events)
+        self._loop = Loop(context.runtime, "keeping of files", self.expire_pins, LoopSchedule(LOOK_S), context.events)
 
     async def start(self) -> None:
         """Reload the pins of earlier leaders and start expiring old ones. Must run before any garbage collection."""
-        for stored in await fetch_all(self._meta, MomentRecord, MOMENTS):
+        for stored in await fetch_all(self._meta, BackupPointRecord, BACKUP_POINTS):
             file = stored.record.file
             try:
                 data = await read_verified(self._context.runtime, self._context.objects, file)
@@ -84,7 +84,7 @@ class Keeping:
                 prefix = paths.collection_prefix(snapshot.collection_id) if snapshot else paths.COLLECTIONS_PREFIX
                 self._collector.keep(stored.record.moment_id, file.key, await self._context.objects.list(prefix))
                 continue
-            self._collector.keep(stored.record.moment_id, file.key, decode_moment(data, file.key).files)
+            self._collector.keep(stored.record.moment_id, file.key, decode_backup_manifest(data, file.key).files)
         for restore in await fetch_all(self._meta, RestoreRecord, RESTORES):
             self._collector.expect(_plan_of(restore.record), restore.record.collection_ids)
         self._loop.start()
@@ -93,51 +93,53 @@ class Keeping:
         return self._context.runtime.clock.now_ms() + KEPT_MS
 
     # --- backup points ----------------------------------------------------------------------------------------------
-    async def keep(self, moment_id: int, moment: Moment, snapshot: KeptSnapshot | None = None) -> KeptMoment:
+    async def keep(
+        self, moment_id: int, point: BackupManifest, snapshot: SnapshotMetadata | None = None
+    ) -> PinnedBackupPoint:
         """Store the backup manifest and pin its files. A snapshot's files stay pinned until it is dropped."""
-        context, data = self._context, encode_moment(moment)
+        context, data = self._context, encode_backup_manifest(point)
         key = paths.moment(moment_id, context.runtime.random.token())
         file = FileRef(key, len(data), checksum(data))
-        record = MomentRecord(moment_id=moment_id, file=file, kept_until_ms=self._later_ms(), snapshot=snapshot)
+        record = BackupPointRecord(moment_id=moment_id, file=file, kept_until_ms=self._later_ms(), snapshot=snapshot)
         transaction = create(record)
         if snapshot is not None:
             transaction = await self._definitions.logged(transaction)
         await run(self._meta, transaction, (self._guard,))
-        self._collector.keep(moment_id, key, moment.files)
+        self._collector.keep(moment_id, key, point.files)
         try:
             await context.objects.put(key, data)
         except ElanusError:
-            with if_possible():  # Otherwise the next leader removes the incomplete record.
+            with suppress_transient():  # Otherwise the next leader removes the incomplete record.
                 await self.end_moment(moment_id)
             raise
-        return KeptMoment(moment_id, file)
+        return PinnedBackupPoint(moment_id, file)
 
     async def renew_moment(self, moment_id: int) -> None:
         """Extend a backup point's pin. Raises LetGoError if it has expired."""
-        stored = await fetch(self._meta, MomentRecord, moment_key(moment_id))
+        stored = await fetch(self._meta, BackupPointRecord, backup_point_key(moment_id))
         if stored is None:
             raise LetGoError("the backup expired because it was idle too long; begin again")
         if stored.record.kept_until_ms < self._later_ms() - KEPT_MS // 2:
             later = msgspec.structs.replace(stored.record, kept_until_ms=self._later_ms())
             await run(self._meta, replace(stored, later), (self._guard,))
 
-    async def snapshots(self) -> list[Stored[MomentRecord]]:
+    async def snapshots(self) -> list[StoredRecord[BackupPointRecord]]:
         """Return the backup points that are snapshots, oldest first."""
-        found = await fetch_all(self._meta, MomentRecord, MOMENTS)
+        found = await fetch_all(self._meta, BackupPointRecord, BACKUP_POINTS)
         return [stored for stored in found if stored.record.snapshot is not None]
 
-    async def change_snapshot(self, stored: Stored[MomentRecord], snapshot: KeptSnapshot) -> None:
+    async def change_snapshot(self, stored: StoredRecord[BackupPointRecord], snapshot: SnapshotMetadata) -> None:
         """Update a snapshot's record. Raises ConflictError if it was changed concurrently."""
         changed = msgspec.structs.replace(stored.record, snapshot=snapshot)
         await run(self._meta, await self._definitions.logged(replace(stored, changed)), (self._guard,))
 
     async def end_moment(self, moment_id: int) -> None:
         """Delete a backup point and unpin its files."""
-        stored = await fetch(self._meta, MomentRecord, moment_key(moment_id))
+        stored = await fetch(self._meta, BackupPointRecord, backup_point_key(moment_id))
         if stored is not None:
             await self._end_moment(stored)
 
-    async def _end_moment(self, stored: Stored[MomentRecord]) -> None:
+    async def _end_moment(self, stored: StoredRecord[BackupPointRecord]) -> None:
         await self._context.objects.delete(stored.record.file.key)
         await run(self._meta, remove(stored), (self._guard,))
         for collection_id in self._collector.let_go(stored.record.moment_id):
@@ -161,7 +163,7 @@ class Keeping:
         await run(self._meta, create(record), (self._guard,))
         self._collector.expect(_plan_of(record), collection_ids)
 
-    async def restore(self, restore_id: int) -> Stored[RestoreRecord]:
+    async def restore(self, restore_id: int) -> StoredRecord[RestoreRecord]:
         """Return a restore's record. Raises LetGoError if it has expired or was aborted."""
         stored = await fetch(self._meta, RestoreRecord, restore_key(restore_id))
         if stored is None or stored.record.state is RestoreState.GIVEN_UP:
@@ -188,7 +190,7 @@ class Keeping:
         if stored is not None and stored.record.state is RestoreState.EXPECTED:
             await self._end_restore(stored, reason)
 
-    async def _end_restore(self, stored: Stored[RestoreRecord], reason: str = "") -> None:
+    async def _end_restore(self, stored: StoredRecord[RestoreRecord], reason: str = "") -> None:
         """Delete a restore's uncommitted files and its record. An aborted restore can no longer commit.
 
         A job's record is retained for a while, for status queries.
@@ -199,7 +201,7 @@ class Keeping:
             await run(self._meta, replace(stored, given_up), (self._guard,))
         if record.state is not RestoreState.DONE:
             for collection_id in record.collection_ids:
-                mark = Dropped(collection_id=collection_id)
+                mark = DroppedCollection(collection_id=collection_id)
                 await run(self._meta, Transaction((), (Put(mark.key, encode(mark)),)), (self._guard,))
                 for key in await objects.list(paths.collection_prefix(collection_id)):
                     await objects.delete(key)
@@ -208,12 +210,12 @@ class Keeping:
             await run(self._meta, Transaction((), (Delete(record.key),)), (self._guard,))
 
     # --- expiry -----------------------------------------------------------------------------------------------------
-    async def end_old(self) -> None:
+    async def expire_pins(self) -> None:
         """End the backups and restores whose pins have expired."""
         now_ms = self._context.runtime.clock.now_ms()
-        for moment in await fetch_all(self._meta, MomentRecord, MOMENTS):
-            if moment.record.snapshot is None and moment.record.kept_until_ms < now_ms:
-                await self._end_moment(moment)
+        for point in await fetch_all(self._meta, BackupPointRecord, BACKUP_POINTS):
+            if point.record.snapshot is None and point.record.kept_until_ms < now_ms:
+                await self._end_moment(point)
         restores = await fetch_all(self._meta, RestoreRecord, RESTORES)
         for restore in restores:
             if _is_old(restore.record, now_ms):

@@ -15,8 +15,8 @@ from elanus.access.restore import RestorePolicy
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import SHARD_COUNT_MAX
 from elanus.base.runtime.tasks import gather_all
-from elanus.meta.access import fetch_policy, unpacked
-from elanus.meta.backup_manifest import CollectionMoment, Moment
+from elanus.meta.access import decode_policy, fetch_policy
+from elanus.meta.backup_manifest import BackupManifest, CollectionBackupManifest
 from elanus.meta.records import CollectionState, Database, LoadRecord, RestoreRecord
 from elanus.meta.store import Transaction
 from elanus.model.channel import vchannel_name
@@ -87,9 +87,9 @@ def check_names(leader: Leader, wanted: Sequence[tuple[str, str]]) -> None:
         seen.add((database, name))
 
 
-async def check_files(leader: Leader, moment: Moment) -> None:
+async def check_files(leader: Leader, point: BackupManifest) -> None:
     """Raise BadParameterError if a file was not uploaded or has the wrong size."""
-    files = list(moment.files.values())
+    files = list(point.files.values())
     for start in range(0, len(files), FILES_AT_ONCE):
         await gather_all([_check_file(leader, file) for file in files[start : start + FILES_AT_ONCE]])
 
@@ -101,30 +101,30 @@ async def _check_file(leader: Leader, file: FileRef) -> None:
 
 
 # --- catalog records ------------------------------------------------------------------------------------------------
-async def completed(leader: Leader, record: RestoreRecord, moment: Moment) -> Moment:
+async def completed(leader: Leader, record: RestoreRecord, point: BackupManifest) -> BackupManifest:
     """Adapt a backup manifest to this store: list the databases to create, and assign each collection's database."""
-    names = [(one.database, one.collection.name) for one in moment.collections]
-    check_names(leader, [*names, *((one.database, alias) for one in moment.collections for alias in one.aliases)])
+    names = [(one.database, one.collection.name) for one in point.collections]
+    check_names(leader, [*names, *((one.database, alias) for one in point.collections for alias in one.aliases)])
     for name, count in Counter(database for database, _ in names).items():
         home = leader.catalog.databases.get(name)
         there = 0 if home is None else leader.catalog.collection_count(home.record.database_id)
         leader.counts.check_collections(there + count)
-    if physical_ms(moment.timestamp) > leader.context.runtime.clock.now_ms() + AHEAD_MS_MAX:
+    if physical_ms(point.timestamp) > leader.context.runtime.clock.now_ms() + AHEAD_MS_MAX:
         raise BadParameterError("the backup's timestamp is in the future; check this machine's clock")
-    created = await leader.oracle.go_on_above(moment.timestamp)
-    databases = await _missing_databases(leader, moment, created)
+    created = await leader.oracle.advance_past(point.timestamp)
+    databases = await _missing_databases(leader, point, created)
     known = {name: stored.record.database_id for name, stored in leader.catalog.databases.items()}
     ids = {**known, **{one.name: one.database_id for one in databases}}
-    return Moment(
-        timestamp=moment.timestamp,
+    return BackupManifest(
+        timestamp=point.timestamp,
         databases=databases,
-        collections=tuple(_completed(leader, record, one, ids[one.database], created) for one in moment.collections),
+        collections=tuple(_completed(leader, record, one, ids[one.database], created) for one in point.collections),
     )
 
 
-async def _missing_databases(leader: Leader, moment: Moment, created: int) -> tuple[Database, ...]:
-    known, properties = leader.catalog.databases, {one.name: one.properties for one in moment.databases}
-    names = sorted({one.database for one in moment.collections} - set(known))
+async def _missing_databases(leader: Leader, point: BackupManifest, created: int) -> tuple[Database, ...]:
+    known, properties = leader.catalog.databases, {one.name: one.properties for one in point.databases}
+    names = sorted({one.database for one in point.collections} - set(known))
     if names:
         leader.counts.check_databases(len(known) + len(names))
     ids = await leader.ids.allocate(len(names))
@@ -135,8 +135,8 @@ async def _missing_databases(leader: Leader, moment: Moment, created: int) -> tu
 
 
 def _completed(
-    leader: Leader, record: RestoreRecord, one: CollectionMoment, database_id: int, created: int
-) -> CollectionMoment:
+    leader: Leader, record: RestoreRecord, one: CollectionBackupManifest, database_id: int, created: int
+) -> CollectionBackupManifest:
     """Prepare one collection's record. Raises BadParameterError if it does not match the restore's draft."""
     collection = one.collection
     number, vchannels = collection.collection_id, collection.vchannels
@@ -166,12 +166,12 @@ def _completed(
     return msgspec.structs.replace(one, collection=changed, load=load)
 
 
-async def with_access(leader: Leader, moment: Moment) -> Transaction:
+async def with_access(leader: Leader, point: BackupManifest) -> Transaction:
     """Return the transaction that adds the backup's users, roles and grants. Fails if a name is taken."""
-    if moment.access is None:
+    if point.access is None:
         return Transaction()
     try:
-        backup = unpacked(moment.access.packed)
+        backup = decode_policy(point.access.packed)
     except CorruptedError as error:
         raise BadParameterError(f"the users and roles of this restore: {error.message}") from error
     known = await fetch_policy(leader.context.meta)

@@ -23,12 +23,12 @@ from types import MappingProxyType
 from typing import Any, Final, TypeVar
 
 from elanus.base.errors import Action, ElanusError, UnavailableError
-from elanus.base.runtime.error_isolation import contained
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.catalog import assign, elected, fetch_channel, run
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.coordinator.balance.streaming_probe import Reach
+from elanus.nodes.coordinator.balance.streaming_probe import StreamingProbe
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.protocols.contracts import Streaming
 
@@ -88,7 +88,7 @@ def plan_followers(
     return wanted
 
 
-class Channels:
+class ChannelAssigner:
     """Reconciles the owner and the followers of every pchannel."""
 
     def __init__(
@@ -107,7 +107,7 @@ class Channels:
         self._wanted: dict[str, int] = {}
         self._needing_term: set[str] = set()
         """Channels that need a new term to reopen: the WAL handle has failed, or a newer term may be stored."""
-        pace = Pace(retry_s=RETRY_S, retry_s_max=RETRY_S_MAX)
+        pace = LoopSchedule(retry_s=RETRY_S, retry_s_max=RETRY_S_MAX)
         self._keepers = {
             name: Loop(context.runtime, "owners of channels", partial(self._keep, name), pace, context.events)
             for name in names
@@ -120,7 +120,7 @@ class Channels:
         self._moved: Callable[[str, int], Awaitable[None]] | None = None
         self._opened: Callable[[str], None] | None = None
         self._leave: Callable[[], None] | None = None
-        self._reach = Reach(context.runtime, peers.streaming, self._ping, lambda: self._plan(self._wanted))
+        self._reach = StreamingProbe(context.runtime, peers.streaming, self._ping, lambda: self._plan(self._wanted))
 
     # --- public interface -------------------------------------------------------------------------------------------
     def owner_of(self, pchannel: str) -> Streaming:
@@ -137,7 +137,7 @@ class Channels:
     async def ask(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
         """Call a channel's owner. Raises UnavailableError if it has none, ReplyLostError if the owner leaves."""
         node_id = self.owners.get(pchannel, 0)
-        return await self._peers.while_there(self._context.runtime.tasks, node_id, call(self.owner_of(pchannel)))
+        return await self._peers.call_while_member(self._context.runtime.tasks, node_id, call(self.owner_of(pchannel)))
 
     def report_failed(self, pchannel: str, term: int) -> None:
         """Schedule a new term for a channel whose WAL handle has failed in this term."""
@@ -155,19 +155,19 @@ class Channels:
         node = self._peers.streaming.get(node_id)
         if node is None:
             raise UnavailableError(f"node {node_id} has left")
-        return await self._peers.while_there(self._context.runtime.tasks, node_id, call(node))
+        return await self._peers.call_while_member(self._context.runtime.tasks, node_id, call(node))
 
     def want_copies(self, copies: dict[str, int]) -> None:
         """Set the desired number of delegators per channel (default 1)."""
         if copies != self._copies:
             self._copies = copies
-            self._mend_followers()
+            self._reconcile_followers()
 
     def lost_follower(self, pchannel: str, node_id: int) -> None:
         """Record that a follower has stopped serving the channel."""
         if self.owners.get(pchannel) != node_id:
             self.followers[pchannel].discard(node_id)
-            self._mend_followers()
+            self._reconcile_followers()
 
     async def start(self, moved: Callable[[str, int], Awaitable[None]], opened: Callable[[str], None]) -> None:
         """Start reconciling and wait until every channel has an owner.
@@ -202,11 +202,11 @@ class Channels:
         streaming = self._peers.streaming
         for known in self.followers.values():
             known.intersection_update(streaming)
-        nodes = self._reach.within(self._peers.lasting(streaming) or sorted(streaming))
+        nodes = self._reach.within(self._peers.non_draining(streaming) or sorted(streaming))
         self._wanted = plan_owners(self.names, current, nodes, self.followers)
         for keeper in self._keepers.values():
             keeper.wake()
-        self._mend_followers()
+        self._reconcile_followers()
 
     async def _ping(self, node_id: int, node: Streaming) -> None:
         """Compare the channels that the node holds with the assignment.
@@ -220,26 +220,26 @@ class Channels:
             if self.open_term(name) != term or (name in held) == (self.owners[name] == node_id):
                 continue
             if name in held:
-                self._start_to_part(name, node_id, term)
+                self._start_resignation(name, node_id, term)
             else:
                 self._context.events.warning("channel.lost", pchannel=name, node=node_id)
                 del self.owners[name]
                 self._keepers[name].wake()
 
     # --- followers --------------------------------------------------------------------------------------------------
-    def _mend_followers(self) -> None:
+    def _reconcile_followers(self) -> None:
         """Start the missing follow and unfollow calls. Each one replans when it finishes."""
-        nodes = self._reach.within(self._peers.lasting(self._peers.streaming))
+        nodes = self._reach.within(self._peers.non_draining(self._peers.streaming))
         wanted = plan_followers(self.owners, self._copies, self.followers, nodes)
         for name, chosen in wanted.items():
             for node_id in chosen ^ (self.followers[name] - {self.owners[name]}):
                 if (name, node_id) not in self._mending:
                     self._mending.add((name, node_id))
                     self._context.runtime.tasks.spawn(
-                        self._mend_follower(name, node_id, node_id in chosen), name=f"follower of {name}"
+                        self._update_follower(name, node_id, node_id in chosen), name=f"follower of {name}"
                     )
 
-    async def _mend_follower(self, name: str, node_id: int, follows: bool) -> None:
+    async def _update_follower(self, name: str, node_id: int, follows: bool) -> None:
         try:
             if follows:
                 await self.ask_node(node_id, lambda node: node.follow(name, self._term))
@@ -257,7 +257,7 @@ class Channels:
             await self._context.runtime.clock.sleep(RETRY_S)
         finally:
             self._mending.discard((name, node_id))
-        self._mend_followers()
+        self._reconcile_followers()
 
     async def _keep(self, name: str) -> None:
         """Reconcile one channel's owner with the plan."""
@@ -266,7 +266,7 @@ class Channels:
             return
         if self.owners.get(name) != wanted or name in self._needing_term:
             try:
-                with contained(self._context.runtime.tasks, f"assignment of {name}"):
+                with isolate_errors(self._context.runtime.tasks, f"assignment of {name}"):
                     await self._give(name, wanted)
             except ElanusError as error:
                 if not self._adopts and not self._settled[name].is_set():
@@ -307,7 +307,7 @@ class Channels:
         self._terms[name] = term
         if before != node_id:
             self.owners.pop(name, None)
-        await self._peers.while_there(self._context.runtime.tasks, node_id, node.assign(name, term))
+        await self._peers.call_while_member(self._context.runtime.tasks, node_id, node.assign(name, term))
         self._needing_term.discard(name)
         self.owners[name] = node_id
         self.followers[name].discard(node_id)
@@ -315,23 +315,23 @@ class Channels:
         if self._opened is not None:
             self._opened(name)
         if before is not None and before != node_id:
-            self._start_to_part(name, before, term)
+            self._start_resignation(name, before, term)
         if self._moved is not None:
             # Also when the owner is unchanged: if other nodes held terms in between, it has lost its serving state.
             await self._moved(name, node_id)
-        self._mend_followers()
+        self._reconcile_followers()
 
-    def _start_to_part(self, name: str, node_id: int, term: int) -> None:
+    def _start_resignation(self, name: str, node_id: int, term: int) -> None:
         if (name, node_id) not in self._parting:
             self._parting.add((name, node_id))
-            self._context.runtime.tasks.spawn(self._part(name, node_id, term), name=f"resign {name}")
+            self._context.runtime.tasks.spawn(self._resign_former_owner(name, node_id, term), name=f"resign {name}")
 
-    async def _part(self, name: str, node_id: int, term: int) -> None:
+    async def _resign_former_owner(self, name: str, node_id: int, term: int) -> None:
         """Tell the former owner, which the WAL has fenced, to resign. Retries while it is a cluster member."""
         try:
             while (node := self._peers.streaming.get(node_id)) is not None and self.owners.get(name) != node_id:
                 try:
-                    await self._peers.while_there(self._context.runtime.tasks, node_id, node.resign(name, term))
+                    await self._peers.call_while_member(self._context.runtime.tasks, node_id, node.resign(name, term))
                     return
                 except ElanusError as error:
                     self._context.events.info("channel.resign_failed", pchannel=name, error=error.message)

@@ -3,7 +3,7 @@
 `group_nodes` is a pure function. Every group first gets its requested nodes, as far as there are enough; no group keeps
 more than its limit; the remaining nodes go to the default group. A node that may stay in its group stays.
 
-`GroupKeeper` stores the assignment, so that the next coordinator moves no node. It stores nothing while only the
+`GroupReconciler` stores the assignment, so that the next coordinator moves no node. It stores nothing while only the
 default group exists.
 """
 
@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping
 
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.records import GROUPED_NODES, GroupedNodes
 from elanus.meta.store import Compare
@@ -24,7 +24,7 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 Labels = Mapping[str, str]
 
 
-class GroupKeeper:
+class GroupReconciler:
     """Keeps the assignment of query nodes to resource groups current and stored."""
 
     def __init__(self, context: CoordinatorContext, catalog: Catalog, peers: Peers, guard: Compare) -> None:
@@ -34,7 +34,7 @@ class GroupKeeper:
         self._catalog = catalog
         self._peers = peers
         self._guard = guard
-        self._writing = Loop(context.runtime, "resource groups", self._write, Pace(), context.events)
+        self._writing = Loop(context.runtime, "resource groups", self._write, LoopSchedule(), context.events)
         self._leave: Callable[[], None] | None = None
 
     async def learn(self) -> None:
@@ -58,7 +58,7 @@ class GroupKeeper:
     def decide(self) -> None:
         """Recompute the assignment."""
         peers = self._peers
-        staying = peers.lasting(peers.query) or sorted(peers.query)
+        staying = peers.non_draining(peers.query) or sorted(peers.query)
         records = {node_id: peers.records.get(node_id) for node_id in staying}
         labels = {node_id: {} if record is None else record.labels for node_id, record in records.items()}
         self.group_of = group_nodes(self._catalog.group_configs, labels, self.group_of)

@@ -38,14 +38,14 @@ from elanus.model.index import MMAP, IndexDefinition, Warmup, is_mapped, warmup_
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.coordinator.balance.group_reconciler import GroupKeeper
+from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
 from elanus.nodes.coordinator.balance.segment_balancer import (
     SEGMENT_WEIGHT,
     Groups,
     Replicas,
     SegmentNodes,
-    plan_places,
     plan_replicas,
+    plan_segment_locations,
     replicas_by_holders,
 )
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -144,7 +144,7 @@ class Placement:
         catalog: Catalog,
         owners: Owners,
         peers: Peers,
-        node_groups: GroupKeeper,
+        node_groups: GroupReconciler,
         term: int,
     ) -> None:
         self._tasks = context.runtime.tasks
@@ -174,13 +174,13 @@ class Placement:
 
     async def _learn(self, node_id: int) -> None:
         try:
-            status = await self._peers.while_there(self._tasks, node_id, self._peers.query[node_id].status())
+            status = await self._peers.call_while_member(self._tasks, node_id, self._peers.query[node_id].status())
         except ElanusError as error:
             self._events.info("placement.node_silent", node=node_id, error=error.message)
             return
         self.held[node_id] = NodeSegments({one: LoadedSegment(size_bytes) for one, size_bytes in status.sizes.items()})
 
-    async def release_strangers(self) -> None:
+    async def release_orphans(self) -> None:
         """Release orphaned segments: loaded under an earlier leader, or dropped while their node was unreachable.
 
         Called periodically. A segment must be orphaned in two consecutive calls, because a freshly loaded one looks
@@ -188,7 +188,7 @@ class Placement:
         """
         strangers: set[tuple[int, int]] = set()
         for node_id, node in list(self._peers.query.items()):
-            status = await self._peers.while_there(self._tasks, node_id, node.status())
+            status = await self._peers.call_while_member(self._tasks, node_id, node.status())
             strangers |= {(node_id, segment_id) for segment_id in status.segments}
         strangers -= self._wanted()
         if all(self._is_served(collection_id) for collection_id in self._catalog.loads):
@@ -320,11 +320,11 @@ class Placement:
                 there = sum(entry.segment_id in self._held_by(node_id) for node_id in nodes)
                 wanted += footprint(entry) * max(0, count - there)
             if wanted and self._unlimited.isdisjoint(nodes):
-                await self._check_room(nodes, wanted)
+                await self._check_capacity(nodes, wanted)
 
-    async def _check_room(self, nodes: Sequence[int], wanted: int) -> None:
+    async def _check_capacity(self, nodes: Sequence[int], wanted: int) -> None:
         statuses = [
-            await self._peers.while_there(self._tasks, node_id, self._node(node_id).status()) for node_id in nodes
+            await self._peers.call_while_member(self._tasks, node_id, self._node(node_id).status()) for node_id in nodes
         ]
         self._unlimited.update(one for one, status in zip(nodes, statuses, strict=True) if not status.memory_bytes_max)
         if not statuses or not self._unlimited.isdisjoint(nodes):
@@ -435,7 +435,7 @@ class Placement:
         for segment_id, node_id in leaving:
             held = self._held_by(node_id).get(segment_id)
             loads[node_id] = loads.get(node_id, 0) - (0 if held is None else held.weight)
-        return plan_places(
+        return plan_segment_locations(
             {entry.segment_id: entry.size_bytes for entry in wanted},
             current,
             groups,
@@ -471,7 +471,7 @@ class Placement:
                     load_id=self._catalog.load_id(collection.collection_id),
                     coordinator_term=self.term,
                 )
-                await self._peers.while_there(self._tasks, node_id, self._node(node_id).load(order))
+                await self._peers.call_while_member(self._tasks, node_id, self._node(node_id).load(order))
                 held = self.held.setdefault(node_id, NodeSegments())
                 held.update({entry.segment_id: _held(entry, manifest) for entry in batch})
                 done, all_ = self._progress.get(collection.collection_id, (0, total))
@@ -536,7 +536,7 @@ class Placement:
     async def _release_at(self, node_id: int, segment_ids: tuple[int, ...]) -> None:
         node = self._peers.query.get(node_id)
         if node is not None:
-            await self._peers.while_there(self._tasks, node_id, node.release(segment_ids, self.term))
+            await self._peers.call_while_member(self._tasks, node_id, node.release(segment_ids, self.term))
         for segment_id in segment_ids:
             self._held_by(node_id).pop(segment_id, None)
 

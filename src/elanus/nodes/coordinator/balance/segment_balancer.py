@@ -4,11 +4,12 @@ A collection's replicas in one resource group split that group's query nodes amo
 segment once. Within a replica a shard's segments are colocated, because every read of the shard costs work on each node
 that holds part of it. The even share is the average load per node.
 
-1. A new segment goes to the node with most of its shard. If that node already has `TOGETHER_BYTES` of the shard and its
+1. A new segment goes to the node with most of its shard. If that node already has `COLOCATED_BYTES` of the shard and
+its
    even share overall, it goes to another node with part of the shard, or else to the least loaded node.
 2. Loaded segments leave a node only while it holds more than its even share and more than `UNEVEN` times the least
    loaded node. Its part of a shard moves as a unit, so the shard spans no more nodes than before. Single segments move
-   only from parts larger than `TOGETHER_BYTES`.
+   only from parts larger than `COLOCATED_BYTES`.
 3. A shard that spans more than `SCATTERED` times the nodes it needs is consolidated. This happens when it was loaded
    onto empty nodes, or by an earlier version that balanced each shard separately.
 
@@ -27,10 +28,10 @@ from elanus.base.limits import MIB
 
 SEGMENT_WEIGHT: Final = 1 * MIB
 """Bytes added to each segment's size when balancing, because queries have a per-segment cost."""
-TOGETHER_BYTES: Final = 256 * MIB
+COLOCATED_BYTES: Final = 256 * MIB
 """Bytes of a shard to colocate. Scanning this much takes about as long as an RPC; an index search takes less."""
 ROOM_SHARE: Final = 4
-"""`TOGETHER_BYTES` is capped at a node's memory and cache capacity divided by this."""
+"""`COLOCATED_BYTES` is capped at a node's memory and cache capacity divided by this."""
 UNEVEN: Final = 1.25
 SCATTERED: Final = 2
 MOVES_MAX: Final = 4
@@ -117,7 +118,7 @@ def groups_by_holders(holders: Iterable[Sequence[int]], replica_count: int) -> G
     return tuple(tuple(sorted(group)) for group in groups)
 
 
-def plan_places(
+def plan_segment_locations(
     sizes: Mapping[int, int],
     current: Mapping[int, Sequence[int]],
     groups: Groups,
@@ -131,7 +132,7 @@ def plan_places(
     including these segments. `others`: the collection's other segments, which every group will also hold. `rooms`: each
     node's capacity in bytes, if it reports one.
     """
-    together = min([TOGETHER_BYTES, *(room // ROOM_SHARE for room in rooms.values() if room)])
+    together = min([COLOCATED_BYTES, *(room // ROOM_SHARE for room in rooms.values() if room)])
     all_sizes = {**others, **sizes}
     places: dict[int, list[int]] = {segment_id: [] for segment_id in sizes}
     for group in groups:

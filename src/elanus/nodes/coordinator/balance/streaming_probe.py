@@ -13,14 +13,14 @@ from typing import Any, Final
 
 from elanus.base.errors import OutcomeUnknownError, UnavailableError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.nodes.protocols.contracts import Streaming
 
 PROBE_S: Final = 2.0
 UNREACHED_S: Final = 6.0
 
 
-class Reach:
+class StreamingProbe:
     """Pings streaming nodes periodically, and calls `changed` when one becomes unreachable or recovers."""
 
     def __init__(
@@ -44,7 +44,7 @@ class Reach:
 
     def start(self) -> None:
         """Start probing."""
-        Loop(self._runtime, "reach of streaming nodes", self._ask_all, Pace(PROBE_S)).start(at_once=True)
+        Loop(self._runtime, "reach of streaming nodes", self._ask_all, LoopSchedule(PROBE_S)).start(at_once=True)
 
     async def _ask_all(self) -> None:
         now_s = self._runtime.clock.monotonic_s()

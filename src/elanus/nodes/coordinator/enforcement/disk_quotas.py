@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.records import Collection, CollectionState
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -40,7 +40,7 @@ class DiskQuotas:
         self._placement = placement
         self._quotas = quotas
         self._invalidate = invalidate
-        self._loop = Loop(context.runtime, "disk quotas", self._look, Pace(), context.events)
+        self._loop = Loop(context.runtime, "disk quotas", self._look, LoopSchedule(), context.events)
         self._changed: set[int] = set()
         self._stored: dict[int, tuple[int, Counter[int]]] = {}
         """(database id, bytes by partition) for each collection."""

@@ -1,7 +1,7 @@
 """Pushes RBAC policy changes to the proxies, and waits out those that are unreachable.
 
 A revocation returns only after every proxy has the new policy or its cached copy has expired. A proxy trusts its copy
-for `UNHEARD_S_MAX` after its last successful refresh (`nodes.proxy.access`). So each refresh is recorded before the
+for `POLICY_TTL_S` after its last successful refresh (`nodes.proxy.access`). So each refresh is recorded before the
 policy is read for it, and a proxy that neither accepts the push nor reports the new version is waited out. Refreshes
 served by an earlier leader are unknown here; they expire the same interval after this leadership began.
 """
@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from elanus.access.policy import Policy
-from elanus.base.errors import PASSING, ElanusError
+from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.protocols.contracts import UNHEARD_S_MAX, ProxyCache
+from elanus.nodes.protocols.contracts import POLICY_TTL_S, ProxyCache
 
 PUSH_S_MAX: Final = 3.0
 CLOCKS_APART_S: Final = 0.5
@@ -32,10 +32,10 @@ class _Holder:
     asked_s: float
 
 
-class PolicyHolders:
+class PolicyPropagator:
     """Tracks which policy version each proxy has cached, for one period of leadership."""
 
-    def __init__(self, runtime: Runtime, peers: Peers, lasts_s: float = UNHEARD_S_MAX + CLOCKS_APART_S) -> None:
+    def __init__(self, runtime: Runtime, peers: Peers, lasts_s: float = POLICY_TTL_S + CLOCKS_APART_S) -> None:
         self._runtime = runtime
         self._peers = peers
         self._lasts_s = lasts_s
@@ -77,7 +77,7 @@ class PolicyHolders:
         except TimeoutError:
             return
         except ElanusError as error:
-            if error.action not in PASSING:
+            if error.action not in TRANSIENT_ACTIONS:
                 raise
         else:
             self._has(node_id, policy.version)

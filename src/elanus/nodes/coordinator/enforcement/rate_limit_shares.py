@@ -20,7 +20,7 @@ _UNKNOWN: Final = WHOLE_LIMIT + 1
 """The assumed share of an unresponsive proxy; larger than any real share."""
 
 
-class Allotment:
+class RateLimitShares:
     """The proxies' rate limit shares during one period of leadership."""
 
     def __init__(self, clock: Clock, peers: Peers) -> None:
@@ -49,15 +49,15 @@ class Allotment:
         fair = WHOLE_LIMIT // max(len(proxies), 1)
         for node_id, proxy in proxies.items():
             if held[node_id] > fair:
-                held[node_id] = await _told(proxy, fair, grows=False)
+                held[node_id] = await _send_share(proxy, fair, grows=False)
         for node_id, proxy in proxies.items():
             part = min(fair, WHOLE_LIMIT - sum(held.values()) + held[node_id])
             if held[node_id] < part:
-                held[node_id] = await _told(proxy, part, grows=True)
+                held[node_id] = await _send_share(proxy, part, grows=True)
         return all(part == fair for part in held.values())
 
 
-async def _told(proxy: ProxyCache, part: int, *, grows: bool) -> int:
+async def _send_share(proxy: ProxyCache, part: int, *, grows: bool) -> int:
     try:
         return await proxy.allot(part, grows)
     except (UnavailableError, ReplyLostError):

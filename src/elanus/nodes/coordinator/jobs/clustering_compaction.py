@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 from elanus.index.clustering.kmeans_order import CELLS_MAX, cells_of
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import Cells, Manifest, Region, SegmentEntry
-from elanus.nodes.coordinator.jobs.compaction_policy import bytes_allowed, unfolded
+from elanus.nodes.coordinator.jobs.compaction_policy import bytes_allowed, unapplied_deletes
 
 GROUP_SEGMENTS_MAX: Final = 8
 """Maximum size of a group that is repartitioned together, in full segments."""
@@ -75,11 +75,11 @@ def plan_pass(manifest: Manifest, order: Order, segment_bytes_max: int) -> list[
             if not groups or not groups[-1].takes(entry):
                 groups.append(_Group(entry, order, segment_bytes_max))
         found = [tuple(group.entries) for group in groups]
-        plans += [group for group in found if len(group) > 1 or not _is_dealt_out(group[0], manifest, order)]
+        plans += [group for group in found if len(group) > 1 or not _is_clustered(group[0], manifest, order)]
     return plans
 
 
-def sharing(made: Iterable[SegmentEntry], others: Iterable[SegmentEntry], order: Order) -> set[int]:
+def overlapping_segments(made: Iterable[SegmentEntry], others: Iterable[SegmentEntry], order: Order) -> set[int]:
     """Return the ids of the segments in `made` that overlap `others`; the next pass repartitions them again."""
     known = [found for entry in others if (found := _range(entry, order)) is not None]
     return {
@@ -90,12 +90,12 @@ def sharing(made: Iterable[SegmentEntry], others: Iterable[SegmentEntry], order:
     }
 
 
-def _is_dealt_out(entry: SegmentEntry, manifest: Manifest, order: Order) -> bool:
+def _is_clustered(entry: SegmentEntry, manifest: Manifest, order: Order) -> bool:
     """Return whether clustering produced the segment and it has no newer deletes. Older releases stored no ranges."""
     is_made = entry.clustered_by == order.field_id and bool(entry.ranges)
     if order.cells is not None:
         is_made = is_made and entry.regions.get(order.field_id, Region()).order_id == order.order_id
-    return is_made and not unfolded(entry, manifest)
+    return is_made and not unapplied_deletes(entry, manifest)
 
 
 def _place(entry: SegmentEntry, order: Order) -> tuple[Any, ...]:

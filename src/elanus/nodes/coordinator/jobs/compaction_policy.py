@@ -21,7 +21,7 @@ import msgspec
 
 from elanus.base.limits import MIB
 from elanus.index.registry import is_readable, resolve
-from elanus.meta.manifests import Refused
+from elanus.meta.manifests import EditRefusal
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import DeleteFile, FileRef, IndexFile, Manifest, SegmentEntry
@@ -58,7 +58,7 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
     output_ids: tuple[int, ...] = ()
     expiry: Expiry | None = None
     purge_before: int = TIMESTAMP_MAX
-    defined: Defined | None = None
+    defined: LiveDefinitions | None = None
     shard_from: float = 0
 
 
@@ -74,7 +74,7 @@ def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple
         kinds[entry.partition_id, entry.bytes_max, _large_virtual_ids(entry, widths)].append(entry)
     for _, entries in sorted(kinds.items()):
         mixed = [entry for entry in entries if not entry.clustered_by]
-        groups = [group for group in _alike(mixed, policy) if len(group) >= policy.merge_count_min]
+        groups = [group for group in _size_tiers(mixed, policy) if len(group) >= policy.merge_count_min]
         merged = {entry.segment_id for group in groups for entry in group}
         plans += groups
         plans += [(e,) for e in entries if e.segment_id not in merged and _wants_rewrite(e, manifest, policy)]
@@ -95,7 +95,7 @@ def merged_soon(manifest: Manifest, merging: Iterable[Set[int]], policy: Compact
     return {entry.segment_id for group in plans if len(group) > 1 for entry in group}
 
 
-def may_await_its_like(entry: SegmentEntry, segment_bytes_max: int, age_s: float, build_s: float) -> bool:
+def should_delay_build(entry: SegmentEntry, segment_bytes_max: int, age_s: float, build_s: float) -> bool:
     """Return whether to delay an index build of `build_s` seconds while the segment's partition receives writes.
 
     True if the segment could merge with another of its size and its newest row is younger than `build_s`. The delay
@@ -169,7 +169,7 @@ def bytes_allowed(entry: SegmentEntry, segment_bytes_max: int) -> int:
     return min(segment_bytes_max, entry.bytes_max or segment_bytes_max)
 
 
-def _alike(entries: Sequence[SegmentEntry], policy: CompactionPolicy) -> Iterator[tuple[SegmentEntry, ...]]:
+def _size_tiers(entries: Sequence[SegmentEntry], policy: CompactionPolicy) -> Iterator[tuple[SegmentEntry, ...]]:
     """Yield size-tiered groups that each fit into one segment, smallest first.
 
     A segment much larger than the group so far starts a new group, so that it is not rewritten for each new small one.
@@ -187,7 +187,7 @@ def _alike(entries: Sequence[SegmentEntry], policy: CompactionPolicy) -> Iterato
         yield tuple(group)
 
 
-def unfolded(entry: SegmentEntry, manifest: Manifest) -> list[DeleteFile]:
+def unapplied_deletes(entry: SegmentEntry, manifest: Manifest) -> list[DeleteFile]:
     """Return the delete files that have not been applied to the segment's files."""
     return [file for file in manifest.deletes if file.through > entry.deletes_through]
 
@@ -201,7 +201,7 @@ def _wants_rewrite(entry: SegmentEntry, manifest: Manifest, policy: CompactionPo
         return True
     if policy.defined is not None and any(map(policy.defined.has_left, entry.large_field_ids)):
         return True
-    if len(unfolded(entry, manifest)) > DELETE_FILES_MAX:
+    if len(unapplied_deletes(entry, manifest)) > DELETE_FILES_MAX:
         return True
     return reclaimable_from(entry, manifest, policy) <= policy.purge_before
 
@@ -214,7 +214,7 @@ def reclaimable_from(entry: SegmentEntry, manifest: Manifest, policy: Compaction
     small segment rewritten.
     """
     marks = [(entry.deleted_until, entry.deleted_count)]
-    files = [(file.timestamp_max, file.row_count) for file in unfolded(entry, manifest)]
+    files = [(file.timestamp_max, file.row_count) for file in unapplied_deletes(entry, manifest)]
     suspected = _share_reached_at(marks + files, entry.row_count, policy.deleted_ratio_min)
     return min(_share_reached_at(marks, entry.row_count, policy.deleted_ratio_min), max(suspected, policy.shard_from))
 
@@ -289,18 +289,18 @@ def needs_index(
 
 def replace_segments(
     inputs: Sequence[SegmentEntry], outputs: Sequence[SegmentEntry], purge_before: int
-) -> Callable[[Manifest], Manifest | Refused]:
+) -> Callable[[Manifest], Manifest | EditRefusal]:
     """Return the manifest edit that commits a compaction by replacing `inputs` with `outputs`.
 
     All inputs must be present, and unchanged except for indexes and dropped fields. The outputs omit the rows that were
     deleted or expired at `purge_before`.
     """
 
-    def edit(manifest: Manifest) -> Manifest | Refused:
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
         names = {entry.segment_id for entry in inputs}
         present = {entry.segment_id for entry in manifest.segments}
         if not names <= present:
-            return Refused(f"segments {sorted(names - present)} are gone")
+            return EditRefusal(f"segments {sorted(names - present)} are gone")
         kept = tuple(entry for entry in manifest.segments if entry.segment_id not in names)
         # A text file reused by an output may since have been removed from the inputs, if its field was dropped.
         left = {file for entry in manifest.segments if entry.segment_id in names for file in entry.text_files}
@@ -332,13 +332,13 @@ def _without_texts(entry: SegmentEntry, gone: Set[FileRef]) -> SegmentEntry:
 
 def add_index(
     segment_id: int, file: IndexFile, definitions: Sequence[IndexDefinition]
-) -> Callable[[Manifest], Manifest | Refused]:
+) -> Callable[[Manifest], Manifest | EditRefusal]:
     """Return the manifest edit that commits an index build. It also removes unreadable files and dropped indexes."""
 
-    def edit(manifest: Manifest) -> Manifest | Refused:
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
         entry = manifest.segment(segment_id)
         if entry is None:
-            return Refused(f"segment {segment_id} is gone")
+            return EditRefusal(f"segment {segment_id} is gone")
         if any(known.index_id == file.index_id and is_readable(known) for known in entry.indexes):
             return manifest
         wanted = {definition.index_id for definition in definitions} - {file.index_id}
@@ -350,7 +350,7 @@ def add_index(
     return edit
 
 
-class Defined(NamedTuple):
+class LiveDefinitions(NamedTuple):
     """A collection's current fields and indexes, for which segments may have files."""
 
     schema: CollectionSchema
@@ -364,7 +364,7 @@ class Defined(NamedTuple):
         return field_id < self.schema.next_field_id and self.schema.field_by_id(field_id) is None
 
 
-def has_dropped(manifest: Manifest, defined: Defined) -> bool:
+def has_dropped(manifest: Manifest, defined: LiveDefinitions) -> bool:
     """Return whether the manifest has a separate file for a dropped index, vector field or text field, or a delete file
     that only dropped partitions needed.
     """
@@ -376,10 +376,10 @@ def has_dropped(manifest: Manifest, defined: Defined) -> bool:
     )
 
 
-def drop_files(defined: Defined) -> Callable[[Manifest], Manifest | Refused]:
+def drop_files(defined: LiveDefinitions) -> Callable[[Manifest], Manifest | EditRefusal]:
     """Return the manifest edit that removes the files that `has_dropped` finds."""
 
-    def edit(manifest: Manifest) -> Manifest | Refused:
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
         wanted = {definition.index_id for definition in defined.indexes}
         segments = tuple(
             msgspec.structs.replace(

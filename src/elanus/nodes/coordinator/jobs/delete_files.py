@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import ElanusError, OutcomeUnknownError, if_possible
-from elanus.meta.manifests import Refused, ShardEdit
+from elanus.base.errors import ElanusError, OutcomeUnknownError, suppress_transient
+from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.store import Compare
 from elanus.model.segment import DeleteFile, Manifest
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -47,9 +47,9 @@ async def merge_delete_files(
     row_count, timestamp_max = sum(one.row_count for one in inputs), max(one.timestamp_max for one in inputs)
     merged = DeleteFile(inputs[0].after, inputs[-1].through, row_count, file, timestamp_max)
 
-    def edit(newest: Manifest) -> Manifest | Refused:
+    def edit(newest: Manifest) -> Manifest | EditRefusal:
         if not set(inputs) <= set(newest.deletes):
-            return Refused("a delete file is gone")
+            return EditRefusal("a delete file is gone")
         first = newest.deletes.index(inputs[0])
         deletes = (*newest.deletes[:first], merged, *newest.deletes[first + len(inputs) :])
         return msgspec.structs.replace(newest, deletes=deletes)
@@ -57,13 +57,13 @@ async def merge_delete_files(
     is_unreferenced = False
     try:
         outcome = await context.manifests.commit((ShardEdit(manifest.vchannel, edit),), (guard,))
-        is_unreferenced = isinstance(outcome, Refused)
+        is_unreferenced = isinstance(outcome, EditRefusal)
     except ElanusError as error:
         is_unreferenced = not isinstance(error, OutcomeUnknownError)
         raise
     finally:
         if is_unreferenced:
-            with if_possible():
+            with suppress_transient():
                 await objects.delete(key)
 
 

@@ -5,8 +5,8 @@ committed manifest nor its predecessor references a file, it is deleted as soon 
 shard would retain its predecessor forever, so after `SUPERSEDED_S` the collector commits the manifest again, unchanged.
 
 Orphaned files, left by a writer that crashed or lost a race between writing and committing. A file's name contains the
-fencing token under which it was to be committed (`paths.Right`). It is garbage once that token is invalid, because then
-no commit can reference it:
+fencing token under which it was to be committed (`paths.FencingToken`). It is garbage once that token is invalid,
+because then no commit can reference it:
 
 - a channel owner's token, once the channel has opened under a higher term, since every commit compares the term;
 - the token of an earlier leader and its tasks, once this coordinator is elected, since every commit compares the
@@ -20,9 +20,9 @@ if this coordinator was replaced meanwhile. A shard's directory is listed when t
 channel gets a new term, when a task is abandoned, and periodically, to catch very late writers.
 
 Dropping a collection invalidates all tokens for its files: no manifest pointer remains to commit to, and ids are never
-reused. The transaction that removes its last record stores a `Dropped` tombstone, which identifies files written later
-as garbage. A directory without a tombstone is left alone, even if the catalog does not know its collection. Only the
-newest tombstones are retained.
+reused. The transaction that removes its last record stores a `DroppedCollection` tombstone, which identifies files
+written later as garbage. A directory without a tombstone is left alone, even if the catalog does not know its
+collection. Only the newest tombstones are retained.
 
 A backup point pins the files it references (`backup.file_pins`), even if their collection is dropped. During its
 capture, no formerly referenced file is deleted; files classified as garbage earlier appear in no manifest that it can
@@ -46,13 +46,13 @@ from typing import Final
 import msgspec
 
 from elanus.base.errors import Action, ElanusError
-from elanus.meta.catalog import Stored, combine, create, fetch, fetch_all, remove, remove_all, run, stored
+from elanus.meta.catalog import StoredRecord, combine, create, fetch, fetch_all, remove, remove_all, run, stored
 from elanus.meta.manifests import ShardEdit
 from elanus.meta.records import (
     DROPPED,
     Collection,
     CollectionState,
-    Dropped,
+    DroppedCollection,
     SchemaVersion,
     ShardPointer,
     collection_key,
@@ -86,7 +86,7 @@ def files_of(manifest: Manifest) -> set[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Stock:
+class FencingState:
     """The fencing state of a shard's writers.
 
     Holds the channel's open term, this leader's number, the manifest version, and the tokens of abandoned tasks.
@@ -102,12 +102,12 @@ class Stock:
         return {key for key in keys if self._is_over(paths.token_of(key) or "")}
 
     def _is_over(self, token: str) -> bool:
-        right = paths.right_of(token)
+        right = paths.fencing_token_of(token)
         if right is None:
             return False
         return right.number < self._newest(right) or token in self.given_up
 
-    def _newest(self, right: paths.Right) -> int:
+    def _newest(self, right: paths.FencingToken) -> int:
         """Return the current number for this kind of fencing token."""
         return self.term if right.committer is paths.Committer.OWNER else self.lead
 
@@ -116,7 +116,7 @@ class Stock:
         return next((key for key in keys if self._is_newer(key)), None)
 
     def _is_newer(self, key: str) -> bool:
-        name, right = paths.parse_manifest(key), paths.right_of(paths.token_of(key) or "")
+        name, right = paths.parse_manifest(key), paths.fencing_token_of(paths.token_of(key) or "")
         if name is not None and name.version > self.version + 1:
             return True
         return right is not None and right.number > self._newest(right)
@@ -179,7 +179,7 @@ class Collector:
 
     # --- backups and restores ---------------------------------------------------------------------------------------
     @contextmanager
-    def resting(self) -> Iterator[None]:
+    def suspended(self) -> Iterator[None]:
         """Suspend deletion of files that a manifest references on entry or at any time within the block."""
         self._rests += 1
         try:
@@ -218,11 +218,11 @@ class Collector:
         settled = True
         for vchannel in collection.vchannels:
             if vchannel in self._due:
-                await self._take_stock(collection.collection_id, vchannel)
+                await self._scan_for_orphans(collection.collection_id, vchannel)
             settled &= await self._collect_shard(vchannel, placement)
         return settled
 
-    async def _take_stock(self, collection_id: int, vchannel: str) -> None:
+    async def _scan_for_orphans(self, collection_id: int, vchannel: str) -> None:
         """Find files whose writers can no longer commit. Referenced ones are filtered out later."""
         pchannel = pchannel_of(vchannel)
         term = self._open_term(pchannel)
@@ -233,7 +233,7 @@ class Collector:
         if pointer is None or self._open_term(pchannel) != term:
             return
         self._due.discard(vchannel)
-        stock = Stock(term, self._lead, pointer.record.version, self._given_up)
+        stock = FencingState(term, self._lead, pointer.record.version, self._given_up)
         newer = stock.newer(keys)
         if newer:
             self._events.error("collector.refused", shard=vchannel, newer_than_the_meta_store=newer)
@@ -332,15 +332,15 @@ class Collector:
             await run(self._meta, part, (self._guard,))
         record = await fetch(self._meta, Collection, collection.key)
         if record is not None:
-            mark = create(Dropped(collection_id=collection.collection_id))
+            mark = create(DroppedCollection(collection_id=collection.collection_id))
             await run(self._meta, combine((remove(record), mark)), (self._guard,))
         if self._drop_count % TRIM_EVERY == 0:
             await self._trim_tombstones()
         self._drop_count += 1
 
-    async def _trim_tombstones(self) -> list[Stored[Dropped]]:
+    async def _trim_tombstones(self) -> list[StoredRecord[DroppedCollection]]:
         """Remove the oldest tombstones and return the others."""
-        marks = await fetch_all(self._meta, Dropped, DROPPED)
+        marks = await fetch_all(self._meta, DroppedCollection, DROPPED)
         for part in remove_all(marks[:-DROPPED_MAX]):
             await run(self._meta, part, (self._guard,))
         return marks[-DROPPED_MAX:]
@@ -371,6 +371,6 @@ class Collector:
     def _newer(self, keys: Iterable[str], terms: Mapping[str, int]) -> str | None:
         for key in keys:
             term = terms.get(paths.shard_of(key) or "", 0)
-            if Stock(term, self._lead, ANY_VERSION, ()).newer((key,)):
+            if FencingState(term, self._lead, ANY_VERSION, ()).newer((key,)):
                 return key
         return None

@@ -11,15 +11,15 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from elanus.meta.manifests import Refused, ShardEdit
+from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.model.imports import ImportedSegment
 from elanus.model.segment import IndexFile, Manifest, OpenImport, SegmentEntry
 
 
-def opened(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
+def open_edits(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
     """Return the edits that open an import."""
 
-    def edit(manifest: Manifest) -> Manifest | Refused:
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
         if manifest.open_import(job_id) is not None:
             return manifest
         one = OpenImport(job_id, manifest.flushed_through)
@@ -28,10 +28,10 @@ def opened(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
     return [ShardEdit(vchannel, edit) for vchannel in vchannels]
 
 
-def marked(job_id: int, timestamps: Mapping[str, int]) -> list[ShardEdit]:
+def timestamp_edits(job_id: int, timestamps: Mapping[str, int]) -> list[ShardEdit]:
     """Return the edits that set the timestamp of the imported rows in each shard."""
 
-    def mark(timestamp: int) -> Callable[[Manifest], Manifest | Refused]:
+    def mark(timestamp: int) -> Callable[[Manifest], Manifest | EditRefusal]:
         def change(one: OpenImport) -> OpenImport:
             return one if one.timestamp else msgspec.structs.replace(one, timestamp=timestamp)
 
@@ -40,10 +40,12 @@ def marked(job_id: int, timestamps: Mapping[str, int]) -> list[ShardEdit]:
     return [ShardEdit(vchannel, mark(timestamp)) for vchannel, timestamp in timestamps.items()]
 
 
-def taken_in(job_id: int, group: int, vchannels: Sequence[str], made: Sequence[ImportedSegment]) -> list[ShardEdit]:
+def add_group_edits(
+    job_id: int, group: int, vchannels: Sequence[str], made: Sequence[ImportedSegment]
+) -> list[ShardEdit]:
     """Return the edits that add the segments holding all rows of one file group."""
 
-    def add(vchannel: str) -> Callable[[Manifest], Manifest | Refused]:
+    def add(vchannel: str) -> Callable[[Manifest], Manifest | EditRefusal]:
         entries = tuple(one.entry for one in made if one.vchannel == vchannel)
 
         def change(one: OpenImport) -> OpenImport:
@@ -70,10 +72,10 @@ def indexed(job_id: int, vchannel: str, segment_id: int, file: IndexFile) -> Sha
     return ShardEdit(vchannel, _changed(job_id, change))
 
 
-def shown(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
+def publish_edits(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
     """Return the edits that publish the import's segments, except those of partitions dropped meanwhile."""
 
-    def edit(manifest: Manifest) -> Manifest | Refused:
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
         one = manifest.open_import(job_id)
         if one is None:
             return _lost(job_id)
@@ -83,17 +85,17 @@ def shown(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
     return [ShardEdit(vchannel, edit) for vchannel in vchannels]
 
 
-def given_up(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
+def abort_edits(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
     """Return the edits that remove an aborted import."""
 
-    def edit(manifest: Manifest) -> Manifest | Refused:
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
         return manifest if manifest.open_import(job_id) is None else _without(manifest, job_id)
 
     return [ShardEdit(vchannel, edit) for vchannel in vchannels]
 
 
-def _changed(job_id: int, change: Callable[[OpenImport], OpenImport]) -> Callable[[Manifest], Manifest | Refused]:
-    def edit(manifest: Manifest) -> Manifest | Refused:
+def _changed(job_id: int, change: Callable[[OpenImport], OpenImport]) -> Callable[[Manifest], Manifest | EditRefusal]:
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
         if manifest.open_import(job_id) is None:
             return _lost(job_id)
         imports = tuple(change(one) if one.job_id == job_id else one for one in manifest.imports)
@@ -106,5 +108,5 @@ def _without(manifest: Manifest, job_id: int) -> Manifest:
     return msgspec.structs.replace(manifest, imports=tuple(one for one in manifest.imports if one.job_id != job_id))
 
 
-def _lost(job_id: int) -> Refused:
-    return Refused(f"import {job_id} is not open")
+def _lost(job_id: int) -> EditRefusal:
+    return EditRefusal(f"import {job_id} is not open")

@@ -21,13 +21,13 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import PASSING, Action, ElanusError, OutcomeUnknownError, TooLargeError
+from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError, OutcomeUnknownError, TooLargeError
 from elanus.base.limits import GIB, REASON_LENGTH_MAX
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.tasks import gather_all
 from elanus.index.errors import IndexBuildError
-from elanus.meta.catalog import Stored, create, elected, fetch, fetch_all, remove, replace, run
-from elanus.meta.manifests import Refused, ShardEdit
+from elanus.meta.catalog import StoredRecord, create, elected, fetch, fetch_all, remove, replace, run
+from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import IMPORTS, Collection, CollectionState, ImportJob, import_key
 from elanus.meta.store import Transaction
 from elanus.model.errors import ImportFailedError
@@ -49,9 +49,9 @@ from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs import import_edits
 from elanus.nodes.coordinator.jobs.compaction_policy import plan_builds
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundLimits
-from elanus.nodes.coordinator.jobs.task_slots import Workers
+from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
-from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
+from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
 from elanus.nodes.protocols.contracts import Data
 from elanus.nodes.task_cost import build_s
 
@@ -68,7 +68,7 @@ SERVED_S_MAX: Final = 600.0
 """How long a job waits for its rows to be loaded."""
 
 
-class Imports:
+class ImportJobRunner:
     """Stores, runs and reports import jobs."""
 
     def __init__(
@@ -77,7 +77,7 @@ class Imports:
         catalog: Catalog,
         placement: Placement,
         ids: IdAllocator,
-        workers: Workers,
+        workers: TaskSlots,
         limits: BackgroundLimits,
     ) -> None:
         self._context = context
@@ -89,7 +89,7 @@ class Imports:
         self._ids = ids
         self._workers = workers
         self._limits = limits
-        self._jobs: dict[int, Stored[ImportJob]] = {}
+        self._jobs: dict[int, StoredRecord[ImportJob]] = {}
         self._unmarked: dict[int, asyncio.Event] = {}
         """Events that are set once a job's timestamps are assigned."""
         self._coming: set[int] = set()
@@ -108,7 +108,7 @@ class Imports:
             not one.record.state.is_over for one in self._jobs.values() if one.record.collection_id == collection_id
         )
 
-    async def begin(self, collection: Collection, job: ImportJob, definitions: DefinitionLog) -> None:
+    async def begin(self, collection: Collection, job: ImportJob, definitions: DdlLog) -> None:
         """Store the job and start it. After an OutcomeUnknownError, the next leader starts it if it was stored."""
         await self._forget_old()
         if sum(not one.record.state.is_over for one in self._jobs.values()) >= JOBS_MAX:
@@ -116,7 +116,7 @@ class Imports:
                 f"The number of jobs has reached the limit, please try again later. If your request is set to only "
                 f"import a single file, please consider importing multiple files in one request. maxJobNum={JOBS_MAX}"
             )
-        edits = import_edits.opened(job.job_id, collection.vchannels)
+        edits = import_edits.open_edits(job.job_id, collection.vchannels)
         await self._commit(edits, await definitions.logged(create(job), collection.vchannels[0]))
         try:
             await self._refresh(job.job_id)
@@ -183,14 +183,14 @@ class Imports:
 
     # --- running a job ----------------------------------------------------------------------------------------------
     def _spawn(self, job_id: int) -> None:
-        self._runtime.tasks.spawn(self._carry(job_id), name=f"import {job_id}")
+        self._runtime.tasks.spawn(self._run_job(job_id), name=f"import {job_id}")
 
-    async def _carry(self, job_id: int) -> None:
+    async def _run_job(self, job_id: int) -> None:
         """Run a job until it completes or fails, retrying steps after transient errors."""
         reason, is_outdated = "", False
         while not self._jobs[job_id].record.state.is_over:
             try:
-                with contained(self._runtime.tasks, f"import {job_id}"):
+                with isolate_errors(self._runtime.tasks, f"import {job_id}"):
                     if is_outdated:
                         await self._refresh(job_id)
                         is_outdated = False
@@ -199,7 +199,7 @@ class Imports:
             except ElanusError as error:
                 if error.action is Action.FENCED:
                     raise
-                if not reason and not _passes(error):
+                if not reason and not _is_transient(error):
                     reason = error.message[:REASON_LENGTH_MAX]
                     continue
                 self._context.events.info("import.step_failed", job=job_id, error=error.message)
@@ -215,7 +215,7 @@ class Imports:
     async def _commit(self, edits: list[ShardEdit], also: Transaction | None = None) -> None:
         """Commit the edits atomically. Raises ImportFailedError if the collection or the job is gone."""
         outcome = await self._manifests.commit(edits, (self._guard,), also)
-        if isinstance(outcome, Refused):
+        if isinstance(outcome, EditRefusal):
             raise ImportFailedError(outcome.reason)
 
     async def _advance(self, job_id: int) -> None:
@@ -225,10 +225,10 @@ class Imports:
         self._tell_marked(job_id)
         opens = await self._opens(collection, job_id)
         missing = sorted(set(range(len(job.groups))) - set(next(iter(opens.values())).groups))
-        await gather_all([self._take_in(job, group) for group in missing])
+        await gather_all([self._import_group(job, group) for group in missing])
         if job.options.get(WAIT_FOR_INDEX) != "false":
             await self._index(job)
-        await self._show(job)
+        await self._publish(job)
 
     def _existing(self, job: ImportJob) -> Collection:
         stored = self._catalog.collections.get(job.collection_id)
@@ -264,10 +264,10 @@ class Imports:
             if not one.timestamp
         }
         if timestamps:
-            await self._commit(import_edits.marked(job_id, timestamps))
+            await self._commit(import_edits.timestamp_edits(job_id, timestamps))
 
     # --- files ------------------------------------------------------------------------------------------------------
-    async def _take_in(self, job: ImportJob, group: int) -> None:
+    async def _import_group(self, job: ImportJob, group: int) -> None:
         """Import one file group on a data node and commit its segments."""
 
         async def begin(node: Data, token: str) -> tuple[ImportedSegment, ...]:
@@ -300,7 +300,7 @@ class Imports:
         vchannels = self._existing(job).vchannels
         made = await self._workers.run(vchannels[0], GROUP_S, begin, vchannels[1:])
         try:
-            await self._commit(import_edits.taken_in(job.job_id, group, vchannels, made))
+            await self._commit(import_edits.add_group_edits(job.job_id, group, vchannels, made))
         except ImportFailedError:
             for one in made:
                 self._workers.give_up(one.vchannel, (one.entry.scalars,))
@@ -336,13 +336,13 @@ class Imports:
             await self._commit([import_edits.indexed(job.job_id, vchannel, entry.segment_id, file)])
 
     # --- completion -------------------------------------------------------------------------------------------------
-    async def _show(self, job: ImportJob) -> None:
+    async def _publish(self, job: ImportJob) -> None:
         """Publish all rows and wait until they are served."""
         collection = self._existing(job)
         opens = await self._opens(collection, job.job_id)
         row_count = sum(entry.row_count for one in opens.values() for entry in one.segments)
         size_bytes = sum(entry.size_bytes for one in opens.values() for entry in one.segments)
-        edits = import_edits.shown(job.job_id, collection.vchannels)
+        edits = import_edits.publish_edits(job.job_id, collection.vchannels)
         self._coming.add(job.job_id)
         try:
             await self._end(job, edits, state=ImportState.COMPLETED, row_count=row_count, size_bytes=size_bytes)
@@ -365,7 +365,7 @@ class Imports:
         stored = self._catalog.collections.get(job.collection_id)
         exists = stored is not None and stored.record.state is CollectionState.CREATED
         vchannels = stored.record.vchannels if stored is not None and exists else ()
-        await self._end(job, import_edits.given_up(job_id, vchannels), state=ImportState.FAILED, reason=reason)
+        await self._end(job, import_edits.abort_edits(job_id, vchannels), state=ImportState.FAILED, reason=reason)
 
     async def _end(self, job: ImportJob, edits: list[ShardEdit], **changes: object) -> None:
         """Mark the job as ended, atomically with the given manifest edits."""
@@ -375,6 +375,6 @@ class Imports:
         await self._refresh(job.job_id)
 
 
-def _passes(error: ElanusError) -> bool:
+def _is_transient(error: ElanusError) -> bool:
     """Return whether the error is transient."""
-    return error.action in PASSING and not isinstance(error, TooLargeError)
+    return error.action in TRANSIENT_ACTIONS and not isinstance(error, TooLargeError)

@@ -22,7 +22,7 @@ from elanus.model.segment import Cells, Manifest, SegmentEntry
 from elanus.model.types import CompactionStatus
 from elanus.nodes.coordinator.jobs import clustering_compaction
 from elanus.nodes.coordinator.jobs.clustering_compaction import Order
-from elanus.nodes.coordinator.jobs.compaction_policy import unfolded
+from elanus.nodes.coordinator.jobs.compaction_policy import unapplied_deletes
 
 COMPACTIONS_KEPT_MAX: Final = 1024
 REPLACED_KEPT_MAX: Final = 4096
@@ -76,7 +76,7 @@ class Merge(NamedTuple):
         segment_ids, made = self.segment_ids, {entry.segment_id for entry in self.successors}
         found = tuple(entry for entry in manifest.segments if entry.segment_id in segment_ids)
         is_merged = len(found) == self.output_count(found) and all(entry.segment_id in made for entry in found)
-        return () if is_merged and not any(unfolded(entry, manifest) for entry in found) else found
+        return () if is_merged and not any(unapplied_deletes(entry, manifest) for entry in found) else found
 
     @property
     def order(self) -> Order:
@@ -113,7 +113,7 @@ class _Clustering:
         self.passes_left -= 1
 
 
-class Compactions:
+class ManualCompactions:
     """Queues the merges of manual compactions and tracks their progress."""
 
     def __init__(self, segment_bytes_max: int) -> None:
@@ -172,14 +172,14 @@ class Compactions:
         if like.compaction_id in self._progress:
             self._progress[like.compaction_id].planned += len(merges)
 
-    def made_again(self, merge: Merge, outputs: Sequence[SegmentEntry], manifest: Manifest) -> set[int]:
+    def replaced_in_next_pass(self, merge: Merge, outputs: Sequence[SegmentEntry], manifest: Manifest) -> set[int]:
         """Return the merge's outputs that the next clustering pass will replace."""
         if all(one.passes_left == 0 for one in self._clusterings_of(merge)):
             return set()
         partition_id = merge.inputs[0].partition_id
         others = [one for one in manifest.segments if one.segment_id not in merge.segment_ids]
         others = [one for one in others if one.partition_id == partition_id]
-        return clustering_compaction.sharing(outputs, others, merge.order)
+        return clustering_compaction.overlapping_segments(outputs, others, merge.order)
 
     def in_passes(self, manifest: Manifest) -> set[int]:
         """Return the outputs of a running clustering compaction. Other work on them waits until it ends."""

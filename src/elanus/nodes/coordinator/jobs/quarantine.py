@@ -20,9 +20,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from elanus.base.errors import CorruptedError, ElanusError, FencedError, QuarantinedError, if_possible
+from elanus.base.errors import CorruptedError, ElanusError, FencedError, QuarantinedError, suppress_transient
 from elanus.base.limits import MIB
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.telemetry.metrics import METRICS
 from elanus.meta.integrity import WAY_OUT, FileDamage, FileKind, find_damage
 from elanus.meta.manifests import Edit, ShardEdit, without_index_files
@@ -93,7 +93,7 @@ class Quarantine:
 
         async def investigate() -> None:
             try:
-                with contained(self._runtime.tasks, f"verification of collection {collection_id}"):
+                with isolate_errors(self._runtime.tasks, f"verification of collection {collection_id}"):
                     await self.investigate(collection_id, error.message)
             except FencedError:
                 raise
@@ -153,7 +153,7 @@ class Quarantine:
         while files := self._damaged_files(collection_id):
             size_bytes = sum(file.size_bytes for file in files)
             await self._runtime.clock.sleep(max(RECHECK_S_MIN, size_bytes / RECHECK_BYTES_PER_S))
-            with if_possible():
+            with suppress_transient():
                 found = await self._find(collection_id, files.__contains__)
                 if not found and self._damaged_files(collection_id) == files:
                     del self._entries[collection_id]

@@ -24,14 +24,14 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from elanus.base.errors import PASSING, ElanusError, TooLargeError, check
+from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, TooLargeError, check
 from elanus.base.limits import MIB
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.index.errors import IndexBuildError
 from elanus.meta.catalog import elected
-from elanus.meta.manifests import Refused, ShardEdit
+from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import Collection, CollectionState
 from elanus.model.errors import BadParameterError
 from elanus.model.index import IndexDefinition
@@ -48,13 +48,12 @@ from elanus.nodes.coordinator.jobs.clustering_compaction import order_by, plan_p
 from elanus.nodes.coordinator.jobs.compaction_policy import (
     INDEX_ROWS_MIN,
     CompactionPolicy,
-    Defined,
+    LiveDefinitions,
     add_index,
     bytes_allowed,
     drop_files,
     expiry_of,
     has_dropped,
-    may_await_its_like,
     merged_soon,
     needs_index,
     plan_builds,
@@ -64,21 +63,22 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     replace_segments,
     row_expiry_of,
     shard_reclaimable_from,
-    unfolded,
+    should_delay_build,
+    unapplied_deletes,
     without_segments,
 )
 from elanus.nodes.coordinator.jobs.delete_files import merge_delete_files, plan_delete_merge
-from elanus.nodes.coordinator.jobs.manual_compaction import Compactions, Merge
+from elanus.nodes.coordinator.jobs.manual_compaction import ManualCompactions, Merge
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.jobs.settled_shards import SettledShards
-from elanus.nodes.coordinator.jobs.task_slots import Workers
+from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.protocols.contracts import CompactTask, Data
 from elanus.nodes.task_cost import build_s, merge_s
 
 CALM_S: Final = 1.0
 RETRY_S: Final = 1.0
-NO_ROOM_S: Final = 60.0
+NO_MEMORY_RETRY_S: Final = 60.0
 """Retry interval for work that fits in no data node's memory, even when split."""
 LOOKS_MAX: Final = 8
 """Collections checked concurrently."""
@@ -117,7 +117,7 @@ class _Task:
     retry_s: float = RETRY_S
 
 
-class _Merged(NamedTuple):
+class _MergeResult(NamedTuple):
     """A data node's merge result. `inputs` are those that still existed when it ran."""
 
     inputs: tuple[SegmentEntry, ...]
@@ -125,11 +125,11 @@ class _Merged(NamedTuple):
     purge_before: int
 
 
-_Wanted = tuple[SegmentEntry, IndexDefinition]
+_MissingIndex = tuple[SegmentEntry, IndexDefinition]
 """A segment and an index that it needs."""
 
 
-class Background:
+class BackgroundScheduler:
     """Plans, runs and commits compactions and index builds."""
 
     def __init__(
@@ -138,7 +138,7 @@ class Background:
         catalog: Catalog,
         placement: Placement,
         ids: IdAllocator,
-        workers: Workers,
+        workers: TaskSlots,
         limits: BackgroundLimits,
     ) -> None:
         self._context = context
@@ -160,8 +160,8 @@ class Background:
         """When each collection that awaits a look last changed, oldest first."""
         self._timers: dict[int, tuple[float, Job]] = {}
         """When a collection next has space to reclaim, and the task that marks it then."""
-        self._loop = Loop(context.runtime, "background work", self._begin_looks, Pace(), context.events)
-        self._compactions = Compactions(limits.segment_bytes_max)
+        self._loop = Loop(context.runtime, "background work", self._begin_looks, LoopSchedule(), context.events)
+        self._compactions = ManualCompactions(limits.segment_bytes_max)
         self._settled = SettledShards(limits.deleted_ratio_min)
         self._failures: dict[tuple[int, int], str] = {}
 
@@ -203,7 +203,7 @@ class Background:
                 return
             for vchannel in collection.vchannels:
                 try:
-                    with contained(self._runtime.tasks, f"background look at {vchannel}"):
+                    with isolate_errors(self._runtime.tasks, f"background look at {vchannel}"):
                         again |= await self._look_at_shard(collection, vchannel, calm)
                 except ElanusError as error:
                     again |= self._failed(collection_id, vchannel, error)
@@ -219,7 +219,7 @@ class Background:
             return False
         self._events.warning("background.task_failed", shard=vchannel, error=error.message)
         self._quarantine.suspect(collection_id, error)
-        return error.action in PASSING
+        return error.action in TRANSIENT_ACTIONS
 
     def _existing(self, collection_id: int) -> Collection | None:
         stored = self._catalog.collections.get(collection_id)
@@ -300,12 +300,14 @@ class Background:
                 self._begin_build(collection, manifest.vchannel, entry, definition)
         return bool(waiting)
 
-    def _lacking(self, collection: Collection, entries: Sequence[SegmentEntry]) -> list[_Wanted]:
+    def _lacking(self, collection: Collection, entries: Sequence[SegmentEntry]) -> list[_MissingIndex]:
         """Return the missing indexes, except those whose build has failed."""
         found = plan_builds(entries, collection.built_indexes, collection.schema, self._limits.index_rows_min)
         return [one for one in found if not self.build_failure(one[0].segment_id, one[1].index_id)]
 
-    async def _awaiting_rows(self, collection: Collection, vchannel: str, wanted: Sequence[_Wanted]) -> list[_Wanted]:
+    async def _awaiting_rows(
+        self, collection: Collection, vchannel: str, wanted: Sequence[_MissingIndex]
+    ) -> list[_MissingIndex]:
         """Return the builds to delay because their segments will merge with rows that are still growing."""
         young = [one for one in wanted if self._may_wait(collection, *one)]
         if not young:
@@ -319,7 +321,7 @@ class Background:
     def _may_wait(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
         age_s = (self._runtime.clock.now_ms() - physical_ms(entry.timestamp_max)) / 1000
         lasts_s = build_s(entry, _field(collection, definition))
-        return self._limits.compacts and may_await_its_like(entry, self._merged_bytes_max, age_s, lasts_s)
+        return self._limits.compacts and should_delay_build(entry, self._merged_bytes_max, age_s, lasts_s)
 
     def _policy(self, collection: Collection, manifest: Manifest) -> CompactionPolicy:
         limits, purge_ms = self._limits, self._purge_ms()
@@ -331,7 +333,7 @@ class Background:
             tuple(field.field_id for field in collection.schema.fields if field.is_function_output),
             expiry_of_rows(collection.properties, collection.schema, purge_ms),
             compose(purge_ms),
-            Defined(collection.schema, collection.built_indexes),
+            LiveDefinitions(collection.schema, collection.built_indexes),
             shard_reclaimable_from(manifest, limits.deleted_ratio_min),
         )
 
@@ -371,7 +373,7 @@ class Background:
         async def take() -> None:
             again = False
             try:
-                with contained(self._runtime.tasks, f"background task on {vchannel}"):
+                with isolate_errors(self._runtime.tasks, f"background task on {vchannel}"):
                     await steps
             except ElanusError as error:
                 again = self._failed(collection_id, vchannel, error)
@@ -460,9 +462,9 @@ class Background:
             return
         edit = ShardEdit(vchannel, add_index(segment_id, file, definitions))
         outcome = await self._manifests.commit((edit,), (self._guard,))
-        if isinstance(outcome, Refused):
+        if isinstance(outcome, EditRefusal):
             self._workers.give_up(vchannel, (file.file,))
-        self._events.info("index.built", shard=vchannel, segment=segment_id, refused=isinstance(outcome, Refused))
+        self._events.info("index.built", shard=vchannel, segment=segment_id, refused=isinstance(outcome, EditRefusal))
 
     def _note_failure(self, vchannel: str, segment_id: int, index_id: int, reason: str) -> None:
         self._events.warning("index.build_failed", shard=vchannel, segment=segment_id, error=reason)
@@ -473,7 +475,7 @@ class Background:
     async def _drop_files(self, collection: Collection, manifest: Manifest) -> None:
         """Remove the files of dropped indexes and fields from the manifest, so they are unloaded and collected."""
         newest = self._existing(collection.collection_id) or collection
-        defined = Defined(newest.schema, newest.built_indexes)
+        defined = LiveDefinitions(newest.schema, newest.built_indexes)
         if has_dropped(manifest, defined):
             await self._manifests.commit((ShardEdit(manifest.vchannel, drop_files(defined)),), (self._guard,))
 
@@ -487,7 +489,7 @@ class Background:
         self._begin(collection.collection_id, merge.vchannel, task, steps)
 
     async def _merge(self, task: _Task, collection_id: int, merge: Merge) -> None:
-        async def begin(node: Data, token: str) -> _Merged | None:
+        async def begin(node: Data, token: str) -> _MergeResult | None:
             task.is_running = True
             collection, manifest = await self._newest(collection_id, merge.vchannel) or (None, None)
             if collection is None or manifest is None:
@@ -507,14 +509,14 @@ class Background:
         except ElanusError as error:
             self._compactions.failed(merge)
             if isinstance(error, TooLargeError) and not merge.compaction_id:
-                task.retry_s = RETRY_S if merge.halved_bytes_max < merge.bytes_max else NO_ROOM_S
+                task.retry_s = RETRY_S if merge.halved_bytes_max < merge.bytes_max else NO_MEMORY_RETRY_S
                 self._merged_bytes_max = min(self._merged_bytes_max, merge.halved_bytes_max)
             raise
         self._compactions.completed(merge, outputs)
 
     async def _merge_at(
         self, node: Data, token: str, collection: Collection, manifest: Manifest, merge: Merge
-    ) -> _Merged:
+    ) -> _MergeResult:
         purge_ms = self._purge_ms()
         ids = await self._ids.allocate(merge.output_count(merge.inputs))
         task = CompactTask(
@@ -530,9 +532,9 @@ class Background:
             clustered_by=merge.clustered_by,
             cells=merge.cells,
         )
-        return _Merged(merge.inputs, await node.compact(task), task.purge_before)
+        return _MergeResult(merge.inputs, await node.compact(task), task.purge_before)
 
-    async def _indexed(self, collection_id: int, merge: Merge, merged: _Merged) -> _Merged:
+    async def _indexed(self, collection_id: int, merge: Merge, merged: _MergeResult) -> _MergeResult:
         """Index a merge's outputs before they are committed.
 
         Skips outputs that will soon merge again (unless the inputs were indexed) or that the next clustering pass will
@@ -542,7 +544,7 @@ class Background:
         collection, manifest = await self._newest(collection_id, vchannel) or (None, None)
         if collection is None or manifest is None:
             return merged
-        passing = self._compactions.made_again(merge, merged.outputs, manifest)
+        passing = self._compactions.replaced_in_next_pass(merge, merged.outputs, manifest)
         wanted = self._lacking(collection, [entry for entry in merged.outputs if entry.segment_id not in passing])
         if not any(entry.indexes for entry in merged.inputs):
             waiting = await self._awaiting_rows(collection, vchannel, wanted)
@@ -566,13 +568,13 @@ class Background:
         )
         return merged._replace(outputs=outputs)
 
-    async def _replace(self, merge: Merge, merged: _Merged) -> tuple[SegmentEntry, ...]:
+    async def _replace(self, merge: Merge, merged: _MergeResult) -> tuple[SegmentEntry, ...]:
         """Commit a merge and return the new segments, or none if the inputs are gone."""
         bytes_max = merge.bytes_max if merge.bytes_max < self._limits.segment_bytes_max else 0
         outputs = tuple(msgspec.structs.replace(entry, bytes_max=bytes_max) for entry in merged.outputs)
         edit = ShardEdit(merge.vchannel, replace_segments(merged.inputs, outputs, merged.purge_before))
         outcome = await self._manifests.commit((edit,), (self._guard,))
-        if isinstance(outcome, Refused):
+        if isinstance(outcome, EditRefusal):
             files = [file for entry in outputs for file in (entry.scalars, *(index.file for index in entry.indexes))]
             self._workers.give_up(merge.vchannel, files)
             return ()
@@ -604,7 +606,7 @@ class Background:
                 order = await self._runtime.compute.run_background(order_by, key, manifest, largest, compaction_id)
                 plans, cells = plan_pass(manifest, order, largest), order.cells
             elif asked.deletes_only:
-                plans = [(entry,) for entry in state.manifest.segments if unfolded(entry, state.manifest)]
+                plans = [(entry,) for entry in state.manifest.segments if unapplied_deletes(entry, state.manifest)]
             else:
                 tasks = self._tasks.get(collection.collection_id, ())
                 merging = [task.segment_ids for task in tasks if not task.index_id]

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from elanus.base.errors import CorruptedError, if_possible
+from elanus.base.errors import CorruptedError, suppress_transient
 from elanus.base.limits import MIB
-from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.balance.placement import NodeSegments, Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -52,7 +52,7 @@ class Scrubber:
     def start(self, limits: ScrubLimits) -> None:
         """Run a pass every `limits.interval_s`, the first one after that time."""
         if limits.interval_s:
-            pace = Pace(limits.interval_s, limits.interval_s, limits.interval_s)
+            pace = LoopSchedule(limits.interval_s, limits.interval_s, limits.interval_s)
             context = self._context
             Loop(context.runtime, "scrub", lambda: self._scrub(limits.bytes_per_s), pace, context.events).start()
 
@@ -61,7 +61,7 @@ class Scrubber:
             await self._quarantine.verify(collection_id, lambda file: paths.parse_manifest(file.key) is not None)
         held = [(node_id, one) for node_id, segments in self._placement.held.items() for one in segments]
         for node_id, segment_id in held:
-            with if_possible():
+            with suppress_transient():
                 await self._scrub_segment(node_id, segment_id, bytes_per_s)
 
     async def _scrub_segment(self, node_id: int, segment_id: int, bytes_per_s: int) -> None:
@@ -70,7 +70,9 @@ class Scrubber:
         if node is None or entry is None:
             return
         try:
-            await self._peers.while_there(self._context.runtime.tasks, node_id, node.scrub(segment_id, bytes_per_s))
+            await self._peers.call_while_member(
+                self._context.runtime.tasks, node_id, node.scrub(segment_id, bytes_per_s)
+            )
         except (CorruptedError, ObjectNotFoundError) as error:
             # The node has released the segment. If only its local copy was bad, the next load fetches a new one.
             collection_id = paths.collection_of(entry.scalars.key)

@@ -42,11 +42,11 @@ class _Lane:
     waiting: list[tuple[float, int]] = field(default_factory=list)
 
 
-class Workers:
+class TaskSlots:
     """Runs tasks on data nodes, and retries them elsewhere if a node fails."""
 
     def __init__(self, context: CoordinatorContext, peers: Peers, given_up: Callable[[str, str], None]) -> None:
-        """`given_up` receives the shard and token of each attempt whose files will never be committed."""
+        """`abort_edits` receives the shard and token of each attempt whose files will never be committed."""
         self._context = context
         self._given_up = given_up
         self._runtime = context.runtime
@@ -76,7 +76,7 @@ class Workers:
             token = self._context.token()
             try:
                 call = begin(self._peers.data[node_id], token)
-                return await self._peers.while_there(self._runtime.tasks, node_id, call)
+                return await self._peers.call_while_member(self._runtime.tasks, node_id, call)
             except (UnavailableError, ReplyLostError) as error:
                 self._give_up_attempt((vchannel, *others), token)
                 self._events.warning("task.node_failed", node=node_id, error=error.message)
@@ -143,7 +143,7 @@ class Workers:
         leave = self._peers.changes.subscribe(self._freed.set)
         try:
             while True:
-                nodes = self._peers.lasting(self._peers.data)
+                nodes = self._peers.non_draining(self._peers.data)
                 if not nodes:
                     raise UnavailableError("there is no data node now")
                 node_id = min(nodes, key=lambda one: (running.get(one, 0) / self._slots_of(one), one))

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from elanus.meta.catalog import Stored
+from elanus.meta.catalog import StoredRecord
 from elanus.meta.catalog import stored as decoded
 from elanus.meta.records import (
     ALIASES,
@@ -52,12 +52,12 @@ class Catalog:
 
     def __init__(self, meta: MetaStore) -> None:
         self._meta = meta
-        self.databases: dict[str, Stored[Database]] = {}
-        self.collections: dict[int, Stored[Collection]] = {}
-        self.aliases: dict[tuple[int, str], Stored[Alias]] = {}
-        self.loads: dict[int, Stored[LoadRecord]] = {}
-        self.stored_configs: Stored[GroupConfigs] | None = None
-        self._records: dict[str, Stored[Any]] = {}
+        self.databases: dict[str, StoredRecord[Database]] = {}
+        self.collections: dict[int, StoredRecord[Collection]] = {}
+        self.aliases: dict[tuple[int, str], StoredRecord[Alias]] = {}
+        self.loads: dict[int, StoredRecord[LoadRecord]] = {}
+        self.stored_configs: StoredRecord[GroupConfigs] | None = None
+        self._records: dict[str, StoredRecord[Any]] = {}
         self._databases_by_id: dict[int, Database] = {}
         self._names: dict[int, dict[str, int]] = {}
         """Collection ids by database id and name, without the collections that are being dropped."""
@@ -81,7 +81,7 @@ class Catalog:
 
     def _apply(self, items: Mapping[str, Item | None]) -> None:
         """Replace the changed records atomically; None stands for a record that is gone."""
-        changes: dict[str, Stored[Any] | None] = {}
+        changes: dict[str, StoredRecord[Any] | None] = {}
         for key, item in items.items():
             known = self._records.get(key)
             if (known and known.mod_revision) != (item and item.mod_revision):
@@ -94,7 +94,7 @@ class Catalog:
                 self._records[key] = new
                 self._add(new)
 
-    def _add(self, stored: Stored[Any]) -> None:
+    def _add(self, stored: StoredRecord[Any]) -> None:
         match stored.record:
             case Collection() as record:
                 self.collections[record.collection_id] = stored
@@ -160,14 +160,14 @@ class Catalog:
         load = self.loads.get(collection_id)
         return 0 if load is None else load.create_revision
 
-    def database(self, name: str) -> Stored[Database]:
+    def database(self, name: str) -> StoredRecord[Database]:
         """Return the named database; an empty name means the default. Raises DatabaseNotFoundError."""
         stored = self.databases.get(name or DEFAULT_DATABASE)
         if stored is None:
             raise DatabaseNotFoundError(name)
         return stored
 
-    def collection(self, request: CollectionRequest) -> Stored[Collection]:
+    def collection(self, request: CollectionRequest) -> StoredRecord[Collection]:
         """Resolve a request's collection by name, alias or id. Raises CollectionNotFoundError."""
         if request.authorized_id or (not request.collection and request.collection_id):
             known = self.collections.get(request.authorized_id or request.collection_id)
@@ -182,7 +182,7 @@ class Catalog:
             raise CollectionNotFoundError(database.name, request.collection)
         return found
 
-    def find(self, database_id: int, name: str) -> Stored[Collection] | None:
+    def find(self, database_id: int, name: str) -> StoredRecord[Collection] | None:
         """Return the collection with this name or alias, or None."""
         collection_id = self._names.get(database_id, {}).get(name)
         if collection_id is None:
@@ -196,7 +196,7 @@ class Catalog:
         """Return whether a collection (not an alias) has this name."""
         return name in self._names.get(database_id, ())
 
-    def alias(self, database: str, name: str) -> Stored[Alias]:
+    def alias(self, database: str, name: str) -> StoredRecord[Alias]:
         """Return the named alias. Raises AliasNotFoundError."""
         record = self.database(database).record
         stored = self.aliases.get((record.database_id, name))

@@ -17,8 +17,8 @@ from typing import Final
 
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.limits import KIB
-from elanus.base.runtime.periodic import Loop, Pace
-from elanus.meta.catalog import create_or_replace, fetch, run, write_snapshot
+from elanus.base.runtime.periodic import Loop, LoopSchedule
+from elanus.meta.catalog import create_or_replace, fetch, run, write_catalog_checkpoint
 from elanus.meta.records import LAST_DEFINITION, SAVED_DEFINITION, LastDefinition, SavedDefinition
 from elanus.meta.store import Compare
 from elanus.nodes.coordinator.allocators import IdAllocator
@@ -35,7 +35,7 @@ FIRST_S_MAX: Final = 20.0
 """How long a store's first DDL operation waits for the first checkpoint."""
 
 
-class CatalogSnapshots:
+class CatalogCheckpoints:
     """Writes catalog checkpoints in the background and deletes old ones."""
 
     def __init__(self, context: CoordinatorContext, ids: IdAllocator, guard: Compare) -> None:
@@ -43,7 +43,7 @@ class CatalogSnapshots:
         self._ids = ids
         self._guard = guard
         self._are_there = asyncio.Event()
-        self._loop = Loop(context.runtime, "catalog snapshots", self._write_and_rest, Pace(), context.events)
+        self._loop = Loop(context.runtime, "catalog snapshots", self._write_and_rest, LoopSchedule(), context.events)
 
     def mark(self) -> None:
         """Schedule a checkpoint because the catalog has changed."""
@@ -79,7 +79,7 @@ class CatalogSnapshots:
         context = self._context
         number = (await self._ids.allocate(1)).first
         last = await fetch(context.meta, LastDefinition, LAST_DEFINITION)
-        file = await write_snapshot(context.runtime, context.meta, context.objects, number)
+        file = await write_catalog_checkpoint(context.runtime, context.meta, context.objects, number)
         old = await fetch(context.meta, SavedDefinition, SAVED_DEFINITION)
         new = SavedDefinition(number=0 if last is None else last.record.number)
         if old is None or old.record != new:

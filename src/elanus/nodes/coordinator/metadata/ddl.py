@@ -26,11 +26,18 @@ from typing import Final
 import msgspec
 
 from elanus.access.grants import without_collection
-from elanus.base.errors import PASSING, Action, ElanusError, FencedError, OutcomeUnknownError, UnavailableError
+from elanus.base.errors import (
+    TRANSIENT_ACTIONS,
+    Action,
+    ElanusError,
+    FencedError,
+    OutcomeUnknownError,
+    UnavailableError,
+)
 from elanus.base.limits import KIB, META_VALUE_BYTES_MAX
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.meta.access import fetch_policy
-from elanus.meta.backup_manifest import CollectionMoment, decode_moment
+from elanus.meta.backup_manifest import CollectionBackupManifest, decode_backup_manifest
 from elanus.meta.catalog import (
     alter_schema,
     combine,
@@ -43,14 +50,14 @@ from elanus.meta.catalog import (
     run,
     tombstone,
 )
-from elanus.meta.manifests import Refused, ShardEdit
+from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import (
     INTENTS,
     Alias,
     Collection,
     CollectionState,
     Database,
-    Dropped,
+    DroppedCollection,
     Intent,
     RestoreRecord,
     RestoreState,
@@ -83,7 +90,7 @@ from elanus.nodes.coordinator.metadata.ddl_intents import (
     decode_body,
     encode_body,
 )
-from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
+from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
 from elanus.nodes.protocols.contracts import ShardTarget, Streaming
 from elanus.objects.checksums import read_verified
 
@@ -103,7 +110,7 @@ class ShardDdl:
         catalog: Catalog,
         guard: Compare,
         owners: Owners,
-        definitions: DefinitionLog,
+        definitions: DdlLog,
         term: int,
     ) -> None:
         self._context = context
@@ -141,7 +148,7 @@ class ShardDdl:
             self.doubt()
             raise
         try:
-            await self._carry(intent)
+            await self._run_to_completion(intent)
         except FencedError as error:
             self.doubt()
             raise OutcomeUnknownError(f"the next coordinator will continue the operation: {error.message}") from error
@@ -159,23 +166,23 @@ class ShardDdl:
         """Complete the intents that earlier leaders left open, in order."""
         for stored in await fetch_all(self._meta, Intent, INTENTS):
             try:
-                await self._carry(stored.record)
+                await self._run_to_completion(stored.record)
             except ElanusError as error:
                 if error.action is Action.FENCED:
                     raise
-                await self._do_without(stored.record, error.message)
+                await self._roll_back_or_set_aside(stored.record, error.message)
 
-    async def _carry(self, intent: Intent) -> None:
+    async def _run_to_completion(self, intent: Intent) -> None:
         """Run an intent to completion, retrying after transient errors."""
         is_first = True
         while True:
             try:
                 if not is_first:
                     await self._catalog.refresh_collection(intent.collection_id)
-                with contained(self._context.runtime.tasks, f"{intent.kind} {intent.intent_id}"):
+                with isolate_errors(self._context.runtime.tasks, f"{intent.kind} {intent.intent_id}"):
                     return await self.finish(intent)
             except ElanusError as error:
-                if error.action not in PASSING:
+                if error.action not in TRANSIENT_ACTIONS:
                     raise
                 self._context.events.warning("ddl.step_failed", intent=intent.kind, error=error.message)
             is_first = False
@@ -209,13 +216,13 @@ class ShardDdl:
         return known is not None and known.record.state is CollectionState.CREATED
 
     # --- intents that cannot complete -------------------------------------------------------------------------------
-    async def _do_without(self, intent: Intent, reason: str) -> None:
+    async def _roll_back_or_set_aside(self, intent: Intent, reason: str) -> None:
         """Roll an intent back, or set it aside."""
         events, fields = self._context.events, {"intent": intent.kind, "collection": intent.collection_id}
         try:
-            with contained(self._context.runtime.tasks, f"taking back {intent.kind} {intent.intent_id}"):
+            with isolate_errors(self._context.runtime.tasks, f"taking back {intent.kind} {intent.intent_id}"):
                 await self._catalog.refresh_collection(intent.collection_id)
-                if await self._take_back(intent):
+                if await self._roll_back(intent):
                     events.error("ddl.taken_back", **fields, error=reason)
                     return
         except ElanusError as error:
@@ -226,20 +233,20 @@ class ShardDdl:
         if intent.collection_id:
             self._aside[intent.collection_id] = reason
 
-    async def _take_back(self, intent: Intent) -> bool:
+    async def _roll_back(self, intent: Intent) -> bool:
         """Roll an intent back. Return False if its kind does not support rollback."""
         match decode_body(intent):
             case CreateCollection() as body:
-                await self._take_back_creation(intent, body.collection)
+                await self._roll_back_creation(intent, body.collection)
             case CreatePartition():
                 await self._commit(intent, Transaction())  # Shards may retain an id that is never used.
             case AlterSchema() as body:
-                await self._take_back_schema(intent, body.schema)
+                await self._roll_back_schema(intent, body.schema)
             case _:
                 return False
         return True
 
-    async def _take_back_creation(self, intent: Intent, collection: Collection) -> None:
+    async def _roll_back_creation(self, intent: Intent, collection: Collection) -> None:
         change = ShardChange(
             vchannel="",
             collection_id=collection.collection_id,
@@ -249,9 +256,9 @@ class ShardDdl:
         for vchannel in collection.vchannels:
             with suppress(ChannelNotAvailableError):  # The node never learned of the collection.
                 await self._tell(msgspec.structs.replace(change, vchannel=vchannel))
-        await self._commit(intent, create(Dropped(collection_id=collection.collection_id)))
+        await self._commit(intent, create(DroppedCollection(collection_id=collection.collection_id)))
 
-    async def _take_back_schema(self, intent: Intent, schema: CollectionSchema) -> None:
+    async def _roll_back_schema(self, intent: Intent, schema: CollectionSchema) -> None:
         """Roll back with another change to the catalog's schema, since shards may hold the newer schema and
         its rows."""
         stored, known = await fetch(self._meta, Intent, intent.key), self._catalog.collections[intent.collection_id]
@@ -269,7 +276,7 @@ class ShardDdl:
         )
         logged = await self._definitions.logged(remove(stored), known.record.vchannels[0])
         await run(self._meta, create(back) + logged, (self._guard,))
-        await self._carry(back)
+        await self._run_to_completion(back)
 
     # --- steps ------------------------------------------------------------------------------------------------------
     async def _tell(self, change: ShardChange) -> Position:
@@ -325,18 +332,18 @@ class ShardDdl:
         """Create the restore's missing databases and collections, one at a time."""
         context = self._context
         data = await read_verified(context.runtime, context.objects, body.file)
-        moment = decode_moment(data, body.file.key)
-        for database in moment.databases:
+        timestamp = decode_backup_manifest(data, body.file.key)
+        for database in timestamp.databases:
             if await fetch(self._meta, Database, database.key) is None:
                 await self._define(create(database))
-        for one in moment.collections:
-            await self._restore_collection(intent, one, moment.timestamp)
+        for one in timestamp.collections:
+            await self._restore_collection(intent, one, timestamp.timestamp)
         stored = await fetch(self._meta, RestoreRecord, restore_key(body.restore_id))
         if stored is not None:
             done = ended(stored.record, RestoreState.DONE, context.runtime.clock.now_ms())
             await self._commit(intent, replace(stored, done))
 
-    async def _restore_collection(self, intent: Intent, one: CollectionMoment, timestamp: int) -> None:
+    async def _restore_collection(self, intent: Intent, one: CollectionBackupManifest, timestamp: int) -> None:
         collection = one.collection
         if await fetch(self._meta, Collection, collection.key) is None:
             for pchannel in sorted({pchannel_of(vchannel) for vchannel in collection.vchannels}):
@@ -470,7 +477,7 @@ class ShardDdl:
         edits = [ShardEdit(vchannel, without_partitions(partition_ids)) for vchannel in collection.vchannels]
         logged = await self._definitions.logged(combine((changed, remove(open_intent))), collection.vchannels[0])
         outcome = await self._manifests.commit(edits, (self._guard,), logged)
-        if isinstance(outcome, Refused):
+        if isinstance(outcome, EditRefusal):
             raise FencedError(outcome.reason)
 
 

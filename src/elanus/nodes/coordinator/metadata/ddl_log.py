@@ -15,16 +15,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from elanus.base.errors import PASSING, ElanusError, UnavailableError
+from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, UnavailableError
 from elanus.meta.catalog import fetch
-from elanus.meta.records import DEFINED, INTENTS, LAST_DEFINITION, LastDefinition, encode
+from elanus.meta.records import DDL_PREFIXES, INTENTS, LAST_DEFINITION, LastDefinition, encode
 from elanus.meta.store import Put, Transaction, validate
 from elanus.model.channel import control_channel, pchannel_of
 from elanus.model.wal_records import Definition
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Owners
 from elanus.nodes.coordinator.context import CoordinatorContext
-from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogSnapshots
+from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogCheckpoints
 from elanus.nodes.protocols.transport import NotOfferedError
 
 LOGGED_S_MAX: Final = 20.0
@@ -32,14 +32,14 @@ LOGGED_S_MAX: Final = 20.0
 RETRY_S: Final = 0.1
 
 
-class DefinitionLog:
+class DdlLog:
     """Appends catalog changes to the WAL, one at a time. `first_channel` takes those that affect no collection."""
 
     def __init__(
         self,
         context: CoordinatorContext,
         ids: IdAllocator,
-        snapshots: CatalogSnapshots,
+        snapshots: CatalogCheckpoints,
         owners: Owners,
         first_channel: str,
         term: int,
@@ -62,9 +62,9 @@ class DefinitionLog:
         nothing was done.
         """
         values = {one.key: one.value for one in transaction.operations if isinstance(one, Put)}
-        defined = {key: value for key, value in values.items() if key.startswith(DEFINED)}
+        defined = {key: value for key, value in values.items() if key.startswith(DDL_PREFIXES)}
         gone = (one.key for one in transaction.operations if not isinstance(one, Put))
-        removed = tuple(key for key in gone if key.startswith((*DEFINED, INTENTS)))
+        removed = tuple(key for key in gone if key.startswith((*DDL_PREFIXES, INTENTS)))
         if not defined and not removed:
             return transaction
         last = await fetch(self._context.meta, LastDefinition, LAST_DEFINITION)
@@ -97,7 +97,7 @@ class DefinitionLog:
             except NotOfferedError:
                 raise
             except ElanusError as error:
-                if error.action not in PASSING:
+                if error.action not in TRANSIENT_ACTIONS:
                     raise
                 if clock.monotonic_s() >= end_s:
                     raise UnavailableError(f"the WAL cannot accept DDL now: {error.message}") from error

@@ -9,7 +9,7 @@ from typing import TypeVar
 from elanus.access.changes import ChangePassword, CreateRole, CreateUser, DescribeUser, user_of
 from elanus.access.errors import PrivilegeGroupNameError, WrongPasswordError
 from elanus.access.grants import ChangeGroup, CreateGroup
-from elanus.access.passwords import check_password, check_user_name, hashed, matches
+from elanus.access.passwords import check_password, check_user_name, hash_password, matches
 from elanus.access.policy import Policy, User
 from elanus.access.restore import PolicyChange, RestorePolicy
 from elanus.base.runtime.interfaces import Runtime
@@ -83,7 +83,7 @@ class AccessCalls:
 
     async def _hashed(self, password: str) -> str:
         salt = bytes.fromhex(self._runtime.random.token() + self._runtime.random.token())
-        return await self._aside(hashed, password, salt)
+        return await self._aside(hash_password, password, salt)
 
     async def _aside(self, function: Callable[[str, V], T], password: str, known: V) -> T:
         async with self._passwords:

@@ -46,9 +46,9 @@ from elanus.nodes.proxy.ddl.properties import (
     check_change,
     check_field_alteration,
 )
-from elanus.nodes.proxy.writes.flush import Flushes
+from elanus.nodes.proxy.writes.flush import Flusher
 from elanus.quotas.rates import Quota
-from elanus.rows.schema import checked_added_field
+from elanus.rows.schema import validate_added_field
 from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY, with_shown_defaults
 
 
@@ -60,7 +60,7 @@ class CollectionDdl:
         coordinator: Coordinator,
         cache: CollectionCache,
         services: Services,
-        flusher: Flushes,
+        flusher: Flusher,
         files: FileResources,
     ) -> None:
         self._files = files
@@ -125,7 +125,7 @@ class CollectionDdl:
     async def add_field(self, request: AddFieldRequest) -> None:
         check_collection(request)
         entry = await self._cache.get(request)
-        field = checked_added_field(entry.schema, await self._files.resolved_field(request.field), entry.timezone)
+        field = validate_added_field(entry.schema, await self._files.resolved_field(request.field), entry.timezone)
         await self._coordinator.add_field(located(msgspec.structs.replace(request, field=field)))
 
     async def change_function(self, request: ChangeFunctionRequest) -> None:

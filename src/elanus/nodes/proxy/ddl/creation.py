@@ -15,7 +15,7 @@ from elanus.model.types import ConsistencyLevel
 from elanus.nodes.proxy.ddl.isolation import check_isolation
 from elanus.nodes.proxy.ddl.names import check_collection_name
 from elanus.nodes.proxy.ddl.properties import check_collection_properties, check_expiry
-from elanus.rows.schema import check_schema, numbered
+from elanus.rows.schema import assign_field_ids, check_schema
 from elanus.rows.time_and_geometry import TIMEZONE_PROPERTY, with_stored_defaults
 
 PARTITION_KEY_PARTITION_COUNT: Final = 16
@@ -36,7 +36,7 @@ def checked_creation(request: CreateCollectionRequest, zone: str) -> CreateColle
     level = ConsistencyLevel.named(properties.pop(CONSISTENCY_PROPERTY, ""))
     return msgspec.structs.replace(
         request,
-        schema=with_stored_defaults(numbered(schema), properties[TIMEZONE_PROPERTY]),
+        schema=with_stored_defaults(assign_field_ids(schema), properties[TIMEZONE_PROPERTY]),
         properties=properties,
         consistency_level=request.consistency_level if level is None else level,
         shard_count=max(request.shard_count, 1),

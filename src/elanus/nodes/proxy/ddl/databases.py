@@ -20,7 +20,7 @@ from elanus.nodes.proxy.ddl.names import (
 )
 from elanus.nodes.proxy.ddl.properties import (
     check_any_properties,
-    check_ciphers_stay,
+    check_cipher_unchanged,
 )
 from elanus.quotas.storage import StoredSize
 
@@ -65,7 +65,7 @@ class DatabaseDdl:
             raise BadParameterError(
                 "alter database operation cannot modify properties and delete keys at the same time"
             )
-        check_ciphers_stay(request.properties, request.delete_keys)
+        check_cipher_unchanged(request.properties, request.delete_keys)
         _check_database_properties(request)
         await self._coordinator.alter_database(located(request))
 

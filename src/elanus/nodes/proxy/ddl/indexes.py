@@ -18,7 +18,7 @@ from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.isolation import check_isolated_index
 from elanus.nodes.proxy.ddl.names import check_collection, check_index_name, check_known_name, located
-from elanus.rows.schema import checked_added_field
+from elanus.rows.schema import validate_added_field
 
 
 def checked_index(entry: CollectionEntry, request: CreateIndexRequest) -> CreateIndexRequest:
@@ -42,7 +42,7 @@ def checked_change(entry: CollectionEntry, request: ChangeSchemaRequest) -> Chan
         raise BadParameterError(f"field {change.field.name} needs an index of its own: name its index_type")
     check_index_name(change.index_name)
     if isinstance(change, AddIndexedField):
-        field = indexed = checked_added_field(entry.schema, change.field, entry.timezone)
+        field = indexed = validate_added_field(entry.schema, change.field, entry.timezone)
     else:
         field, indexed = change.field, msgspec.structs.replace(change.field, is_function_output=True)
     params = _checked_params(entry, indexed, change.index_params)

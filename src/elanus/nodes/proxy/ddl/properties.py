@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from elanus.base.limits import ARRAY_CAPACITY_MAX, VARCHAR_BYTES_MAX
-from elanus.base.parse_int import whole_number
+from elanus.base.parse_int import parse_int64
 from elanus.model.errors import BadParameterError, CollectionLoadedError, UnsupportedError
 from elanus.model.index import WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
 from elanus.model.requests import AlterPropertiesRequest
@@ -61,7 +61,7 @@ def check_collection_properties(properties: Mapping[str, str]) -> None:
 def check_any_properties(properties: Mapping[str, str]) -> None:
     """Apply the checks that collection and database properties share."""
     for key in _COUNT_KEYS:
-        count = whole_number(properties.get(key, "0"))
+        count = parse_int64(properties.get(key, "0"))
         if count is None or count < 0:
             raise BadParameterError(f"invalid {key} value: {properties[key]}, expected: a whole number")
     for key, value in _UNSERVED_KEYS.items():
@@ -120,12 +120,12 @@ def check_alteration(request: AlterPropertiesRequest) -> None:
         raise BadParameterError("cannot alter dynamic schema with other properties at the same time")
     if "replicate.id" in request.properties:
         raise BadParameterError("can't set the replicate.id property")
-    check_ciphers_stay(request.properties, request.delete_keys)
+    check_cipher_unchanged(request.properties, request.delete_keys)
     _check_boolean(DYNAMIC_FIELD_PROPERTY, request.properties)
     check_collection_properties(request.properties)
 
 
-def check_ciphers_stay(properties: Mapping[str, str], delete_keys: tuple[str, ...]) -> None:
+def check_cipher_unchanged(properties: Mapping[str, str], delete_keys: tuple[str, ...]) -> None:
     """Reject changes to encryption properties, which are fixed when a database is created."""
     if not _CIPHER_KEYS.isdisjoint((*properties, *delete_keys)):
         raise BadParameterError("can not alter cipher related properties")
@@ -156,7 +156,7 @@ def _check_bound(request: AlterPropertiesRequest, key: str, largest: int) -> Non
     if key not in request.properties:
         return
     text = request.properties[key]
-    bound = whole_number(text)
+    bound = parse_int64(text)
     if bound is None or not 0 < bound <= largest:
         raise BadParameterError(
             f"the maximum value of {key} specified for the field({request.field}) should be in (0, {largest}], "

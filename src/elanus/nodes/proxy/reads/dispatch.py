@@ -12,7 +12,7 @@ from elanus.model.requests import (
     SearchReply,
     SearchRequest,
 )
-from elanus.nodes.prepared_search.collection import RepeatedSearches
+from elanus.nodes.prepared_search.collection import PreparedSearches
 from elanus.nodes.protocols.contracts import Streaming
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.ddl.names import (
@@ -22,26 +22,31 @@ from elanus.nodes.proxy.ddl.names import (
 from elanus.nodes.proxy.reads.facets import FacetReader
 from elanus.nodes.proxy.reads.highlights import AnySearch, highlighted, search_highlighted
 from elanus.nodes.proxy.reads.hybrid import HybridReader
-from elanus.nodes.proxy.reads.legacy_iterator import RangePageReader, asks_for_range_page
+from elanus.nodes.proxy.reads.legacy_iterator import LegacyIteratorReader, asks_for_range_page
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.reads.search_iterator import PageReader, asks_for_page
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.reads.search_iterator import IteratorReader, asks_for_page
+from elanus.nodes.proxy.shard_router import ShardRouter
 
 
 class ReadDispatcher:
     """The entry point of all reads."""
 
     def __init__(
-        self, runtime: Runtime, reader: Reader, cache: CollectionCache, routes: Routes, nodes: Mapping[int, Streaming]
+        self,
+        runtime: Runtime,
+        reader: Reader,
+        cache: CollectionCache,
+        routes: ShardRouter,
+        nodes: Mapping[int, Streaming],
     ) -> None:
         self._runtime = runtime
         self._reader = reader
         self._cache = cache
-        self._repeated = RepeatedSearches(cache, reader, nodes)
+        self._repeated = PreparedSearches(cache, reader, nodes)
         self._hybrid = HybridReader(reader, routes)
         self._facets = FacetReader(reader, routes)
-        self._pages = PageReader(runtime, reader, routes)
-        self._range_pages = RangePageReader(reader, routes)
+        self._pages = IteratorReader(runtime, reader, routes)
+        self._range_pages = LegacyIteratorReader(reader, routes)
 
     async def search(self, request: SearchRequest) -> SearchReply:
         reply = await self._repeated.answer(request) if request.pattern else None

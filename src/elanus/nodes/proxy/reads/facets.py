@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import msgspec
 import numpy as np
 
-from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.offload import run_or_offload
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, UnsupportedError
 from elanus.model.reads import Aggregate, Grouping, Hits, OrderKey
@@ -34,8 +34,8 @@ from elanus.nodes.proxy.reads.ordering import ORDERED_TYPES
 from elanus.nodes.proxy.reads.outputs import empty_column
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, check_grouped, search_plan
-from elanus.nodes.proxy.shard_router import Routes
-from elanus.rows.time_and_geometry import TimeForm, shown
+from elanus.nodes.proxy.shard_router import ShardRouter
+from elanus.rows.time_and_geometry import TimeForm, to_output_field
 from elanus.search.merging.facets import COUNT_ID, SCORE_ID, BoundLevel, buckets_of, metric_id
 from elanus.search.merging.reduce import merging_us, queries_of
 
@@ -53,7 +53,7 @@ _OPTIONS: Final = ("offset", "iterator", "group_by_field", "group_by_fields", "o
 class FacetReader:
     """Runs searches that have an aggregation, using a `Reader`."""
 
-    def __init__(self, reader: Reader, routes: Routes) -> None:
+    def __init__(self, reader: Reader, routes: ShardRouter) -> None:
         self._reader = reader
         self._routes = routes
 
@@ -69,7 +69,7 @@ class FacetReader:
         fields = _shown_fields(request, plan)
         plan = plan.grouped(facets.grouping)
         hits = await self._reader.hits(entry, request, plan, facets.read_ids)
-        return await run_weighed(self._reader.compute, merging_us([hits]), _reply, entry, plan, facets, fields, hits)
+        return await run_or_offload(self._reader.compute, merging_us([hits]), _reply, entry, plan, facets, fields, hits)
 
 
 class Facets(NamedTuple):
@@ -276,4 +276,4 @@ def _reply(
 
 
 def _shown(fields: Sequence[FieldSchema], columns: Sequence[Column], form: TimeForm) -> tuple[OutgoingField, ...]:
-    return tuple(shown(field, column, form) for field, column in zip(fields, columns, strict=True))
+    return tuple(to_output_field(field, column, form) for field, column in zip(fields, columns, strict=True))

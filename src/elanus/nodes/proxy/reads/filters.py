@@ -15,7 +15,7 @@ from elanus.base.chunked_numpy import distinct
 from elanus.base.runtime.interfaces import Compute
 from elanus.expr.binding.bound_tree import Always, Filter
 from elanus.expr.errors import FilterError, UnknownFunctionError
-from elanus.expr.filters import named_values, parse_filter, parse_weighed
+from elanus.expr.filters import named_values, parse_filter, parse_filter_offloaded
 from elanus.model.columns import Column, Values
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.schema import DYNAMIC_FIELD_NAME
@@ -37,12 +37,12 @@ def checked_filter(
     return _loaded(entry, bound, plan)
 
 
-async def weighed_filter(
+async def checked_filter_offloaded(
     compute: Compute, entry: CollectionEntry, text: str, templates: Mapping[str, Any], zone: str, plan: str = "query"
 ) -> Filter:
     """Like `checked_filter`, but parse long filters on a thread."""
     with _refusing(plan):
-        bound = await parse_weighed(compute, text, entry.schema, templates, zone, entry.casts)
+        bound = await parse_filter_offloaded(compute, text, entry.schema, templates, zone, entry.casts)
     return _loaded(entry, bound, plan)
 
 

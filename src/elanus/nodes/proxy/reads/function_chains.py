@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.offload import run_or_offload
 from elanus.functions.chains import Stage, chains_of
-from elanus.model.chains import Chain, Judge, Map
+from elanus.model.chains import Chain, Map, ModelRelevance
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, UnsupportedError
 from elanus.model.reads import Hits
@@ -31,16 +31,16 @@ def checked_chains(entry: CollectionEntry, plan: SearchPlan, request: SearchRequ
     query_count = len(request.queries) if request.ids is None else len(request.ids)
     chains = chains_of(request.chains, entry.schema, query_count)
     if Stage.WHOLE in chains:
-        check_judges(entry, chains[Stage.WHOLE])
+        check_rerank_models(entry, chains[Stage.WHOLE])
         if plan.order:
             raise BadParameterError("order_by and function rerank cannot be used together: both order the hits")
     return chains
 
 
-def check_judges(entry: CollectionEntry, chain: Chain) -> None:
+def check_rerank_models(entry: CollectionEntry, chain: Chain) -> None:
     """Reject an unusable reranking model before any search is run."""
     for step in chain.steps:
-        if isinstance(step, Map) and isinstance(step.expression, Judge):
+        if isinstance(step, Map) and isinstance(step.expression, ModelRelevance):
             entry.services.models.judge(step.expression.params)
 
 
@@ -50,11 +50,11 @@ async def chained_hits(entry: CollectionEntry, compute: Compute, hits: Hits, cha
         return hits
     run, cost_us = ChainRun(hits, chain), merging_us([hits])
     for step in chain.steps:
-        if isinstance(step, Map) and isinstance(step.expression, Judge):
+        if isinstance(step, Map) and isinstance(step.expression, ModelRelevance):
             asked = step.expression
             judge = entry.services.models.judge(asked.params)
             scores = await judge.scores(asked.queries, run.counts.tolist(), run.column(asked.input).values)
             run.write(step.output, Column(scores))
         else:
-            await run_weighed(compute, cost_us, run.apply, step)
+            await run_or_offload(compute, cost_us, run.apply, step)
     return run.hits

@@ -14,7 +14,7 @@ from elanus.model.requests import OutgoingField
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
-from elanus.rows.time_and_geometry import TimeForm, shown
+from elanus.rows.time_and_geometry import TimeForm, to_output_field
 
 GROUP_SIZE_MAX: Final = 10
 _TYPES: Final = {"Bool", "Int8", "Int16", "Int32", "Int64", "VarChar"}
@@ -100,11 +100,11 @@ def outgoing_groups(
     field = by_id[grouping.field_id]
     if grouping.further_field_ids:
         field_ids = (grouping.field_id, *grouping.further_field_ids)
-        return tuple(shown(by_id[one], hits.fields[one], time_form) for one in field_ids)
+        return tuple(to_output_field(by_id[one], hits.fields[one], time_form) for one in field_ids)
     if grouping.path:
         data_type = DataType.VARCHAR if grouping.data_type is DataType.NONE else grouping.data_type
         field = FieldSchema(field_id=field.field_id, name=field.name, data_type=data_type, nullable=True)
-    return (shown(field, hits.groups, time_form),)
+    return (to_output_field(field, hits.groups, time_form),)
 
 
 def _group_size(params: Mapping[str, str]) -> int:

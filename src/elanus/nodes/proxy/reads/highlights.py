@@ -15,7 +15,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.chunked_numpy import repeated
+from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.interfaces import Compute
 from elanus.model.columns import Column, to_arrow
@@ -23,11 +23,11 @@ from elanus.model.errors import BadParameterError
 from elanus.model.requests import FieldHighlights, HybridSearchRequest, SearchReply, SearchRequest
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType, FunctionType
-from elanus.nodes.proxy.reads.search_plan import words_wanted
-from elanus.text.fields import analysis_waits, field_analyzer, several_analyzers
+from elanus.nodes.proxy.reads.search_plan import text_query_required
+from elanus.text.fields import analysis_waits, field_analyzer, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_analysis
-from elanus.text.highlight import Highlighting, highlighting, marked
-from elanus.text.matching import some_words
+from elanus.text.highlight import HighlightOptions, highlight_fragments, parse_highlight_options
+from elanus.text.matching import term_match
 from elanus.text.tokens import Tokens
 
 AnySearch = TypeVar("AnySearch", SearchRequest, HybridSearchRequest)
@@ -37,11 +37,11 @@ _BYTE_US: Final = 0.1
 _ALL: Final = "*"
 
 
-class _Marks(msgspec.Struct, frozen=True):
+class _FieldTerms(msgspec.Struct, frozen=True):
     """How to highlight one field: the terms common to all queries, and those of each query."""
 
     field: FieldSchema
-    how: Highlighting
+    how: HighlightOptions
     always: frozenset[str] = frozenset()
     by_query: tuple[frozenset[str], ...] = ()
 
@@ -49,7 +49,7 @@ class _Marks(msgspec.Struct, frozen=True):
         """Return the terms to highlight in this query's hits."""
         return self.always | self.by_query[query] if self.by_query else self.always
 
-    def joined(self, other: _Marks) -> _Marks:
+    def joined(self, other: _FieldTerms) -> _FieldTerms:
         """Return the union of both sets of terms, with this one's format."""
         pairs = zip_longest(self.by_query, other.by_query, fillvalue=frozenset[str]())
         by_query = tuple(one | another for one, another in pairs)
@@ -58,12 +58,12 @@ class _Marks(msgspec.Struct, frozen=True):
     @property
     def language_field(self) -> str | None:
         """The field that selects each row's analyzer, if this field has several."""
-        analyzers = several_analyzers(self.field)
+        analyzers = multi_analyzer_of(self.field)
         return None if analyzers is None else analyzers.by_field
 
     def tokens(self, texts: pa.Array, languages: Column | None) -> Tokens:
         """Tokenize the texts, each with the analyzer for its row's language."""
-        analyzers = several_analyzers(self.field)
+        analyzers = multi_analyzer_of(self.field)
         if analyzers is None or languages is None:
             return field_analyzer(self.field).tokens(texts)
         return analyzers.tokens(texts, to_arrow(languages))
@@ -92,17 +92,17 @@ async def search_highlighted(
     The highlighted fields are fetched with the hits, and removed again unless they are output fields.
     """
     waits = any(map(analysis_waits, schema.fields))
-    marks: Mapping[str, _Marks] = await run_analysis(compute, waits, 0.0, _marks, schema, highlighted(request))
+    marks: Mapping[str, _FieldTerms] = await run_analysis(compute, waits, 0.0, _marks, schema, highlighted(request))
     read = {*marks, *(language for one in marks.values() if (language := one.language_field) is not None)}
     further: tuple[str, ...] = () if _ALL in request.output_fields else tuple(sorted(read - set(request.output_fields)))
     reply = await search(msgspec.structs.replace(request, output_fields=(*request.output_fields, *further)))
-    queries = repeated(np.arange(len(reply.counts)), reply.counts).tolist()
+    queries = repeat_in_chunks(np.arange(len(reply.counts)), reply.counts).tolist()
     columns = {one.field.name: one.column for one in reply.fields}
 
-    def fragments(one: _Marks) -> tuple[tuple[str, ...], ...]:
+    def fragments(one: _FieldTerms) -> tuple[tuple[str, ...], ...]:
         texts = columns[one.field.name].values
         tokens = one.tokens(texts, columns.get(one.language_field or ""))
-        return tuple(map(tuple, marked(texts, tokens, [one.terms(query) for query in queries], one.how)))
+        return tuple(map(tuple, highlight_fragments(texts, tokens, [one.terms(query) for query in queries], one.how)))
 
     found = [
         FieldHighlights(name, await run_analysis(compute, waits, _BYTE_US * columns[name].nbytes, fragments, one))
@@ -123,20 +123,20 @@ def highlighted(request: SearchRequest | HybridSearchRequest) -> Sequence[Search
     return [one for one in searches if one.highlighter is not None]
 
 
-def _marks(schema: CollectionSchema, requests: Sequence[SearchRequest]) -> Mapping[str, _Marks]:
+def _marks(schema: CollectionSchema, requests: Sequence[SearchRequest]) -> Mapping[str, _FieldTerms]:
     """Return what to highlight, by field name."""
     marks = []
-    ways = [highlighting(request.highlighter or {}) for request in requests]
+    ways = [parse_highlight_options(request.highlighter or {}) for request in requests]
     by_text = [(one, how) for one, how in zip(requests, ways, strict=True) if how.marks_search_text]
-    of_texts = [(one, how) for one, how in by_text if _counted_text(schema, one)]
+    of_texts = [(one, how) for one, how in by_text if _bm25_input_name(schema, one)]
     for request, how in of_texts or by_text:
         field = _searched_text(schema, request)
-        marks.append(_Marks(field, how, by_query=tuple(_terms(field, text, request) for text in request.queries)))
+        marks.append(_FieldTerms(field, how, by_query=tuple(_terms(field, text, request) for text in request.queries)))
     for request, how in zip(requests, ways, strict=True):
         for query in how.queries:
             field = _text_field(schema, query.field)
-            marks.append(_Marks(field, how, always=_terms(field, query.text, request)))
-    found: dict[str, _Marks] = {}
+            marks.append(_FieldTerms(field, how, always=_terms(field, query.text, request)))
+    found: dict[str, _FieldTerms] = {}
     for one in marks:
         before = found.get(one.field.name)
         found[one.field.name] = one if before is None else before.joined(one)
@@ -144,12 +144,12 @@ def _marks(schema: CollectionSchema, requests: Sequence[SearchRequest]) -> Mappi
 
 
 def _terms(field: FieldSchema, text: str, request: SearchRequest) -> frozenset[str]:
-    analyzers = several_analyzers(field)
+    analyzers = multi_analyzer_of(field)
     analyzer = field_analyzer(field) if analyzers is None else analyzers.analyzer(request.params.get("analyzer_name"))
-    return frozenset(some_words(analyzer, text).terms)
+    return frozenset(term_match(analyzer, text).terms)
 
 
-def _counted_text(schema: CollectionSchema, request: SearchRequest) -> str:
+def _bm25_input_name(schema: CollectionSchema, request: SearchRequest) -> str:
     """Return the name of the searched field's BM25 input, or an empty string if this is not a full-text search."""
     searched = request.params.get("anns_field") or next((field.name for field in schema.vector_fields), "")
     functions = (one for one in schema.functions if searched in one.output_field_names)
@@ -158,10 +158,10 @@ def _counted_text(schema: CollectionSchema, request: SearchRequest) -> str:
 
 def _searched_text(schema: CollectionSchema, request: SearchRequest) -> FieldSchema:
     """Return the BM25 input field of a search that highlights its query text. Raises if it has none."""
-    counted = _counted_text(schema, request)
+    counted = _bm25_input_name(schema, request)
     if counted:
         if request.query_type is not DataType.VARCHAR:
-            raise words_wanted(request)
+            raise text_query_required(request)
         return _text_field(schema, counted)
     if request.query_type is DataType.VARCHAR:
         raise NothingToHighlightError()

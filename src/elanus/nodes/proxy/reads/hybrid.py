@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from elanus.base.limits import TOP_K_MAX
-from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.offload import run_or_offload
 from elanus.functions.chains import Stage, merging_chain
 from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker
 from elanus.functions.score_parameters import check_search_count, legacy_ranker, ranker_of
@@ -25,9 +25,9 @@ from elanus.model.requests import HybridSearchRequest, SearchReply, SearchReques
 from elanus.model.types import Metric
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
-from elanus.nodes.proxy.reads.function_chains import chained_hits, check_judges
+from elanus.nodes.proxy.reads.function_chains import chained_hits, check_rerank_models
 from elanus.nodes.proxy.reads.grouping import grouping_of, outgoing_groups
-from elanus.nodes.proxy.reads.outputs import expanded, outgoing
+from elanus.nodes.proxy.reads.outputs import outgoing, resolve_outputs
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of, with_fields
 from elanus.nodes.proxy.reads.reduce import page_of, rounded_half_up
 from elanus.nodes.proxy.reads.rerank import check_model, ranked
@@ -39,9 +39,9 @@ from elanus.nodes.proxy.reads.search_plan import (
     result_window,
     search_plan,
 )
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.rows.time_and_geometry import time_form_of
-from elanus.search.grouping.collapse import BEST, collapsed
+from elanus.search.grouping.collapse import BEST, collapse_elements
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
 
@@ -71,7 +71,7 @@ class _Ranking(NamedTuple):
         return (self.ranker.input_field_id, *(self.chain.field_ids.values() if self.chain is not None else ()))
 
 
-class _Single(NamedTuple):
+class _SubSearch(NamedTuple):
     """A sub-search: its plan, its shard read (None if no query has a vector), and the positions of the queries sent."""
 
     plan: SearchPlan
@@ -82,13 +82,13 @@ class _Single(NamedTuple):
     def metric(self) -> Metric:
         """The metric that describes the scores. A function chain makes larger scores better, like inner product."""
         vector = None if self.read is None else self.read.vector
-        return Metric.IP if vector is not None and vector.is_scored_anew else Metric(self.plan.metric)
+        return Metric.IP if vector is not None and vector.is_rescored else Metric(self.plan.metric)
 
 
 class HybridReader:
     """Runs sub-searches with a `Reader` and fuses their hits."""
 
-    def __init__(self, reader: Reader, routes: Routes) -> None:
+    def __init__(self, reader: Reader, routes: ShardRouter) -> None:
         self._reader = reader
         self._routes = routes
 
@@ -101,7 +101,7 @@ class HybridReader:
         query_count = _query_count(request)
         ranking = _ranking(entry, request, query_count)
         check_model(entry, ranking.ranker)
-        outputs = expanded(entry, request.output_fields, with_primary=False)
+        outputs = resolve_outputs(entry, request.output_fields, with_primary=False)
         time_form = time_form_of(request.rank_params, entry.timezone)
         fresh = freshness(request.consistency, entry)
         singles = [await self._single(entry, request, one, ranking, fresh) for one in request.requests]
@@ -109,7 +109,7 @@ class HybridReader:
         parts = await self._hits(entry, singles, query_count)
         metrics = [single.metric for single in singles]
         if not finds_elements:
-            parts = await run_weighed(self._reader.compute, merging_us(parts), _rows_of, singles, parts)
+            parts = await run_or_offload(self._reader.compute, merging_us(parts), _rows_of, singles, parts)
         fused = await ranked(entry, self._reader.compute, parts, metrics, ranking.ranker, ranking.order)
         if ranking.chain is not None:
             fused = await chained_hits(entry, self._reader.compute, fused, ranking.chain)
@@ -135,7 +135,7 @@ class HybridReader:
         one: SearchRequest,
         ranking: _Ranking,
         fresh: Freshness,
-    ) -> _Single:
+    ) -> _SubSearch:
         request = _narrowed(whole, one)
         if request.function_score is not None and ranker_of(request.function_score, entry.schema, 1) is not None:
             raise RequestError("a single search of a hybrid search takes boosts only, no ranker")
@@ -145,11 +145,11 @@ class HybridReader:
         if request.ids is not None:
             request, places = await self._reader.with_stored_vectors(entry, request, plan, fresh)
             if not len(places):
-                return _Single(plan, None, places)
+                return _SubSearch(plan, None, places)
         read = await self._reader.search_read(entry, request, plan, fresh)
-        return _Single(plan, with_fields(entry, read, ranking.read_ids), places)
+        return _SubSearch(plan, with_fields(entry, read, ranking.read_ids), places)
 
-    async def _hits(self, entry: CollectionEntry, singles: Sequence[_Single], query_count: int) -> list[Hits]:
+    async def _hits(self, entry: CollectionEntry, singles: Sequence[_SubSearch], query_count: int) -> list[Hits]:
         """Return the hits of each sub-search."""
         reads = [single.read for single in singles if single.read is not None]
         answers = iter(await self._reader.searched(entry, reads) if reads else ())
@@ -163,7 +163,7 @@ class HybridReader:
         return parts
 
 
-def _find_one_struct(singles: Sequence[_Single]) -> bool:
+def _find_one_struct(singles: Sequence[_SubSearch]) -> bool:
     """Return whether all sub-searches find elements of the same struct array, making the fused hits elements too."""
     structs = {single.plan.field.struct_name if single.plan.finds_elements else "" for single in singles}
     if len(structs) > 1 or "" in structs:
@@ -173,10 +173,10 @@ def _find_one_struct(singles: Sequence[_Single]) -> bool:
     return True
 
 
-def _rows_of(singles: Sequence[_Single], parts: Sequence[Hits]) -> list[Hits]:
+def _rows_of(singles: Sequence[_SubSearch], parts: Sequence[Hits]) -> list[Hits]:
     """Collapse element hits into row hits."""
     return [
-        collapsed(part, single.plan.collapse or BEST, larger_is_better=single.metric.larger_is_better)
+        collapse_elements(part, single.plan.collapse or BEST, larger_is_better=single.metric.larger_is_better)
         for single, part in zip(singles, parts, strict=True)
     ]
 
@@ -227,7 +227,7 @@ def _ranking(entry: CollectionEntry, request: HybridSearchRequest, query_count: 
         if request.function_score is not None:
             raise BadParameterError("function_score and function_chains cannot be used together")
         ranker, chain = merging_chain(request.chains, entry.schema, query_count, len(request.requests))
-        check_judges(entry, chain)
+        check_rerank_models(entry, chain)
     elif request.function_score is not None and request.function_score.functions:
         ranker = ranker_of(request.function_score, entry.schema, query_count)
         if ranker is None:

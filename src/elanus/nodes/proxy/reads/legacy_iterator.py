@@ -25,17 +25,17 @@ from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.search_plan import iterates, query_bytes, search_plan
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.shard_router import ShardRouter
 
 KEPT_MAX: Final = 4096
 """Number of iterators for which the proxy remembers whether the user set an outer bound."""
 _EDGES: Final = ("radius", "range_filter")
 
 
-class RangePageReader:
+class LegacyIteratorReader:
     """Serves legacy search iterators, using a `Reader`."""
 
-    def __init__(self, reader: Reader, routes: Routes) -> None:
+    def __init__(self, reader: Reader, routes: ShardRouter) -> None:
         self._reader = reader
         self._routes = routes
         self._is_open: OrderedDict[bytes, bool] = OrderedDict()
@@ -46,9 +46,9 @@ class RangePageReader:
 
     async def _search(self, entry: CollectionEntry, request: SearchRequest) -> SearchReply:
         plan = search_plan(entry, request)
-        moment = freshness(request.consistency, entry, is_iterator=True).at_timestamp
-        if moment:
-            is_open = self._is_open.get(_identity(request, moment), False)
+        timestamp = freshness(request.consistency, entry, is_iterator=True).at_timestamp
+        if timestamp:
+            is_open = self._is_open.get(_identity(request, timestamp), False)
             edge = -FLOAT32_MAX if plan.larger_is_better else FLOAT32_MAX
             return await self._reader.search(_with_engine(request, {"radius": edge}) if is_open else request)
         reply = await self._reader.search(request)
@@ -75,11 +75,11 @@ def _with_engine(request: SearchRequest, changed: dict[str, Any]) -> SearchReque
     return msgspec.structs.replace(request, params=params)
 
 
-def _identity(request: SearchRequest, moment: int) -> bytes:
+def _identity(request: SearchRequest, timestamp: int) -> bytes:
     """Return a key shared by all batches of an iterator. It omits the filter, limit and bounds, which vary."""
     engine = {key: value for key, value in _engine(request).items() if key not in _EDGES}
     params = {key: value for key, value in request.params.items() if key not in (*_EDGES, "params", "topk", "limit")}
     told = json.dumps(
-        [request.database, request.collection, request.partitions, params, engine, moment], sort_keys=True
+        [request.database, request.collection, request.partitions, params, engine, timestamp], sort_keys=True
     )
     return blake2b(told.encode() + query_bytes(request), digest_size=16).digest()

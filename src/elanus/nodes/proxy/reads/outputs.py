@@ -15,7 +15,7 @@ from elanus.model.requests import OutgoingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.dynamic_keys import with_keys
-from elanus.rows.time_and_geometry import TimeForm, shown
+from elanus.rows.time_and_geometry import TimeForm, to_output_field
 
 _DYNAMIC_NAME: Final = re.compile(r"""(?:\w+|\$meta)(?:\[(?:"[^"]*"|'[^']*'|\d+)\])*""")
 
@@ -32,7 +32,7 @@ class Outputs(NamedTuple):
     keys: tuple[str, ...] = ()
 
 
-def expanded(entry: CollectionEntry, wanted: Sequence[str], *, with_primary: bool) -> Outputs:
+def resolve_outputs(entry: CollectionEntry, wanted: Sequence[str], *, with_primary: bool) -> Outputs:
     """Resolve output field names. `*` means every retrievable field, and an undeclared name is a dynamic field key.
 
     Names are returned as requested, so pymilvus finds no key for `$meta["k"]`, as with Milvus. `with_primary` adds the
@@ -110,7 +110,7 @@ def outgoing(
         column = columns[field.field_id]
         return with_keys(column, outputs.keys) if outputs.keys and field.is_dynamic else column
 
-    return tuple(shown(field, column_of(field), time_form) for field in outputs.fields)
+    return tuple(to_output_field(field, column_of(field), time_form) for field in outputs.fields)
 
 
 def empty_column(field: FieldSchema) -> Column:

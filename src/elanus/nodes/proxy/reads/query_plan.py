@@ -18,7 +18,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.ordering import order_key, order_parts
-from elanus.nodes.proxy.reads.outputs import Outputs, expanded
+from elanus.nodes.proxy.reads.outputs import Outputs, resolve_outputs
 from elanus.nodes.proxy.reads.search_plan import boolean, integer, result_window
 from elanus.rows.time_and_geometry import TimeForm, time_form_of
 
@@ -105,7 +105,7 @@ def query_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
         is_count=is_count,
         is_iterator=is_iterator,
         ignore_growing=boolean(params, {}, "ignore_growing", "parse ignore growing field failed"),
-        outputs=expanded(entry, plain, with_primary=True),
+        outputs=resolve_outputs(entry, plain, with_primary=True),
         order=order,
         aggregation=aggregation,
         results=results,

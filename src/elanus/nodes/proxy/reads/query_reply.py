@@ -13,19 +13,19 @@ from elanus.base.limits import OUTPUT_BYTES_MAX
 from elanus.expr import Filter
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError, UnsupportedError
-from elanus.model.reads import ELEMENT_PLACES_ID, Found, OrderKey, ShardRead
+from elanus.model.reads import ELEMENT_PLACES_ID, OrderKey, QueryResult, ShardRead
 from elanus.model.requests import OutgoingField, QueryReply
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.outputs import outgoing
 from elanus.nodes.proxy.reads.query_plan import COUNT_FIELD, Cursor, QueryPlan
 from elanus.nodes.proxy.reads.reduce import cut_found, merge_parts
-from elanus.rows.time_and_geometry import shown
-from elanus.search.merging.aggregate import finished
+from elanus.rows.time_and_geometry import to_output_field
+from elanus.search.merging.aggregate import finalize_aggregates
 from elanus.search.merging.order_by import ordered_rows
 from elanus.search.merging.reduce import taken_rows
 
 
-def query_reply(entry: CollectionEntry, plan: QueryPlan, read: ShardRead, parts: Sequence[Found]) -> QueryReply:
+def query_reply(entry: CollectionEntry, plan: QueryPlan, read: ShardRead, parts: Sequence[QueryResult]) -> QueryReply:
     if plan.is_count:
         count = np.array([sum(part.row_count for part in parts)], np.int64)
         return _reply(entry, parts, (OutgoingField(COUNT_FIELD, Column(count)),), (COUNT_FIELD.name,))
@@ -55,7 +55,7 @@ def check_elements(plan: QueryPlan, bound: Filter) -> None:
 
 def _reply(
     entry: CollectionEntry,
-    parts: Sequence[Found],
+    parts: Sequence[QueryResult],
     fields: tuple[OutgoingField, ...],
     names: tuple[str, ...],
     places: Column | None = None,
@@ -76,10 +76,12 @@ def _check_size(columns: Iterable[Column]) -> None:
 
 
 # --- groups ---------------------------------------------------------------------------------------------------------
-def _groups_reply(entry: CollectionEntry, plan: QueryPlan, parts: Sequence[Found], found: Found) -> QueryReply:
+def _groups_reply(
+    entry: CollectionEntry, plan: QueryPlan, parts: Sequence[QueryResult], found: QueryResult
+) -> QueryReply:
     """Build an aggregation's reply, with groups in the requested order, else by value with nulls last."""
     assert plan.aggregation is not None
-    groups, aggregates = finished(found, plan.aggregation)
+    groups, aggregates = finalize_aggregates(found, plan.aggregation)
     by_id = dict(zip(plan.aggregation.group_field_ids, groups, strict=True))
     if groups:
         given = {key.field_id: key for key in plan.order}
@@ -92,13 +94,14 @@ def _groups_reply(entry: CollectionEntry, plan: QueryPlan, parts: Sequence[Found
     _check_size([*by_id.values(), *aggregates])
     rest = iter(aggregates)
     fields = tuple(
-        shown(field, by_id[field.field_id] if field.field_id else next(rest), plan.time_form) for field in plan.results
+        to_output_field(field, by_id[field.field_id] if field.field_id else next(rest), plan.time_form)
+        for field in plan.results
     )
     return _reply(entry, parts, fields, tuple(field.name for field in plan.results))
 
 
 # --- elements -------------------------------------------------------------------------------------------------------
-def _cut_elements(found: Found, plan: QueryPlan) -> Found:
+def _cut_elements(found: QueryResult, plan: QueryPlan) -> QueryResult:
     """Apply offset and limit to elements, dropping rows that have none on the page."""
     lists: pa.Array = found.fields[ELEMENT_PLACES_ID].values
     offsets = np.asarray(lists.offsets)
@@ -114,7 +117,7 @@ def _cut_elements(found: Found, plan: QueryPlan) -> Found:
 
 
 def _beyond(
-    found: Found, owners: npt.NDArray[np.int64], places: npt.NDArray[np.int64], cursor: Cursor | None
+    found: QueryResult, owners: npt.NDArray[np.int64], places: npt.NDArray[np.int64], cursor: Cursor | None
 ) -> npt.NDArray[np.bool_]:
     """Return a mask of the elements after the cursor."""
     if cursor is None or found.keys is None:

@@ -1,7 +1,7 @@
 """Runs searches and queries, from request to reply.
 
 Each read looks up the collection, validates and plans the request, calls all shards concurrently, and merges their
-results. `Routes` finds the node that serves each shard, and retries the whole read if a shard has moved.
+results. `ShardRouter` finds the node that serves each shard, and retries the whole read if a shard has moved.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ import numpy as np
 from elanus.base.chunked_numpy import distinct
 from elanus.base.limits import INTERNAL_MESSAGE_BYTES_MAX, OUTPUT_BYTES_MAX, QUERY_COUNT_MAX, RESPONSE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.offload import run_or_offload
 from elanus.functions.chains import Stage
 from elanus.functions.rankers import MAX
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
 from elanus.model.columns import Column, Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
-from elanus.model.reads import Boosting, Corpus, Found, Hits, ShardRead
+from elanus.model.reads import BoostSet, Corpus, Hits, QueryResult, ShardRead
 from elanus.model.requests import FunctionScore, QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.model.types import DataType, Metric
 from elanus.nodes.protocols.contracts import ShardPlace
@@ -31,10 +31,10 @@ from elanus.nodes.proxy.reads.consistency import Freshness, freshness
 from elanus.nodes.proxy.reads.filters import (
     check_searched_elements,
     checked_filter,
+    checked_filter_offloaded,
     is_always_true,
     listed_keys,
     pinned_partitions,
-    weighed_filter,
 )
 from elanus.nodes.proxy.reads.function_chains import chained_hits, checked_chains
 from elanus.nodes.proxy.reads.grouping import outgoing_groups
@@ -43,15 +43,15 @@ from elanus.nodes.proxy.reads.query_plan import query_plan
 from elanus.nodes.proxy.reads.query_reply import check_elements, query_reply
 from elanus.nodes.proxy.reads.reduce import merge_parts, page_of, reduce_hits, rounded
 from elanus.nodes.proxy.reads.rerank import check_model, ranked
-from elanus.nodes.proxy.reads.search_by_ids import asked_field, no_hits, read_of_ids, spread, with_vectors
+from elanus.nodes.proxy.reads.search_by_ids import no_hits, query_source_field, read_of_ids, spread, with_vectors
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, iterates, search_plan
-from elanus.nodes.proxy.reads.shards import Shards
+from elanus.nodes.proxy.reads.shards import ShardFanOut
 from elanus.nodes.proxy.reads.strict_groups import FurtherRead, filled, further_reads, needs_filling
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.rows.defaults import fixed_bytes
 from elanus.rows.routing import shards_of
-from elanus.search.fulltext.bm25_stats import at_moment, is_of_texts, question_of, weighed
-from elanus.search.grouping.collapse import BEST, collapsed
+from elanus.search.fulltext.bm25_stats import apply_idf, is_bm25_search, pin_read_timestamp, statistics_read
+from elanus.search.grouping.collapse import BEST, collapse_elements
 from elanus.search.merging.order_by import ordered_hits
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
@@ -66,11 +66,11 @@ VARIABLE_VALUE_BYTES: Final = 256
 class Reader:
     """Searches and queries through the shards' delegators."""
 
-    def __init__(self, runtime: Runtime, routes: Routes) -> None:
+    def __init__(self, runtime: Runtime, routes: ShardRouter) -> None:
         self._runtime = runtime
         self.compute = runtime.compute
         self._routes = routes
-        self._shards = Shards(routes)
+        self._shards = ShardFanOut(routes)
 
     async def search(self, request: SearchRequest) -> SearchReply:
         """Return the best hits of each query vector."""
@@ -94,11 +94,11 @@ class Reader:
         hits = await self.hits(entry, request, plan, further if chain is None else tuple(chain.field_ids.values()))
         if ranker is not None:
             order = None if plan.grouping is None else GroupOrder(plan.grouping.size, MAX)
-            hits = collapsed(hits, BEST, larger_is_better=plan.larger_is_better)
+            hits = collapse_elements(hits, BEST, larger_is_better=plan.larger_is_better)
             hits = await ranked(entry, self.compute, [hits], [Metric(plan.metric)], ranker, order)
         elif chain is not None:
             hits = await chained_hits(entry, self.compute, hits, chain)
-        return await run_weighed(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
+        return await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
 
     async def hits(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, further_ids: Sequence[int]
@@ -111,7 +111,7 @@ class Reader:
             if not len(places):
                 return no_hits(entry, query_count)
         read = with_fields(entry, await self.search_read(entry, request, plan, fresh), further_ids)
-        hits = (await self.searched(entry, [read], one_moment=is_page))[0]
+        hits = (await self.searched(entry, [read], one_timestamp=is_page))[0]
         return hits if places is None else spread(hits, places, query_count)
 
     async def search_read(
@@ -121,7 +121,7 @@ class Reader:
         read, bound = plan.read, None
         if request.filter:
             zone = read.timezone or entry.timezone
-            bound = await weighed_filter(self.compute, entry, request.filter, request.templates, zone)
+            bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
             check_searched_elements(plan, bound)
             partition_ids = pinned_partitions(entry, bound, read.partition_ids)
             read = msgspec.structs.replace(
@@ -158,7 +158,7 @@ class Reader:
             return checked_queries(plan, request)
         return await function.queries(request.queries.tolist(), request.params)
 
-    def _boosting(self, entry: CollectionEntry, plan: SearchPlan, score: FunctionScore) -> Boosting | None:
+    def _boosting(self, entry: CollectionEntry, plan: SearchPlan, score: FunctionScore) -> BoostSet | None:
         boosting = boosting_of(score, entry.schema, self._runtime.random.below(1 << 62))
         if boosting is None:
             return None
@@ -180,68 +180,70 @@ class Reader:
         later batches.
         """
         assert request.ids is not None
-        field = asked_field(entry, plan)
-        read = settled(
+        field = query_source_field(entry, plan)
+        read = with_ttl_at(
             entry, read_of_ids(entry, request.ids, field, plan, fresh), begun_ms or self._runtime.clock.now_ms()
         )
         parts = await self.query_shards(_owners(entry, request.ids), read)
         return with_vectors(request, field, merge_parts(parts, read))
 
     async def searched(
-        self, entry: CollectionEntry, reads: Sequence[ShardRead], *, one_moment: bool = False
+        self, entry: CollectionEntry, reads: Sequence[ShardRead], *, one_timestamp: bool = False
     ) -> list[Hits]:
         """Return the hits of each read.
 
-        Each shard serves all reads at one timestamp; with `one_moment`, the same one.
+        Each shard serves all reads at one timestamp; with `one_timestamp`, the same one.
         """
         working_bytes = sum([_working_bytes(entry, read) for read in reads])
         if not working_bytes:
-            return await self._searched(entry, reads, one_moment)
+            return await self._searched(entry, reads, one_timestamp)
         async with self._runtime.memory.reserve(min(working_bytes, self._runtime.memory.request_bytes_max)):
-            return await self._searched(entry, reads, one_moment)
+            return await self._searched(entry, reads, one_timestamp)
 
-    async def _searched(self, entry: CollectionEntry, reads: Sequence[ShardRead], one_moment: bool) -> list[Hits]:
+    async def _searched(self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool) -> list[Hits]:
         corpus = Corpus(entry.readable_partition_ids)
-        moments: Sequence[int] = ()
+        timestamps: Sequence[int] = ()
         if len(entry.shards) == 1:
-            reads = [msgspec.structs.replace(read, corpus=corpus) if is_of_texts(read) else read for read in reads]
+            reads = [msgspec.structs.replace(read, corpus=corpus) if is_bm25_search(read) else read for read in reads]
         else:
-            reads, moments = await self._weighed(entry, reads, corpus, one_moment)
-        asked = [at_moment(read, min(moments)) for read in reads] if moments else reads
-        by_shard = await self._shards.answers(entry.shards, asked, Hits, moments=moments, one_moment=one_moment)
+            reads, timestamps = await self._with_bm25_stats(entry, reads, corpus, one_timestamp)
+        asked = [pin_read_timestamp(read, min(timestamps)) for read in reads] if timestamps else reads
+        by_shard = await self._shards.answers(
+            entry.shards, asked, Hits, timestamps=timestamps, one_timestamp=one_timestamp
+        )
         return [
             await self._reduced(entry, read, [hits[number] for hits in by_shard]) for number, read in enumerate(reads)
         ]
 
-    async def _weighed(
-        self, entry: CollectionEntry, reads: Sequence[ShardRead], corpus: Corpus, one_moment: bool
+    async def _with_bm25_stats(
+        self, entry: CollectionEntry, reads: Sequence[ShardRead], corpus: Corpus, one_timestamp: bool
     ) -> tuple[Sequence[ShardRead], Sequence[int]]:
         """Add collection-wide BM25 statistics to the full-text reads.
 
         Returns the reads and each shard's read timestamp, or no timestamps if there is no full-text read.
         """
-        texts = [number for number, read in enumerate(reads) if is_of_texts(read)]
+        texts = [number for number, read in enumerate(reads) if is_bm25_search(read)]
         if not texts:
             return reads, ()
-        questions = [question_of(reads[number], corpus) for number in texts]
-        counted = await self._shards.answers(entry.shards, questions, Found, one_moment=one_moment)
+        questions = [statistics_read(reads[number], corpus) for number in texts]
+        counted = await self._shards.answers(entry.shards, questions, QueryResult, one_timestamp=one_timestamp)
         reads = list(reads)
         for place, number in enumerate(texts):
-            reads[number] = weighed(reads[number], questions[place], [answers[place] for answers in counted])
+            reads[number] = apply_idf(reads[number], questions[place], [answers[place] for answers in counted])
         return reads, [answers[0].read_timestamp for answers in counted]
 
     async def _reduced(self, entry: CollectionEntry, read: ShardRead, parts: Sequence[Hits]) -> Hits:
         """Merge the shards' hits, filling strict groups with further searches (`strict_groups`)."""
         assert read.vector is not None
-        hits = await run_weighed(
+        hits = await run_or_offload(
             self.compute, 0.0 if len(parts) == 1 else merging_us(parts), reduce_hits, parts, read.vector
         )
         if not needs_filling(read, hits):
             return hits
         answers: list[tuple[FurtherRead, Sequence[Hits]]] = []
-        moments = [part.read_timestamp for part in parts]
+        timestamps = [part.read_timestamp for part in parts]
         for one in further_reads(read, hits):
-            found = await self._shards.answers(entry.shards, [one.read], Hits, moments=moments)
+            found = await self._shards.answers(entry.shards, [one.read], Hits, timestamps=timestamps)
             answers.append((one, [own for (own,) in found]))
         return filled(read, hits, answers)
 
@@ -257,7 +259,7 @@ class Reader:
         entry.check_partitions(request.partitions)
         entry.require_loaded("query")
         zone = plan.time_form.zone or entry.timezone
-        bound = await weighed_filter(self.compute, entry, request.filter, request.templates, zone)
+        bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
         if plan.needs_limit and plan.limit < 0 and is_always_true(bound):
             raise BadParameterError("empty expression should be used with limit")
         check_elements(plan, bound)
@@ -288,14 +290,14 @@ class Reader:
         )
         owners = _owners(entry, listed_keys(entry, bound, exact=False))
         async with self._runtime.memory.reserve(_working_bytes(entry, read)):
-            parts = await self.query_shards(owners, read, one_moment=plan.is_iterator)
-            return await run_weighed(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
+            parts = await self.query_shards(owners, read, one_timestamp=plan.is_iterator)
+            return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
 
     async def query_shards(
-        self, shards: Sequence[ShardPlace], read: ShardRead, *, one_moment: bool = False
-    ) -> Sequence[Found]:
-        """Query these shards and return their results in order; with `one_moment`, all at the same timestamp."""
-        by_shard = await self._shards.answers(shards, [read], Found, one_moment=one_moment)
+        self, shards: Sequence[ShardPlace], read: ShardRead, *, one_timestamp: bool = False
+    ) -> Sequence[QueryResult]:
+        """Query these shards and return their results in order; with `one_timestamp`, all at the same timestamp."""
+        by_shard = await self._shards.answers(shards, [read], QueryResult, one_timestamp=one_timestamp)
         return [found for (found,) in by_shard]
 
 
@@ -318,7 +320,7 @@ def page_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> SearchRe
     return search_reply(entry, plan, page_of(hits, plan.limit, plan.offset) if plan.offset else hits)
 
 
-def settled(entry: CollectionEntry, read: ShardRead, at_ms: int) -> ShardRead:
+def with_ttl_at(entry: CollectionEntry, read: ShardRead, at_ms: int) -> ShardRead:
     """Return the read with its TTL evaluated at `at_ms`."""
     expire_before, expiry = entry.expire_before(at_ms), entry.expiry(at_ms)
     return msgspec.structs.replace(

@@ -11,10 +11,10 @@ import msgspec
 import numpy as np
 
 from elanus.model.columns import Column
-from elanus.model.reads import Found, Hits, ShardRead, VectorQuery
+from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.search.grouping.reduce import group_positions, merge_searched
-from elanus.search.merging.query_results import merged
-from elanus.search.merging.reduce import position_in_run, taken
+from elanus.search.merging.query_results import merge_query_results
+from elanus.search.merging.reduce import position_in_run, take_hits
 
 
 def reduce_hits(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
@@ -27,7 +27,7 @@ def page_of(hits: Hits, limit: int, offset: int) -> Hits:
     queries = np.repeat(np.arange(len(hits.counts)), hits.counts)
     places = group_positions(hits) if hits.groups is not None else position_in_run(queries)
     inside = (places >= offset) & (places < offset + limit)
-    return hits if inside.all() else taken(hits, queries, np.flatnonzero(inside))
+    return hits if inside.all() else take_hits(hits, queries, np.flatnonzero(inside))
 
 
 def rounded(scores: np.ndarray, decimals: int) -> np.ndarray:
@@ -46,12 +46,12 @@ def rounded_half_up(scores: np.ndarray, decimals: int) -> np.ndarray:
     return (np.floor(scores.astype(np.float64) * factor + 0.5) / factor).astype(np.float32)
 
 
-def merge_parts(parts: Sequence[Found], read: ShardRead) -> Found:
+def merge_parts(parts: Sequence[QueryResult], read: ShardRead) -> QueryResult:
     """Merge the shards' results in the read's order, keeping the newest row of each key."""
-    return parts[0] if len(parts) == 1 else merged(parts, read)
+    return parts[0] if len(parts) == 1 else merge_query_results(parts, read)
 
 
-def cut_found(found: Found, limit: int, offset: int) -> Found:
+def cut_found(found: QueryResult, limit: int, offset: int) -> QueryResult:
     """Return rows [offset, offset + limit), or all rows if `limit` is -1."""
     if limit < 0 or (not offset and found.row_count <= limit):
         return found

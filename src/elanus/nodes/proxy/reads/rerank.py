@@ -7,8 +7,8 @@ from collections.abc import Sequence
 import msgspec
 
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import run_weighed
-from elanus.functions.rankers import AnyRanker, Best, ByModel
+from elanus.base.runtime.offload import run_or_offload
+from elanus.functions.rankers import AnyRanker, BestScoreRanker, ModelRanker
 from elanus.model.reads import Hits
 from elanus.model.types import Metric
 from elanus.nodes.proxy.collection_info import CollectionEntry
@@ -18,7 +18,7 @@ from elanus.search.ranking.fusion import GroupOrder, fuse
 
 def check_model(entry: CollectionEntry, ranker: AnyRanker | None) -> None:
     """Reject an unusable reranking model before any search is run."""
-    if isinstance(ranker, ByModel):
+    if isinstance(ranker, ModelRanker):
         entry.services.models.judge(ranker.params)
 
 
@@ -32,12 +32,12 @@ async def ranked(
 ) -> Hits:
     """Fuse the searches' rows or elements with `search.ranking.fusion`. Hits must carry the ranker's input field."""
     cost_us = merging_us(parts)
-    if not isinstance(ranker, ByModel):
-        return await run_weighed(compute, cost_us, fuse, parts, metrics, ranker, order)
-    found = await run_weighed(compute, cost_us, fuse, parts, metrics, Best(), None)
+    if not isinstance(ranker, ModelRanker):
+        return await run_or_offload(compute, cost_us, fuse, parts, metrics, ranker, order)
+    found = await run_or_offload(compute, cost_us, fuse, parts, metrics, BestScoreRanker(), None)
     if not len(found.scores):
         return found
     judge = entry.services.models.judge(ranker.params)
     texts = found.fields[ranker.input_field_id].values
     judged = msgspec.structs.replace(found, scores=await judge.scores(ranker.queries, found.counts.tolist(), texts))
-    return await run_weighed(compute, cost_us, fuse, [judged], [Metric.IP], Best(), order)
+    return await run_or_offload(compute, cost_us, fuse, [judged], [Metric.IP], BestScoreRanker(), order)

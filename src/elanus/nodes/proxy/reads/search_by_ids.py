@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from elanus.model.columns import Column, Rows
 from elanus.model.errors import RequestError
-from elanus.model.reads import Found, Hits, ShardRead
+from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import Consistency, SearchRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel
@@ -26,7 +26,7 @@ _LISTED_MAX = 64
 """Maximum number of missing keys listed in an error."""
 
 
-def asked_field(entry: CollectionEntry, plan: SearchPlan) -> FieldSchema:
+def query_source_field(entry: CollectionEntry, plan: SearchPlan) -> FieldSchema:
     """Return the field that supplies the queries: the searched field, or its input text for BM25."""
     function = entry.functions.filling(plan.field.field_id) if plan.field.holds_terms else None
     return plan.field if function is None else next(f for f in entry.schema.fields if f.field_id in function.input_ids)
@@ -57,7 +57,7 @@ def read_of_ids(
     )
 
 
-def with_vectors(request: SearchRequest, field: FieldSchema, found: Found) -> tuple[SearchRequest, Rows]:
+def with_vectors(request: SearchRequest, field: FieldSchema, found: QueryResult) -> tuple[SearchRequest, Rows]:
     """Return the request with the rows' values as its queries, and the positions of the keys that have a value.
 
     Its consistency is set to the timestamp at which the values were read: iterators search exactly there, other
@@ -76,8 +76,8 @@ def with_vectors(request: SearchRequest, field: FieldSchema, found: Found) -> tu
         rows = vectors.to_pylist()
         vectors = np.empty(len(rows), object)
         vectors[:] = rows
-    moment = Consistency(ConsistencyLevel.CUSTOMIZED, found.read_timestamp)
-    return msgspec.structs.replace(request, queries=vectors, query_type=field.data_type, consistency=moment), places
+    timestamp = Consistency(ConsistencyLevel.CUSTOMIZED, found.read_timestamp)
+    return msgspec.structs.replace(request, queries=vectors, query_type=field.data_type, consistency=timestamp), places
 
 
 def _missing(ids: Column, keys: Column | None) -> str:

@@ -34,11 +34,11 @@ from elanus.model.timestamp import physical_ms
 from elanus.model.types import ConsistencyLevel, Metric
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
-from elanus.nodes.proxy.reads.reader import Reader, query_count_of, search_reply, settled, with_fields
+from elanus.nodes.proxy.reads.reader import Reader, query_count_of, search_reply, with_fields, with_ttl_at
 from elanus.nodes.proxy.reads.reduce import merge_parts
 from elanus.nodes.proxy.reads.rerank import check_model, ranked
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, query_bytes, search_plan
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.search.merging.reduce import empty_hits, key_ranks
 
 STRETCH_ROWS: Final = TOP_K_MAX
@@ -77,7 +77,7 @@ class Stretch(NamedTuple):
         )
 
 
-class Stretches:
+class StretchCache:
     """An LRU cache of the latest stretch of each ranking."""
 
     def __init__(self) -> None:
@@ -102,14 +102,14 @@ def _size(stretch: Stretch) -> int:
     return stretch.keys.nbytes + stretch.scores.nbytes
 
 
-class PageReader:
+class IteratorReader:
     """Serves the batches of search iterators."""
 
-    def __init__(self, runtime: Runtime, reader: Reader, routes: Routes) -> None:
+    def __init__(self, runtime: Runtime, reader: Reader, routes: ShardRouter) -> None:
         self._runtime = runtime
         self._reader = reader
         self._routes = routes
-        self._stretches = Stretches()
+        self._stretches = StretchCache()
 
     async def search(self, request: SearchRequest) -> SearchReply:
         """Return the next batch and the position at which the following one starts."""
@@ -136,7 +136,7 @@ class PageReader:
             fresh = freshness(request.consistency, entry, is_iterator=True)
         looked_at = () if ranker is None else (ranker.input_field_id,)
         read = with_fields(entry, await self._reader.search_read(entry, request, plan, fresh), looked_at)
-        read = settled(entry, read, begun_ms)
+        read = with_ttl_at(entry, read, begun_ms)
         end = page_end(begin, plan.limit)
         identity = _identity(entry, request, read.living_at_us)
         found = await self._places(entry, plan, read, identity, begin, end)
@@ -172,7 +172,7 @@ class PageReader:
         while True:
             vector = msgspec.structs.replace(read.vector, k=count, radius=radius, range_filter=inner)
             asked = msgspec.structs.replace(read, vector=vector, limit=count, output_field_ids=())
-            hits = (await self._reader.searched(entry, [asked], one_moment=True))[0]
+            hits = (await self._reader.searched(entry, [asked], one_timestamp=True))[0]
             found = Stretch(0, hits.keys, hits.scores, hits.read_timestamp, is_last=True, bound=bound)
             if len(hits.scores) < count:
                 return found

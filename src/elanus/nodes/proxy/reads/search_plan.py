@@ -16,10 +16,10 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.limits import RESULT_WINDOW_MAX, TOP_K_MAX
-from elanus.base.parse_int import whole_number
+from elanus.base.parse_int import parse_int64
 from elanus.functions.rankers import AVERAGE, SUM
 from elanus.index.columns import minhash
-from elanus.index.columns.sparse import packed_queries
+from elanus.index.columns.sparse import pack_sparse_queries
 from elanus.index.inverted_index.bm25 import SATURATION_DEFAULTS
 from elanus.index.parameters import FLOAT32_MAX
 from elanus.index.planner import EXACT
@@ -34,9 +34,9 @@ from elanus.model.types import DataType, Metric
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.grouping import grouping_of
 from elanus.nodes.proxy.reads.ordering import order_key, order_parts
-from elanus.nodes.proxy.reads.outputs import Outputs, expanded
+from elanus.nodes.proxy.reads.outputs import Outputs, resolve_outputs
 from elanus.rows.time_and_geometry import TimeForm, time_form_of
-from elanus.rows.validate_column import check_finite, check_finite_vectors, checked_values
+from elanus.rows.validate_column import check_finite, check_finite_vectors, validate_column_values
 from elanus.search.grouping.collapse import BEST, Collapse
 
 _CONTROL_KEYS: Final = frozenset(
@@ -169,7 +169,7 @@ def _new_plan(entry: CollectionEntry, request: SearchRequest) -> SearchPlan:
     round_decimal = check_round_decimal(params.get("round_decimal", "-1"))
     ignore_growing = boolean(params, engine, "ignore_growing", "parse ignore growing field failed")
     partition_ids = entry.partitions_to_read(request.partitions, "search")
-    outputs = expanded(entry, request.output_fields, with_primary=False)
+    outputs = resolve_outputs(entry, request.output_fields, with_primary=False)
     time_form = time_form_of(params, entry.timezone)
     keys = tuple(order_key(entry, part, "has unsortable type {}") for part in order)
     read = ShardRead(
@@ -466,13 +466,13 @@ class MetricMismatchError(BadParameterError):
 
 def check_round_decimal(text: str) -> int:
     """Parse `round_decimal`: the decimal places of scores, or -1 for no rounding."""
-    decimals = whole_number(text)
+    decimals = parse_int64(text)
     if decimals is None or not -1 <= decimals <= 6:
         raise RequestError(f"round_decimal [{text}] is invalid, should be -1 or an integer in range [0, 6]")
     return decimals
 
 
-def words_wanted(request: SearchRequest) -> BadParameterError:
+def text_query_required(request: SearchRequest) -> BadParameterError:
     """Return the error for a vector query on a full-text field."""
     return BadParameterError(
         f"please provide varchar/text for BM25 Function based search, got {request.query_type.label}"
@@ -489,7 +489,7 @@ def checked_queries(plan: SearchPlan, request: SearchRequest) -> np.ndarray:
     """Validate the query vectors and return them in the field's storage dtype."""
     field, queries = plan.field, request.queries
     if field.holds_terms:
-        raise words_wanted(request)
+        raise text_query_required(request)
     kind = field.element_type if plan.finds_elements else field.data_type
     if request.query_type is not kind:
         if request.query_type is not DataType.FLOAT_VECTOR or kind not in _QUERY_CONVERSIONS:
@@ -536,5 +536,5 @@ def _check_lists(field: FieldSchema, queries: np.ndarray) -> None:
 def _sparse_queries(field: FieldSchema, queries: np.ndarray) -> np.ndarray:
     """Validate sparse queries like stored rows, and pack them for the shards."""
     rows = queries.tolist()
-    checked_values(field, Column(pa.array(rows, pa.large_binary())))
-    return packed_queries(rows)
+    validate_column_values(field, Column(pa.array(rows, pa.large_binary())))
+    return pack_sparse_queries(rows)

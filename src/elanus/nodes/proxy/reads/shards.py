@@ -7,21 +7,21 @@ from collections.abc import Sequence
 from typing import TypeVar
 
 from elanus.base.errors import ElanusError, InvariantError
-from elanus.model.reads import Found, Hits, ShardRead
+from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.nodes.protocols.contracts import ShardPlace, Streaming
-from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, asked, asked_each
+from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.shard_router import ShardRouter
 
-P = TypeVar("P", Hits, Found)
+P = TypeVar("P", Hits, QueryResult)
 Nodes = Sequence[tuple[Streaming, Sequence[int]]]
 """Nodes, each with the indices of the shards to read from it."""
 
 
-class Shards:
+class ShardFanOut:
     """Sends reads to shards and aligns their read timestamps."""
 
-    def __init__(self, routes: Routes) -> None:
+    def __init__(self, routes: ShardRouter) -> None:
         self._routes = routes
 
     async def answers(
@@ -30,70 +30,70 @@ class Shards:
         reads: Sequence[ShardRead],
         kind: type[P],
         *,
-        moments: Sequence[int] = (),
-        one_moment: bool = False,
+        timestamps: Sequence[int] = (),
+        one_timestamp: bool = False,
     ) -> Sequence[Sequence[P]]:
-        """Return each shard's results for the reads, which are all searches (`Hits`) or all queries (`Found`).
+        """Return each shard's results for the reads, which are all searches (`Hits`) or all queries (`QueryResult`).
 
-        A shard serves all the reads at one timestamp: its entry in `moments`, if given. With `one_moment`, all shards
-        use the same timestamp.
+        A shard serves all the reads at one timestamp: its entry in `timestamps`, if given. With `one_timestamp`, all
+        shards use the same timestamp.
         """
-        found = await self._answers(shards, reads, kind, moments)
-        if not one_moment:
+        found = await self._answers(shards, reads, kind, timestamps)
+        if not one_timestamp:
             return found
         # An iterator reads all its batches at this timestamp and must see the same rows each time. Each shard assigns
         # timestamps by its own clock, so a lagging shard could give a later write a lower one, and the row would appear
         # in the next batch. Once a shard has been read at this timestamp, it assigns only higher ones.
-        moment = max(answers[0].read_timestamp for answers in found)
-        behind = [place for place, answers in enumerate(found) if answers[0].read_timestamp != moment]
+        timestamp = max(answers[0].read_timestamp for answers in found)
+        behind = [place for place, answers in enumerate(found) if answers[0].read_timestamp != timestamp]
         if behind:
-            again = await self._answers([shards[place] for place in behind], reads, kind, [moment] * len(behind))
+            again = await self._answers([shards[place] for place in behind], reads, kind, [timestamp] * len(behind))
             for place, answers in zip(behind, again, strict=True):
                 found[place] = answers
         return found
 
     async def _answers(
-        self, shards: Sequence[ShardPlace], reads: Sequence[ShardRead], kind: type[P], moments: Sequence[int]
+        self, shards: Sequence[ShardPlace], reads: Sequence[ShardRead], kind: type[P], timestamps: Sequence[int]
     ) -> list[Sequence[P]]:
         """Send all of a shard's reads to one node, since others may not have reached the first result's timestamp."""
         nodes = self._routes.readers(shards)
-        moments = moments or [reads[0].at_timestamp] * len(shards)
-        first = await _answered(nodes, shards, reads[0], moments, kind)
+        timestamps = timestamps or [reads[0].at_timestamp] * len(shards)
+        first = await _answered(nodes, shards, reads[0], timestamps, kind)
         if len(reads) == 1:
             return [[answer] for answer in first]
-        moments = [answer.read_timestamp for answer in first]
-        further = await asyncio.gather(*[_answered(nodes, shards, read, moments, kind) for read in reads[1:]])
+        timestamps = [answer.read_timestamp for answer in first]
+        further = await asyncio.gather(*[_answered(nodes, shards, read, timestamps, kind) for read in reads[1:]])
         return list(zip(first, *further, strict=True))
 
 
 async def _answered(
-    nodes: Nodes, shards: Sequence[ShardPlace], read: ShardRead, moments: Sequence[int], kind: type[P]
+    nodes: Nodes, shards: Sequence[ShardPlace], read: ShardRead, timestamps: Sequence[int], kind: type[P]
 ) -> list[P]:
-    """Return each shard's result for the read, at its timestamp in `moments`."""
+    """Return each shard's result for the read, at its timestamp in `timestamps`."""
     found: dict[int, ReadAnswer] = {}
 
     async def ask(node: Streaming, places: Sequence[int]) -> None:
         vchannels = tuple(shards[place].vchannel for place in places)
-        own = ShardReads(read=read, vchannels=vchannels, at_timestamps=tuple(moments[place] for place in places))
+        own = ShardReads(read=read, vchannels=vchannels, at_timestamps=tuple(timestamps[place] for place in places))
         found.update(zip(places, await _asked(node, own), strict=True))
 
     if len(nodes) == 1:
         await ask(*nodes[0])
     else:
         await asyncio.gather(*[ask(node, places) for node, places in nodes])
-    return [_granted(found[place], kind) for place in range(len(shards))]
+    return [_result_or_raise(found[place], kind) for place in range(len(shards))]
 
 
 async def _asked(node: Streaming, reads: ShardReads) -> Sequence[ReadAnswer]:
     if len(reads.vchannels) == 1:
-        return [await asked(node, reads.each[0])]
+        return [await run_read(node, reads.each[0])]
     try:
         return await node.read_shards(reads)
     except NotOfferedError:  # The node runs an older release.
-        return await asked_each(node, reads)
+        return await run_reads_singly(node, reads)
 
 
-def _granted(answer: ReadAnswer, kind: type[P]) -> P:
+def _result_or_raise(answer: ReadAnswer, kind: type[P]) -> P:
     if isinstance(answer, kind):
         return answer
     raise answer if isinstance(answer, ElanusError) else InvariantError(f"a shard answered without {kind.__name__}")

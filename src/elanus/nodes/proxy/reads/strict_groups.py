@@ -15,7 +15,7 @@ import numpy as np
 
 from elanus.model.reads import Hits, ShardRead
 from elanus.search.grouping.reduce import group_begins, group_codes, groups_of, merge_searched
-from elanus.search.merging.reduce import joined
+from elanus.search.merging.reduce import concatenate_hits
 
 MEMBERS_MAX: Final = 1 << 20
 """Maximum hits per follow-up search, unless a single query needs more."""
@@ -75,5 +75,5 @@ def filled(read: ShardRead, hits: Hits, further: Sequence[tuple[FurtherRead, Seq
         counts[one.start : one.stop] = merged.counts
         parts.append(msgspec.structs.replace(merged, counts=counts))
     return msgspec.structs.replace(
-        joined(parts), read_timestamp=hits.read_timestamp, searched_row_count=hits.searched_row_count
+        concatenate_hits(parts), read_timestamp=hits.read_timestamp, searched_row_count=hits.searched_row_count
     )

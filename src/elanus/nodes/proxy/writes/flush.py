@@ -28,13 +28,13 @@ from elanus.model.requests import (
 from elanus.model.types import SegmentStatus
 from elanus.nodes.protocols.contracts import Coordinator, ShardPlace, ShardStatus
 from elanus.nodes.proxy.collection_info import CollectionEntry
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.shard_router import ShardRouter
 
 
-class Flushes:
+class Flusher:
     """Serves flush, flush state and row count requests."""
 
-    def __init__(self, clock: Clock, coordinator: Coordinator, routes: Routes) -> None:
+    def __init__(self, clock: Clock, coordinator: Coordinator, routes: ShardRouter) -> None:
         self._clock = clock
         self._coordinator = coordinator
         self._routes = routes

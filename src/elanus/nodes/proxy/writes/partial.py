@@ -34,17 +34,17 @@ from elanus.base.runtime.interfaces import Clock
 from elanus.base.telemetry.metrics import METRICS
 from elanus.model.columns import Batch, Column, Rows, concatenate
 from elanus.model.errors import BadParameterError, WriteConflictError
-from elanus.model.reads import Found, ShardRead
+from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import FieldOperation, InsertRequest, MutationReply, WriteCondition
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import ShardPlace, ShardWrite
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.shard_router import NOT_STAMPED, Routes, verdict
+from elanus.nodes.proxy.shard_router import NOT_STAMPED, ShardRouter, write_error
 from elanus.nodes.proxy.writes.writer import upsert_record
-from elanus.rows.defaults import absent, filler, missing_part
-from elanus.rows.field_ops import Change, changed, check_replacements, key_at
+from elanus.rows.defaults import filler, missing_part, omitted_column
+from elanus.rows.field_ops import Change, apply_field_change, check_replacements, key_at
 from elanus.rows.routing import Shards, rows_by_shard
 from elanus.rows.structs import check_lengths
 from elanus.rows.validate_column import json_objects
@@ -62,7 +62,7 @@ _SKIPPED: Final = _ROWS.of("skipped")
 class PartialUpserter:
     """Runs partial and conditional upserts as a read-modify-write per shard."""
 
-    def __init__(self, clock: Clock, routes: Routes, reader: Reader) -> None:
+    def __init__(self, clock: Clock, routes: ShardRouter, reader: Reader) -> None:
         self._clock = clock
         self._routes = routes
         self._reader = reader
@@ -82,7 +82,7 @@ class PartialUpserter:
             if isinstance(outcome, BaseException) and not isinstance(outcome, ElanusError):
                 raise outcome
         if errors:
-            raise verdict(errors, len(errors) + sum(one.record is not None for one in done))
+            raise write_error(errors, len(errors) + sum(one.record is not None for one in done))
         rows = np.concatenate([one.rows for one in done])
         count, order = len(rows), np.argsort(rows)
         if request.condition is not None:
@@ -139,7 +139,7 @@ class PartialUpserter:
             draft = await self._drafted(request, entry, shard, patch)
         return draft
 
-    async def _current(self, shard: ShardPlace, patch: Patch) -> Found:
+    async def _current(self, shard: ShardPlace, patch: Patch) -> QueryResult:
         """Read all fields of the current rows with the patch's keys."""
         entry = patch.entry
         read = ShardRead(
@@ -204,7 +204,7 @@ class Patch:
         sent = {name: column.take(rows) for name, column in self.sent.items()}
         return replace(self, sent=sent, rows=self.rows[rows], fresh_keys=fresh_keys)
 
-    def meeting(self, condition: WriteCondition, places: Rows, found: Found) -> tuple[Patch, Rows]:
+    def meeting(self, condition: WriteCondition, places: Rows, found: QueryResult) -> tuple[Patch, Rows]:
         """Return the patch for the rows that meet the condition, and their positions in `found`."""
         name = condition.field
         stored = found.fields.get(self.entry.fields[name].field_id)
@@ -220,7 +220,7 @@ class Patch:
         count = len(places)
         return concatenate([self.victims, self.fresh_keys]).take(np.arange(count) + np.where(places < 0, count, 0))
 
-    def applied(self, keys: Column, places: Rows, found: Found) -> Batch:
+    def applied(self, keys: Column, places: Rows, found: QueryResult) -> Batch:
         """Build whole rows by overlaying the sent columns on the current values; missing rows are created.
 
         Function outputs are included only if they are unchanged.
@@ -238,7 +238,7 @@ class Patch:
             elif field.is_dynamic and field.name in self.sent:
                 columns[field.field_id] = _merged(self.sent[field.name], current, places)
             elif field.name in self.changes:
-                columns[field.field_id] = changed(
+                columns[field.field_id] = apply_field_change(
                     field,
                     self.changes[field.name],
                     self.victims,
@@ -270,7 +270,7 @@ class Patch:
         return function is not None and sent.isdisjoint(function.input_ids)
 
 
-def places_of(keys: Column, found: Found) -> Rows:
+def places_of(keys: Column, found: QueryResult) -> Rows:
     """Return each key's row in `found`, or -1 if it is absent."""
     if found.keys is None or not found.row_count:
         return np.full(len(keys), -1, np.int64)
@@ -285,12 +285,12 @@ def _kept(field: FieldSchema, current: Column | None, places: Rows, count: int) 
     """Return the current values for existing rows, and the default or null for new ones. Raises if one is required."""
     new = places < 0
     if current is None or new.all():
-        return absent(field, count)
+        return omitted_column(field, count)
     if not new.any():
         return current.take(places)
     order = places.copy()
     order[new] = len(current) + np.arange(np.count_nonzero(new))
-    return concatenate([current, absent(field, int(np.count_nonzero(new)))]).take(order)
+    return concatenate([current, omitted_column(field, int(np.count_nonzero(new)))]).take(order)
 
 
 def _arrays(field: FieldSchema, current: Column | None, places: Rows) -> Column:

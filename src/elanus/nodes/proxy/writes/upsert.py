@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import distinct
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.offload import run_or_offload
 from elanus.model.columns import Batch, Column
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import InsertRequest, MutationReply
@@ -27,7 +27,7 @@ from elanus.nodes.protocols.contracts import ShardWrite
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.partial import PartialUpserter, Patch
 from elanus.nodes.proxy.writes.writer import (
@@ -39,15 +39,15 @@ from elanus.nodes.proxy.writes.writer import (
     upsert_record,
 )
 from elanus.rows.defaults import complete
-from elanus.rows.field_ops import checked_updates
+from elanus.rows.field_ops import validate_updates
 from elanus.rows.routing import Shards, rows_by_shard, shards_of
-from elanus.rows.validate_request import sent_columns
+from elanus.rows.validate_request import validate_request_columns
 
 
 class Upserter:
     """Full and partial upserts."""
 
-    def __init__(self, runtime: Runtime, routes: Routes, ids: IdSource, reader: Reader) -> None:
+    def __init__(self, runtime: Runtime, routes: ShardRouter, ids: IdSource, reader: Reader) -> None:
         self._routes = routes
         self._ids = ids
         self._reader = reader
@@ -63,8 +63,8 @@ class Upserter:
         check_schema_timestamp(entry, request)
         check_filled_size(entry, request, self._memory)
         partition_id = partition_to_write(entry, request.partition)
-        changes = checked_updates(entry, request)
-        sent = await run_weighed(self._reader.compute, checking_us(request), _checked, entry, request)
+        changes = validate_updates(entry, request)
+        sent = await run_or_offload(self._reader.compute, checking_us(request), _checked, entry, request)
         shards = shards_of(sent[entry.primary.name], len(entry.shards))
         if request.is_partial:
             rows = np.arange(request.row_count)
@@ -95,7 +95,7 @@ class Upserter:
         keys = await self._fresh(entry, shards) or victims
         batch = await entry.functions.completed(Batch(count, {**columns, entry.primary.field_id: keys}))
         cost_us = checking_us(request)
-        writes = await run_weighed(self._reader.compute, cost_us, _records, entry, batch, victims, partition_id)
+        writes = await run_or_offload(self._reader.compute, cost_us, _records, entry, batch, victims, partition_id)
         replies = await self._routes.write_all(request, entry, writes)
         return MutationReply(
             keys=keys, insert_count=count, delete_count=count, upsert_count=count, timestamp=newest(replies)
@@ -104,7 +104,7 @@ class Upserter:
 
 def _checked(entry: CollectionEntry, request: InsertRequest) -> dict[str, Column]:
     """Validate the sent columns and return them by name."""
-    sent = sent_columns(entry, request, is_upsert=True)
+    sent = validate_request_columns(entry, request, is_upsert=True)
     if has_repeats(sent[entry.primary.name]):
         raise BadParameterError("duplicate primary keys are not allowed in the same batch")
     return sent

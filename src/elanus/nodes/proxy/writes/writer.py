@@ -1,6 +1,6 @@
 """The write path: turns inserts, deletes and upserts into one record per shard, and builds the reply.
 
-Validation comes first, then id allocation, then sending. `Routes.write_all` handles rejections by shards.
+Validation comes first, then id allocation, then sending. `ShardRouter.write_all` handles rejections by shards.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import numpy as np
 from elanus.base.limits import FILLED_BYTES_MAX
 from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import BYTE_US, HIT_US, run_weighed
+from elanus.base.runtime.offload import BYTE_US, HIT_US, run_or_offload
 from elanus.expr.binding.bound_tree import is_exact
 from elanus.model.columns import Batch, Column, concatenate
 from elanus.model.errors import (
@@ -23,20 +23,20 @@ from elanus.model.errors import (
     SchemaMismatchError,
     UnsupportedError,
 )
-from elanus.model.reads import Found, ShardRead
+from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import Consistency, DeleteRequest, InsertRequest, MutationReply
 from elanus.model.schema import DEFAULT_PARTITION
 from elanus.nodes.protocols.contracts import ShardPlace, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
 from elanus.nodes.proxy.reads.consistency import freshness
-from elanus.nodes.proxy.reads.filters import is_always_true, listed_keys, weighed_filter
+from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, is_always_true, listed_keys
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.shard_router import Routes
+from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.rows.defaults import check_filled, complete
 from elanus.rows.routing import Shards, hashed_partitions, numbered_partitions, rows_by_shard, shards_of
-from elanus.rows.validate_request import sent_columns
+from elanus.rows.validate_request import validate_request_columns
 
 WRITE_COPIES: Final = 3
 """Copies of written rows that exist at once: the request, the WAL record and the growing segment."""
@@ -47,7 +47,7 @@ DELETE_KEYS_MAX: Final = 65_536
 class Writer:
     """Runs inserts and deletes. `upsert.Upserter` runs upserts."""
 
-    def __init__(self, runtime: Runtime, routes: Routes, ids: IdSource, reader: Reader) -> None:
+    def __init__(self, runtime: Runtime, routes: ShardRouter, ids: IdSource, reader: Reader) -> None:
         self._runtime = runtime
         self._routes = routes
         self._ids = ids
@@ -64,13 +64,15 @@ class Writer:
         check_schema_timestamp(entry, request)
         check_filled_size(entry, request, self._runtime.memory)
         partition_id = partition_to_write(entry, request.partition)
-        columns = await run_weighed(self._runtime.compute, checking_us(request), _whole_columns, entry, request)
+        columns = await run_or_offload(self._runtime.compute, checking_us(request), _whole_columns, entry, request)
         primary = entry.primary
         if primary.field_id not in columns:
             columns[primary.field_id] = await self._ids.draw_keys(primary, request.row_count)
         keys = columns[primary.field_id]
         batch = await entry.functions.completed(Batch(request.row_count, columns))
-        writes = await run_weighed(self._runtime.compute, BYTE_US * batch.nbytes, _routed, entry, batch, partition_id)
+        writes = await run_or_offload(
+            self._runtime.compute, BYTE_US * batch.nbytes, _routed, entry, batch, partition_id
+        )
         replies = await self._routes.write_all(request, entry, writes)
         return MutationReply(keys=keys, insert_count=request.row_count, timestamp=newest(replies))
 
@@ -82,7 +84,7 @@ class Writer:
     async def _delete(self, entry: CollectionEntry, request: DeleteRequest) -> MutationReply:
         if not request.filter.strip():
             raise BadParameterError(f"delete plan can't be empty or always true : {request.filter}")
-        bound = await weighed_filter(
+        bound = await checked_filter_offloaded(
             self._runtime.compute, entry, request.filter, request.templates, entry.timezone, "delete"
         )
         if is_always_true(bound):
@@ -97,7 +99,7 @@ class Writer:
         keys = listed if listed is not None else await self._matching_keys(entry, request, scope)
         if not len(keys):
             return MutationReply(keys=None)
-        writes = await run_weighed(self._runtime.compute, HIT_US * len(keys), delete_records, entry, keys, scope)
+        writes = await run_or_offload(self._runtime.compute, HIT_US * len(keys), delete_records, entry, keys, scope)
         replies = await self._routes.write_all(request, entry, writes)
         return MutationReply(keys=None, delete_count=len(keys), timestamp=newest(replies))
 
@@ -130,7 +132,7 @@ def checking_us(request: InsertRequest) -> float:
 
 def _whole_columns(entry: CollectionEntry, request: InsertRequest) -> dict[int, Column]:
     """Return validated columns for all fields, with defaults filled in."""
-    return complete(entry.schema, sent_columns(entry, request, is_upsert=False), request.row_count)
+    return complete(entry.schema, validate_request_columns(entry, request, is_upsert=False), request.row_count)
 
 
 def _routed(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[ShardWrite]:
@@ -240,7 +242,7 @@ def newest(replies: Sequence[WriteReply]) -> int:
     return max(reply.timestamp for reply in replies)
 
 
-def found_keys(parts: Sequence[Found]) -> Column:
+def found_keys(parts: Sequence[QueryResult]) -> Column:
     """Concatenate the keys of several shards' results."""
     columns = [part.keys for part in parts if part.keys is not None and part.row_count]
     return concatenate(columns) if columns else Column(np.empty(0, np.int64))

@@ -59,7 +59,7 @@ class Dialect(NamedTuple):
 
 def open_bytes(path: str) -> BinaryIO:
     """Open a file for binary reading, decompressing it if it is gzipped."""
-    file = open(path, "rb")  # noqa: SIM115 - whoever asked closes it
+    file = open(path, "rb")  # noqa: SIM115 - the caller closes it
     is_packed = file.read(2) == b"\x1f\x8b"
     file.seek(0)
     return cast(BinaryIO, gzip.GzipFile(fileobj=file)) if is_packed else file

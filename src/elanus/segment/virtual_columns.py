@@ -32,12 +32,12 @@ class VirtualColumn(Column):
         return self.row_count
 
     @cached_property
-    def values(self) -> Values:  # type: ignore[override]
+    def values(self) -> Values:
         """The values of all rows, built on first use, such as by a filter."""
         return self._filled(self.row_count).values
 
     @cached_property
-    def valid(self) -> Mask | None:  # type: ignore[override]
+    def valid(self) -> Mask | None:
         return None if self.one.valid is None else np.zeros(self.row_count, np.bool_)
 
     @property

@@ -118,7 +118,7 @@ def _address_of(region: mmap.mmap) -> int:
     """Return the address of a read-only buffer, which `from_buffer` of ctypes refuses, from its `Py_buffer`."""
     view = (ctypes.c_void_p * _PY_BUFFER_WORDS)()
     ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(region), view, 0)
-    address: int = view[0]
+    address = view[0] or 0
     ctypes.pythonapi.PyBuffer_Release(view)
     return address
 

@@ -44,7 +44,7 @@ class _Shard:
     repeat: PreparedShardSearch | None = None
 
     def ready(self, queries: np.ndarray, loop_time: LoopBudget) -> PlannedSearchCall | None:
-        """Plan the search, preparing it anew if needed. Return None if the node refuses."""
+        """Plan the search, preparing it again if needed. Return None if the node refuses."""
         ready: PlannedSearchCall | Refusal = Refusal.OUTDATED
         if self.repeat is not None:
             ready = self.repeat(queries, loop_time)

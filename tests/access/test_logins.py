@@ -16,6 +16,7 @@ from elanus.access.authorize import Authorizer
 from elanus.access.errors import WrongPasswordError
 from elanus.access.policy import FIRST_POLICY, Policy, User
 from elanus.base.errors import OverloadedError
+from elanus.base.process.memory_budget import MemoryBudget
 from elanus.model.caller import Caller
 from elanus.model.errors import NotAuthenticatedError
 from elanus.model.requests import PasswordRequest
@@ -105,7 +106,7 @@ def test_flood_of_password_changes_delays_login_by_one_check() -> None:
     async def main() -> None:
         _, checks = logins()
         clock = SimpleNamespace(now_ms=lambda: 0, monotonic_s=lambda: 0.0)
-        runtime: Any = SimpleNamespace(compute=checks, clock=clock)
+        runtime: Any = SimpleNamespace(compute=checks, clock=clock, memory=MemoryBudget())
         policy = Policy(users=(User(name="ada", password_hash=FIRST_POLICY.users[0].password_hash),))
         coordinator: Any = SimpleNamespace(policy=partial(asyncio.sleep, 0, policy))
         proxy = Proxy(runtime, coordinator, {})

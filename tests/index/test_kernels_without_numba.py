@@ -91,7 +91,7 @@ def test_search_does_not_wait_for_compilation(tmp_path: Path) -> None:
     """Compilation never finishes here, so waiting for it would hang."""
     pytest.importorskip("numba", reason="this platform has no numba: nothing is compiled")
     endless = "import threading; from elanus.base.jit import CompileListener\n"
-    endless += "Announcement.tell = lambda name: threading.Event().wait()"
+    endless += "CompileListener.tell = lambda name: threading.Event().wait()"
     found = answer(SEARCH.format(prepare=endless), {**os.environ, "XDG_CACHE_HOME": str(tmp_path)})
     assert found == "[[1, 0, -1]] [[3.0, 1.0, -inf]] True"
 

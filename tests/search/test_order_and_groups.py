@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from elanus.base.limits import QUERY_GROUP_COUNT_MAX
 from elanus.model.columns import Column
-from elanus.model.errors import RequestError
+from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.reads import Aggregate, Aggregation, OrderKey, QueryResult, ShardRead
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
@@ -162,8 +162,6 @@ def plain_aggregate(one: Aggregate, rows: list[Row]) -> Any:
             return len(values)
         case "sum" | "avg" if not values:
             return None
-        case "sum" if one.field_id == 101:
-            return (sum(values) + 2**63) % 2**64 - 2**63
         case "sum":
             return sum(values)
         case "avg":
@@ -196,8 +194,13 @@ def test_groups(
         chosen = np.array([row[100] for row in rows if row[100] % part_count == part], np.int64)
         parts.append(partial_groups(Rows(rows), chosen, aggregation, 7))  # type: ignore[arg-type]
     found = parts[0] if len(parts) == 1 else merged_groups(parts, aggregation)
-    keys, results = finalize_aggregates(found, aggregation)
     expected = plain_groups(rows, aggregation)
+    totals = (value for values in expected.values() for value in values if isinstance(value, int))
+    if any(not -(2**63) <= total < 2**63 for total in totals):
+        with pytest.raises(BadParameterError, match="sum overflows"):
+            finalize_aggregates(found, aggregation)
+        return
+    keys, results = finalize_aggregates(found, aggregation)
     got_keys = list(zip(*map(cells_of, keys), strict=True)) if groups else [()] * found.row_count
     got = (
         dict(zip(got_keys, zip(*map(cells_of, results), strict=True), strict=True))

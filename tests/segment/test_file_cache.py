@@ -144,10 +144,10 @@ class Jostling(FileCache):
     """Breaks rule 4: two reads free space concurrently."""
 
     async def _make_room(self, wanted: Any) -> None:
-        self._line.release()
+        self._admission_lock.release()
         await super()._make_room(wanted)
         await asyncio.sleep(0)
-        await self._line.acquire()
+        await self._admission_lock.acquire()
 
 
 class Refusing(FileCache):

@@ -240,7 +240,7 @@ def test_query_texts_and_sparse_rows() -> None:
     [
         (placeholder_group(101, [b"1234", b"12345678"]), RequestError),
         (placeholder_group(101, [b"12345"]), RequestError),
-        (placeholder_group(302, [b"1234"]), UnsupportedError),
+        (placeholder_group(304, [b"1234"]), UnsupportedError),
         (placeholder_group(21, [b"\xff"]), RequestError),
         (b"", BadParameterError),
     ],

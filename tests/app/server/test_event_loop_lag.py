@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import numpy as np
@@ -19,11 +19,11 @@ DIM = 64
 ROWS = 20_000
 PROGRAM = f"""
 import sys
-from elanus.app import host
 from elanus.app.cli import main
+from elanus.app.server import process
 from elanus.base.telemetry.loop_lag import LoopWatch
-host.HELD_TOLD_EVERY_S = 0.0
-host.LoopWatch = lambda delayed, held: LoopWatch(delayed, held, 0.01, {HELD_S})
+process.BLOCKED_WARNING_INTERVAL_S = 0.0
+process.LoopWatch = lambda delayed, held: LoopWatch(delayed, held, 0.01, {HELD_S})
 flags = ["--processes", "1", "--port", "0", "--metrics-port", "-1", "--set", "logging.format=json"]
 main(["serve", *flags, "--data", sys.argv[1]])
 """
@@ -49,11 +49,20 @@ class Watched:
         self.uri = "http://" + announced.partition(" on ")[2].split(",")[0]
         self.client = MilvusClient(self.uri)
 
-    def held(self) -> list[str]:
-        """Return the steps that blocked the loop since the last call."""
+    def held(self) -> list[tuple[float, str]]:
+        """Return the milliseconds and the location of each step that blocked the loop since the last call."""
         events = [json.loads(line) for line in self._said.read_text().splitlines() if line.startswith("{")]
         self._said.write_text("")
-        return [f"{event['held_ms']} ms: {event['place']}" for event in events if event["event"] == "loop.held"]
+        return [(event["held_ms"], event["place"]) for event in events if event["event"] == "loop.held"]
+
+    def assert_not_blocked_by(self, requests: Callable[[], None]) -> None:
+        """Run the requests. A step just over the limit gets a second run: page faults count as a thread's CPU time."""
+        requests()
+        held = self.held()
+        if held and max(held)[0] < 2000 * HELD_S:
+            requests()
+            held = self.held()
+        assert not held
 
     def stop(self) -> None:
         """Stop the server."""
@@ -115,23 +124,27 @@ HEAVY = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", list(HEAVY))
 def test_heavy_request_does_not_block_event_loop(watched: Watched, name: str) -> None:
-    assert HEAVY[name](watched.client) is not None
-    watched.client.search("c", queries(1), limit=1)
-    assert not watched.held()
+    def requests() -> None:
+        assert HEAVY[name](watched.client) is not None
+        watched.client.search("c", queries(1), limit=1)
+
+    watched.assert_not_blocked_by(requests)
 
 
 @pytest.mark.slow
 def test_large_rest_requests_do_not_block_event_loop(watched: Watched) -> None:
-    body = {"collectionName": "c", "filter": "id >= 0", "limit": ROWS // 2, "outputFields": ["vector", "title"]}
-    asked = urllib.request.Request(f"{watched.uri}/v2/vectordb/entities/query", json.dumps(body).encode())
-    with urllib.request.urlopen(asked) as answer:
-        found = json.load(answer)["data"]
-    assert len(found) == ROWS // 2
-    told = {
-        "collectionName": "c",
-        "data": [{**row, "id": 10**6 + place, "source": 0} for place, row in enumerate(found)],
-    }
-    asked = urllib.request.Request(f"{watched.uri}/v2/vectordb/entities/insert", json.dumps(told).encode())
-    with urllib.request.urlopen(asked) as answer:
-        assert json.load(answer)["data"]["insertCount"] == ROWS // 2
-    assert not watched.held()
+    def requests() -> None:
+        body = {"collectionName": "c", "filter": "id >= 0", "limit": ROWS // 2, "outputFields": ["vector", "title"]}
+        asked = urllib.request.Request(f"{watched.uri}/v2/vectordb/entities/query", json.dumps(body).encode())
+        with urllib.request.urlopen(asked) as answer:
+            found = json.load(answer)["data"]
+        assert len(found) == ROWS // 2
+        told = {
+            "collectionName": "c",
+            "data": [{**row, "id": 10**6 + place, "source": 0} for place, row in enumerate(found)],
+        }
+        asked = urllib.request.Request(f"{watched.uri}/v2/vectordb/entities/insert", json.dumps(told).encode())
+        with urllib.request.urlopen(asked) as answer:
+            assert json.load(answer)["data"]["insertCount"] == ROWS // 2
+
+    watched.assert_not_blocked_by(requests)

@@ -60,4 +60,4 @@ def test_reported_location_is_in_elanus_code() -> None:
 
     asyncio.run(offload.run_or_offload(None, 0.0, told))  # type: ignore[arg-type]
     assert frames[0].startswith("elanus.base.runtime.offload:")
-    assert frames[0].endswith(" run_weighed")
+    assert frames[0].endswith(" run_or_offload")

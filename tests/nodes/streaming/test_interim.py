@@ -87,7 +87,7 @@ def test_interim_build_is_postponed_when_thread_pool_is_full(monkeypatch: pytest
         raise OverloadedError("serving: too many calls wait")
 
     monkeypatch.setattr("elanus.segment.interim_index.is_worth_a_head", lambda *_: True)
-    monkeypatch.setattr("elanus.nodes.streaming.interim.built_head", full)
+    monkeypatch.setattr("elanus.nodes.streaming.interim.build_interim_head", full)
 
     async def scenario(world: World) -> None:
         client = Client(world)

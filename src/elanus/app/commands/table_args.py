@@ -52,7 +52,7 @@ def add(commands: Any) -> None:
     command.add_argument("--dates", choices=("day-first", "month-first"), help="how 01/02/2024 is meant")
     _add_token(command)
     command.add_argument("--from-token", metavar="USER:PASSWORD", default="", help="credentials for the source server")
-    command.set_defaults(action=lambda given: import_module(_WORK).import_files(given))
+    command.set_defaults(action=lambda given: import_module(_WORK).run_import(given))
     command = commands.add_parser("export", help="export a collection to a file", description=EXPORT)
     command.add_argument("collection", metavar="NAME", help="the collection")
     command.add_argument(
@@ -63,7 +63,7 @@ def add(commands: Any) -> None:
     command.add_argument("--filter", default="", help="export only matching rows, such as 'year > 1990'")
     command.add_argument("--columns", metavar="NAME,…", help="export only these fields")
     _add_token(command)
-    command.set_defaults(action=lambda given: import_module(_WORK).write_out(given))
+    command.set_defaults(action=lambda given: import_module(_WORK).run_export(given))
 
 
 def _add_token(command: argparse.ArgumentParser) -> None:

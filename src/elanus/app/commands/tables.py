@@ -108,7 +108,7 @@ def _progress(doing: str, row_count: int | None = None) -> Iterator[Callable[[in
 
 # --- import ---------------------------------------------------------------------------------------------------------
 @_os_errors_reported()
-def take_in(given: argparse.Namespace) -> None:
+def run_import(given: argparse.Namespace) -> None:
     """Run `elanus import`."""
     if isinstance(sys.stdout, io.TextIOWrapper):  # A redirected proposal is a TOML file, which must be UTF-8.
         sys.stdout.reconfigure(encoding=None if sys.stdout.isatty() else "utf-8", errors="backslashreplace")
@@ -329,7 +329,7 @@ class _BadRows:
 
 # --- export ---------------------------------------------------------------------------------------------------------
 @_os_errors_reported()
-def write_out(given: argparse.Namespace) -> None:
+def run_export(given: argparse.Namespace) -> None:
     """Run `elanus export`."""
     if "://" not in given.place and not os.path.isdir(given.place):
         raise ElanusError(f"{given.place}: there is no such folder")

@@ -189,17 +189,24 @@ def test_groups(
     if not groups and not aggregates:
         return
     aggregation = Aggregation(tuple(groups), tuple(aggregates))
-    parts = [no_groups(SCHEMA, aggregation, 0)] if with_empty else []
-    for part in range(part_count):
-        chosen = np.array([row[100] for row in rows if row[100] % part_count == part], np.int64)
-        parts.append(partial_groups(Rows(rows), chosen, aggregation, 7))  # type: ignore[arg-type]
-    found = parts[0] if len(parts) == 1 else merged_groups(parts, aggregation)
-    expected = plain_groups(rows, aggregation)
-    totals = (value for values in expected.values() for value in values if isinstance(value, int))
-    if any(not -(2**63) <= total < 2**63 for total in totals):
+    shares = [[row for row in rows if row[100] % part_count == part] for part in range(part_count)]
+
+    def aggregate() -> Any:
+        parts = [no_groups(SCHEMA, aggregation, 0)] if with_empty else []
+        for share in shares:
+            chosen = np.array([row[100] for row in share], np.int64)
+            parts.append(partial_groups(Rows(rows), chosen, aggregation, 7))  # type: ignore[arg-type]
+        return parts[0] if len(parts) == 1 else merged_groups(parts, aggregation)
+
+    # The sum of one part has to fit into INT64, like the total.
+    exact = (
+        value for some in (rows, *shares) for values in plain_groups(some, aggregation).values() for value in values
+    )
+    if any(isinstance(value, int) and not -(2**63) <= value < 2**63 for value in exact):
         with pytest.raises(BadParameterError, match="sum overflows"):
-            finalize_aggregates(found, aggregation)
+            aggregate()
         return
+    found, expected = aggregate(), plain_groups(rows, aggregation)
     keys, results = finalize_aggregates(found, aggregation)
     got_keys = list(zip(*map(cells_of, keys), strict=True)) if groups else [()] * found.row_count
     got = (

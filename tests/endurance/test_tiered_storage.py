@@ -1,4 +1,4 @@
-"""A short run of `bench.hot_cold`: a collection three times the size of its query node's cache."""
+"""A short run of `bench.parts.tiered_storage`: a collection three times the size of its query node's cache."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 @pytest.mark.extended
 def test_a_collection_larger_than_its_query_node_is_served() -> None:
-    words = [sys.executable, "-m", "bench.hot_cold", "--brief"]
+    words = [sys.executable, "-m", "bench.parts.tiered_storage", "--brief"]
     done = subprocess.run(words, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=600)
     if "Skipped: needs" in done.stderr:
         pytest.skip(done.stderr.rpartition("Skipped: ")[2].strip())

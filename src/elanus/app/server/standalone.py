@@ -180,9 +180,11 @@ class Standalone:
             await self._lead.leave()
         is_clean = not self.fault()
         await self.roles.streaming.close()
+        # Read first: cancelling a commit in flight leaves the metadata store unusable.
+        marks = await self._marks() if is_clean and not self._host.failure() else None
         await self.runtime.stop_tasks()
-        if is_clean and not self._host.failure():
-            (await self._marks()).record(is_synced=True)
+        if marks is not None and not self._host.failure():
+            marks.record(is_synced=True)
         await self.meta.close()
         await self._host.close()
         self._lock.release()

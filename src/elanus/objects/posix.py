@@ -29,7 +29,7 @@ from contextlib import suppress
 from typing import Final
 
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, UnavailableError, check
-from elanus.base.limits import MIB
+from elanus.base.limits import KIB, MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.paths import COLLECTIONS_PREFIX
 from elanus.objects.store import (
@@ -48,6 +48,8 @@ _NAMING: Final = "naming"
 """Lock file for publishing by rename. The name cannot collide with a writer token."""
 _PLAIN_ENDING: Final = ".object"
 _COMPARE_BYTES: Final = 4 * MIB
+LARGE_OBJECT_BYTES: Final = 128 * KIB
+"""An object of this size or more is refused if it would cut into the store's `headroom_bytes`."""
 KNOWN_FOLDERS_MAX: Final = 65536
 NAMING_ATTEMPTS_MAX: Final = 16
 """Attempts to link an object into a directory that concurrent deletes keep removing."""
@@ -90,6 +92,9 @@ class PosixObjectStore:
         self._is_sole_writer = False
         self._failure: str | None = None
         self._on_failure = on_failure
+        self.headroom_bytes = 0
+        """Free space that large objects must leave. A compaction that filled the disk could not write the manifest that
+        releases its inputs."""
 
     def prepare(self, shared: bool) -> None:
         """Create the directories and, unless `shared`, remove temporary files left by a crash. Blocking."""
@@ -149,6 +154,7 @@ class PosixObjectStore:
 
     def _write_and_name(self, path: str, data: Content) -> bool:
         """Write the file and return whether its name was unused. The content is then durable, the name not yet."""
+        self._check_headroom(size_of(data))
         temporary = f"{self._temporary}/{self._runtime.random.token()}"
         try:
             file = self._files.create(temporary)
@@ -163,6 +169,11 @@ class PosixObjectStore:
         finally:
             self._files.remove(temporary)
         return True
+
+    def _check_headroom(self, size_bytes: int) -> None:
+        is_checked = self.headroom_bytes and size_bytes >= LARGE_OBJECT_BYTES
+        if is_checked and self._files.free_bytes(self._root) < size_bytes + self.headroom_bytes:
+            raise DiskFullError(f"no space left on the disk for a file of {size_bytes} bytes")
 
     def _name_in_directory(self, temporary: str, path: str) -> None:
         """Name the file, creating its directory if needed. Raises FileExistsError if the name is taken."""

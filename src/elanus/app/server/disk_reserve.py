@@ -21,6 +21,8 @@ SLICE_BYTES: Final = 256 * KIB
 SLICE_COUNT: Final = 8
 REFILL_FREE_BYTES_MIN: Final = 4 * SLICE_COUNT * SLICE_BYTES
 REFILL_S: Final = 30.0
+HEADROOM_BYTES: Final = 1024 * KIB
+"""Free space that flushes, compactions and index builds leave for manifests and the WAL."""
 
 
 class DiskReserve:

@@ -16,7 +16,7 @@ from elanus.app.prefork.primary import HostedReadWorkers, ReadWorkerConfig
 from elanus.app.server.access import control_access
 from elanus.app.server.cluster_id import settle_cluster_id
 from elanus.app.server.data_directory import take_folder
-from elanus.app.server.disk_reserve import REFILL_S, DiskReserve
+from elanus.app.server.disk_reserve import HEADROOM_BYTES, REFILL_S, DiskReserve
 from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles, no_boundary
@@ -77,6 +77,7 @@ class Standalone:
         self.objects: PosixObjectStore = await open_posix(
             self.runtime, f"{folder}/objects", partial(self._host.on_failure, "object store")
         )
+        self.objects.headroom_bytes = HEADROOM_BYTES
         cluster_id = await settle_cluster_id(self.runtime, self.meta, self.objects, meta_name="meta.db")
         await self.runtime.compute.run_io((await self._marks()).check)
         self._host.prepare_libraries()

@@ -8,9 +8,9 @@ PY := .venv/bin/python
 # Running Elanus needs few packages; the development environment is installed only for targets that need it.
 READY := .venv/.ready-kernels
 READY_DEV := .venv/.ready-dev
-# The same environment once more, with the newest pymilvus.
-READY_NEWEST := .venv/.ready-newest
-NEWEST := .venv/newest/bin/python
+# The same environment once more, with pymilvus 2.6.
+READY_OLDER := .venv/.ready-older
+OLDER := .venv/older/bin/python
 # Compiled modules are kept whatever the caller's habits: without them every start compiles everything again.
 unexport PYTHONDONTWRITEBYTECODE
 WORDS ?=
@@ -27,7 +27,7 @@ TIER := extended and not soak
 
 .PHONY: help setup lock demo serve lint types check test properties ci test-long test-extended test-drills test-timed \
 	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest \
-	test-versions test-integrations test-cluster test-brokers docs docs-reference bench sim sim-hunt clean
+	test-older-client test-versions test-integrations test-cluster test-brokers docs docs-reference bench sim sim-hunt clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -43,8 +43,8 @@ lock: $(READY_DEV) ## Pin the newest versions of the development environment in 
 .venv/.ready-%: pyproject.toml requirements-dev.lock tools/setup.sh
 	@PYTHON="$(PYTHON)" sh tools/setup.sh $*
 
-$(READY_NEWEST): $(READY_DEV) tools/newest_client.py
-	@$(PY) tools/newest_client.py
+$(READY_OLDER): $(READY_DEV) tools/older_client.py
+	@$(PY) tools/older_client.py
 	@touch $@
 
 demo: $(READY) ## Start a server, load real data, search it, show the answers
@@ -69,7 +69,7 @@ test: $(READY_DEV) ## All tests that need neither root nor system packages
 properties: $(READY_DEV) ## Search for new examples that break a property; other runs always use the same ones
 	@HYPOTHESIS_PROFILE=hunt $(PY) -m pytest -n auto -m "hypothesis and not extended" $(ARGS)
 
-ci: lint types docs test-extended test-timed test-concurrent test-newest test-versions test-integrations ## What CI runs after `make test`: extended tests, a cluster, brokers, the wheel
+ci: lint types docs test-extended test-timed test-concurrent test-older-client test-versions test-integrations ## What CI runs after `make test`: extended tests, a cluster, brokers, the wheel
 
 test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, and an install on a bare system: hours
 	@$(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare
@@ -77,7 +77,7 @@ test-long: $(READY_DEV) ## Every extended test with all its cases, the soak test
 	@$(PY) tools/check_wheel.py --all
 
 test-extended: $(READY_DEV)
-	@CI=1 $(PY) -m pytest $(WORKERS) --durations=20 -m "$(TIER) and not alone and not timed" --ignore $(SEEDS) --ignore tests/docs
+	@CI=1 $(PY) -m pytest $(WORKERS) --durations=20 -m "$(TIER) and not alone and not timed" --ignore $(SEEDS)
 
 test-timed: $(READY_DEV)
 	@CI=1 $(PY) -m pytest -m "$(TIER) and timed"
@@ -105,11 +105,11 @@ test-bare:
 test-drills: test-extended
 test-beside: test-concurrent
 test-waiting: test-serial
+test-newest: test-older-client
 
-test-newest: $(READY_NEWEST) ## Client-facing tests and the manual's examples with the newest pymilvus, in the server, in the client and in both; part of `make ci`
-	@ELANUS_OTHER_CLIENT=$(NEWEST) $(PY) -m pytest $(WORKERS) -m "not extended" tests/clients
-	@ELANUS_OTHER_CLIENT=$(PY) $(NEWEST) -m pytest $(WORKERS) -m "not extended" tests/clients tests/wire tests/bad_input tests/reads tests/access/test_gate_table.py
-	@$(NEWEST) -m pytest tests/docs
+test-older-client: $(READY_OLDER) ## Client-facing tests with pymilvus 2.6 in the server, in the client and in both; part of `make ci`
+	@ELANUS_OTHER_CLIENT=$(OLDER) $(PY) -m pytest $(WORKERS) -m "not extended" tests/clients
+	@ELANUS_OTHER_CLIENT=$(PY) $(OLDER) -m pytest $(WORKERS) -m "not extended" tests/clients tests/wire tests/bad_input tests/reads tests/access/test_gate_table.py
 
 test-versions: $(READY_DEV) ## Smoke-test every feature with the lowest and the newest versions of all dependencies; part of `make ci`
 	@$(PY) tools/check_environments.py lowest newest

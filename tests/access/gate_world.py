@@ -91,7 +91,7 @@ USERS: Final = [user.name for user in POLICY.users]
 # --- the reference
 # -------------------------------------------------------------------------------------------------------
 PROTOCOL: Final = milvus_pb2.DESCRIPTOR.services_by_name["MilvusService"].methods_by_name
-"""The calls that the installed pymilvus knows. `make test-newest` uses the newest version, which knows them all."""
+"""The calls that the installed pymilvus knows. Version 3 knows them all."""
 
 
 def reference(name: str, user: str) -> bool:

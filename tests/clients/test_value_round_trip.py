@@ -1,7 +1,7 @@
 """Every field type, plain, nullable, with a default and nested, comes back unchanged through the real decoders.
 
-Rows are written through REST and through pymilvus, and read through both. `make test-newest` repeats this with the
-other major version of pymilvus.
+Rows are written through REST and through pymilvus, and read through both. `make test-older-client` repeats this
+with pymilvus 2.6.
 """
 
 from __future__ import annotations

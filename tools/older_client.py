@@ -1,4 +1,4 @@
-"""Create `.venv/newest`, this environment with the newest pymilvus: `python tools/newest_client.py`.
+"""Create `.venv/older`, this environment with pymilvus 2.6: `python tools/older_client.py`.
 
 It holds only pymilvus and its dependencies; other packages are found in the environment that runs this script.
 """
@@ -11,7 +11,8 @@ import sysconfig
 import venv
 from pathlib import Path
 
-FOLDER = Path(sys.prefix) / "newest"
+FOLDER = Path(sys.prefix) / "older"
+REQUIREMENT = "pymilvus==2.6.17"
 
 
 def main() -> None:
@@ -22,7 +23,7 @@ def main() -> None:
     parent = sysconfig.get_path("purelib")
     (packages / "parent.pth").write_text(f"import site; site.addsitedir({parent!r})\n")
     pip = [sys.executable, "-m", "pip", "--python", str(python), "install", "--quiet", "--disable-pip-version-check"]
-    subprocess.run([*pip, "--upgrade", "pymilvus"], check=True)
+    subprocess.run([*pip, REQUIREMENT], check=True)
 
 
 if __name__ == "__main__":

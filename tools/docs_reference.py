@@ -27,7 +27,7 @@ from elanus.base.errors import ElanusError
 from elanus.http.limits import HttpLimits
 from elanus.index import parameters, registry
 from elanus.wire import rpc_table
-from elanus.wire.rest import paths, version1
+from elanus.wire.rest import elanus_paths, paths, version1
 
 REFERENCE = Path(__file__).resolve().parents[1] / "docs" / "reference"
 PART = re.compile(r"(<!-- generated: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -114,7 +114,10 @@ def routes() -> str:
     parts += ["### Not supported", f"These routes fail with code 10: {names(paths.UNSERVED)}."]
     methods = (("GET", version1.GET_PATHS), ("POST", version1.POST_PATHS))
     rows = ((f"`{method} {path}`", body_keys(body)) for method, known in methods for path, (body, _) in known.items())
-    return "\n\n".join([*parts, "## Version 1", "Paths are below `/v1/vector/`.", table(("Route", "Keys"), rows)])
+    parts += ["## Version 1", "Paths are below `/v1/vector/`.", table(("Route", "Keys"), rows)]
+    own = ((f"`{path}`", body_keys(one.body), one.summary) for path, one in sorted(elanus_paths.ELANUS_PATHS.items()))
+    intro = "These take `POST`, are below `/elanus/`, and follow the conventions of version 2."
+    return "\n\n".join([*parts, "## Routes of Elanus", intro, table(("Path", "Body keys", "Purpose"), own)])
 
 
 def allowed_values(parameter: parameters.Parameter) -> str:

@@ -1,7 +1,8 @@
 """The catalog of privileges: Milvus's names, their object types and levels, and the built-in groups.
 
 `BackupStore` and `RestoreStore` are specific to Elanus and authorize `elanus backup` and `elanus restore`. They are in
-no group, because the first can read everything and the second can add users.
+no group, because the first can read everything and the second can add users. `MonitorServer` (nodes, resources and
+settings) and `ConfigureServer` (the log level) are specific to Elanus too.
 """
 
 from __future__ import annotations
@@ -59,7 +60,8 @@ _GLOBAL: Final = _names(
     DescribeAlias ListAliases UpdateResourceGroups AlterDatabase DescribeDatabase BackupRBAC RestoreRBAC
     CreatePrivilegeGroup DropPrivilegeGroup ListPrivilegeGroups OperatePrivilegeGroup AddFileResource RemoveFileResource
     ListFileResources UpdateReplicateConfiguration GetReplicateConfiguration
-    PinSnapshotData UnpinSnapshotData ExportSnapshot RestoreExternalSnapshot BackupStore RestoreStore"""
+    PinSnapshotData UnpinSnapshotData ExportSnapshot RestoreExternalSnapshot BackupStore RestoreStore
+    MonitorServer ConfigureServer"""
 )
 
 

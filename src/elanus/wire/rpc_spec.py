@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from elanus.access.authorize import Authorizer
-from elanus.base.errors import ElanusError
+from elanus.base.errors import ElanusError, InvariantError
 from elanus.model.requests import CollectionReply, DatabaseReply
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
@@ -85,3 +85,20 @@ class Call:
     seen: ReplyFilter | None = None
     sign: Callable[[Any, str], Any] | None = None
     is_served: bool = True
+
+
+def internal_call(
+    name: str,
+    need: RequiredPrivilege,
+    handle: Handle,
+    *,
+    quota: Quota = Quota.NONE,
+    seen: ReplyFilter | None = None,
+    mutates: bool = False,
+) -> Call:
+    """Return a call that Milvus lacks. It has no protobuf messages, so only a REST route can make it."""
+    return Call(name, need, quota, _no_message, handle, _no_message, mutates, seen=seen)
+
+
+def _no_message(*_: Any) -> Any:
+    raise InvariantError("an internal call has no protobuf message")

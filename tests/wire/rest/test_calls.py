@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from elanus.wire.rest.elanus_paths import ELANUS_PATHS
 from elanus.wire.rest.paths import PATHS
 from tests.wire.rest.rest_client import RestClient
 
@@ -202,7 +203,9 @@ def test_openapi_document_lists_every_path(rest: RestClient) -> None:
     document: dict[str, Any] = json.loads(answer)
     assert status == 200
     validate(document)
-    assert set(document["paths"]) == {f"/v2/vectordb/{name}" for name in PATHS}
+    assert set(document["paths"]) == {f"/v2/vectordb/{one}" for one in PATHS} | {
+        f"/elanus/{one}" for one in ELANUS_PATHS
+    }
     assert b"openapi.json" in rest.send("GET", "/docs")[1]
 
 

@@ -11,8 +11,9 @@ import msgspec
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_or_offload
-from elanus.model.errors import CollectionNotFoundError
+from elanus.model.errors import CollectionNotFoundError, UnsupportedError
 from elanus.model.requests import CollectionReply, CollectionRequest
+from elanus.wire.rpc_spec import Call
 from elanus.wire.status import missing_collection_text
 
 T = TypeVar("T")
@@ -72,6 +73,12 @@ class BadKeyError(RestError):
 
 Exchange: TypeAlias = Callable[[str, dict[str, Any], str], Awaitable[Any]]
 """Runs the named call on a request message with these fields, in a database, and returns the response message."""
+Make: TypeAlias = Callable[[Call, Any], Awaitable[Any]]
+"""Like `Perform`, for a call that is not in the table; see `rpc_spec.internal_call`."""
+
+
+async def _table_only(call: Call, request: Any) -> Any:
+    raise UnsupportedError(call.name)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +95,7 @@ class RestCaller:
     body_bytes: int
     database: str = ""
     takes_int64: bool = True
+    make: Make = _table_only
 
     def database_of(self, body: Any) -> str:
         """Return the body's database, or else the header's."""

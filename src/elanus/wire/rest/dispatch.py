@@ -25,6 +25,7 @@ from elanus.wire.rest import version1
 from elanus.wire.rest.administration import RestHandler
 from elanus.wire.rest.caller import RestAnswer, RestCaller
 from elanus.wire.rest.docs_page import PAGE, POLICY
+from elanus.wire.rest.elanus_paths import ELANUS_PATHS, ELANUS_PREFIX
 from elanus.wire.rest.openapi import document
 from elanus.wire.rest.origin_check import refusal
 from elanus.wire.rest.parse_body import body_of
@@ -80,6 +81,9 @@ class RestDispatcher:
         if request.method == "POST" and path.startswith(_VERSION_2):
             name = path.removeprefix(_VERSION_2)
             found = PATHS.get(name) or UNSERVED.get(name)
+        elif request.method == "POST" and path.startswith(ELANUS_PREFIX):
+            if route := ELANUS_PATHS.get(path.removeprefix(ELANUS_PREFIX)):
+                found = route.body, route.handler
         elif path.startswith(_VERSION_1):
             name = path.removeprefix(_VERSION_1)
             found = (version1.POST_PATHS if request.method == "POST" else version1.GET_PATHS).get(name)
@@ -121,6 +125,7 @@ class RestDispatcher:
             len(data),
             sender.database,
             headers.get(b"accept-type-allow-int64", b"true").lower() not in (b"false", b"f", b"0"),
+            partial(self._calls.make, sender),
         )
 
         async def answer() -> Any:

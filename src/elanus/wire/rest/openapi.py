@@ -8,9 +8,11 @@ from typing import Any, Final
 
 import msgspec
 
+from elanus.wire.rest.elanus_paths import ELANUS_PATHS, ELANUS_PREFIX
 from elanus.wire.rest.paths import PATHS
 
 _REFERENCE: Final = "#/components/schemas/{name}"
+_DESCRIPTION: Final = "Milvus's RESTful API, version 2, and the routes that Elanus adds below /elanus/."
 _ANSWER: Final = {
     "type": "object",
     "required": ["code"],
@@ -25,12 +27,17 @@ _ANSWER: Final = {
 @cache
 def document(version: str) -> bytes:
     """Return the OpenAPI 3.1 document as JSON."""
-    bodies = {name: body for name, (body, _) in PATHS.items()}
-    schemas, components = msgspec.json.schema_components(list(bodies.values()), ref_template=_REFERENCE)
-    paths = {f"/v2/vectordb/{name}": _path(name, schema) for name, schema in zip(bodies, schemas, strict=True)}
+    types = [body for body, _ in PATHS.values()]
+    types += (kind for route in ELANUS_PATHS.values() for kind in (route.body, route.reply))
+    schemas, components = msgspec.json.schema_components(types, ref_template=_REFERENCE)
+    schema_of = dict(zip(types, schemas, strict=True))
+    paths = {f"/v2/vectordb/{name}": _path(name, schema_of[body]) for name, (body, _) in PATHS.items()}
+    for name, route in ELANUS_PATHS.items():
+        path = paths[ELANUS_PREFIX + name] = _path(f"elanus/{name}", schema_of[route.body], schema_of[route.reply])
+        path["post"]["summary"] = route.summary
     whole = {
         "openapi": "3.1.0",
-        "info": {"title": "Elanus", "version": version, "description": "Milvus's RESTful API, version 2."},
+        "info": {"title": "Elanus", "version": version, "description": _DESCRIPTION},
         "paths": paths,
         "components": {
             "schemas": {**components, "Answer": _ANSWER},
@@ -41,8 +48,9 @@ def document(version: str) -> bytes:
     return msgspec.json.encode(whole)
 
 
-def _path(name: str, schema: Mapping[str, Any]) -> dict[str, Any]:
-    answer = {"application/json": {"schema": {"$ref": _REFERENCE.format(name="Answer")}}}
+def _path(name: str, schema: Mapping[str, Any], data: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    envelope = {"$ref": _REFERENCE.format(name="Answer")}
+    answer = {"application/json": {"schema": {**envelope, "properties": {"data": data}} if data else envelope}}
     return {
         "post": {
             "operationId": name.replace("/", "_"),

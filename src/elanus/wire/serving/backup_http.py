@@ -52,6 +52,7 @@ PATHS: Final[Mapping[str, _Path]] = {
     "write_file": _Path(_RESTORE, NewFile),
     "finish_restore": _Path(_RESTORE, Restoration),
 }
+BACKUP_TARGETS: Final = frozenset(PREFIX + name for name in PATHS)
 
 
 class BackupDispatcher:

@@ -23,7 +23,7 @@ from elanus.wire.rest.dispatch import RestDispatcher
 from elanus.wire.rpc_table import CALLS
 from elanus.wire.serving import reflection
 from elanus.wire.serving.addresses import address_in_use, socket_path
-from elanus.wire.serving.backup_http import PREFIX, BackupDispatcher
+from elanus.wire.serving.backup_http import BACKUP_TARGETS, BackupDispatcher
 from elanus.wire.serving.certificates import Certificates
 from elanus.wire.serving.health import CHECK, WATCH, Health
 
@@ -75,7 +75,7 @@ class HttpServer:
 
     async def _respond(self, request: HttpRequest) -> HttpResponse:
         """Handle a request that is not gRPC."""
-        if self._backups is not None and request.target.startswith(PREFIX):
+        if self._backups is not None and request.target in BACKUP_TARGETS:
             return await self._backups.respond(request)
         return await self._rest.respond(request)
 

@@ -1,0 +1,11 @@
+"""The REST routes that Elanus adds to Milvus's, under `/elanus/`. They follow the conventions of version 2."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from elanus.wire.rest.route import Route
+
+ELANUS_PREFIX: Final = "/elanus/"
+ELANUS_PATHS: Final[Mapping[str, Route]] = {}

@@ -1,0 +1,51 @@
+"""Notes in a request's profile how the planner searched a segment."""
+
+from __future__ import annotations
+
+from collections.abc import Sized
+from typing import Final
+
+from elanus.base.telemetry.profile import Span, open_span
+from elanus.index.contract import CompleteIndex, RowMask, SearchParams, VectorIndex
+from elanus.index.scan.interim import InterimIndex
+
+GRAPH: Final = "graph"
+IVF: Final = "ivf"
+INTERIM: Final = "interim index"
+POSTINGS: Final = "postings"
+SCAN: Final = "scan"
+SQ8_SCAN: Final = "sq8 scan"
+THEN: Final = ", then "
+"""Joins the strategies of a search that fell back from one to another."""
+_FAMILIES: Final = {"HNSW": GRAPH, "DISKANN": GRAPH, "IVF": IVF, "SCANN": IVF, "SPARSE": POSTINGS}
+_QUERY_VALUES: Final = ("radius", "range_filter")
+
+
+def note_index_search(index: VectorIndex, query_count: int, candidates: int, params: SearchParams) -> None:
+    """Note that the index was asked for this many candidates for each query."""
+    if (span := open_span()) is None:
+        return
+    _note_strategy(span, _strategy_of(index))
+    numbers = {name: value for name, value in params.items() if type(value) in (int, float)}
+    span.note(index=index.index_type, params={name: numbers[name] for name in numbers if name not in _QUERY_VALUES})
+    span.count("candidates", query_count * candidates)
+    span.count("attempts", 1)
+
+
+def note_scan(strategy: str, query_count: int, vectors: Sized, mask: RowMask | None) -> None:
+    """Note that each query was compared with all passing rows."""
+    if (span := open_span()) is not None:
+        _note_strategy(span, strategy)
+        span.count("scanned", query_count * (len(vectors) if mask is None else mask.count))
+
+
+def _strategy_of(index: VectorIndex) -> str:
+    if isinstance(index, InterimIndex):
+        return INTERIM
+    other = "exact index" if isinstance(index, CompleteIndex) else "index"
+    return next((family for word, family in _FAMILIES.items() if word in index.index_type), other)
+
+
+def _note_strategy(span: Span, strategy: str) -> None:
+    earlier = span.details.get("strategy", strategy).split(THEN)
+    span.note(strategy=THEN.join(dict.fromkeys((*earlier, strategy))))

@@ -15,7 +15,8 @@ import pyarrow as pa
 from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import check
 from elanus.base.runtime.interfaces import Random
-from elanus.expr.binding.bound_tree import Always, And, Filter, Leaf, MatchElements, Not, Or, Tree, cost
+from elanus.base.telemetry.profile import Span, stage
+from elanus.expr.binding.bound_tree import Always, And, Filter, Leaf, MatchElements, Not, Or, Tree, cost, operands
 from elanus.expr.column_source import Scope, Source
 from elanus.expr.execution.index_lookup import Lookup, lookup_of, run_lookup, scan_leaf
 from elanus.expr.execution.predicates import Truth
@@ -70,8 +71,24 @@ def _true_rows(tree: Tree, scope: Scope) -> Mask:
             return _any(children, scope)
         case Always(value):
             return scope.full(value)
-    lookup = lookup_of(tree, scope)
-    return _scanned(tree, scope) if lookup is None else run_lookup(tree, lookup, scope)
+    return _predicate(tree, lookup_of(tree, scope), scope)
+
+
+def _predicate(tree: Leaf | Not, lookup: Lookup | None, scope: Scope) -> Mask:
+    """Evaluate one predicate through the index lookup, or else by a scan."""
+    with stage("predicate") as span:
+        mask = _scanned(tree, scope) if lookup is None else run_lookup(tree, lookup, scope)
+        if span is not None:
+            _note_predicate(span, tree, lookup, mask)
+    return mask
+
+
+def _note_predicate(span: Span, tree: Leaf | Not, lookup: Lookup | None, mask: Mask) -> None:
+    """Describe a predicate in the profile, without its constants."""
+    leaf = tree.leaf if isinstance(tree, Not) else tree
+    operand = operands(leaf)[0]
+    span.note(field=operand.name, **({"path": list(operand.path)} if operand.path else {}), test=type(leaf).__name__)
+    span.note(method="scan" if lookup is None else lookup.index_type, rows=len(mask), passed=int(mask.sum()))
 
 
 def _scanned(tree: Leaf | Not, scope: Scope) -> Mask:
@@ -156,7 +173,7 @@ def _ordered(children: tuple[Tree, ...], scope: Scope) -> list[_Step]:
 def _step(step: _Step, scope: Scope) -> Mask:
     if step.lookup is None or not isinstance(step.child, Leaf | Not):
         return _true_rows(step.child, scope)
-    return run_lookup(step.child, step.lookup, scope)
+    return _predicate(step.child, step.lookup, scope)
 
 
 def _share(child: Tree) -> int:

@@ -37,6 +37,7 @@ from elanus.base.errors import check
 from elanus.index.columns.whole_query_scan import ScoredVectors, best_scored_among, scored_cost_us, search_scored
 from elanus.index.contract import BestRows, Bools, CompleteIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.inverted_index.sparse_index import as_scored
+from elanus.index.profiling import SCAN, SQ8_SCAN, note_index_search, note_scan
 from elanus.index.scan.brute_force import (
     best_among,
     best_of,
@@ -149,11 +150,13 @@ def estimate_us(
 
 def _search_complete(index: VectorIndex, mask: RowMask | None, request: VectorSearch) -> BestRows:
     """Search an exact index, which needs no post-filtering or rescoring."""
+    note_index_search(index, len(request.queries), request.k, request.params)
     return index.search(request.queries, request.k, mask, request.params)
 
 
 def _search_column(vectors: ScoredVectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
     """Scan a column that scores one query at a time."""
+    note_scan(SCAN, len(request.queries), vectors, mask)
     scored = as_scored(vectors, request.metric, request.params)
     return search_scored(scored, request.queries, request.k, request.metric, mask, request.params)
 
@@ -224,6 +227,7 @@ def _search_coded(codes: ByteCodes, vectors: Vectors, mask: RowMask | None, requ
     """Scan the SQ8 codes once their kernel is ready. Only searches with this plan load the kernel and numba."""
     if not codes.are_ready():
         return _exact(vectors, mask, request)
+    note_scan(SQ8_SCAN, len(request.queries), vectors, mask)
     return search_coded(codes, vectors, request.queries, request.k, request.metric, mask)
 
 
@@ -236,6 +240,7 @@ def _search_whole(index: VectorIndex, vectors: Vectors | ScoredVectors, request:
 
 def _exact(vectors: Vectors | ScoredVectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
     """Return the top k passing rows by brute force, ignoring any range."""
+    note_scan(SCAN, len(request.queries), vectors, mask)
     if isinstance(vectors, Vectors):
         return search_exact(vectors, request.queries, request.k, request.metric, mask)
     return search_scored(vectors, request.queries, request.k, request.metric, mask, {})
@@ -246,8 +251,10 @@ def nearest(
 ) -> BestRows:
     """Return the `width` nearest rows that the index finds, with exact scores."""
     if index.scores_exactly:
+        note_index_search(index, len(request.queries), width, params)
         return index.search(request.queries, width, None, params)
     count = min(index.row_count, index.candidates(width, params))
+    note_index_search(index, len(request.queries), count, params)
     rows = index.search(request.queries, count, None, params).rows
     if isinstance(vectors, Vectors):
         return best_among(vectors, request.queries, width, request.metric, rows)
@@ -413,6 +420,7 @@ def _search_ring(
     found_nearby = _ring_nearby(index, vectors, request, mask)
     if found_nearby is not None:
         return found_nearby
+    note_scan(SCAN, len(request.queries), vectors, mask)
     if not isinstance(vectors, Vectors):
         return search_scored(vectors, request.queries, request.k, request.metric, mask, request.params)
     rows = np.arange(len(vectors)) if mask is None else mask.rows

@@ -190,6 +190,10 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     """The time at which row expiry was evaluated, if an earlier read may have fixed it."""
     answer_bytes_max: int = 0
     """A larger answer is refused before it is built; 0 means no limit."""
+    profiled: bool = False
+    """Whether the result should carry the node's profile (`nodes.protocols.profiling`)."""
+    with_deleted: bool = False
+    """Whether a query by primary keys also returns deleted rows that are still stored."""
 
     @property
     def field_ids(self) -> set[int]:
@@ -237,6 +241,8 @@ class Hits(msgspec.Struct, frozen=True, kw_only=True):
     may_miss_nearer: bool = False
     spilled: FileRef | None = None
     """The object that holds the result if it is too large for one reply. The other fields are then empty."""
+    profile: bytes = b""
+    """The node's encoded profile, if the read was `profiled`."""
 
     @property
     def nbytes(self) -> int:
@@ -264,6 +270,8 @@ class QueryResult(msgspec.Struct, frozen=True, kw_only=True):
     read_position: Position = ORIGIN
     spilled: FileRef | None = None
     """The object that holds the result if it is too large for one reply. Only `row_count` is then set."""
+    profile: bytes = b""
+    """The node's encoded profile, if the read was `profiled`."""
 
     @property
     def nbytes(self) -> int:

@@ -20,12 +20,14 @@ import numpy as np
 from elanus.base.errors import check
 from elanus.base.runtime.interfaces import Compute, Random
 from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX, LoopBudget, run_or_offload
+from elanus.base.telemetry.profile import carried, stage
 from elanus.expr import Filter, element_places, evaluate, named_values, parse_filter, parse_filter_offloaded
 from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, RowMask
 from elanus.index.planner import VectorSearch, plan_vector_search, search_planned
+from elanus.index.profiling import POSTINGS
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import ELEMENT_PLACES_ID, Hits, QueryResult, ShardRead, TermStatisticsRequest, VectorQuery
@@ -52,6 +54,7 @@ from elanus.search.merging.order_by import ordered_rows
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import empty_hits, key_ranks, merge_hits, merging_us, newest_rows
 from elanus.search.parallel import Lanes
+from elanus.search.profiling import note_mask, note_segment
 from elanus.search.ranking.boost import apply_boosts
 from elanus.search.ranking.function_chain import apply_chain
 from elanus.search.sizing import (
@@ -177,15 +180,18 @@ class SegmentExecutor:
         _hold(readers, read, (filter_, *boosts), schema)
         await self._make_masks(readers, filter_)
         if (indexes := postings_of(readers, vector)) is not None:
-            masks = [self.mask(reader, filter_, visibility, vector.field_id) for reader in readers]
+            masks = [self._filter(reader, filter_, visibility, vector.field_id) for reader in readers]
             asked = [SegmentPostings(*one) for one in zip(readers, indexes, masks, strict=True)]
-            found = search_postings(asked, read, with_range(vector))
+            with stage("vector_search", segments=len(asked)) as span:
+                found = search_postings(asked, read, with_range(vector))
+                if span is not None and found is not None:
+                    span.note(strategy=POSTINGS, index=indexes[0].index_type)
             if found is not None:
                 return found
         loop_time = LoopBudget()
 
         async def hits_of(reader: SegmentReader) -> Hits | None:
-            mask, grouping = self.mask(reader, filter_, visibility, vector.field_id), vector.grouping
+            mask, grouping = self._filter(reader, filter_, visibility, vector.field_id), vector.grouping
             if grouping is not None and grouping.among is not None:
                 cost_us = row_groups_us(reader, grouping)
                 mask = await run_or_offload(self._compute, cost_us, rows_among, reader, grouping, grouping.among, mask)
@@ -205,7 +211,10 @@ class SegmentExecutor:
         partials = Partials[Hits](self._compute, read, partial(_merged_before_chain, vector))
 
         async def add_hits(place: int) -> None:
-            if (hits := await hits_of(readers[place])) is not None:
+            with stage("segment") as span:
+                note_segment(span, readers[place])
+                hits = await hits_of(readers[place])
+            if hits is not None:
                 await partials.add(place, hits, len(hits.scores))
 
         await self._lanes.each(range(len(readers)), add_hits)
@@ -214,12 +223,23 @@ class SegmentExecutor:
             return without_hits(readers, len(vector.queries), read.output_field_ids, visibility.timestamp)
         if len(parts) == 1 and vector.node_chain is None:
             return parts[0]
-        return await run_or_offload(self._compute, merging_us(parts), merged_on_node, parts, vector)
+        with stage("reduce", parts=len(parts)):
+            return await run_or_offload(self._compute, merging_us(parts), merged_on_node, parts, vector)
 
     async def _make_masks(self, readers: Sequence[SegmentReader], filter_: Filter) -> None:
         """Compute expensive filter masks on a compute thread and cache them."""
         for unknown in uncached_masks(readers, filter_, self.masks, INLINE_US_MAX):
-            cache_mask(unknown, await self._compute.run(evaluate, filter_, unknown.source), self.masks)
+            with stage("filter") as span:
+                note_segment(span, unknown.reader)
+                cache_mask(unknown, await self._compute.run(carried(evaluate), filter_, unknown.source), self.masks)
+
+    def _filter(self, reader: SegmentReader, filter_: Filter, visibility: Visibility, field_id: int) -> RowMask | None:
+        """Run `mask` as a stage of the request's profile."""
+        with stage("filter") as span:
+            mask = self.mask(reader, filter_, visibility, field_id)
+            if span is not None:
+                note_mask(span, filter_, reader.row_count, reader.row_count if mask is None else mask.count)
+        return mask
 
     def mask(self, reader: SegmentReader, filter_: Filter, visibility: Visibility, field_id: int) -> RowMask | None:
         """Return the rows that are visible, match the filter and have a non-null vector. None means all."""
@@ -295,9 +315,10 @@ class SegmentExecutor:
                 found = nearest.rows[nearest.rows >= 0]
                 rows = found if one.lists is None else one.lists.rows_of(found)
                 check_answer(read, taken_bytes(one.reader, read.output_field_ids, rows))
-            hits = await run_or_offload(
-                self._compute, cost_us, self.as_hits, one, nearest, read.output_field_ids, read.at_timestamp
-            )
+            with stage("fetch", fields=len(read.output_field_ids)):
+                hits = await run_or_offload(
+                    self._compute, cost_us, self.as_hits, one, nearest, read.output_field_ids, read.at_timestamp
+                )
             k = one.next_k(k, nearest, hits)
             if not k:
                 return hits
@@ -323,6 +344,10 @@ class SegmentExecutor:
         return merge_hits([hits], len(vector.queries), vector.k, larger)
 
     async def _nearest(self, one: SegmentSearch, k: int) -> BestRows:
+        with stage("vector_search", k=k):
+            return await self._run_planned(one, k)
+
+    async def _run_planned(self, one: SegmentSearch, k: int) -> BestRows:
         vector, vectors, mask, params = one.vector, one.vectors, one.mask, with_range(one.vector)
         index = one.reader.index(vector.field_id)
         request = VectorSearch(vector.queries, k, one.metric, params)
@@ -333,10 +358,10 @@ class SegmentExecutor:
             return search.run(request)
         count = len(vector.queries)
         if self._threads < 2 or count < PARALLEL_QUERIES_MIN:
-            return await self._compute.run(search.run, request)
+            return await self._compute.run(carried(search.run), request)
         blocks = [VectorSearch(block, k, one.metric, params) for block in np.array_split(vector.queries, self._threads)]
         found = await asyncio.gather(
-            *(self._compute.run(search_planned, index, vectors, block, mask) for block in blocks)
+            *(self._compute.run(carried(search_planned), index, vectors, block, mask) for block in blocks)
         )
         return BestRows(np.concatenate([part.scores for part in found]), np.concatenate([part.rows for part in found]))
 
@@ -356,29 +381,40 @@ class SegmentExecutor:
         if keys is None and not scans:
             await self._make_masks(readers, filter_)
         if read.count_only and keys is None and filter_.elements is None:
-            count = sum(counted_rows(reader, filter_, visibility, schema, self._masking) for reader in readers)
+            count = sum(self._count(reader, filter_, visibility, schema) for reader in readers)
             return QueryResult(row_count=count, read_timestamp=visibility.timestamp)
         _hold(readers, read, (filter_,), schema)
 
         async def rows_of(reader: SegmentReader) -> Rows:
             compute, masking = self._compute, self._masking
+            if read.with_deleted and keys is not None:
+                return np.sort(reader.find(keys)[1])
             if scans:
                 first = await first_matching_rows(compute, reader, filter_, read.limit, visibility, masking)
                 if first is not None:
                     return first
                 await self._make_masks((reader,), filter_)
             cost_us = 0.0 if keys is None else HIT_US * len(keys)
-            return await run_or_offload(compute, cost_us, matching_rows, reader, filter_, visibility, schema, masking)
+            match = carried(matching_rows)
+            return await run_or_offload(compute, cost_us, match, reader, filter_, visibility, schema, masking)
 
         partials = Partials[QueryResult](self._compute, read, partial(merge_query_results, read=read))
 
         async def add_found(place: int) -> None:
             reader = readers[place]
-            rows = await rows_of(reader)
-            cost_us = _result_cost_us(reader, len(rows), read)
-            found = await run_or_offload(
-                self._compute, cost_us, _query_result, reader, rows, read, filter_, visibility.timestamp
-            )
+            with stage("segment") as span:
+                note_segment(span, reader)
+                with stage("filter") as span:
+                    rows = await rows_of(reader)
+                    if span is not None and (scans or keys is not None):
+                        span.note(strategy="key order scan" if scans else "primary key lookup", passed=len(rows))
+                    elif span is not None:
+                        note_mask(span, filter_, reader.row_count, len(rows))
+                cost_us = _result_cost_us(reader, len(rows), read)
+                with stage("fetch", fields=len(read.output_field_ids)):
+                    found = await run_or_offload(
+                        self._compute, cost_us, _query_result, reader, rows, read, filter_, visibility.timestamp
+                    )
             await partials.add(place, found, 0 if read.count_only else found.row_count)
 
         await self._lanes.each(range(len(readers)), add_found)
@@ -390,11 +426,19 @@ class SegmentExecutor:
             return QueryResult(row_count=0, read_timestamp=timestamp)
         if read.count_only:
             return QueryResult(row_count=sum(part.row_count for part in parts), read_timestamp=timestamp)
-        return (
-            parts[0]
-            if len(parts) == 1
-            else await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
-        )
+        if len(parts) == 1:
+            return parts[0]
+        with stage("reduce", parts=len(parts)):
+            return await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
+
+    def _count(self, reader: SegmentReader, filter_: Filter, visibility: Visibility, schema: CollectionSchema) -> int:
+        """Count a segment's matching rows, as a stage of the request's profile."""
+        with stage("filter") as span:
+            count = counted_rows(reader, filter_, visibility, schema, self._masking)
+            if span is not None:
+                note_segment(span, reader)
+                note_mask(span, filter_, reader.row_count, count)
+        return count
 
     async def _count_terms(
         self,

@@ -31,5 +31,8 @@ async def with_profile(root: Span, work: Awaitable[R]) -> R:
     """Run `work` as the stage `root`, and return its result with the profile."""
     with root:
         result = await work
-        root.note(**({"hits": len(result.scores)} if isinstance(result, Hits) else {"rows": result.row_count}))
+    if isinstance(result, Hits):
+        root.note(hits=len(result.scores))
+    elif isinstance(result, QueryResult):
+        root.note(rows=result.row_count)
     return replace(result, profile=root.encoded())

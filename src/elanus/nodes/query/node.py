@@ -31,6 +31,7 @@ from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import HIT_US, LoopBudget, run_or_offload
+from elanus.base.telemetry.profile import Span, record_apart
 from elanus.index.contract import VectorIndex
 from elanus.index.registry import is_readable, is_scalar, lives_on_disk, load_scalar
 from elanus.index.registry import load as load_index
@@ -48,6 +49,7 @@ from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, SealedSearchPlanner
 from elanus.nodes.prepared_search.segments import BoundSegmentSearch, PlannedSearchCall, PreparedSegmentSearch
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
+from elanus.nodes.protocols.profiling import segment_read, with_profile
 from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, run_reads_singly
 from elanus.nodes.query.interim_memory import InterimMemory
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
@@ -371,6 +373,8 @@ class QueryNode:
 
     # --- reading ----------------------------------------------------------------------------------------------------
     async def search(self, read: SegmentRead) -> Hits:
+        if read.read.profiled:
+            return await with_profile(self._profile(read), self.search(segment_read(read, profiled=False)))
         if read.read.corpus is not None:
             known = await apply_local_idf(read.read, lambda question: self.query(replace(read, read=question)))
             return await self.search(replace(read, read=known))
@@ -384,12 +388,17 @@ class QueryNode:
         return await run_or_offload(self._runtime.compute, merging_us(parts), merged_on_node, parts, vector)
 
     async def query(self, read: SegmentRead) -> QueryResult:
+        if read.read.profiled:
+            return await with_profile(self._profile(read), self.query(segment_read(read, profiled=False)))
         parts = await self._answers(read, self._execution.query)
         if len(parts) == 1:
             return parts[0]
         if read.read.count_only:
             return QueryResult(row_count=sum(part.row_count for part in parts), read_timestamp=parts[0].read_timestamp)
         return await run_or_offload(self._runtime.compute, merging_us(parts), merge_query_results, parts, read.read)
+
+    def _profile(self, read: SegmentRead) -> Span:
+        return record_apart("sealed", self._runtime.clock.monotonic_s, segments=len(read.segment_ids))
 
     async def read_segments(self, reads: SegmentReads) -> tuple[ReadAnswer, ...]:
         return await run_reads_singly(self, reads)

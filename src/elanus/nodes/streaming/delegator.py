@@ -37,6 +37,7 @@ from elanus.base.errors import (
 from elanus.base.runtime.interfaces import Clock, Runtime
 from elanus.base.runtime.offload import HIT_US, run_or_offload
 from elanus.base.telemetry.metrics import METRICS
+from elanus.base.telemetry.profile import note, stage
 from elanus.expr import Filter, parse_filter_offloaded
 from elanus.index.errors import SearchParameterError
 from elanus.model.channel import ORIGIN, Position
@@ -52,6 +53,7 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.segment import SegmentEntry
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import DeleteRange, Query, SegmentLoad, SegmentRead
+from elanus.nodes.protocols.profiling import segment_read
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.query_batching import UNBATCHED, QueryNodeCaller
@@ -164,7 +166,8 @@ class Delegator:
         _, parts = await self._read(read, asking.before(self._search_growing), asking.search)
         if len(parts) == 1:
             return parts[0]
-        return await run_or_offload(self._compute, merging_us(parts), merge_searched, parts, vector)
+        with stage("reduce", parts=len(parts)):
+            return await run_or_offload(self._compute, merging_us(parts), merge_searched, parts, vector)
 
     async def query(self, read: ShardRead, asking: QueryNodeCaller = UNBATCHED) -> QueryResult:
         """Return the shard's matching rows in primary key order, or their count."""
@@ -175,7 +178,8 @@ class Delegator:
             return QueryResult(row_count=total, read_timestamp=parts[0].read_timestamp, read_position=position)
         found = parts[0]
         if len(parts) > 1:
-            found = await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
+            with stage("reduce", parts=len(parts)):
+                found = await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
         return msgspec.structs.replace(found, read_position=position)
 
     # --- one read, retried on newer views ---------------------------------------------------------------------------
@@ -186,7 +190,10 @@ class Delegator:
         sealed: Callable[[Query, SegmentRead], Awaitable[R]],
     ) -> tuple[Shard, list[R]]:
         for attempt in range(1, READ_ATTEMPTS_MAX + 1):
-            shard = await self._prepare(read)
+            with stage("wait") as span:
+                if span is not None:
+                    span.note(consistency=read.level.name.title())
+                shard = await self._prepare(read)
             try:
                 return shard, await self._read_once(shard, read, growing, sealed)
             except CorruptedError as error:
@@ -274,7 +281,11 @@ class Delegator:
                 [] if read.ignore_growing else [s.reader() for s in view.growing if s.row_count]
             )
             through = max(view.manifest.flushed_through, shard.deletes.last or ORIGIN)
-            by_node = self._segments_by_node(view, visibility, filter_)
+            with stage("prune") as span:
+                by_node = self._segments_by_node(view, visibility, filter_)
+                if span is not None:
+                    count = len(view.manifest.segments)
+                    span.note(segments=count, pruned=count - sum(map(len, by_node.values())))
             narrowed = msgspec.structs.replace(
                 read,
                 at_timestamp=timestamp,
@@ -307,8 +318,11 @@ class Delegator:
                 calls.append(growing(schema, readers, narrowed, visibility))
             parts = [await calls[0]] if len(calls) == 1 else list(await asyncio.gather(*calls))
             if look is not None and read.vector is not None:
-                left = await run_or_offload(self._compute, merging_us(parts), look.left, parts, read.vector)
-                _RULED_OUT.inc(len(look.others) - sum(map(len, left.values())))
+                with stage("prune", by="vector bounds", segments=len(look.others)):
+                    left = await run_or_offload(self._compute, merging_us(parts), look.left, parts, read.vector)
+                    pruned = len(look.others) - sum(map(len, left.values()))
+                    note(pruned=pruned)
+                _RULED_OUT.inc(pruned)
                 parts += await asyncio.gather(*ask(left))
             return parts
 
@@ -330,7 +344,12 @@ class Delegator:
             node = self._node(node_id)
             await self._send_deletes(view, node_id, unsent)
             try:
-                return await sealed(node, request)
+                with stage("call") as span:
+                    if span is None:
+                        return await sealed(node, request)
+                    found = await sealed(node, segment_read(request, profiled=True))
+                    span.attach(found.profile, f"query node {node_id}")
+                    return found
             except DeletesBehindError:
                 await self._catch_up(shard, view, node_id, request.segment_ids)
                 raise
@@ -407,13 +426,15 @@ class Delegator:
         self, schema: CollectionSchema, readers: list[GrowingReader], read: ShardRead, visibility: Visibility
     ) -> Hits:
         assert read.vector is not None
-        await self._interims.consider(readers, read.vector)
-        return await self._execution.search(readers, read, schema, visibility)
+        with stage("growing", segments=len(readers)):
+            await self._interims.consider(readers, read.vector)
+            return await self._execution.search(readers, read, schema, visibility)
 
     async def _query_growing(
         self, schema: CollectionSchema, readers: list[GrowingReader], read: ShardRead, visibility: Visibility
     ) -> QueryResult:
-        return await self._execution.query(readers, read, schema, visibility)
+        with stage("growing", segments=len(readers)):
+            return await self._execution.query(readers, read, schema, visibility)
 
 
 class _UnsentDeletes(NamedTuple):

@@ -33,6 +33,7 @@ from elanus.base.errors import (
 from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.offload import LoopBudget
 from elanus.base.telemetry.events import Events
+from elanus.base.telemetry.profile import Span, record_apart
 from elanus.meta.catalog import fetch, fetch_channel, owns, run
 from elanus.meta.records import (
     Collection,
@@ -60,6 +61,7 @@ from elanus.nodes.protocols.contracts import (
     ShardWrite,
     WriteReply,
 )
+from elanus.nodes.protocols.profiling import shard_read, with_profile
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, gather_answers
 from elanus.nodes.streaming.backpressure import Backpressure
 from elanus.nodes.streaming.channel import DEFINITIONS_KEPT_MAX, Channel
@@ -352,6 +354,8 @@ class StreamingNode:
                 shard.learn_schema(stored.record.schema)
 
     async def search(self, read: ShardRead) -> Hits:
+        if read.profiled:
+            return await with_profile(self._profile(read), self.search(shard_read(read, profiled=False)))
         await self._know_schema(read.vchannel, read.schema_version)
         return await self._channels.of_shard(read.vchannel).delegator.search(read)
 
@@ -375,6 +379,8 @@ class StreamingNode:
         return plan
 
     async def query(self, read: ShardRead) -> QueryResult:
+        if read.profiled:
+            return await with_profile(self._profile(read), self.query(shard_read(read, profiled=False)))
         await self._know_schema(read.vchannel, read.schema_version)
         return await self._channels.of_shard(read.vchannel).delegator.query(read)
 
@@ -382,7 +388,13 @@ class StreamingNode:
         asking = BatchingCaller(self._storage.runtime.clock)
         return await gather_answers(self._read(one, asking) for one in reads.each)
 
+    def _profile(self, read: ShardRead) -> Span:
+        now_s = self._storage.runtime.clock.monotonic_s
+        return record_apart("shard", now_s, f"streaming node {self.node_id}", shard=read.vchannel)
+
     async def _read(self, read: ShardRead, asking: QueryNodeCaller) -> Hits | QueryResult:
+        if read.profiled:
+            return await with_profile(self._profile(read), self._read(shard_read(read, profiled=False), asking))
         await self._know_schema(read.vchannel, read.schema_version)
         delegator = self._channels.of_shard(read.vchannel).delegator
         if read.vector is None:

@@ -16,6 +16,7 @@ from elanus.base.chunked_numpy import distinct
 from elanus.base.limits import INTERNAL_MESSAGE_BYTES_MAX, OUTPUT_BYTES_MAX, QUERY_COUNT_MAX, RESPONSE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import run_or_offload
+from elanus.base.telemetry.profile import stage
 from elanus.functions.chains import Stage
 from elanus.functions.rankers import MAX
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
@@ -97,8 +98,10 @@ class Reader:
             hits = collapse_elements(hits, BEST, larger_is_better=plan.larger_is_better)
             hits = await ranked(entry, self.compute, [hits], [Metric(plan.metric)], ranker, order)
         elif chain is not None:
-            hits = await chained_hits(entry, self.compute, hits, chain)
-        return await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
+            with stage("rerank", ranker="function chain"):
+                hits = await chained_hits(entry, self.compute, hits, chain)
+        with stage("reply"):
+            return await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
 
     async def hits(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, further_ids: Sequence[int]
@@ -121,7 +124,8 @@ class Reader:
         read, bound = plan.read, None
         if request.filter:
             zone = read.timezone or entry.timezone
-            bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
+            with stage("plan"):
+                bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
             check_searched_elements(plan, bound)
             partition_ids = pinned_partitions(entry, bound, read.partition_ids)
             read = msgspec.structs.replace(
@@ -156,7 +160,8 @@ class Reader:
         function = entry.functions.filling(plan.field.field_id)
         if function is None or request.query_type is not DataType.VARCHAR:
             return checked_queries(plan, request)
-        return await function.queries(request.queries.tolist(), request.params)
+        with stage("embed", field=plan.field.name):
+            return await function.queries(request.queries.tolist(), request.params)
 
     def _boosting(self, entry: CollectionEntry, plan: SearchPlan, score: FunctionScore) -> BoostSet | None:
         boosting = boosting_of(score, entry.schema, self._runtime.random.below(1 << 62))
@@ -235,9 +240,10 @@ class Reader:
     async def _reduced(self, entry: CollectionEntry, read: ShardRead, parts: Sequence[Hits]) -> Hits:
         """Merge the shards' hits, filling strict groups with further searches (`strict_groups`)."""
         assert read.vector is not None
-        hits = await run_or_offload(
-            self.compute, 0.0 if len(parts) == 1 else merging_us(parts), reduce_hits, parts, read.vector
-        )
+        with stage("reduce", parts=len(parts)):
+            hits = await run_or_offload(
+                self.compute, 0.0 if len(parts) == 1 else merging_us(parts), reduce_hits, parts, read.vector
+            )
         if not needs_filling(read, hits):
             return hits
         answers: list[tuple[FurtherRead, Sequence[Hits]]] = []
@@ -259,7 +265,8 @@ class Reader:
         entry.check_partitions(request.partitions)
         entry.require_loaded("query")
         zone = plan.time_form.zone or entry.timezone
-        bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
+        with stage("plan"):
+            bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
         if plan.needs_limit and plan.limit < 0 and is_always_true(bound):
             raise BadParameterError("empty expression should be used with limit")
         check_elements(plan, bound)
@@ -291,7 +298,8 @@ class Reader:
         owners = _owners(entry, listed_keys(entry, bound, exact=False))
         async with self._runtime.memory.reserve(_working_bytes(entry, read)):
             parts = await self.query_shards(owners, read, one_timestamp=plan.is_iterator)
-            return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
+            with stage("reply", parts=len(parts)):
+                return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
 
     async def query_shards(
         self, shards: Sequence[ShardPlace], read: ShardRead, *, one_timestamp: bool = False

@@ -8,6 +8,7 @@ import msgspec
 
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_or_offload
+from elanus.base.telemetry.profile import stage
 from elanus.functions.rankers import AnyRanker, BestScoreRanker, ModelRanker
 from elanus.model.reads import Hits
 from elanus.model.types import Metric
@@ -31,6 +32,18 @@ async def ranked(
     order: GroupOrder | None = None,
 ) -> Hits:
     """Fuse the searches' rows or elements with `search.ranking.fusion`. Hits must carry the ranker's input field."""
+    with stage("rerank", ranker=type(ranker).__name__, candidates=sum(len(part.scores) for part in parts)):
+        return await _ranked(entry, compute, parts, metrics, ranker, order)
+
+
+async def _ranked(
+    entry: CollectionEntry,
+    compute: Compute,
+    parts: Sequence[Hits],
+    metrics: Sequence[Metric],
+    ranker: AnyRanker,
+    order: GroupOrder | None,
+) -> Hits:
     cost_us = merging_us(parts)
     if not isinstance(ranker, ModelRanker):
         return await run_or_offload(compute, cost_us, fuse, parts, metrics, ranker, order)

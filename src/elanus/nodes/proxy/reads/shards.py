@@ -6,9 +6,13 @@ import asyncio
 from collections.abc import Sequence
 from typing import TypeVar
 
+import msgspec
+
 from elanus.base.errors import ElanusError, InvariantError
+from elanus.base.telemetry.profile import Span, stage
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.nodes.protocols.contracts import ShardPlace, Streaming
+from elanus.nodes.protocols.profiling import shard_read
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.proxy.shard_router import ShardRouter
@@ -75,7 +79,9 @@ async def _answered(
     async def ask(node: Streaming, places: Sequence[int]) -> None:
         vchannels = tuple(shards[place].vchannel for place in places)
         own = ShardReads(read=read, vchannels=vchannels, at_timestamps=tuple(timestamps[place] for place in places))
-        found.update(zip(places, await _asked(node, own), strict=True))
+        with stage("call") as span:
+            answers = await (_asked(node, own) if span is None else _profiled(node, own, span))
+        found.update(zip(places, answers, strict=True))
 
     if len(nodes) == 1:
         await ask(*nodes[0])
@@ -91,6 +97,20 @@ async def _asked(node: Streaming, reads: ShardReads) -> Sequence[ReadAnswer]:
         return await node.read_shards(reads)
     except NotOfferedError:  # The node runs an older release.
         return await run_reads_singly(node, reads)
+
+
+async def _profiled(node: Streaming, reads: ShardReads, span: Span) -> Sequence[ReadAnswer]:
+    """Run `_asked`, and attach each shard's profile to the call's span."""
+    read = reads.read
+    if read.vector is not None:
+        span.note(field_id=read.vector.field_id, metric=read.vector.metric, queries=len(read.vector.queries))
+    elif read.terms is not None:
+        span.note(purpose="BM25 statistics")
+    answers = await _asked(node, msgspec.structs.replace(reads, read=shard_read(read, profiled=True)))
+    for answer in answers:
+        if not isinstance(answer, ElanusError):
+            span.attach(answer.profile)
+    return answers
 
 
 def _result_or_raise(answer: ReadAnswer, kind: type[P]) -> P:

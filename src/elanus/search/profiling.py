@@ -1,0 +1,22 @@
+"""Describes segments and their masks in a request's profile."""
+
+from __future__ import annotations
+
+from elanus.base.telemetry.profile import Span
+from elanus.expr import Filter
+from elanus.segment.reader import SegmentReader
+from elanus.segment.sealed import SealedSegment
+
+
+def note_segment(span: Span | None, reader: SegmentReader) -> None:
+    """Name the segment that a stage works on. The id is a string, since JSON clients would round it."""
+    if span is not None:
+        name = str(reader.entry.segment_id) if isinstance(reader, SealedSegment) else "growing"
+        span.note(segment_id=name, rows=reader.row_count)
+
+
+def note_mask(span: Span, filter_: Filter, row_count: int, passed: int) -> None:
+    """Note how many of a segment's rows are visible and match, and whether no predicate had to be evaluated."""
+    span.note(rows=row_count, passed=passed, selectivity=round(passed / max(row_count, 1), 6))
+    if filter_.root is not None:
+        span.note(cached=not span.has_children)

@@ -22,22 +22,24 @@ SOURCE = ROOT / "src" / "elanus"
 ORDER = (
     *("http", "base", "model", "access", "quotas", "text", "expr", "rows", "index", "objects", "meta", "wal"),
     *("segment", "functions", "search"),
-    *("nodes.protocols", "nodes", "link", "wire", "exchange"),
+    *("nodes.protocols", "nodes", "link", "wire", "exchange", "client"),
     *("app", "testing", "legacy"),
 )
 ROLES = ("proxy", "coordinator", "streaming", "query", "data")
 
 PARAMETERS_MAX = 6
+# Their methods have the signatures of pymilvus's.
+PYMILVUS_SUBCLASSES = ("client/sync_client.py", "client/async_client.py")
 
 # Third-party libraries that only some modules may import: library → path prefixes under src/elanus.
 WRAPPERS = {
-    "google": ("wire/", "meta/etcd", "functions/providers/google_account.py"),
-    "grpc": ("wire/", "meta/etcd", "exchange/client.py", "text/grpc_tokenizer.py", "app/embedded.py"),
+    "google": ("wire/", "client/", "meta/etcd", "functions/providers/google_account.py"),
+    "grpc": ("wire/", "client/", "meta/etcd", "exchange/client.py", "text/grpc_tokenizer.py", "app/embedded.py"),
     "h11": ("http/",),
     "hpack": ("http/",),
     "faiss": ("index/",),
     "sqlite3": ("meta/sqlite.py",),
-    "pymilvus": ("exchange/", "app/embedded.py", "app/commands/demo.py", "app/commands/tables.py"),
+    "pymilvus": ("exchange/", "client/", "app/embedded.py", "app/commands/demo.py", "app/commands/tables.py"),
     "rich": ("app/commands/demo.py", "app/commands/tables.py"),
     "uvloop": ("base/", "app/server/serve.py"),
     "numba": ("base/jit.py",),
@@ -95,6 +97,7 @@ RUNTIME_CALLS = {
 }
 RUNTIME_EXEMPT = {
     "exchange/": "works in the client's process, synchronously, on the user's own files",
+    "client/": "works in the client's process, on blocking sockets",
     "app/": "the composition root lives at the process's border: signals, sockets, helper processes",
     "testing/": "drives real processes and virtual runtime",
 }
@@ -342,7 +345,7 @@ def test_functions_have_few_parameters() -> None:
         for function in functions(module):
             a = function.args
             names = [p.arg for p in (*a.posonlyargs, *a.args, *a.kwonlyargs) if p.arg not in ("self", "cls")]
-            if len(names) > PARAMETERS_MAX and not is_command(function):
+            if len(names) > PARAMETERS_MAX and not is_command(function) and module.path not in PYMILVUS_SUBCLASSES:
                 wrong.append(f"{module.path}:{function.lineno}: {function.name} has {len(names)} parameters")
     faults(*wrong)
 

@@ -34,6 +34,7 @@ import sys
 import threading
 import time
 import weakref
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, urlsplit
@@ -42,7 +43,7 @@ from elanus.app.server.data_directory import check_folder
 from elanus.base.errors import ElanusError, InUseError, OutcomeUnknownError, StorageError, UnavailableError
 
 if TYPE_CHECKING:
-    from pymilvus import MilvusClient
+    from elanus.client.sync_client import ElanusClient
 
 # --- the protocol between client and helper -------------------------------------------------------------------------
 SERVER_SOCKET = "s"
@@ -66,6 +67,7 @@ REVIVAL_PAUSE_S_MAX = 60.0  # between attempts while the directory cannot be ser
 # gRPC's message when no connection was made, which proves that nothing was sent.
 NEVER_SENT = "failed to connect to all addresses"
 
+_SERVER_URL = re.compile(r"(?:https?|tcp)://|unix:/")
 # A URL, also after `Path` has collapsed its double slash, or a bare host and port.
 _SERVER_ADDRESS = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://|(?:https?|tcp|grpc|unix|s3):/|(?:localhost|[\d.]+):\d+$")
 
@@ -83,14 +85,16 @@ LAUNCH = (
 )
 
 
-def connect(path: str | os.PathLike[str], **options: Any) -> MilvusClient:
-    """Return a `pymilvus.MilvusClient` for the directory `path`, which is created if missing.
+def connect(path: str | os.PathLike[str], **options: Any) -> ElanusClient:
+    """Return a `pymilvus.MilvusClient` for the directory `path`, which is created if missing, or for a server's URL.
 
-    `options` are passed to MilvusClient (`db_name`, `timeout`, …). Any number of processes may connect to one
+    `options` are passed to MilvusClient (`token`, `db_name`, …). Any number of processes may connect to one
     directory, and all see the same data. Close or drop the client to let the helper process exit.
 
     Raises InUseError if a server other than a helper holds the directory, or StorageError if it is unusable.
     """
+    if isinstance(path, str) and _SERVER_URL.match(path):
+        return _client_class()(path, **options)
     link = _link(path)
     link.begin()
     # Imported after the launch, because they take longer to load than the helper takes to start.
@@ -114,9 +118,14 @@ def connect(path: str | os.PathLike[str], **options: Any) -> MilvusClient:
     channel = LinkedChannel(grpc.intercept_channel(raw, reviver), link)
     # Without a database name, pymilvus 2.6.7 to 2.6.9 mistake the socket's directory for one.
     options["db_name"] = options.get("db_name") or "default"
-    client = pymilvus.MilvusClient(uri=link.address, dedicated=True, channel=channel, **options)
+    client = _client_class()(uri=link.address, dedicated=True, channel=channel, embedded=link, **options)
     weakref.finalize(client, link.drop)
     return client
+
+
+def _client_class() -> type[ElanusClient]:
+    found: type[ElanusClient] = import_module("elanus.client.sync_client").ElanusClient
+    return found
 
 
 def address(path: str | os.PathLike[str]) -> str:
@@ -173,8 +182,8 @@ def store_directory(path: str | os.PathLike[str]) -> str:
         text = unquote(urlsplit(text).path)
     elif _SERVER_ADDRESS.match(text):
         raise StorageError(
-            "elanus.connect and elanus.address take a directory, not the address of a server; "
-            "to connect to a server, use pymilvus.MilvusClient(uri)"
+            "expected a directory, not the address of a server; "
+            "to connect to a server, pass its URL as a string: elanus.connect('http://localhost:19530')"
         )
     expanded = os.path.expanduser(text)
     if expanded.startswith("~"):

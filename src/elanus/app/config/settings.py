@@ -127,6 +127,15 @@ class ServerSettings(Section, frozen=True, kw_only=True):
             "without one are rejected. Empty: client certificates are not required."
         ),
     ] = ""
+    drain_s: Annotated[
+        float,
+        Meta(
+            ge=0.0,
+            le=600.0,
+            description="How long the server still accepts calls after SIGTERM while /healthz returns 503, in seconds, "
+            "so that load balancers remove it before its port closes.",
+        ),
+    ] = 0.0
     stop_grace_s: Annotated[
         float,
         Meta(ge=0.0, le=600.0, description="How long SIGTERM waits for in-flight calls, in seconds."),
@@ -365,6 +374,15 @@ class ClusterSettings(Section, frozen=True, kw_only=True):
             "exceed the lease plus the takeover time. 0: the lease plus ten seconds.",
         ),
     ] = 0.0
+    start_wait_s: Annotated[
+        float,
+        Meta(
+            ge=0.0,
+            le=86400.0,
+            description="How long a starting process retries etcd, the object store and the coordinator before it "
+            "exits, in seconds. 0: one attempt.",
+        ),
+    ] = 300.0
     reply_bytes_max: Annotated[
         int,
         Meta(

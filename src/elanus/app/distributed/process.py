@@ -18,6 +18,7 @@ import elanus
 from elanus.app.config.settings import ClusterSettings, Settings, SettingsError
 from elanus.app.config.store_urls import etcd_options, is_etcd, open_log, open_meta, open_objects
 from elanus.app.distributed.member import ClusterProcess
+from elanus.app.distributed.start_wait import StartWait
 from elanus.app.prefork.shared_metrics import PUBLISH_INTERVAL_S, MetricsSlot
 from elanus.app.server.access import control_access, is_unauthenticated
 from elanus.app.server.cluster_id import settle_cluster_id, settle_log
@@ -51,6 +52,7 @@ class Node:
         self._host = Host(settings)
         self._host.fault = self.fault
         self._started_s = self._host.runtime.clock.monotonic_s()
+        self._wait = StartWait(self._host.runtime, self._host.events, settings.cluster.start_wait_s)
         self._leaving = False
         self._wire: ClientServer | None = None
 
@@ -58,7 +60,7 @@ class Node:
     async def start(cls, role_name: str, settings: Settings, seat: MetricsSlot | None = None) -> Node:
         """Connect to the stores, join the cluster and serve. `seat` is for a proxy that shares its port.
 
-        Raises UnavailableError or StorageError if a store does not respond.
+        Raises UnavailableError or StorageError if a store does not respond within `cluster.start_wait_s`.
         """
         for name in ("meta", "store"):
             if not getattr(settings.cluster, name):
@@ -77,12 +79,16 @@ class Node:
         if cluster.cache:
             use_cache(cluster.cache)
         host.prepare_libraries()
-        self._meta: MetaStore = await open_meta(host.runtime, cluster.meta, os.environ)
+        wait = self._wait.until_available
+        self._meta: MetaStore = await wait("etcd", partial(open_meta, host.runtime, cluster.meta, os.environ))
         if is_etcd(cluster.meta):
-            await self._look_at_etcd()
-        objects = await open_objects(host.runtime, cluster.store, os.environ)
-        cluster_id = await settle_cluster_id(host.runtime, self._meta, objects, meta_name=cluster.meta)
-        await settle_log(self._meta, cluster.wal)
+            await wait("etcd", self._look_at_etcd)
+        objects = await wait("object store", partial(open_objects, host.runtime, cluster.store, os.environ))
+        cluster_id = await wait(
+            "etcd and object store",
+            partial(settle_cluster_id, host.runtime, self._meta, objects, meta_name=cluster.meta),
+        )
+        await wait("etcd", partial(settle_log, self._meta, cluster.wal))
         context = ProcessContext(
             host.runtime,
             self._meta,
@@ -136,7 +142,10 @@ class Node:
         assert self.process.proxy is not None
         self._wire = client_server(self.process.proxy, host, server)
         if self._settings.access.enabled:
-            await control_access(self._wire, self.process.proxy, self.process.node_id, host, self._settings)
+            await self._wait.until_available(
+                "coordinator",
+                partial(control_access, self._wire, self.process.proxy, self.process.node_id, host, self._settings),
+            )
         self.address = await listen(self._wire, server, shares_port=self._seat is not None)
         if self._seat is not None:
             Loop(

@@ -161,6 +161,7 @@ def children(plan: Plan, say: Say) -> list[Child]:
             command = [sys.executable, "-m", "elanus", "run", role, "--supervised"]
             command += ["--meta", plan.meta, "--store", plan.store, "--metrics-port", "-1"]
             command += ["--cache", str(plan.folder / "cache" / f"{role}-{number}")]
+            command += ["--set", "cluster.start_wait_s=0"]  # The supervisor reports a failed start, and repeats it.
             if role == "proxy":
                 command += ["--port", str(plan.port + number - 1 if plan.port else 0)]
                 command += ["--processes", str(plan.processes)]

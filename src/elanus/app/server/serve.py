@@ -4,9 +4,9 @@ This module owns the startup and shutdown order and the signals. It sees the ser
 so the command line, the embedded helper and tests can each run their own.
 
 Startup: bind the metrics port, so that a conflict fails before anything is opened; start the server; serve the probes;
-notify the caller. Shutdown, on SIGTERM, SIGINT, `until` or a failure: the server drains for at most
-`server.stop_grace_s` and closes its files. If that takes much longer, the process exits abruptly, which the WAL makes
-safe. A second signal exits immediately.
+notify the caller. Shutdown, on SIGTERM, SIGINT, `until` or a failure: the readiness probe fails; unless the server has
+failed, it serves for another `server.drain_s`; it finishes its calls within `server.stop_grace_s` and closes its files.
+If that takes much longer, the process exits abruptly, which the WAL makes safe. A second signal exits immediately.
 """
 
 from __future__ import annotations
@@ -211,6 +211,7 @@ async def serve(start: Start, settings: Settings, companion: Companion) -> None:
             return
         try:
             await _serve_until(server, health, companion, asked)
+            await asyncio.sleep(settings.server.drain_s)
         finally:
             with _late_stop_cut(settings):
                 await server.stop(settings.server.stop_grace_s)

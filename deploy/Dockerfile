@@ -6,13 +6,16 @@ FROM python:3.12-slim AS build
 WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./
 COPY src src
+# pip compiles the bytecode. Without it, every start on a read-only file system would take three times the CPU.
 RUN python -m venv /opt/elanus \
-    && /opt/elanus/bin/pip install --no-cache-dir --no-compile ".[cluster,kafka,pulsar]"
+    && /opt/elanus/bin/pip install --no-cache-dir --compile ".[cluster,kafka,pulsar]"
 
 FROM python:3.12-slim
 # The user has no shell or home, and can write only /data (standalone) and /cache (compiled kernels, cached objects).
+# The base image has no bytecode for the standard library either.
 RUN useradd --system --uid 10001 --no-create-home --shell /usr/sbin/nologin elanus \
-    && install --directory --owner=elanus --mode=0750 /data /cache
+    && install --directory --owner=elanus --mode=0750 /data /cache \
+    && python -m compileall -q -x '/(tests?|site-packages)/' /usr/local/lib/python3.12
 COPY --from=build /opt/elanus /opt/elanus
 ENV PATH=/opt/elanus/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
@@ -22,8 +25,8 @@ USER 10001
 VOLUME ["/data", "/cache"]
 EXPOSE 19530 9091
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --timeout=3s --start-period=30s \
+HEALTHCHECK --interval=10s --timeout=15s --start-period=60s --retries=6 \
     CMD ["python", "-c", "from urllib.request import *; \
-        build_opener(ProxyHandler({})).open('http://127.0.0.1:9091/healthz', timeout=2)"]
+        build_opener(ProxyHandler({})).open('http://127.0.0.1:9091/healthz', timeout=10)"]
 ENTRYPOINT ["elanus"]
 CMD ["serve", "--data", "/data", "--host", "0.0.0.0"]

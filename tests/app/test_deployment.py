@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -14,9 +15,11 @@ from urllib.parse import urlsplit
 import pytest
 
 from elanus.app.cli import parser
+from elanus.app.commands import flags
 from elanus.app.config import settings
 from elanus.app.config.store_urls import kafka_location
 from elanus.wal.mq.pulsar_settings import client_properties, pulsar_location
+from tests.support.servers import LocalServer
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
@@ -41,6 +44,7 @@ def test_dockerfile_passes_lint_and_is_not_root() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
     text = (DEPLOY / "Dockerfile").read_text()
     assert re.search(r"^USER [1-9]\d*$", text, re.M), "it does not run as root"
+    assert "--no-compile" not in text and "compileall" in text, "it has bytecode"
 
 
 def test_dockerfile_copies_existing_paths() -> None:
@@ -73,11 +77,17 @@ def render(values: dict[str, Any]) -> list[dict[str, Any]]:
     with helm().Chart.load(CHART) as chart:
         rendered = chart.render(values=values, name="e")
     loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # ten times faster, if available
-    return [document for text in rendered.values() for document in yaml.load_all(text, loader) if document]
+    texts = [text for name, text in rendered.items() if name.endswith(".yaml")]
+    return [document for text in texts for document in yaml.load_all(text, loader) if document]
 
 
-def test_the_chart_passes_helms_own_lint() -> None:
-    report = helm().lint(CHART, SHARED, strict=True)
+def of_kind(documents: list[dict[str, Any]], kind: str) -> list[dict[str, Any]]:
+    return [document for document in documents if document["kind"] == kind]
+
+
+@pytest.mark.parametrize("values", [{}, SHARED], ids=["standalone", "cluster"])
+def test_the_chart_passes_helms_own_lint(values: dict[str, Any]) -> None:
+    report = helm().lint(CHART, values, strict=True)
     assert not report["errors"] and all(found["severity"] < 2 for found in report["messages"]), report
 
 
@@ -158,8 +168,7 @@ def check_pod(pod: dict[str, Any]) -> tuple[str, dict[str, str]]:
     (container,) = pod["containers"]
     given = command_line().parse_args(container["args"])
     assert given.role in ROLES
-    flags = dict(given.assignments) | {"cluster.meta": getattr(given, "cluster.meta")}
-    settings.load(None, {}, flags)
+    assert settings_of(container).cluster.meta == SHARED["meta"]
     security = container["securityContext"]
     assert security["readOnlyRootFilesystem"] and not security["allowPrivilegeEscalation"]
     assert pod["securityContext"]["runAsNonRoot"]
@@ -192,6 +201,168 @@ def test_broker_wal_examples_in_docs_are_valid() -> None:
     assert found == ["kafka", "pulsar+ssl"]
 
 
-def test_chart_rejects_missing_required_values() -> None:
-    with helm().Chart.load(CHART) as chart, pytest.raises(helm().HelmRenderError, match="meta is needed"):
-        chart.render(name="e")
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"store": SHARED["store"]}, "meta is needed"),
+        ({"meta": SHARED["meta"]}, "store is needed"),
+        ({"wal": "kafka://broker:9092/elanus"}, "meta is needed"),
+        ({**SHARED, "meta": "etcd:2379"}, "meta"),
+        ({"replicas": 3}, "replicas"),
+        ({"roles": {"querry": {"replicas": 3}}}, "querry"),
+        ({"roles": {"streaming": {"autoscaling": {"enabled": True}}}}, "autoscaling"),
+        ({**SHARED, "roles": {"query": {"autoscaling": {"enabled": True, "minReplicas": 9}}}}, "must not exceed"),
+        ({"settings": {"access": {"enabled": True}}}, "access"),
+        ({"standalone": {"resources": {"requests": {"memory": "4GB"}}}}, "memory"),
+        ({"backup": {"enabled": True}}, "backup.location"),
+        ({"gateway": {"enabled": True}}, "gateway.parentRefs"),
+        ({"ingress": {"enabled": True}}, "ingress.host"),
+    ],
+)
+def test_chart_rejects_wrong_values(values: dict[str, Any], message: str) -> None:
+    with helm().Chart.load(CHART) as chart, pytest.raises(helm().HelmError, match=message):
+        chart.render(values=values, name="e")
+
+
+def settings_of(container: dict[str, Any]) -> settings.Settings:
+    return flags.load(command_line().parse_args(container["args"]))
+
+
+@pytest.mark.slow
+def test_default_install_is_one_pod_on_a_volume() -> None:
+    validate = pytest.importorskip("kubernetes_validate", reason="needs kubernetes-validate: pip install it")
+    documents = render({})
+    for document in documents:
+        validate.validate(document, "1.30", strict=True)
+    by_kind = {document["kind"]: document for document in documents}
+    assert sorted(document["kind"] for document in documents) == [
+        "PersistentVolumeClaim",
+        "Pod",
+        "Service",
+        "StatefulSet",
+    ]
+    pod, claim = by_kind["StatefulSet"]["spec"]["template"], by_kind["PersistentVolumeClaim"]["metadata"]
+    (container,) = pod["spec"]["containers"]
+    assert by_kind["StatefulSet"]["spec"]["replicas"] == 1 and not pod["spec"]["enableServiceLinks"]
+    assert settings_of(container).storage.data.startswith("/data/")
+    assert {"name": "data", "mountPath": "/data"} in container["volumeMounts"]
+    assert {"name": "data", "persistentVolumeClaim": {"claimName": claim["name"]}} in pod["spec"]["volumes"]
+    assert claim["annotations"] == {"helm.sh/resource-policy": "keep"}
+    selector = by_kind["Service"]["spec"]["selector"].items()
+    assert selector <= pod["metadata"]["labels"].items()
+    assert not selector <= by_kind["Pod"]["metadata"]["labels"].items(), "the test pod gets no traffic"
+
+
+@pytest.mark.extended
+def test_helm_test_writes_and_searches_with_the_root_password(
+    serve: Callable[..., LocalServer], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    password, file = "a-password-of-roots", tmp_path / "password"
+    file.write_text(password)
+    server = serve("--access", "--set", f"access.root_password_file={file}")
+    (pod,) = of_kind(render({"settings": {"access.enabled": True}, "jobs": {"uri": server.uri}}), "Pod")
+    (container,) = pod["spec"]["containers"]
+    token = next(entry["value"] for entry in container["env"] if entry["name"] == "ELANUS_TOKEN")
+    monkeypatch.setenv("ELANUS_TOKEN", token.replace("$(ELANUS_ROOT_PASSWORD)", password))
+    done = subprocess.run([sys.executable, *container["command"][1:]], capture_output=True, text=True)
+    assert done.returncode == 0 and "searched" in done.stdout, done.stderr
+
+
+@pytest.mark.parametrize("seconds", [10, 15, 60, 600])
+def test_servers_exit_within_the_termination_grace_period(seconds: int) -> None:
+    for pod in pods(render({**SHARED, "terminationGraceSeconds": seconds})):
+        (container,) = pod["containers"]
+        server = settings_of(container).server
+        assert server.drain_s + server.stop_grace_s == seconds - 10
+        assert (server.drain_s > 0) == (container["name"] == "proxy" and seconds > 10)
+
+
+@pytest.mark.parametrize(
+    ("resources", "factor", "limits"),
+    [
+        ({"requests": {"memory": "1.5Gi"}}, 2, {"memory": "3072Mi"}),
+        ({"requests": {"memory": "1G"}, "limits": {"cpu": 2}}, 1, {"memory": "954Mi", "cpu": 2}),
+        ({"requests": {"memory": 8589934592}}, 1.5, {"memory": "12288Mi"}),
+        ({"requests": {"memory": "64Mi"}}, 2, {"memory": "512Mi"}),
+        ({"limits": {"memory": "1Gi"}}, 2, {"memory": "1Gi"}),
+        ({}, 0, None),
+    ],
+)
+def test_memory_limit_follows_the_request(resources: dict[str, Any], factor: float, limits: Any) -> None:
+    (server,) = of_kind(render({"standalone": {"resources": resources}, "memoryLimitFactor": factor}), "StatefulSet")
+    assert server["spec"]["template"]["spec"]["containers"][0]["resources"].get("limits") == limits
+
+
+def test_settings_may_be_numbers_and_booleans() -> None:
+    values = {"settings": {"segment.segment_bytes_max": 2_000_000_000, "access.enabled": True, "cluster.lease_s": 2.5}}
+    chosen = settings_of(pods(render(SHARED | values))[0]["containers"][0])
+    assert (chosen.segment.segment_bytes_max, chosen.access.enabled, chosen.cluster.lease_s) == (2e9, True, 2.5)
+
+
+@pytest.mark.slow
+def test_optional_resources_are_valid_and_refer_to_each_other() -> None:
+    validate = pytest.importorskip("kubernetes_validate", reason="needs kubernetes-validate: pip install it")
+    scales = {"autoscaling": {"enabled": True}}
+    clients = [{"namespaceSelector": {"matchLabels": {"team": "search"}}}]
+    values = {
+        "roles": {"proxy": scales, "query": scales},
+        "probes": {"liveness": {"timeoutSeconds": 7}},
+        "service": {"annotations": {"a": "b"}},
+        "gateway": {"enabled": True, "parentRefs": [{"name": "public"}], "hostnames": ["a.b"]},
+        "networkPolicy": {"enabled": True, "clientsFrom": clients},
+        "monitoring": {"serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}}},
+        "backup": {"enabled": True, "location": "s3://backups/e", "keep": 3},
+        "image": {"pullSecrets": ["registry"]},
+        "podLabels": {"team": "search"},
+    }
+    documents = render(SHARED | values)
+    for document in documents:
+        if document["kind"] not in ("HTTPRoute", "ServiceMonitor"):  # custom resources
+            validate.validate(document, "1.30", strict=True)
+    deployments = of_kind(documents, "Deployment")
+    scaled = {one["spec"]["scaleTargetRef"]["name"] for one in of_kind(documents, "HorizontalPodAutoscaler")}
+    assert scaled == {one["metadata"]["name"] for one in deployments if "replicas" not in one["spec"]}
+    assert scaled == {"e-proxy", "e-query"}
+    assert {pod["containers"][0]["livenessProbe"]["timeoutSeconds"] for pod in pods(documents)} == {7}
+
+    service, metrics = sorted(of_kind(documents, "Service"), key=lambda one: one["metadata"]["name"])
+    assert service["metadata"]["annotations"] == {"a": "b"}
+    (route,), (monitor,) = of_kind(documents, "HTTPRoute"), of_kind(documents, "ServiceMonitor")
+    assert route["spec"]["rules"][0]["backendRefs"] == [{"name": "e", "port": service["spec"]["ports"][0]["port"]}]
+    assert monitor["spec"]["selector"]["matchLabels"] == metrics["metadata"]["labels"]
+    for deployment in deployments:
+        assert metrics["spec"]["selector"].items() <= deployment["spec"]["template"]["metadata"]["labels"].items()
+
+    (policy,) = of_kind(documents, "NetworkPolicy")
+    peers, *others = policy["spec"]["ingress"]
+    assert set(peers["from"][0]["podSelector"]["matchExpressions"][0]["values"]) == ROLES
+    assert [rule["ports"] for rule in others] == [[{"port": 19530}], [{"port": 9091}]]
+    assert others[0]["from"][:1] == clients
+
+    (job,) = of_kind(documents, "CronJob")
+    (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    given = command_line().parse_args(container["args"])
+    assert (given.place, given.server, given.keep) == ("s3://backups/e", "http://e:19530", 3)
+
+
+# --- Compose --------------------------------------------------------------------------------------------------------
+def compose_services(name: str) -> dict[str, dict[str, Any]]:
+    yaml = pytest.importorskip("yaml", reason="needs pyyaml, which kubernetes-validate brings")
+    return dict(yaml.safe_load((DEPLOY / "compose" / name).read_text())["services"])
+
+
+@pytest.mark.parametrize(("name", "roles"), [("standalone.yaml", {None}), ("cluster.yaml", ROLES)])
+def test_compose_file_runs_valid_commands_and_publishes_on_loopback(name: str, roles: set[str | None]) -> None:
+    services, found = compose_services(name), set()
+    for service in services.values():
+        assert all(port.startswith("127.0.0.1:") for port in service.get("ports", ()))
+        assert set(service.get("depends_on", ())) <= services.keys()
+        if "build" in service:
+            assert (DEPLOY / "compose" / service["build"]["context"] / service["build"]["dockerfile"]).is_file()
+            given = command_line().parse_args(service["command"])
+            named = {flags.FLAGS[flag].setting: value for flag, value in flags.given_flags(given).items()}
+            chosen = settings.load(None, service.get("environment", {}), named)
+            assert chosen.server.host == "0.0.0.0"
+            assert chosen.server.stop_grace_s < int(service["stop_grace_period"].removesuffix("s"))
+            found.add(getattr(given, "role", None))
+    assert found == roles

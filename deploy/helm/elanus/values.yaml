@@ -1,13 +1,15 @@
-# The stores that all processes share. Both are required; the chart installs neither etcd nor an object store.
+# Without `meta` and `store`, the release is one standalone pod on a volume. With both, it is a cluster; the chart
+# installs neither etcd nor an object store.
 meta: ""          # etcd://etcd-0.etcd:2379,etcd-1.etcd:2379/elanus
 store: ""         # s3://bucket/prefix, az://container/prefix or gs://bucket/prefix
-# The WAL: store:// (object store), kafka://HOST:PORT[,HOST:PORT…]/PREFIX, or pulsar://HOST:PORT/TENANT/NAMESPACE/PREFIX.
+# A cluster's WAL: store:// (object store), kafka://HOST:PORT[,HOST:PORT…]/PREFIX, or pulsar://HOST:PORT/TENANT/NAMESPACE/PREFIX.
 wal: "store://"
 
 image:
   repository: elanus
   tag: ""         # the chart's appVersion
   pullPolicy: IfNotPresent
+  pullSecrets: [] # names of secrets
 
 # A secret whose keys become environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, …
 credentialsSecret: ""
@@ -24,7 +26,24 @@ logLevel: info
 # Each pod has one ephemeral writable directory. `cacheSize` limits it; `cacheBytesMax` limits the object cache in it.
 cacheSize: 20Gi
 cacheBytesMax: 16000000000
+
+# The time in which a terminating pod hands over its work.
 terminationGraceSeconds: 60
+# How long a terminating proxy still accepts connections, while Kubernetes and load balancers remove its address.
+# It is part of `terminationGraceSeconds`.
+drainSeconds: 10
+
+# A server's memory limit is its memory budget. Without `resources.limits.memory`, the limit is this multiple of the
+# memory request, and at least 512Mi. 0: no limit, so that each pod takes the whole node's memory as its budget.
+memoryLimitFactor: 2
+
+standalone:
+  resources:
+    requests: {cpu: 500m, memory: 1Gi}
+  persistence:
+    size: 10Gi
+    storageClass: ""    # the cluster's default
+    existingClaim: ""   # instead of the claim RELEASE-data, which `helm uninstall` keeps
 
 roles:
   coordinator:
@@ -39,6 +58,8 @@ roles:
     replicas: 2
     resources:
       requests: {cpu: "1", memory: 4Gi}
+    # A HorizontalPodAutoscaler instead of `replicas`. `cpuPercent` is the target share of the CPU request.
+    autoscaling: {enabled: false, minReplicas: 2, maxReplicas: 8, cpuPercent: 70}
   data:
     replicas: 1
     resources:
@@ -47,11 +68,21 @@ roles:
     replicas: 2
     resources:
       requests: {cpu: 500m, memory: 512Mi}
+    autoscaling: {enabled: false, minReplicas: 2, maxReplicas: 8, cpuPercent: 70}
+
+# A restart does not help a process that is short of CPU, and takes more CPU from the others. So a process is restarted
+# only after two minutes without an answer, and gets ten minutes to open its metrics port.
+probes:
+  startup: {periodSeconds: 2, timeoutSeconds: 10, failureThreshold: 300}
+  liveness: {periodSeconds: 20, timeoutSeconds: 20, failureThreshold: 6}
+  readiness: {periodSeconds: 5, timeoutSeconds: 10, failureThreshold: 6}
 
 service:
   type: ClusterIP # or NodePort, LoadBalancer
   port: 19530
   nodePort: null
+  # Traefik needs traefik.ingress.kubernetes.io/service.serversscheme: h2c for gRPC.
+  annotations: {}
   # Close old connections so that a connection-level load balancer spreads load over new proxies.
   connectionAgeMaxSeconds: 300
 
@@ -69,6 +100,53 @@ ingress:
     nginx.ingress.kubernetes.io/proxy-read-timeout: "600"
     nginx.ingress.kubernetes.io/proxy-send-timeout: "600"
 
+# An HTTPRoute of the Gateway API (1.2 or later) for gRPC, REST and the console. The Gateway is yours, and ends TLS.
+gateway:
+  enabled: false
+  parentRefs: []  # [{name: public, namespace: gateways, sectionName: https}]
+  hostnames: []
+  annotations: {}
+  timeout: 600s
+
+# Admits only the release's own servers to the port between processes, which asks for no credentials.
+networkPolicy:
+  enabled: false
+  clientsFrom: [] # who may reach the client port, as a NetworkPolicy's `from`; empty: everybody
+  metricsFrom: [] # the same for the metrics port
+
+monitoring:
+  # These two need the Prometheus Operator. `labels` are what your Prometheus selects them by.
+  serviceMonitor: {enabled: false, interval: 30s, labels: {}}
+  alerts: {enabled: false, labels: {}}
+  # A ConfigMap for Grafana's dashboard sidecar.
+  dashboard:
+    enabled: false
+    labels: {grafana_dashboard: "1"}
+
+# A CronJob that runs `elanus backup`.
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  location: ""      # s3://bucket/prefix, az://… or gs://…, with the credentials of `credentialsSecret`
+  existingClaim: "" # or a volume
+  keep: 7
+
+# The backup job and `helm test`, which are clients of the release. They log in as root if `env` or `credentialsSecret`
+# has ELANUS_ROOT_PASSWORD.
+jobs:
+  uri: ""         # the release's Service
+  env: []         # ELANUS_TOKEN (USER:PASSWORD) for another user; SSL_CERT_FILE for a private certificate authority
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
+# The pods of each role are spread over these topologies. DoNotSchedule makes that a requirement.
+spreading:
+  topologyKeys: [kubernetes.io/hostname, topology.kubernetes.io/zone]
+  whenUnsatisfiable: ScheduleAnyway
 disruptionBudgets: true
 nodeSelector: {}
 tolerations: []
+affinity: {}      # replaces the preference for nodes without a pod of the same role
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}

@@ -10,6 +10,7 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from importlib import import_module
 
 SERVER_COMMANDS = ("serve", "run", "up")
 EXIT_BY_SIGNAL = 128
@@ -20,9 +21,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Run `app.cli.main`. Stop signals are left alone if `arguments` is given, since the caller owns the process."""
     if arguments is None:
         _exit_on_stop_signals(sys.argv[1] if sys.argv[1:] else "")
-    from elanus.app import cli
-
-    cli.main(arguments)
+    import_module("elanus.app.cli").main(arguments)
 
 
 def _exit_on_stop_signals(command: str) -> None:

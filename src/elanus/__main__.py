@@ -1,37 +1,8 @@
-"""The entry point of the `elanus` command and of `python -m elanus`.
-
-It handles stop signals before it imports the command line, which takes a second or more. A container's first process
-ignores every signal for which it has no handler, so a SIGTERM during those imports would be lost.
-"""
+"""`python -m elanus` is the `elanus` command."""
 
 from __future__ import annotations
 
-import os
-import signal
-import sys
-from collections.abc import Sequence
-from importlib import import_module
-
-SERVER_COMMANDS = ("serve", "run", "up")
-EXIT_BY_SIGNAL = 128
-"""Plus the signal's number: the exit code that shells report for a process that a signal ended."""
-
-
-def main(arguments: Sequence[str] | None = None) -> None:
-    """Run `app.cli.main`. Stop signals are left alone if `arguments` is given, since the caller owns the process."""
-    if arguments is None:
-        _exit_on_stop_signals(sys.argv[1] if sys.argv[1:] else "")
-    import_module("elanus.app.cli").main(arguments)
-
-
-def _exit_on_stop_signals(command: str) -> None:
-    """Exit on a stop signal. A server replaces these handlers before it opens anything, so its exit here is clean."""
-    if command in SERVER_COMMANDS:
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda *_: os._exit(0))
-    elif os.getpid() == 1:
-        signal.signal(signal.SIGTERM, lambda number, _: os._exit(EXIT_BY_SIGNAL + number))
-
+from elanus.app.entry_point import main
 
 if __name__ == "__main__":
     main()

@@ -37,6 +37,11 @@ def has_later_types() -> bool:
     return int(version("pymilvus").partition(".")[0]) >= 3
 
 
+def metric_for(vector_type: DataType) -> str:
+    """Return the metric with which an imported vector field is indexed."""
+    return _METRICS.get(vector_type, "COSINE")
+
+
 def make_collection(client: Any, proposal: Proposal) -> None:
     """Create, index and load the proposed collection."""
     import pymilvus
@@ -52,8 +57,7 @@ def make_collection(client: Any, proposal: Proposal) -> None:
         more: dict[str, Any] = {"enable_analyzer": True} if name == proposal.words else {}
         schema.add_field(name, kinds[field.data_type.name], **_parameters(field), **more)
         if field.data_type.is_vector:
-            metric = _METRICS.get(field.data_type, "COSINE")
-            indexes.add_index(name, index_type="AUTOINDEX", metric_type=metric)
+            indexes.add_index(name, index_type="AUTOINDEX", metric_type=metric_for(field.data_type))
     if proposal.words:
         schema.add_field(WORDS, kinds.SPARSE_FLOAT_VECTOR)
         schema.add_function(pymilvus.Function("count_words", pymilvus.FunctionType.BM25, [proposal.words], [WORDS]))

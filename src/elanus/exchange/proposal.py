@@ -100,8 +100,16 @@ def _type_named(name: str) -> DataType:
 def read_proposal(text: str) -> Proposal:
     """Parse and validate the TOML that `format_proposal` writes. Raises ProposalError."""
     try:
-        found = msgspec.convert(tomllib.loads(text), Proposal)
-    except (tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
+        return convert_proposal(tomllib.loads(text))
+    except tomllib.TOMLDecodeError as error:
+        raise ProposalError(f"invalid import schema: {error}") from None
+
+
+def convert_proposal(members: Mapping[str, Any]) -> Proposal:
+    """Validate a proposal given as plain values. Raises ProposalError."""
+    try:
+        found = msgspec.convert(members, Proposal)
+    except msgspec.ValidationError as error:
         raise ProposalError(f"invalid import schema: {error}") from None
     for field in found.fields.values():
         if field.data_type is DataType.ARRAY:
@@ -263,6 +271,34 @@ def has_proved(found: SurveyResult, proposal: Proposal, sources: Sequence[TableS
     longest = max((column.longest for column in found.columns.values()), default=0)
     are_alike = len({source.is_text for source in sources}) == 1
     return are_alike and not found.fault_count and not proposal.embed and longest <= min(TEXT_BYTES_MAX, JSON_BYTES_MAX)
+
+
+def notes_on(
+    proposal: Proposal, found: SurveyResult, sources: Sequence[TableSource], *, is_there: bool = False
+) -> list[str]:
+    """Return what the user should know before importing. `is_there` means that the collection exists."""
+    columns = {field.source or name for name, field in proposal.fields.items()}
+    left_out = [name for name in found.columns if name not in columns]
+    notes = [f"{source.path}: {note}" for source in sources for note in source.notes]
+    notes += [f"{proposal.collection} is there already; rows with the same keys are replaced"] if is_there else []
+    notes += [f"it has no field for {', '.join(left_out)}"] if left_out else []
+    notes += [note for column in found.columns.values() if (note := column.found(proposal.spelling).note)]
+    notes += [
+        f"{name} is not nullable, so its missing values become empty strings"
+        for name, field in proposal.fields.items()
+        if field.data_type.is_string and not (field.nullable or field.key or name == proposal.embed)
+        if (surveyed := found.columns.get(field.source or name)) and surveyed.has_nulls
+    ]
+    return notes
+
+
+def examples_of(proposal: Proposal, found: SurveyResult) -> dict[str, Sequence[str]]:
+    """Return a few of each field's values, as they stand in the files."""
+    return {
+        name: found.columns[field.source or name].examples
+        for name, field in proposal.fields.items()
+        if (field.source or name) in found.columns
+    }
 
 
 def _field(column: str, name: str, found: ColumnType, survey: ColumnSurvey) -> FieldProposal:

@@ -19,6 +19,7 @@ from elanus.base.errors import InvariantError
 from elanus.base.limits import MIB
 from elanus.exchange.client import MilvusServer, key_values, refuse
 from elanus.exchange.columns import arrow_schema, record_batch
+from elanus.model.errors import RequestError
 from elanus.model.requests import IncomingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel
@@ -70,15 +71,21 @@ def read(
     """
     server = MilvusServer(client)
     schema, collection_id = server.describe(collection)
-    chosen = _chosen(schema, columns)
+    try:
+        chosen = chosen_fields(schema, columns)
+    except RequestError as error:
+        refuse(error.code, error.message)
     selection = _Selection(filter, tuple(partitions), tuple(columns or [field.name for field in chosen]))
     pages = _Pages(server, collection, collection_id, schema.primary, selection)
     pages.pin_timestamp()
     return pa.RecordBatchReader.from_batches(arrow_schema(chosen), _batches(pages, chosen))
 
 
-def _chosen(schema: CollectionSchema, columns: Sequence[str] | None) -> tuple[FieldSchema, ...]:
-    """Return the fields to read. A name that is not in the schema selects the dynamic field."""
+def chosen_fields(schema: CollectionSchema, columns: Sequence[str] | None) -> tuple[FieldSchema, ...]:
+    """Return the fields to read. A name that is not in the schema selects the dynamic field.
+
+    Raises RequestError for such a name if there is none.
+    """
     if columns is None:
         return tuple(field for field in schema.fields if not field.holds_terms)
     structs = {struct.name for struct in schema.structs}
@@ -88,7 +95,7 @@ def _chosen(schema: CollectionSchema, columns: Sequence[str] | None) -> tuple[Fi
         parts = schema.fields_of(name) if name in structs else (one,)
         for part in parts:
             if part is None:
-                refuse(1100, f"field {name} not exist; the fields are {', '.join(f.name for f in schema.fields)}")
+                raise RequestError(f"field {name} not exist; the fields are {', '.join(f.name for f in schema.fields)}")
             found[part.name] = part
     return tuple(found.values())
 

@@ -86,9 +86,6 @@ def write(client: Any, collection: str, table: Any, *, partition: str = "", upse
     server = MilvusServer(client)
     schema, _ = server.describe(collection)
     method = "Upsert" if upsert else "Insert"
-    pieces = pieces_of(batches_of(table, schema), bytes_wanted=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX)
-    names = writer.text(_COLLECTION, collection) + writer.text(_PARTITION, partition)
-    head = RequestHead(writer.integer(1, messages().enums["MsgType"][method]), names)
     keys: list[Column] = []
     row_count = timestamp = 0
 
@@ -98,7 +95,7 @@ def write(client: Any, collection: str, table: Any, *, partition: str = "", upse
         return _answer(server.call(method, request.data, is_repeatable=upsert))
 
     # The later of two rows with one key must win, so upserts are serial; the next one is encoded meanwhile.
-    requests = _requests(schema, pieces, head, has_keys_once=upsert)
+    requests = _requests(schema, table, collection, partition, upsert=upsert)
     for request, answer in _answered(requests, send, 1 if upsert else INSERTS_IN_FLIGHT_MAX):
         row_count = request.stop
         timestamp = max(timestamp, answer.timestamp)
@@ -136,14 +133,24 @@ def _first_of(under_way: deque[tuple[_Request, Future[_Answer]]]) -> tuple[_Requ
         refuse(error.code, f"rows {request.start} to {request.stop - 1}: {error.message} ({written} are written)")
 
 
+def write_requests(schema: CollectionSchema, table: Any, *, upsert: bool) -> Iterator[bytes]:
+    """Yield the Insert or Upsert messages that `write` would send. Raises ElanusError at an invalid row."""
+    for request in _requests(schema, table, schema.name, "", upsert=upsert):
+        if isinstance(request.data, ElanusError):
+            raise request.data
+        yield request.data
+
+
 def _requests(
-    schema: CollectionSchema, pieces: Iterable[pa.RecordBatch], head: RequestHead, *, has_keys_once: bool
+    schema: CollectionSchema, table: Any, collection: str, partition: str, *, upsert: bool
 ) -> Iterator[_Request]:
+    names = writer.text(_COLLECTION, collection) + writer.text(_PARTITION, partition)
+    head = RequestHead(writer.integer(1, messages().enums["MsgType"]["Upsert" if upsert else "Insert"]), names)
     start = 0
-    for piece in pieces:
+    for piece in pieces_of(batches_of(table, schema), bytes_wanted=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX):
         stop = start + piece.num_rows
         try:
-            rows = _last_of_each(piece, schema.primary.name) if has_keys_once else piece
+            rows = _last_of_each(piece, schema.primary.name) if upsert else piece
             yield _Request(start, stop, _encoded(schema, rows, head))
         except ElanusError as error:
             yield _Request(start, stop, error)

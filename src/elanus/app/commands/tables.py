@@ -34,8 +34,10 @@ from elanus.exchange.proposal import (
     TextColumns,
     adapt_proposal,
     collection_name,
+    examples_of,
     format_proposal,
     has_proved,
+    notes_on,
     propose,
     read_proposal,
     survey,
@@ -248,24 +250,9 @@ def _import_to(
 
 
 def _shown(proposal: Proposal, found: SurveyResult, sources: Sequence[TableSource], *, is_there: bool = False) -> str:
-    columns = {field.source or name for name, field in proposal.fields.items()}
-    left_out = [name for name in found.columns if name not in columns]
-    notes = [f"{source.path}: {note}" for source in sources for note in source.notes]
-    notes += [f"{proposal.collection} is there already; rows with the same keys are replaced"] if is_there else []
-    notes += [f"it has no field for {', '.join(left_out)}"] if left_out else []
-    notes += [note for column in found.columns.values() if (note := column.found(proposal.spelling).note)]
-    notes += [
-        f"{name} is not nullable, so its missing values become empty strings"
-        for name, field in proposal.fields.items()
-        if field.data_type.is_string and not (field.nullable or field.key or name == proposal.embed)
-        if (surveyed := found.columns.get(field.source or name)) and surveyed.has_nulls
-    ]
-    examples = {
-        name: found.columns[field.source or name].examples
-        for name, field in proposal.fields.items()
-        if (field.source or name) in found.columns
-    }
-    return format_proposal(proposal, examples, notes)
+    return format_proposal(
+        proposal, examples_of(proposal, found), notes_on(proposal, found, sources, is_there=is_there)
+    )
 
 
 def _check(sources: Sequence[TableSource], proposal: Proposal, row_count: int, *, is_skipping: bool) -> int:

@@ -54,7 +54,7 @@ from elanus.search.merging.order_by import ordered_rows
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import empty_hits, key_ranks, merge_hits, merging_us, newest_rows
 from elanus.search.parallel import Lanes
-from elanus.search.profiling import note_mask, note_segment
+from elanus.search.profiling import note_mask, note_segment, note_vector_search
 from elanus.search.ranking.boost import apply_boosts
 from elanus.search.ranking.function_chain import apply_chain
 from elanus.search.sizing import (
@@ -344,7 +344,8 @@ class SegmentExecutor:
         return merge_hits([hits], len(vector.queries), vector.k, larger)
 
     async def _nearest(self, one: SegmentSearch, k: int) -> BestRows:
-        with stage("vector_search", k=k):
+        with stage("vector_search", k=k) as span:
+            note_vector_search(span, one.reader, one.vector)
             return await self._run_planned(one, k)
 
     async def _run_planned(self, one: SegmentSearch, k: int) -> BestRows:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from elanus.base.telemetry.profile import Span
 from elanus.expr import Filter
+from elanus.index.planner import EXACT
+from elanus.model.reads import VectorQuery
 from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
@@ -13,6 +15,16 @@ def note_segment(span: Span | None, reader: SegmentReader) -> None:
     if span is not None:
         name = str(reader.entry.segment_id) if isinstance(reader, SealedSegment) else "growing"
         span.note(segment_id=name, rows=reader.row_count)
+
+
+def note_vector_search(span: Span | None, reader: SegmentReader, vector: VectorQuery) -> None:
+    """Note the segment's index, which the planner may or may not use, and whether the search rules it out."""
+    if span is None:
+        return
+    if vector.params.get(EXACT):
+        span.note(exact=True)
+    elif (index := reader.index(vector.field_id)) is not None:
+        span.note(index=index.index_type)
 
 
 def note_mask(span: Span, filter_: Filter, row_count: int, passed: int) -> None:

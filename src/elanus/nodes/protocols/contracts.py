@@ -79,6 +79,7 @@ from elanus.model.wal_records import Definition, ShardChange
 from elanus.nodes.protocols.backup import BackupKeeping, MomentSharing
 from elanus.nodes.protocols.call_traits import Effect, call, reads, repeatable
 from elanus.nodes.protocols.data_management import ImportJobs, ImportTasks, SchemaChanges, Snapshots
+from elanus.nodes.protocols.explain import Explaining
 from elanus.nodes.protocols.health import ConditionSource, StoreHealth
 from elanus.nodes.protocols.reads import SegmentRead, SegmentReading, ShardReading
 from elanus.quotas.rates import Quota
@@ -176,7 +177,7 @@ class Restriction(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Frontend(Definitions, Protocol):
+class Frontend(Definitions, Explaining, Protocol):
     """The proxy's interface to `wire/`: one method per request type, for both gRPC and REST.
 
     A rejected request raises an `ElanusError`.

@@ -38,6 +38,7 @@ from elanus.nodes.proxy.ddl.indexes import IndexDdl
 from elanus.nodes.proxy.ddl.partitions import PartitionDdl
 from elanus.nodes.proxy.ddl.resource_groups import ResourceGroupCalls
 from elanus.nodes.proxy.ddl.snapshots import SnapshotCalls
+from elanus.nodes.proxy.explain.service import Explainer
 from elanus.nodes.proxy.maintenance import Maintenance
 from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
 from elanus.nodes.proxy.reads.reader import Reader
@@ -78,6 +79,7 @@ class Proxy(Frontend, ProxyCache):
         flusher = Flusher(runtime.clock, coordinator, routes)
         self._writer = Writer(runtime, routes, ids, reader)
         self._file_resources = FileResources(runtime, services.events)
+        reads = ReadDispatcher(runtime, reader, cache, routes, streaming_nodes)
         parts = (
             self._file_resources,
             self._admission,
@@ -92,7 +94,8 @@ class Proxy(Frontend, ProxyCache):
             SnapshotCalls(coordinator),
             self._writer,
             Upserter(runtime, routes, ids, reader),
-            ReadDispatcher(runtime, reader, cache, routes, streaming_nodes),
+            reads,
+            Explainer(runtime, reads, reader, routes),
             Maintenance(coordinator, cache, flusher),
             ServerStatus(coordinator, routes, self._admission),
         )

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from elanus.wire.rest.explain import EXPLAIN_PATHS
 from elanus.wire.rest.route import Route
 
 ELANUS_PREFIX: Final = "/elanus/"
-ELANUS_PATHS: Final[Mapping[str, Route]] = {}
+ELANUS_PATHS: Final[Mapping[str, Route]] = {**EXPLAIN_PATHS}

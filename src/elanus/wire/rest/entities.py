@@ -173,6 +173,12 @@ def convert_keys(schema: CollectionSchema, keys: list[Any]) -> list[Any]:
 
 # --- searches -------------------------------------------------------------------------------------------------------
 async def search(caller: RestCaller, body: b.SearchBody) -> Any:
+    reply: SearchReply = await caller.perform("Search", await search_request(caller, body))
+    return await (buckets_answer if reply.buckets else _answer)(caller, reply)
+
+
+async def search_request(caller: RestCaller, body: b.SearchBody) -> SearchRequest:
+    """Convert the body of a search."""
     if body.ids and body.data:
         raise BadParameterError("either ids or data may be given, not both")
     if not body.ids and not body.data:
@@ -181,7 +187,7 @@ async def search(caller: RestCaller, body: b.SearchBody) -> Any:
     request = _search(caller, body, body, schema)
     params = request.params | _grouping(body.grouping_field, body.group_size, strict=body.strict_group_size)
     params |= _order(body.order_by_fields)
-    request = msgspec.structs.replace(
+    return msgspec.structs.replace(
         request,
         ids=_ids(schema, body.ids) if body.ids else None,
         output_fields=tuple(body.output_fields or ()),
@@ -191,8 +197,6 @@ async def search(caller: RestCaller, body: b.SearchBody) -> Any:
         highlighter=_highlighter(body.highlighter),
         aggregation=tuple(levels_of(body.search_aggregation)),
     )
-    reply: SearchReply = await caller.perform("Search", request)
-    return await (buckets_answer if reply.buckets else _answer)(caller, reply)
 
 
 async def hybrid_search(caller: RestCaller, body: b.HybridBody) -> Any:

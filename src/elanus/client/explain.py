@@ -1,0 +1,65 @@
+"""`explain` and `why_not`, which diagnose a search or query on an Elanus server."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+from pymilvus import ParamError
+
+from elanus.base.telemetry.profile import Stage
+from elanus.base.telemetry.profile_report import as_html, as_text
+from elanus.client.read_bodies import read_body
+from elanus.model.explain import Advice, WhyNot
+
+
+class Explanation(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
+    """What a read returned and what it ran. It prints as a tree, and shows as a timeline in a notebook.
+
+    `results` has the hits of all queries, or a query's rows, in the form of the REST API; `topks` has each query's
+    number of hits. `breakdown` has the milliseconds by stage name, which add up to `profile.duration_ms`.
+    """
+
+    operation: str
+    results: Any
+    topks: list[int]
+    profile: Stage
+    breakdown: dict[str, float]
+    advice: tuple[Advice, ...]
+
+    def __repr__(self) -> str:
+        return as_text(self.profile, [one.message for one in self.advice])
+
+    def _repr_html_(self) -> str:
+        return as_html(self.profile, [one.message for one in self.advice])
+
+
+class ExplainCalls:
+    """The methods that `ElanusClient` inherits."""
+
+    def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
+        raise NotImplementedError
+
+    def explain(
+        self, collection_name: str, data: Any = None, *, timeout: float | None = None, **arguments: Any
+    ) -> Explanation:
+        """Run a read, and return its results with the stages that it ran, their times, and advice.
+
+        It takes the arguments of `search` (with `data` or `ids`), of `hybrid_search` (with `reqs` and `ranker`), or
+        else of `query`. Raises MilvusException as those do.
+        """
+        route, body = read_body(collection_name, {"data": data, **arguments})
+        return msgspec.convert(self._post(f"/elanus/explain/{route}", body, timeout), Explanation)
+
+    def why_not(
+        self, collection_name: str, data: Any = None, *, id: int | str, timeout: float | None = None, **arguments: Any
+    ) -> WhyNot:
+        """Run a search of one query, and return why it does not return the row with the primary key `id`.
+
+        It takes the arguments of `search`. Raises MilvusException as that does.
+        """
+        route, body = read_body(collection_name, {"data": data, **arguments})
+        if route != "search":
+            raise ParamError(message="why_not explains a search: pass one query in data or ids")
+        return msgspec.convert(self._post("/elanus/why_not", body | {"id": id}, timeout), WhyNot)

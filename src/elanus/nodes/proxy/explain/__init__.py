@@ -1,0 +1,1 @@
+"""EXPLAIN ANALYZE and why-not: diagnoses of reads, made by running them."""

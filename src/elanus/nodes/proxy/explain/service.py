@@ -1,0 +1,56 @@
+"""The proxy's service for `protocols.explain.Explaining`."""
+
+from __future__ import annotations
+
+import msgspec
+
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.profile import record
+from elanus.model.explain import WhyNot
+from elanus.model.requests import HybridSearchRequest, QueryReply, QueryRequest, SearchReply, SearchRequest
+from elanus.nodes.protocols.explain import ExplainReply, ReadRequest
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.ddl.names import check_known_name
+from elanus.nodes.proxy.explain.advice import advice_for
+from elanus.nodes.proxy.explain.why_not import diagnose
+from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
+from elanus.nodes.proxy.reads.reader import Reader
+from elanus.nodes.proxy.shard_router import ShardRouter
+
+
+class Explainer:
+    """Explains reads, which it runs through the same `ReadDispatcher` as any other."""
+
+    def __init__(self, runtime: Runtime, reads: ReadDispatcher, reader: Reader, routes: ShardRouter) -> None:
+        self._runtime = runtime
+        self._reads = reads
+        self._reader = reader
+        self._routes = routes
+
+    async def explain(self, request: ReadRequest) -> ExplainReply:
+        now_s = self._runtime.clock.monotonic_s
+        reply: SearchReply | QueryReply
+        if isinstance(request, QueryRequest):
+            with record("query", now_s, "proxy") as root:
+                reply = await self._reads.query(request)
+        elif isinstance(request, HybridSearchRequest):
+            with record("hybrid_search", now_s, "proxy") as root:
+                reply = await self._reads.hybrid_search(request)
+        else:
+            with record("search", now_s, "proxy") as root:
+                reply = await self._reads.search(request)
+        if isinstance(reply, SearchReply):
+            root.note(queries=len(reply.counts), hits=len(reply.scores))
+        else:
+            root.note(rows=len(reply.fields[0].column) if reply.fields else 0)
+        profile = root.finished()
+
+        async def advised(entry: CollectionEntry) -> ExplainReply:
+            advice = await self._runtime.compute.run(advice_for, entry, profile, reply)
+            return ExplainReply(reply=reply, encoded_profile=msgspec.msgpack.encode(profile), advice=advice)
+
+        return await self._routes.with_entry(request, advised)
+
+    async def why_not(self, request: SearchRequest, key: str) -> WhyNot:
+        check_known_name(request)
+        return await self._routes.with_entry(request, lambda entry: diagnose(self._reader, entry, request, key))

@@ -1,0 +1,297 @@
+"""Finds out why a search does not return a row.
+
+The search runs once, which fixes a read timestamp for all shards. Further reads at that timestamp then apply the
+search's conditions to the row one at a time, in the order of `Cause`, until one excludes it.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+from msgspec.structs import replace
+
+from elanus.base.limits import TOP_K_MAX
+from elanus.base.parse_int import parse_int64
+from elanus.functions.score_parameters import ranker_of
+from elanus.index.effort import effort_parameters
+from elanus.model.errors import BadParameterError, UnsupportedError
+from elanus.model.explain import Cause, Clause, WhyNot
+from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
+from elanus.model.requests import SearchRequest
+from elanus.model.types import ConsistencyLevel
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.explain.clauses import evaluate_clauses
+from elanus.nodes.proxy.reads.consistency import freshness
+from elanus.nodes.proxy.reads.exact import exact, listed, with_params
+from elanus.nodes.proxy.reads.filters import checked_filter
+from elanus.nodes.proxy.reads.reader import Reader, query_count_of
+from elanus.nodes.proxy.reads.reduce import merge_parts, page_of
+from elanus.nodes.proxy.reads.search_plan import SearchPlan, iterates, search_plan
+
+RANK_DEPTHS: Final = (1024, TOP_K_MAX)
+"""The limits of the exact searches that look for the row's rank."""
+EFFORT_MAX: Final = 65536
+"""The largest `ef` or `nprobe` that is tried."""
+QUOTED_CHARACTERS_MAX: Final = 120
+"""Longer clauses and values are cut in the message, but not in `WhyNot.clauses`."""
+
+
+async def diagnose(reader: Reader, entry: CollectionEntry, request: SearchRequest, key: str) -> WhyNot:
+    """Run the search and return why it does not return the row.
+
+    Raises BadParameterError unless there is one query and a valid key, and UnsupportedError for a search whose hits
+    are not simply the nearest rows.
+    """
+    plan = search_plan(entry, request)
+    _check_supported(entry, request, plan)
+    typed_key = key if entry.primary.data_type.is_string else parse_int64(key)
+    if typed_key is None:
+        raise BadParameterError(f"the primary key {entry.primary.name} is an Int64, but the id is {_quoted(key)}")
+    fresh = freshness(request.consistency, entry)
+    if request.ids is not None:
+        request, places = await reader.with_stored_vectors(entry, request, plan, fresh)
+        if not len(places):
+            raise BadParameterError("the row in `ids` has no vector, so the search returns nothing")
+    read = replace(await reader.search_read(entry, request, plan, fresh), output_field_ids=_ranking_fields(plan))
+    (hits,) = await reader.searched(entry, [read], one_timestamp=True)
+    return await _Diagnosis(reader, entry, plan, read, hits, typed_key).run()
+
+
+def _check_supported(entry: CollectionEntry, request: SearchRequest, plan: SearchPlan) -> None:
+    if query_count_of(request) != 1:
+        raise BadParameterError("why_not explains one query: pass a single vector, text or id")
+    if iterates(request.params) or request.aggregation or request.chains or plan.finds_elements:
+        raise UnsupportedError("why_not for iterators, aggregations, function chains and searches of elements")
+    score = request.function_score
+    if plan.offset and (plan.order or (score is not None and ranker_of(score, entry.schema, 1) is not None)):
+        raise UnsupportedError("why_not with an offset into reordered hits (add the offset to the limit instead)")
+    if checked_filter(entry, request.filter, request.templates, zone=plan.read.timezone).sample is not None:
+        raise UnsupportedError("why_not with random_sample, which passes other rows each time")
+
+
+def _ranking_fields(plan: SearchPlan) -> tuple[int, ...]:
+    return () if plan.grouping is None else plan.read.output_field_ids
+
+
+class _Diagnosis:
+    """The checks for one row. `hits` are the result of `read`, including those before the offset."""
+
+    def __init__(
+        self, reader: Reader, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, hits: Hits, key: int | str
+    ) -> None:
+        assert read.vector is not None
+        self._reader = reader
+        self._entry = entry
+        self._plan = plan
+        self._level = read.level
+        self._read = replace(read, level=ConsistencyLevel.CUSTOMIZED, at_timestamp=hits.read_timestamp)
+        self._vector: VectorQuery = read.vector
+        self._hits = hits
+        self._key = key
+        self._row = f"Row {_quoted(key)}"
+        self._only_row: dict[str, Any] = {"filter": f"{entry.primary.name} in {{keys}}", "templates": {"keys": [key]}}
+        self._known: dict[str, Any] = {}
+        """The members of `WhyNot` that have been established."""
+
+    async def run(self) -> WhyNot:
+        """Return the first cause that applies."""
+        page, place = page_of(self._hits, self._plan.limit, self._plan.offset), self._place(self._hits)
+        if len(page.scores):
+            self._known["cutoff_score"] = _short(page.scores[-1])
+        if place is not None and self._place(page) is not None:
+            score = _short(self._hits.scores[place])
+            message = f"{self._row} is returned: it is ranked {_ordinal(place + 1)} with the score {score}."
+            return self._because(Cause.RETURNED, message, rank=place + 1, score=score)
+        return await self._absent() or await self._out_of_scope() or await self._rejected() or await self._ranked()
+
+    def _because(self, cause: Cause, message: str, **members: Any) -> WhyNot:
+        return WhyNot(id=self._key, cause=cause, message=message, **self._known | members)
+
+    def _place(self, hits: Hits) -> int | None:
+        keys = listed(hits.keys)
+        return keys.index(self._key) if self._key in keys else None
+
+    async def _lookup(self, **conditions: Any) -> QueryResult:
+        """Query the row at the search's timestamp, in all loaded partitions and without TTL unless `conditions` say."""
+        read = ShardRead(
+            vchannel=self._read.vchannel,
+            level=self._read.level,
+            schema_version=self._read.schema_version,
+            at_timestamp=self._read.at_timestamp,
+            partition_ids=self._entry.readable_partition_ids,
+            **self._only_row,
+        )
+        read = replace(read, **conditions)
+        return merge_parts(await self._reader.query_shards(self._entry.shards, read), read)
+
+    async def _search(self, read: ShardRead, **changes: Any) -> Hits:
+        """Run a variation of the search, with these changes to its `VectorQuery`."""
+        assert read.vector is not None
+        return (await self._reader.searched(self._entry, [replace(read, vector=replace(read.vector, **changes))]))[0]
+
+    # --- is the row there? ------------------------------------------------------------------------------------------
+    async def _absent(self) -> WhyNot | None:
+        now: dict[str, Any] = {"level": ConsistencyLevel.STRONG, "at_timestamp": 0}
+        # In this order, a row that is inserted between the two reads is not taken for a deleted one.
+        stored, live = await self._lookup(**now, with_deleted=True), await self._lookup(**now)
+        if not live.row_count and stored.row_count:
+            return self._because(Cause.DELETED, f"{self._row} was deleted.")
+        if not live.row_count:
+            where = "" if self._entry.readable_partition_ids is None else " in the loaded partitions"
+            reasons = "it was never inserted, or it was deleted or expired and its data has been purged"
+            return self._because(Cause.NOT_FOUND, f"{self._row} does not exist{where}: {reasons}.")
+        assert live.timestamps is not None
+        if int(live.timestamps[0]) > self._read.at_timestamp:
+            remedy = "Search again" if self._level is ConsistencyLevel.STRONG else "Use the level Strong or Session"
+            written = f"was written after the timestamp that this {self._level.name.title()} search read at"
+            return self._because(Cause.NOT_VISIBLE, f"{self._row} {written}. {remedy}.")
+        read = self._read
+        if read.expire_before and int(live.timestamps[0]) < read.expire_before:
+            age = f"it is older than the collection's TTL of {self._entry.ttl_ms / 1000:g} s"
+            return self._because(Cause.EXPIRED, f"{self._row} has expired: {age}.")
+        if read.expiry is not None and not (await self._lookup(expiry=read.expiry)).row_count:
+            return self._because(Cause.EXPIRED, f"{self._row} has expired: the time in its TTL field has passed.")
+        return None
+
+    # --- does the search cover it? ----------------------------------------------------------------------------------
+    async def _out_of_scope(self) -> WhyNot | None:
+        named = self._plan.read.partition_ids
+        if named != self._entry.readable_partition_ids and not (await self._lookup(partition_ids=named)).row_count:
+            partition = await self._partition()
+            message = f"{self._row} is in the partition {_quoted(partition)}, which the search does not name."
+            return self._because(Cause.OTHER_PARTITION, message, partition=partition)
+        if self._read.ignore_growing and not (await self._lookup(partition_ids=named, ignore_growing=True)).row_count:
+            message = f"{self._row} is in a growing segment, and the search sets ignore_growing."
+            return self._because(Cause.GROWING_IGNORED, message)
+        return None
+
+    async def _partition(self) -> str:
+        """Return the name of the row's partition, by bisecting the loaded ones."""
+        names = {partition_id: name for name, partition_id in self._entry.partitions.items()}
+        left = tuple(self._entry.readable_partition_ids or names)
+        while len(left) > 1:
+            half = left[: len(left) // 2]
+            left = half if (await self._lookup(partition_ids=half)).row_count else left[len(half) :]
+        return names[left[0]]
+
+    async def _rejected(self) -> WhyNot | None:
+        """Check the row's own values: its vector and the fields that the filter reads."""
+        entry, read, field = self._entry, self._read, self._plan.field
+        wanted = checked_filter(entry, read.filter, read.templates, zone=read.timezone).field_ids
+        may_be_null = field.nullable and not field.holds_terms
+        if not read.filter and not may_be_null:
+            return None
+        field_ids = tuple(sorted(wanted | {field.field_id} if may_be_null else wanted))
+        row = await self._lookup(
+            partition_ids=self._plan.read.partition_ids, ignore_growing=read.ignore_growing, output_field_ids=field_ids
+        )
+        if not row.row_count:  # It was compacted away or released since the earlier reads.
+            return self._because(Cause.NOT_FOUND, f"{self._row} does not exist any more.")
+        if may_be_null and (valid := row.fields[field.field_id].valid) is not None and not valid[0]:
+            return self._because(Cause.NULL_VECTOR, f"{self._row} has no vector: its `{field.name}` is null.")
+        clauses = await self._reader.compute.run(evaluate_clauses, entry, read, row.fields)
+        self._known["clauses"] = clauses
+        failures = [_failure(clause) for clause in clauses if not clause.passed]
+        if failures:
+            return self._because(Cause.FILTERED, f"{self._row} fails " + " It also fails ".join(failures))
+        return None
+
+    # --- where does it rank? ----------------------------------------------------------------------------------------
+    async def _ranked(self) -> WhyNot:
+        vector, truth = self._vector, exact(self._read)
+        alone = replace(truth, **self._only_row)
+        scored = await self._search(alone, k=1, radius=None, range_filter=None, boosting=None)
+        if not len(scored.scores):
+            return self._because(Cause.NO_MATCH, f"{self._row} shares no term with the query, so it has no score.")
+        score = self._known["score"] = _short(scored.scores[0])
+        if vector.radius is not None and not len((await self._search(alone, k=1, boosting=None)).scores):
+            inner = "" if vector.range_filter is None else f" and range_filter {vector.range_filter:g}"
+            message = f"{self._row} has the score {score}, outside the range of radius {vector.radius:g}{inner}."
+            return self._because(Cause.OUT_OF_RANGE, message)
+        rank = self._known["rank"] = await self._rank(truth)
+        place = f"below the first {TOP_K_MAX:,} rows" if rank is None else _ordinal(rank)
+        ranked = f"{self._row} is ranked {place} with the score {score}" + " before boosts" * bool(vector.boosting)
+        best = await self._search(truth)
+        is_on_page = self._place(page_of(best, self._plan.limit, self._plan.offset)) is not None
+        if self._place(self._hits) is not None or (self._place(best) is not None and not is_on_page):
+            return self._because(Cause.BEFORE_OFFSET, f"{ranked}, and the offset {self._plan.offset} skips it.")
+        if is_on_page:
+            found_with = await self._sufficient_params()
+            message = f"{ranked}, but the index missed it. {_remedy(found_with)}"
+            return self._because(Cause.MISSED_BY_INDEX, message, found_with=found_with)
+        if scored.groups is not None and best.groups is not None and listed(scored.groups)[0] in listed(best.groups):
+            return self._because(Cause.GROUPED_OUT, f"{ranked}, but its group is filled with better hits.")
+        cutoff = self._known.get("cutoff_score")
+        last = "" if cutoff is None else f", and the last hit has the score {cutoff}"
+        unit = "rows" if vector.grouping is None else "groups"
+        return self._because(Cause.OUTRANKED, f"{ranked}. The search takes the best {vector.k} {unit}{last}.")
+
+    async def _rank(self, truth: ShardRead) -> int | None:
+        for depth in RANK_DEPTHS:
+            hits = await self._search(replace(truth, output_field_ids=()), k=depth, grouping=None, boosting=None)
+            if (place := self._place(hits)) is not None:
+                return place + 1
+        return None
+
+    async def _sufficient_params(self) -> dict[str, int] | None:
+        """Return the least `ef` or its kin that finds the row, with more rescoring if that is needed too."""
+        names = effort_parameters(self._entry.indexes[self._vector.field_id].index_type)
+        for count in range(1, len(names) + 1):
+            if (found := await self._least_effort(names[:count])) is not None:
+                return found
+        return None
+
+    async def _least_effort(self, names: list[str]) -> dict[str, int] | None:
+        """Double these parameters together until the row is found, then bisect."""
+        k = self._vector.k
+
+        def params_at(value: int) -> dict[str, int]:
+            # nprobe counts lists and refine_k is a factor; the others count candidates, at least k.
+            return {name: value if name in ("nprobe", "refine_k") else max(value, k) for name in names}
+
+        async def finds(value: int) -> bool:
+            return self._place(await self._search(with_params(self._read, **params_at(value)))) is not None
+
+        given = self._vector.params.get(names[0], 0)
+        low = math.ceil(given) if len(names) == 1 else 0
+        high = max(2 * low, 1)
+        while high <= EFFORT_MAX and not await finds(high):
+            low, high = high, 2 * high
+        if high > EFFORT_MAX:
+            return None
+        while high - low > 1:
+            middle = (low + high) // 2
+            low, high = (low, middle) if await finds(middle) else (middle, high)
+        return params_at(high)
+
+
+def _remedy(found_with: dict[str, int] | None) -> str:
+    if found_with is None:
+        return "No search parameter of this index finds it."
+    return "It is found from " + " and ".join(f"`{name}` {value}" for name, value in found_with.items()) + "."
+
+
+def _failure(clause: Clause) -> str:
+    values = ", ".join(f"{name} is {_quoted(value)}" for name, value in clause.values.items())
+    return f"`{_cut(clause.clause)}`: {values}." if values else f"`{_cut(clause.clause)}`."
+
+
+def _quoted(value: Any) -> str:
+    return _cut(msgspec.json.format(msgspec.json.encode(value), indent=0).decode())
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= QUOTED_CHARACTERS_MAX else text[: QUOTED_CHARACTERS_MAX - 3] + "..."
+
+
+def _short(score: np.float32) -> float:
+    """Return the shortest decimal that identifies a float32 score."""
+    return float(str(score))
+
+
+def _ordinal(number: int) -> str:
+    suffix = "th" if number % 100 in (11, 12, 13) else {1: "st", 2: "nd", 3: "rd"}.get(number % 10, "th")
+    return f"{number:,}{suffix}"

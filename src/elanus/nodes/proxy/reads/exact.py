@@ -1,0 +1,41 @@
+"""Variations of a search that measure it: the exact search, and the same search with other index parameters."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+
+from elanus.index.planner import EXACT
+from elanus.model.columns import Column
+from elanus.model.reads import ShardRead
+
+
+def with_params(read: ShardRead, **params: Any) -> ShardRead:
+    """Return the search with these index parameters added, and with only the output fields that ranking needs."""
+    vector = read.vector
+    assert vector is not None
+    fields = () if vector.is_plain else read.output_field_ids
+    return replace(read, vector=replace(vector, params=vector.params | params, refusal=""), output_field_ids=fields)
+
+
+def exact(read: ShardRead) -> ShardRead:
+    """Return the search without any approximation.
+
+    To compare the two at one timestamp, pass both to `Reader.searched`, or pin them with `at_timestamp`.
+    """
+    read = with_params(read, **{EXACT: True})
+    assert read.vector is not None
+    params = {name: value for name, value in read.vector.params.items() if name != "drop_ratio_search"}
+    return replace(read, vector=replace(read.vector, params=params))
+
+
+def listed(column: Column) -> list[Any]:
+    """Return a short column's values as Python objects, with None for nulls."""
+    values = column.values.tolist() if isinstance(column.values, np.ndarray) else column.values.to_pylist()
+    return (
+        list(values)
+        if column.valid is None
+        else [v if ok else None for v, ok in zip(values, column.valid, strict=True)]
+    )

@@ -15,7 +15,7 @@ import hypothesis
 import pytest
 from threadpoolctl import threadpool_limits
 
-from elanus.app import embedded
+from elanus.app import embedded_link
 from elanus.base.runtime.system import available_cores
 from elanus.index.scan.faiss_kernels import initialize_thread
 from tests.support.servers import LocalServer, start_helper
@@ -31,7 +31,7 @@ initialize_thread()
 threadpool_limits(1, user_api="blas")
 
 # Affects `elanus.connect` in this process only. Other processes start the embedded server normally.
-embedded.start_helper = start_helper
+embedded_link.start_helper = start_helper
 
 WORKERS_A_CORE = 2
 """Tests spend half their time waiting for a server, a disk or a lease."""

@@ -41,7 +41,7 @@ WRAPPERS = {
     "sqlite3": ("meta/sqlite.py",),
     "pymilvus": ("exchange/", "client/", "app/embedded.py", "app/commands/demo.py", "app/commands/tables.py"),
     "rich": ("app/commands/demo.py", "app/commands/tables.py"),
-    "uvloop": ("base/", "app/server/serve.py"),
+    "uvloop": ("base/platform/",),
     "numba": ("base/jit.py",),
     "regex": ("text/",),
     "tantivy": ("text/",),
@@ -96,10 +96,27 @@ RUNTIME_CALLS = {
     "np.random",
 }
 RUNTIME_EXEMPT = {
+    "__main__.py": "handles signals before anything is imported",
     "exchange/": "works in the client's process, synchronously, on the user's own files",
     "client/": "works in the client's process, on blocking sockets",
     "app/": "the composition root lives at the process's border: signals, sockets, helper processes",
     "testing/": "drives real processes and virtual runtime",
+}
+
+# What exists, or works alike, on some operating systems only. Elsewhere, use `SYSTEM` of base/platform/.
+PLATFORM_MODULES = {"fcntl", "resource", "pwd", "grp", "termios", "pty", "tty", "msvcrt", "winreg", "_winapi"}
+PLATFORM_NAMES = re.compile(
+    r"sys\.platform|platform\.system|select\.e?poll|time\.clock_gettime|ctypes\.(CDLL|WinDLL)|os\.path\.(abs|real)path"
+    r"|os\.(name|uname|fork|setsid|register_at_fork|kill(pg)?|wait(pid|4)|nice|[gs]etpriority|sched_\w+|gete?uid|sysconf)"
+    r"|os\.(p(read|write)v?|(read|write)v|fdatasync|statvfs|posix_\w+|O_(CLOEXEC|NOFOLLOW|DIRECTORY|NONBLOCK))"
+    r"|signal\.(SIG(KILL|CHLD|HUP|PIPE|USR\d|STOP|ALRM)|pthread_\w+)|socket\.(MSG_DONTWAIT|SO_REUSE\w+)"
+    r"|.*\.(add_signal_handler|add_reader|add_writer|sendmsg)|start_new_session=|preexec_fn=|pass_fds="
+)
+PLATFORM_EXEMPT = {
+    "base/platform/": "the layer itself",
+    "app/prefork/": "several serving processes need Linux",
+    "app/distributed/": "clusters need POSIX",
+    "testing/sim/": "the simulator forks its runs",
 }
 
 # Modules that import an optional or heavy third-party library lazily. Our own modules are never imported lazily.
@@ -310,6 +327,23 @@ def test_clock_randomness_and_io_go_through_runtime() -> None:
             seeded = name.endswith(".default_rng") and isinstance(node, ast.Call) and bool(node.args)
             if name in RUNTIME_CALLS or (name.startswith(("np.random.", "numpy.random.")) and not seeded):
                 wrong.append(f"{module.path}:{node.lineno}: calls {name}; use a door of base/")
+    faults(*wrong)
+
+
+def test_operating_systems_differ_only_in_platform_layer() -> None:
+    wrong = []
+    for module in modules():
+        if module.path.startswith(tuple(PLATFORM_EXEMPT)):
+            continue
+        used = [(line, name) for line, name, _ in third_party_imports(module) if name in PLATFORM_MODULES]
+        for node in module.nodes:
+            if isinstance(node, ast.Attribute) and PLATFORM_NAMES.fullmatch(dotted(node)):
+                used.append((node.lineno, dotted(node)))
+            elif isinstance(node, ast.keyword) and PLATFORM_NAMES.fullmatch(f"{node.arg}="):
+                used.append((node.lineno, f"{node.arg}="))
+            elif isinstance(node, ast.Constant) and str(node.value).startswith(("/proc/", "/tmp", "/dev/")):
+                used.append((node.lineno, str(node.value)))
+        wrong += [f"{module.path}:{line}: {name} is not portable; use SYSTEM of base/platform/" for line, name in used]
     faults(*wrong)
 
 

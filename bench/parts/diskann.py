@@ -96,12 +96,12 @@ def limited(extra_bytes: int) -> str:
 
 def search(folder: Path, list_size: int) -> dict[str, Any]:
     """Search the index one query at a time. Runs in a child process."""
-    from elanus.base.runtime.posix_files import PosixFiles
+    from elanus.base.runtime.system import local_files
     from elanus.index import registry
 
     queries, truth = np.load(folder / "queries.npy"), np.load(folder / "truth.npy")
     data_bytes = (folder / "vectors.npy").stat().st_size
-    files = PosixFiles()
+    files = local_files()
     path = str(folder / "index")
     registry.INDEX_TYPES["DISKANN"]
     idle = resident()

@@ -25,10 +25,10 @@ import pymilvus
 import pytest
 
 import elanus
-from elanus.app import embedded
+from elanus.app import embedded_link
 from elanus.app.cli import main
 from elanus.app.commands import tables
-from elanus.app.embedded import runtime_folder
+from elanus.app.embedded_endpoint import runtime_folder
 from elanus.base.errors import ElanusError, InUseError, StorageError
 from elanus.exchange import bulk_import, file_readers
 
@@ -65,9 +65,9 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         path = tmp_path / "demo.db"
         yield path
         gc.collect()
-        for link in embedded._addressed.values():
+        for link in embedded_link._addressed.values():
             link.close()  # otherwise it would keep restarting the server
-        embedded._addressed.clear()
+        embedded_link._addressed.clear()
         with contextlib.suppress(OSError, ValueError):
             os.kill(helper_pid(path), signal.SIGKILL)
 
@@ -298,8 +298,8 @@ def test_non_path_argument_creates_no_store(uri: str | Path, tmp_path: Path, mon
 def test_the_home_directory_and_file_urls_are_understood(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     expected = os.path.realpath(tmp_path / "my notes.db")
-    assert embedded.store_directory("~/my notes.db") == expected
-    assert embedded.store_directory((tmp_path / "my notes.db").as_uri()) == expected
+    assert embedded_link.store_directory("~/my notes.db") == expected
+    assert embedded_link.store_directory((tmp_path / "my notes.db").as_uri()) == expected
 
 
 def test_an_unusable_directory_is_not_reported_as_in_use(folder: Path) -> None:

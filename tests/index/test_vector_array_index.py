@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from elanus.base.runtime.posix_files import PosixFiles
+from elanus.base.runtime.system import local_files
 from elanus.index import registry
 from elanus.index.columns.vector_arrays import MultiVectors, pack_vector_array_queries
 from elanus.index.contract import BestRows, ResolvedIndex, RowMask, VectorIndex
@@ -101,7 +101,7 @@ def test_disk_index_reads_ranges_of_its_file(tmp_path: Path, in_memory: bool) ->
     _, queries = data()
     index, file = index_of("DISKANN", Metric.MAX_SIM_IP)
     (tmp_path / "index").write_bytes(file)
-    files, path = PosixFiles(), str(tmp_path / "index")
+    files, path = local_files(), str(tmp_path / "index")
     opened = files.open(path)
     stored = registry.load(files.map(path), opened, in_memory)
     found = stored.search(queries, K, None, {})

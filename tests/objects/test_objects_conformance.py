@@ -19,8 +19,8 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import NoHardLinksError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.posix_files import PosixFiles
 from elanus.base.runtime.system import real_runtime
+from elanus.base.runtime.system_files import SystemFiles
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectStore
@@ -31,7 +31,7 @@ from elanus.testing.fakes.disk import ForgettingDisk
 from tests.support.volumes import KINDS, mounted
 
 
-class Stick(PosixFiles):
+class Stick(SystemFiles):
     """The real disk without hard links, slowed down so that writers interleave."""
 
     def exists(self, path: str) -> bool:
@@ -117,7 +117,7 @@ PUTS = """
 import asyncio, sys, time
 from dataclasses import replace
 from elanus.base.errors import NoHardLinksError
-from elanus.base.runtime.posix_files import PosixFiles
+from elanus.base.runtime.system import local_files
 from elanus.base.runtime.system import real_runtime
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectExistsError

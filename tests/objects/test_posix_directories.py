@@ -6,8 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from elanus.base.runtime.posix_files import PosixFiles
-from elanus.base.runtime.system import real_runtime
+from elanus.base.runtime.system import local_files, real_runtime
 from elanus.objects.posix import open_posix
 from elanus.testing.fakes.disk import ForgettingDisk, Point
 from elanus.testing.harness.standalone import VirtualBackend
@@ -58,6 +57,6 @@ def test_mappings_hold_no_descriptors(tmp_path: Path) -> None:
     content = bytes(range(256)) * 33
     (tmp_path / "file").write_bytes(content)
     before = len(os.listdir("/dev/fd"))
-    views = [PosixFiles().map(str(tmp_path / "file")) for _ in range(50)]
+    views = [local_files().map(str(tmp_path / "file")) for _ in range(50)]
     assert len(os.listdir("/dev/fd")) <= before
     assert all(view == content and view.readonly for view in views)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psutil
 
-from elanus.app import embedded
+from elanus.app import embedded_link
 from tests.support import forked
 
 ANNOUNCE_S_MAX = 60.0
@@ -128,11 +128,11 @@ def elanus(*words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.CompletedProcess(words, code, said, errors.read())
 
 
-_start_helper = embedded.start_helper
+_start_helper = embedded_link.start_helper
 
 
 def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
-    """Start the embedded server through the fork server; replaces `elanus.app.embedded.start_helper`."""
+    """Start the embedded server through the fork server; replaces `elanus.app.embedded_link.start_helper`."""
     if forked.serves(os.environ):
         forked.Forked([forked.HELPER, folder, socket_dir], verdict, os.environ).stdout.close()
     else:

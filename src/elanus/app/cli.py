@@ -34,6 +34,7 @@ from elanus.app.server.serve import (
 from elanus.app.server.standalone import Standalone
 from elanus.base.addresses import bypass_proxy_for_loopback
 from elanus.base.errors import ElanusError
+from elanus.base.platform import SYSTEM
 
 FLAGS = (
     "--data",
@@ -60,6 +61,7 @@ Say = Callable[[str], object]
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the console script and exit. If `arguments` is given, return on success instead."""
+    SYSTEM.use_utf8_output()
     given = parser().parse_args(arguments)
     bypass_proxy_for_loopback(os.environ)
     code = 0
@@ -137,7 +139,7 @@ def _serve(given: argparse.Namespace) -> None:
 
 
 def _announce(chosen: Settings, running: ServerAddresses) -> None:
-    line = f"Elanus {elanus.__version__} serves {os.path.abspath(chosen.storage.data)} on {running.address}"
+    line = f"Elanus {elanus.__version__} serves {SYSTEM.absolute_path(chosen.storage.data)} on {running.address}"
     if running.metrics_port >= 0:
         line += f", metrics on port {running.metrics_port}"
     sys.stdout.write(line + "\n")

@@ -135,6 +135,10 @@ class NoHardLinksError(StorageError):
     """The file system does not support hard links. Nothing was done."""
 
 
+class FileBusyError(StorageError):
+    """A process has the file open or mapped, and the operating system bars the call meanwhile. Nothing was done."""
+
+
 class QuarantinedError(ElanusError):
     """The shard or collection is not served, because its state may be wrong. Nothing was done.
 

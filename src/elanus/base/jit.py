@@ -12,7 +12,6 @@ cache directory, each process compiles on the thread that needs the kernel.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import pickle
 import subprocess
@@ -27,6 +26,7 @@ from pathlib import Path
 from types import FunctionType
 from typing import Any, Final, Generic, NamedTuple, ParamSpec, TypeVar
 
+from elanus.base.platform import SYSTEM
 from elanus.base.process.private_directory import private_cache_directory
 from elanus.base.runtime.thread_pools import BACKGROUND_NICENESS
 
@@ -203,8 +203,8 @@ def _compile_in_subprocess(wanted: CompileRequest, mark: Path) -> None:
         env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
-        start_new_session=True,  # finish compiling even if this process is interrupted
         check=False,
+        **SYSTEM.own_process_group,  # finish compiling even if this process is interrupted
     )
 
 
@@ -213,12 +213,12 @@ def compile_for_others() -> None:
 
     A file lock serializes concurrent compilers, so the later ones find the kernel cached.
     """
-    os.nice(BACKGROUND_NICENESS)
+    SYSTEM.lower_process_priority(BACKGROUND_NICENESS)
     wanted, mark = pickle.load(sys.stdin.buffer)
     loop = getattr(import_module(wanted.module), wanted.name).dispatcher()
     mark.parent.mkdir(parents=True, exist_ok=True)
-    with open(mark.parent / "LOCK", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with open(mark.parent / "LOCK", "ab") as lock:
+        SYSTEM.lock(lock.fileno(), wait=True)
         loop.compile(wanted.types)
         mark.touch()
 

@@ -21,7 +21,7 @@ class EmbeddedServer(Protocol):
     """The server process of an embedded store, which its clients restart."""
 
     @property
-    def address(self) -> str:
+    def target(self) -> str:
         """`unix:/path` or `host:port`; valid after `ensure`."""
         ...
 

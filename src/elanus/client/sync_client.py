@@ -30,7 +30,7 @@ class ElanusClient(MilvusClient):
             self._embedded.ensure()
         except ElanusError as error:
             raise MilvusException(error.code, error.message) from error
-        return replace(endpoint_of(self), address=self._embedded.address, uses_proxy=False)
+        return replace(endpoint_of(self), address=self._embedded.target, uses_proxy=False)
 
     def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
         """Call a REST route with this client's credentials and database, and return the response's `data`.

@@ -6,7 +6,6 @@ creates segments directly. The files are Arrow IPC, which the server maps withou
 
 from __future__ import annotations
 
-import fcntl
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -19,6 +18,8 @@ import pyarrow.ipc
 
 from elanus.base.errors import ElanusError
 from elanus.base.limits import GIB
+from elanus.base.platform import SYSTEM
+from elanus.base.runtime.system import local_files
 from elanus.exchange.client import MilvusServer, key_values
 from elanus.model.imports import WAIT_FOR_INDEX, ImportState
 from elanus.wire.convert.imports import STATES
@@ -64,8 +65,7 @@ def bulk_import_batches(
                 there = f" ({taken_in:,} rows before them are written)" if taken_in else ""
                 raise ElanusError(error.message.replace(name, "the table") + there) from error
             finally:
-                with suppress(FileNotFoundError):
-                    os.remove(f"{objects}/{name}")
+                local_files().remove(f"{objects}/{name}")
             taken_in += count
     return taken_in
 
@@ -76,14 +76,15 @@ def shared_folder(path: str) -> Iterator[None]:
 
     Every user holds a lock that ends with its process, so getting an exclusive lock proves that there is no other user.
     """
-    os.makedirs(path, exist_ok=True)
-    descriptor = os.open(path, os.O_RDONLY)
+    os.makedirs(SYSTEM.native_path(path), exist_ok=True)
+    descriptor = SYSTEM.open_directory_lock(path)
     try:
         with suppress(BlockingIOError):
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            for name in os.listdir(path):
-                os.remove(f"{path}/{name}")
-        fcntl.flock(descriptor, fcntl.LOCK_SH)
+            SYSTEM.lock(descriptor, wait=False)
+            for name in os.listdir(SYSTEM.native_path(path)):
+                local_files().remove(f"{path}/{name}")
+            SYSTEM.unlock(descriptor)
+        SYSTEM.lock(descriptor, wait=True, shared=True)
         yield
     finally:
         os.close(descriptor)
@@ -95,7 +96,7 @@ def _write(path: str, first: pa.RecordBatch, others: Iterator[pa.RecordBatch]) -
     Return the number of rows written and the first batch that was not.
     """
     count, batch = 0, first
-    with pa.OSFile(path, "wb") as file, pa.ipc.new_file(file, first.schema) as writer:
+    with pa.OSFile(SYSTEM.native_path(path), "wb") as file, pa.ipc.new_file(file, first.schema) as writer:
         while True:
             writer.write_batch(batch)
             count += batch.num_rows

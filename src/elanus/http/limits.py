@@ -45,10 +45,7 @@ class HttpLimits:
     header_bytes_max: int = 64 * KIB
     """The size of a request's header names and values, plus 32 bytes per header as RFC 9113 counts them."""
     connections_max: int = 0
-    """Concurrent connections; further ones are closed at once.
-
-    0 means three quarters of the open file limit, which leaves descriptors for data files.
-    """
+    """Concurrent connections; further ones are closed at once. 0 means no limit."""
     requests_max: int = 1000
     """Concurrent requests per connection.
 

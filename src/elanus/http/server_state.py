@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import resource
 import sys
 from collections.abc import Callable
 from email.utils import formatdate
@@ -15,8 +14,6 @@ from elanus.http.headers import Headers
 from elanus.http.limits import HttpLimits
 
 NO_CONTENT: Final = 204
-CONNECTIONS_SHARE: Final = 0.75
-"""The fraction of the open file limit that connections may use."""
 
 
 class Connection(Protocol):
@@ -43,7 +40,7 @@ class ServerState:
         self.usage = Usage()
         self.connections: dict[Connection, asyncio.TimerHandle | None] = {}
         """Open connections, each with the timer that retires it at its maximum age."""
-        self.connections_max = limits.connections_max or _default_connection_limit()
+        self.connections_max = limits.connections_max or sys.maxsize
         self.left: set[asyncio.Task[Any]] = set()
         """Calls that keep running after their client has gone."""
         self.age_s_max: Callable[[], float] | None = None
@@ -64,8 +61,3 @@ class ServerState:
         date = () if self.now_s is None else ((b"date", formatdate(self.now_s(), usegmt=True).encode()),)
         length = () if response.status == NO_CONTENT else ((b"content-length", b"%d" % len(response.body)),)
         return (*response.headers, *length, *date)
-
-
-def _default_connection_limit() -> int:
-    open_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return sys.maxsize if open_max == resource.RLIM_INFINITY else int(CONNECTIONS_SHARE * open_max)

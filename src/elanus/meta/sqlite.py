@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, InUseError, StorageError
 from elanus.base.limits import GIB
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.thread_pools import thread_lock
 from elanus.meta.local import LocalMetaStore
@@ -180,7 +181,9 @@ def _open(runtime: Runtime, path: str, bytes_max: int) -> _OpenDatabase:
 
 
 def _open_file(path: str, bytes_max: int, commits: list[int]) -> _OpenDatabase:
-    connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False, cached_statements=16)
+    connection = sqlite3.connect(
+        SYSTEM.native_path(path), timeout=0, isolation_level=None, check_same_thread=False, cached_statements=16
+    )
     try:
         for pragma in _PRAGMAS:
             connection.execute(pragma)

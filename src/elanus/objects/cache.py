@@ -36,7 +36,7 @@ import msgspec
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError, StorageError, check
 from elanus.base.limits import GIB, MIB
-from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.interfaces import Runtime, is_absolute
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.segment import FileRef
 from elanus.objects.store import Content, ObjectInfo, ObjectNotFoundError, ObjectStore, check_key, check_readable_key
@@ -78,7 +78,7 @@ class CachedObjectStore:
     """An `ObjectStore` that caches another one. Create it with `open_cache`."""
 
     def __init__(self, runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits) -> None:
-        check(root.startswith("/"), f"{root!r} is not an absolute path")
+        check(is_absolute(root), f"{root!r} is not an absolute path")
         self._runtime = runtime
         self._files = runtime.files
         self._remote = remote

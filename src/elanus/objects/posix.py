@@ -30,7 +30,7 @@ from typing import Final
 
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, UnavailableError, check
 from elanus.base.limits import KIB, MIB
-from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.interfaces import Runtime, is_absolute
 from elanus.objects.paths import COLLECTIONS_PREFIX
 from elanus.objects.store import (
     Content,
@@ -79,7 +79,7 @@ class PosixObjectStore:
     """An ObjectStore in a local directory. Create it with `open_posix`."""
 
     def __init__(self, runtime: Runtime, root: str, on_failure: OnFailure | None = None) -> None:
-        check(root.startswith("/"), f"{root!r} is not an absolute path")
+        check(is_absolute(root), f"{root!r} is not an absolute path")
         self._runtime = runtime
         self._files = runtime.files
         self._root = root.rstrip("/")

@@ -32,7 +32,6 @@ SPARSE_TYPE: Final = pa.struct([("indices", pa.large_list(pa.uint32())), ("value
 """The Arrow type for exchanging sparse vectors with other libraries."""
 _PANDAS_INDEX: Final = re.compile(r"__index_level_\d+__")
 _HALF_FLOATS: Final = (DataType.FLOAT16_VECTOR, DataType.BFLOAT16_VECTOR)
-_NAIVE_TIME: Final = "%Y-%m-%dT%H:%M:%S"
 
 
 def table_columns(schema: CollectionSchema, table: pa.RecordBatch) -> tuple[IncomingField, ...]:
@@ -138,7 +137,8 @@ def _times(array: pa.Array) -> Column | None:
         return None
     exact = array.cast(pa.timestamp("us", array.type.tz))
     if exact.type.tz is None:
-        return from_arrow(pc.strftime(exact, format=_NAIVE_TIME).cast(pa.large_string()))
+        # A cast, since `strftime` needs a time zone database, which Arrow lacks on Windows.
+        return from_arrow(pc.replace_substring(exact.cast(pa.large_string()), " ", "T"))
     return from_arrow(exact.cast(pa.int64()))
 
 

@@ -30,7 +30,7 @@ class ServerProcess:
     """The helper process, started by the first test in the session that needs a server."""
 
     def __init__(self) -> None:
-        self._process = subprocess.Popen(_COMMAND, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self._process = subprocess.Popen(_COMMAND, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8")
 
     def ask(self, do: str, **more: Any) -> str:
         """Send a command, wait for it to finish, and return the server's address."""

@@ -17,6 +17,7 @@ import msgspec
 from elanus.app.config.settings import LoggingSettings, ServerSettings, Settings, StorageSettings
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError
+from elanus.base.platform import SYSTEM
 from elanus.testing.fault_proxy import CALM, FaultProxy, Outage
 
 
@@ -122,14 +123,17 @@ class ServerPool:
             await kept.stop()
 
 
+def _next_command() -> bytes:
+    """Return the next line of standard input, or nothing at its end. The parent sends one line at a time."""
+    SYSTEM.wait_readable(sys.stdin.fileno())
+    return sys.stdin.buffer.readline()
+
+
 async def main() -> None:
     """Execute commands until standard input is closed."""
-    reader = asyncio.StreamReader()
-    loop = asyncio.get_running_loop()
-    transport, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     keeper = ServerPool()
     try:
-        while line := await reader.readline():
+        while line := await asyncio.to_thread(_next_command):
             try:
                 answer: Any = await keeper.obey(msgspec.json.decode(line, type=Command))
             except ElanusError as error:
@@ -137,7 +141,6 @@ async def main() -> None:
             sys.stdout.buffer.write(msgspec.json.encode(answer) + b"\n")
             sys.stdout.buffer.flush()
     finally:
-        transport.close()
         await keeper.close()
 
 

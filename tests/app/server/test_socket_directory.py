@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from elanus.app.embedded import SERVER_SOCKET, is_repeatable, runtime_folder
+from elanus.app.embedded import is_repeatable
+from elanus.app.embedded_endpoint import SERVER_SOCKET, runtime_folder
 from elanus.base.errors import StorageError
 
 

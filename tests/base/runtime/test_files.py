@@ -14,9 +14,10 @@ from typing import Any
 import pytest
 
 from elanus.base.errors import DiskFullError, StorageError
-from elanus.base.runtime import posix_files as module
+from elanus.base.platform import SYSTEM
+from elanus.base.runtime import system_files as module
 from elanus.base.runtime.interfaces import UNKNOWN_FREE_BYTES
-from elanus.base.runtime.posix_files import PosixFiles
+from elanus.base.runtime.system_files import SystemFiles
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.files import CASES, Case
 from elanus.testing.fakes.disk import ForgettingDisk, Point, PowerCut
@@ -27,7 +28,7 @@ cases = pytest.mark.parametrize("case", CASES, ids=case_name)
 
 @cases
 def test_real_disk(case: Case, tmp_path: Path) -> None:
-    case(PosixFiles(), str(tmp_path))
+    case(SystemFiles(), str(tmp_path))
 
 
 @cases
@@ -89,18 +90,18 @@ def test_real_disk_with_missing_feature(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     lack(monkeypatch, number)
-    case(PosixFiles(), str(tmp_path))
+    case(SystemFiles(), str(tmp_path))
 
 
 def test_volume_is_synced_if_directory_sync_is_unsupported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[bool] = []
     without_folder_sync(monkeypatch, errno.EINVAL)
-    monkeypatch.setattr(module, "_sync_volume", lambda descriptor: synced.append(is_folder(descriptor)))
-    PosixFiles().sync_directory(str(tmp_path))
+    monkeypatch.setattr(SYSTEM, "sync_volume", lambda descriptor: synced.append(is_folder(descriptor)))
+    SystemFiles().sync_directory(str(tmp_path))
     assert synced == [True]
-    monkeypatch.setattr(module, "_sync_volume", failing(errno.ENOSYS))
+    monkeypatch.setattr(SYSTEM, "sync_volume", failing(errno.ENOSYS))
     with pytest.raises(StorageError, match="local disk"):
-        PosixFiles().sync_directory(str(tmp_path))
+        SystemFiles().sync_directory(str(tmp_path))
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
@@ -108,20 +109,20 @@ def test_failed_directory_sync_is_not_mistaken_for_unsupported(
     number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     without_folder_sync(monkeypatch, number)
-    monkeypatch.setattr(module, "_sync_volume", lambda descriptor: None)
+    monkeypatch.setattr(SYSTEM, "sync_volume", lambda descriptor: None)
     with pytest.raises((StorageError, DiskFullError)):
-        PosixFiles().sync_directory(str(tmp_path))
+        SystemFiles().sync_directory(str(tmp_path))
 
 
 def test_unsupported_lock_error_suggests_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fcntl, "flock", failing(errno.ENOLCK))
-    with pytest.raises(StorageError, match="local disk"), PosixFiles().locked(str(tmp_path / "lock")):
+    with pytest.raises(StorageError, match="local disk"), SystemFiles().locked(str(tmp_path / "lock")):
         pass
 
 
 def test_a_volume_without_a_size_is_not_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((4096, 4096, 0, 0, 0, 0, 0, 0, 0, 255)))
-    assert PosixFiles().free_bytes(str(tmp_path)) == UNKNOWN_FREE_BYTES
+    assert SystemFiles().free_bytes(str(tmp_path)) == UNKNOWN_FREE_BYTES
 
 
 @pytest.fixture(scope="module", params=KINDS)
@@ -135,7 +136,7 @@ def volume(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 def test_mounted_volume(volume: Path, case: Case) -> None:
     folder = volume / case_name(case)
     folder.mkdir()
-    case(PosixFiles(), str(folder))
+    case(SystemFiles(), str(folder))
 
 
 @pytest.mark.parametrize("has_call", [True, False])
@@ -143,10 +144,10 @@ def test_chunked_write_is_complete(has_call: bool, tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(module, "_PORTION_BYTES", 1000)
     monkeypatch.setattr(module, "_JOIN_BYTES_MAX", 0)
     if not has_call:
-        monkeypatch.setattr(module, "_range_sync", lambda: None)
+        monkeypatch.setattr(SYSTEM, "start_writeback", lambda descriptor: None)
     for sizes in ([1], [0, 999, 1, 0], [1000, 1000], [2500, 3, 0, 4000]):
         parts = [bytes([number + 1]) * size for number, size in enumerate(sizes)]
-        file = PosixFiles().create(str(tmp_path / str(sizes)))
+        file = SystemFiles().create(str(tmp_path / str(sizes)))
         file.gather(parts)
         file.sync()
         file.close()
@@ -158,9 +159,9 @@ def test_full_device_raises_disk_full_error() -> None:
     """/dev/full answers every write with ENOSPC."""
     if not Path("/dev/full").exists():
         pytest.skip("no /dev/full on this system")
-    from elanus.base.runtime.posix_files import PosixAppendFile
+    from elanus.base.runtime.system_files import SystemAppendFile
 
-    file = PosixAppendFile(os.open("/dev/full", os.O_WRONLY), "/dev/full")
+    file = SystemAppendFile(os.open("/dev/full", os.O_WRONLY), "/dev/full")
     with pytest.raises(DiskFullError):
         file.append(b"x")
     with pytest.raises(StorageError):
@@ -170,7 +171,7 @@ def test_full_device_raises_disk_full_error() -> None:
 
 def test_reading_a_directory_is_a_storage_error(tmp_path: Path) -> None:
     with pytest.raises(StorageError):
-        PosixFiles().read(str(tmp_path))
+        SystemFiles().read(str(tmp_path))
 
 
 def test_only_synced_bytes_under_synced_names_survive() -> None:

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from elanus.base.runtime.posix_files import PosixFiles
+from elanus.base.runtime.system import local_files
 from elanus.index import registry
 from elanus.index.compiled.beam import BeamQueries, Records, start_beam_search, step
 from elanus.index.compiled.vamana import Adjacency, VamanaParams, link, link_back, thin
@@ -178,7 +178,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, np.ndarray]:
 @pytest.mark.slow
 def test_disk_reads_are_explicit_and_counted(stored: tuple[Path, np.ndarray]) -> None:
     folder, vectors = stored
-    path, files = str(folder / "index"), PosixFiles()
+    path, files = str(folder / "index"), local_files()
     file = files.open(path)
     from_disk, from_memory = registry.load(files.map(path), file), registry.load(files.map(path))
     params = {"search_list": 40}
@@ -197,12 +197,12 @@ MEASURE = """
 import json, os, sys
 import numpy as np
 import faiss
-from elanus.base.runtime.posix_files import PosixFiles
+from elanus.base.runtime.system import local_files
 from elanus.index import registry
 def resident():
     return int(open("/proc/self/statm").read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 def opened(name):
-    path, files = sys.argv[1] + "/" + name, PosixFiles()
+    path, files = sys.argv[1] + "/" + name, local_files()
     file = files.open(path)
     return registry.load(files.map(path), file), file
 queries, truth = np.load(sys.argv[1] + "/queries.npy"), np.load(sys.argv[1] + "/truth.npy")

@@ -97,7 +97,10 @@ class BackupClient:
         self._runtime = runtime
         self._place = place
         self._retry_deadline_s = patience_s
-        self._connect = connector(place)
+        uri = place if "://" in place else address(place)
+        self._connect = connector(uri)
+        if uri != place:
+            token = urlsplit(uri).netloc.rpartition("@")[0] or token  # the secret of an embedded server on loopback
         self._idle: list[HTTPConnection] = []
         self._headers = {"content-type": "application/msgpack"}
         if token:

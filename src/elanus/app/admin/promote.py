@@ -19,6 +19,7 @@ from elanus.app.config.store_urls import open_log, open_meta, open_objects
 from elanus.app.server.data_directory import META_NAME, check_folder, take_folder
 from elanus.app.server.process import Host
 from elanus.app.server.standalone import Standalone
+from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
 from elanus.meta.catalog import fetch, fetch_all
 from elanus.meta.records import PROMOTED, SHARDS, PromotionRecord, ShardPointer
@@ -31,7 +32,7 @@ POLL_S: Final = 0.05
 
 async def promote(settings: Settings, environment: Mapping[str, str], say: Say) -> TransferReport:
     """Move `storage.data` to `cluster.meta` and `cluster.store`. Raises InUseError or TransferError, among others."""
-    folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - no request is being served
+    folder = SYSTEM.absolute_path(settings.storage.data)
     check_folder(folder)
     if not os.path.exists(f"{folder}/{META_NAME}"):  # noqa: ASYNC240
         raise TransferError(f"{folder} holds no store")
@@ -43,7 +44,7 @@ async def promote(settings: Settings, environment: Mapping[str, str], say: Say) 
 
 async def demote(settings: Settings, environment: Mapping[str, str], say: Say) -> TransferReport:
     """Move the stopped cluster at `cluster.meta` and `cluster.store` to the directory `storage.data`."""
-    folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - no request is being served
+    folder = SYSTEM.absolute_path(settings.storage.data)
     return await _move(settings, folder, environment, say, up=False)
 
 

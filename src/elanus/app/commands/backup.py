@@ -19,6 +19,7 @@ from elanus.app.server.data_directory import META_NAME
 from elanus.app.server.process import Host
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import MIB
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.posix import PosixObjectStore, open_posix
 from elanus.objects.store import ObjectStore
@@ -112,7 +113,7 @@ async def _open(runtime: Runtime, place: str, *, writes: bool) -> ObjectStore:
     parts = urlsplit(place)
     if "://" in place and parts.scheme != "file":
         return await open_place(runtime, os.environ, place, writes=writes)
-    folder = os.path.abspath(parts.path if parts.scheme == "file" else place)  # noqa: ASYNC240 - no request is being served
+    folder = SYSTEM.absolute_path(parts.path if parts.scheme == "file" else place)
     return await open_posix(runtime, folder) if writes else PosixObjectStore(runtime, folder)
 
 

@@ -26,6 +26,7 @@ from elanus.app.server.data_directory import META_NAME
 from elanus.app.server.process import Host
 from elanus.base.errors import CorruptedError, InUseError
 from elanus.base.limits import MIB
+from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.records import NODES
@@ -103,7 +104,7 @@ def run_repair(given: argparse.Namespace) -> None:
 
 
 async def _repair(target: _Target, backups: Sequence[ObjectStore], given: argparse.Namespace) -> None:
-    root = Path(os.path.abspath(given.save_to or Path(target.folder, "repaired")))  # noqa: ASYNC240 - no request is being served
+    root = Path(SYSTEM.absolute_path(given.save_to or Path(target.folder, "repaired")))
     saved = root / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
     workspace = Workspace(target.runtime, target.objects, saved, _say, target.folder, target.shared_meta)
     # Other damage shows only once the metadata is rebuilt, so there may be a second round.
@@ -157,7 +158,7 @@ async def _take(runtime: Runtime, given: argparse.Namespace) -> AsyncIterator[_T
         finally:
             await meta.close()
         return
-    folder = os.path.abspath(given.store)  # noqa: ASYNC240 - no request is being served
+    folder = SYSTEM.absolute_path(given.store)
     if not any(runtime.files.exists(f"{folder}/{name}") for name in (META_NAME, "objects")):
         raise SettingsError(f"{given.store} holds no store: name a data directory, or add --meta for a cluster")
     try:
@@ -171,10 +172,9 @@ async def _take(runtime: Runtime, given: argparse.Namespace) -> AsyncIterator[_T
 
 
 async def _open_backup(runtime: Runtime, place: str) -> ObjectStore:
-    url = place if "://" in place else f"file://{os.path.abspath(place)}"  # noqa: ASYNC240 - no request is being served
-    if url.startswith("file://"):
-        return PosixObjectStore(runtime, url.removeprefix("file://"))
-    return await open_place(runtime, os.environ, url, writes=False)
+    if "://" in place and not place.startswith("file://"):
+        return await open_place(runtime, os.environ, place, writes=False)
+    return PosixObjectStore(runtime, SYSTEM.absolute_path(place.removeprefix("file://")))
 
 
 def _run(steps: Callable[[Runtime], Awaitable[T]]) -> T:

@@ -18,14 +18,21 @@ from elanus.app.distributed.run import run_role
 from elanus.app.prefork.launch import process_count
 from elanus.app.server.access import is_unauthenticated
 from elanus.app.server.serve import warn_of_open_port
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.system import real_runtime
 
 PER_PROCESS_FLAGS = ("--meta", "--store", "--port", "--processes")
 """Options of `up` that the supervisor sets per process. All others are passed on unchanged."""
 
 
+def _check_system() -> None:
+    if not SYSTEM.has_unix_sockets:
+        raise SettingsError("a cluster does not run on Windows: use `elanus serve` here, or run the cluster on Linux")
+
+
 def run(given: argparse.Namespace) -> None:
     """Run `elanus run`."""
+    _check_system()
     chosen = flags.load(given)
     # gRPC would log every connection that a peer's crash breaks; the roles log the consequences anyway.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
@@ -37,6 +44,7 @@ def run(given: argparse.Namespace) -> None:
 
 def up(given: argparse.Namespace) -> None:
     """Run `elanus up`."""
+    _check_system()
     chosen = flags.load(given)
     folder = Path(given.folder).absolute()
     passed = [one for one in flags.given_flags(given).items() if one[0] not in PER_PROCESS_FLAGS]

@@ -7,7 +7,6 @@ It works like a user's program: a separate server process on a free port, with `
 from __future__ import annotations
 
 import contextlib
-import os
 import shlex
 import subprocess
 import sys
@@ -20,6 +19,7 @@ from typing import Any
 
 from elanus.app.commands.demo_model import INSTALL, MiniLM, find_model
 from elanus.base.errors import UnavailableError
+from elanus.base.platform import SYSTEM
 
 COLLECTION = "debian"
 DIMENSION = 384
@@ -99,7 +99,9 @@ def serving(folder: str) -> Iterator[tuple[subprocess.Popen[str], str, float]]:
     begun = time.monotonic()
     command = [sys.executable, "-m", "elanus", "serve", "--data", folder, "--port", "0", "--metrics-port", "-1"]
     command += ["--processes", "1"]  # few rows and one client
-    server = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
+    server = subprocess.Popen(
+        command, stdout=subprocess.PIPE, encoding="utf-8", errors="replace", **SYSTEM.own_process_group
+    )
     try:
         announcement = server.stdout.readline() if server.stdout else ""
         if SERVES not in announcement:
@@ -107,7 +109,7 @@ def serving(folder: str) -> Iterator[tuple[subprocess.Popen[str], str, float]]:
             raise UnavailableError(f"the demo's server did not start: {shlex.join(command)}")
         yield server, announcement.rpartition(SERVES)[2].strip(), time.monotonic() - begun
     finally:
-        server.terminate()
+        SYSTEM.ask_to_stop(server)
         with contextlib.suppress(subprocess.TimeoutExpired):
             server.wait(STOP_S_MAX)
         if server.poll() is None:
@@ -265,7 +267,7 @@ def say_how_to_go_on(tools: Tools, data: str | None, own_words: bool) -> None:
             0, ("try your own query", 'elanus demo "draw a family tree"    (make demo WORDS="draw a family tree")')
         )
     if data:
-        steps.append(("serve this data", f"elanus serve --data {shlex.quote(os.path.abspath(data))}"))
+        steps.append(("serve this data", f"elanus serve --data {shlex.quote(SYSTEM.absolute_path(data))}"))
     tools.console.print("[bold]How to go on[/]")
     for goal, command in steps:
         tools.console.print(f"  {goal:<18}  {command}", soft_wrap=True)

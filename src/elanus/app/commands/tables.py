@@ -19,7 +19,8 @@ from urllib.parse import urlsplit
 import pyarrow as pa
 
 from elanus.app.commands.bucket_files import downloaded, is_in_bucket, uploaded
-from elanus.app.embedded import connect, store_directory
+from elanus.app.embedded import connect
+from elanus.app.embedded_link import store_directory
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
 from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer

@@ -15,6 +15,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 from elanus.app.config import aws
 from elanus.base.errors import Action, ElanusError
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects import paths
 from elanus.objects.conditional_put_check import probe
@@ -118,4 +119,4 @@ def path_of(parts: SplitResult) -> str:
     path = unquote(parts.path)
     if parts.netloc or not path.strip("/"):
         raise StoreUrlError(f"{parts.geturl()}: {parts.scheme}:///ABSOLUTE/PATH")
-    return path
+    return SYSTEM.absolute_path(path)

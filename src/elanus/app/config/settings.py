@@ -29,6 +29,7 @@ from elanus.app.config.quotas import QuotaSettings
 from elanus.app.config.sections import Section
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import GIB, INTERNAL_MESSAGE_BYTES_MAX, KIB, MIB
+from elanus.base.platform import SYSTEM
 
 ENVIRONMENT_PREFIX = "ELANUS_"
 ROOT_PASSWORD_VARIABLE = "ELANUS_ROOT_PASSWORD"
@@ -418,6 +419,10 @@ class EmbeddedSettings(Section, frozen=True, kw_only=True):
         float,
         Meta(ge=0.0, le=86400.0, description="Seconds after its last client disconnects at which the helper exits."),
     ] = 10.0
+    loopback: Annotated[
+        bool,
+        Meta(description="Listen on a loopback port with a secret instead of a Unix socket, as always on Windows."),
+    ] = False
 
 
 class Settings(Section, frozen=True, kw_only=True):
@@ -512,7 +517,8 @@ def markdown() -> str:
         "(`--set section.name=value`, or a dedicated flag for the common ones).",
         "",
         "Four more variables are read: `ELANUS_CONFIG` names the TOML file, `ELANUS_RUNTIME_DIR` the private directory",
-        "for the sockets of embedded helpers (default: `/tmp/elanus-<uid>`), `ELANUS_ROOT_PASSWORD` may hold the first",
+        "for the sockets of embedded helpers (default: `/tmp/elanus-<uid>`, or `%LOCALAPPDATA%\\elanus-runtime`),",
+        "`ELANUS_ROOT_PASSWORD` may hold the first",
         "password of root ([access](#access)), and `ELANUS_TOKEN` the `USER:PASSWORD` of commands that call a server.",
     ]
     last = ""
@@ -608,6 +614,8 @@ def _check_relations(settings: Settings) -> None:
     if (memory := settings.memory.given_bytes()) is not None and memory < LIMIT_BYTES_MIN:
         raise SettingsError(f"memory.limit = {settings.memory.limit} is too small; give at least 200M")
     for name, path in (("server.unix_path", server.unix_path), ("cluster.unix_path", cluster.unix_path)):
+        if path and not SYSTEM.has_unix_sockets:
+            raise SettingsError(f"{name} is set, but this system has no Unix sockets: use a host and a port")
         if len(path.encode()) > UNIX_PATH_BYTES_MAX:
             raise SettingsError(f"{name} is longer than {UNIX_PATH_BYTES_MAX} bytes: {path}")
     if cluster.unix_path and (cluster.unix_path[0] != "/" or "#" in cluster.unix_path):

@@ -11,7 +11,6 @@ listen. This server's processes can join them, but another server cannot.
 from __future__ import annotations
 
 import errno
-import os
 import socket
 import sys
 from collections.abc import Callable, Iterator
@@ -22,7 +21,7 @@ from typing import Final
 import msgspec
 
 from elanus.app.config.settings import ServerSettings, Settings, SettingsError
-from elanus.app.embedded import runtime_folder
+from elanus.app.embedded_endpoint import runtime_folder
 from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
 from elanus.app.prefork.process_pool import KeptProcess, ProcessPool
 from elanus.app.prefork.read_worker import ReadWorker
@@ -30,6 +29,7 @@ from elanus.app.server.serve import ERROR_PREFIX, Companion, ServerAddresses, fo
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import StorageError
 from elanus.base.limits import MIB
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.system import available_cores
 from elanus.wire.serving.addresses import address_in_use
 
@@ -87,7 +87,7 @@ def serve_together(settings: Settings, ready: Callable[[ServerAddresses], None])
     if count == 1:
         return
     try:
-        folder = runtime_folder(os.path.realpath(settings.storage.data))
+        folder = runtime_folder(SYSTEM.canonical_path(settings.storage.data))
     except (OSError, StorageError) as error:
         if settings.server.processes:
             raise StorageError(f"several processes need a directory for sockets: {error}") from error
@@ -118,7 +118,7 @@ def process_count(settings: Settings) -> int:
     """Return the number of serving processes. Raises SettingsError if several are requested but impossible."""
     server, asked = settings.server, settings.server.processes
     why = ""
-    if sys.platform != "linux":
+    if not SYSTEM.shares_ports:
         why = "only Linux spreads the connections of one port over processes"
     elif server.unix_path:
         why = "one process listens on a Unix socket (server.unix_path)"

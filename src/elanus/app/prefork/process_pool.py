@@ -33,7 +33,8 @@ PAUSE_S_MAX: Final = 30.0
 STEADY_S: Final = 10.0
 PIPE_BYTES: Final = 4096
 """The size of an atomic pipe write or read."""
-HANDLED: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
+HANDLED: Final = tuple(one for one in signal.Signals if one.name in ("SIGTERM", "SIGINT", "SIGCHLD"))
+"""By name, so that the module also imports where there is no SIGCHLD."""
 
 
 @dataclass(slots=True)

@@ -10,6 +10,7 @@ import os
 from typing import Final
 
 from elanus.base.errors import StorageError
+from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
 
 META_NAME: Final = "meta.db"
@@ -26,15 +27,16 @@ def take_folder(folder: str) -> DirectoryLock:
 
 def is_of_milvus_lite(path: str) -> bool:
     """Return whether the path is a milvus-lite store, in either of its two formats."""
+    path = SYSTEM.native_path(path)
     if os.path.isfile(path):
         with open(path, "rb") as file:
             return file.read(len(_SQLITE_MAGIC)) == _SQLITE_MAGIC
-    return os.path.isdir(f"{path}/{_LITE_FOLDER}") and not os.path.exists(f"{path}/{META_NAME}")
+    return os.path.isdir(os.path.join(path, _LITE_FOLDER)) and not os.path.exists(os.path.join(path, META_NAME))
 
 
 def check_folder(folder: str) -> None:
     """Raise StorageError, with advice, unless `folder` is or can become an Elanus data directory."""
-    if os.path.isfile(folder):
+    if os.path.isfile(SYSTEM.native_path(folder)):
         is_sqlite = is_of_milvus_lite(folder)
         whose = "an SQLite file, as milvus-lite 2 leaves" if is_sqlite else "a file"
         advice = _advice("pymilvus and 'milvus-lite<3'") if is_sqlite else "Choose a name that is not taken."

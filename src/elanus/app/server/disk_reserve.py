@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from elanus.base.limits import KIB
+from elanus.base.platform import SYSTEM
 
 DIRECTORY: Final = "reserve"
 SLICE_BYTES: Final = 256 * KIB
@@ -29,8 +30,8 @@ class DiskReserve:
     """The reserve of one data directory. Any thread may call it."""
 
     def __init__(self, folder: str) -> None:
-        self._folder = folder
-        self._slices = [Path(folder, DIRECTORY, str(number)) for number in range(SLICE_COUNT)]
+        self._folder = SYSTEM.native_path(folder)
+        self._slices = [Path(self._folder, DIRECTORY, str(number)) for number in range(SLICE_COUNT)]
         self.held_bytes = sum(SLICE_BYTES for path in self._slices if path.exists())
 
     def make_room(self) -> bool:

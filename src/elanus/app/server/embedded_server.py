@@ -1,12 +1,7 @@
-"""The helper process behind `elanus.connect`: serves one directory on a private socket, and exits when idle.
+"""The helper process behind `elanus.connect`: serves one directory to one user, and exits when idle.
 
-`app.embedded` starts it as `main(data, socket_dir)`, detached from the first client. `socket_dir` is private to the
-user and holds:
-
-    LOCK   held for the helper's life, so there is at most one per directory
-    s      the socket for Milvus clients
-    p      the presence socket: every client keeps one connection open to it
-    log    the helper's output since it began to serve
+`app.embedded_link` starts it as `main(data, socket_dir)`, detached from the first client. `app.embedded_endpoint`
+describes the files in `socket_dir`.
 
 Until it serves, standard error is a pipe to the client that started it. One line on it reports the startup status:
 `READY`, `BUSY` (another helper has the directory, or is about to) or `REFUSED` with the reason.
@@ -19,6 +14,8 @@ Races:
 3. A killed helper left its sockets behind. They are removed only while holding LOCK.
 4. The data directory was deleted or replaced while its helper was idle. The next client is not greeted, the helper
    exits immediately, and the client starts a new one on the current directory.
+5. Another program took the loopback port while no helper ran. Clients may have sent it the secret, so the next helper
+   takes a new port and a new secret.
 """
 
 from __future__ import annotations
@@ -26,23 +23,43 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import secrets
+import socket
 import sys
 from collections.abc import AsyncIterator
+from functools import partial
 
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings
-from elanus.app.embedded import BUSY, GREETING, PRESENCE_SOCKET, READY, REFUSED, SERVER_SOCKET, UNUSABLE
+from elanus.app.embedded_endpoint import (
+    ANSWER_S_MAX,
+    BUSY,
+    GREETING,
+    LOOPBACK,
+    PRESENCE_FILE,
+    PRESENCE_SOCKET,
+    READY,
+    REFUSED,
+    SERVER_SOCKET,
+    UNUSABLE,
+    HelperEndpoint,
+    store_endpoint,
+    stored_endpoint,
+)
 from elanus.app.server.serve import Companion, ServerAddresses, leave, run
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError, InUseError
+from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
 
 LOG_FILE = "log"
+SECRET_BYTES = 24
 
 
 def main(data: str, socket_dir: str) -> None:
     """Serve the directory `data` on the sockets in `socket_dir` until idle. Reports its status through `_say`."""
     os.umask(0o077)
+    SYSTEM.use_utf8_output()
     try:
         lock = DirectoryLock.acquire(socket_dir)
     except InUseError:
@@ -58,25 +75,39 @@ def main(data: str, socket_dir: str) -> None:
 
 
 def _run(data: str, socket_dir: str) -> None:
-    chosen = settings.load(
-        environment=os.environ,
-        flags={
-            "storage.data": data,
-            "server.unix_path": f"{socket_dir}/{SERVER_SOCKET}",
-            "server.metrics_port": -1,
-            # The socket is private: it needs neither passwords nor certificates meant for a server's port.
-            "access.enabled": "false",
-            **dict.fromkeys(("server.tls_certificate", "server.tls_key", "server.tls_authority"), ""),
-        },
-    )
-    presence = Presence(chosen, socket_dir)
-    run(Standalone.start, chosen, Companion(presence.announce, presence.until_idle))
+    flags: dict[str, str | int] = {
+        "storage.data": data,
+        "server.metrics_port": -1,
+        # The helper is private: it needs neither passwords nor certificates meant for a server's port.
+        "access.enabled": "false",
+        **dict.fromkeys(("server.unix_path", "server.tls_certificate", "server.tls_key", "server.tls_authority"), ""),
+    }
+    token = ""
+    if SYSTEM.has_unix_sockets and not settings.load(environment=os.environ, flags=flags).embedded.loopback:
+        flags["server.unix_path"] = f"{socket_dir}/{SERVER_SOCKET}"
+    else:
+        port, token = _port_and_token(socket_dir)
+        flags |= {"server.host": LOOPBACK, "server.port": port}
+    chosen = settings.load(environment=os.environ, flags=flags)
+    presence = Presence(chosen, socket_dir, token)
+    run(partial(Standalone.start, token=token), chosen, Companion(presence.announce, presence.until_idle))
+
+
+def _port_and_token(socket_dir: str) -> tuple[int, str]:
+    """Return the previous helper's port and token if that port is still free, or else port 0 and a new token."""
+    if previous := stored_endpoint(socket_dir):
+        port = int(previous.target.rpartition(":")[2])
+        with contextlib.suppress(OSError, OverflowError), socket.create_server((LOOPBACK, port)):
+            return port, previous.token
+    return 0, f"elanus:{secrets.token_hex(SECRET_BYTES)}"
 
 
 class Presence:
     """Counts clients by their open connections, and ends the server after `embedded.idle_exit_s` without any."""
 
-    def __init__(self, chosen: Settings, socket_dir: str) -> None:
+    def __init__(self, chosen: Settings, socket_dir: str, token: str = "") -> None:
+        """With a `token`, listen on a loopback port and count only the clients that send it."""
+        self._token = token
         self._idle_exit_s = chosen.embedded.idle_exit_s
         self._socket_dir = socket_dir
         self._data = chosen.storage.data
@@ -86,20 +117,22 @@ class Presence:
         self._idle = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
 
-    def announce(self, _: ServerAddresses) -> None:
-        """Do nothing: READY is reported only once clients can be counted."""
+    def announce(self, running: ServerAddresses) -> None:
+        """Record a loopback endpoint. READY is reported only once clients can be counted."""
+        if self._token:
+            store_endpoint(self._socket_dir, HelperEndpoint(running.address, self._token))
 
     async def until_idle(self) -> None:
         """Serve the presence socket until idle. No client is greeted afterwards."""
         self._served = _identity(self._data)
-        async with self._listening():
+        async with self._on_loopback() if self._token else self._on_unix_socket():
             self._arm()
             _say(READY)
             _redirect_to_log(f"{self._socket_dir}/{LOG_FILE}")
             await self._idle.wait()
 
     @contextlib.asynccontextmanager
-    async def _listening(self) -> AsyncIterator[None]:
+    async def _on_unix_socket(self) -> AsyncIterator[None]:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self._path)
         server = await asyncio.start_unix_server(self._client, self._path)
@@ -110,6 +143,28 @@ class Presence:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self._path)
 
+    @contextlib.asynccontextmanager
+    async def _on_loopback(self) -> AsyncIterator[None]:
+        server = await asyncio.start_server(self._admit, LOOPBACK, 0)
+        descriptor = SYSTEM.open(f"{self._socket_dir}/{PRESENCE_FILE}", os.O_RDWR | os.O_CREAT)
+        try:
+            os.ftruncate(descriptor, 0)
+            os.write(descriptor, b"%d" % server.sockets[0].getsockname()[1])
+            SYSTEM.lock(descriptor, wait=True)  # Clients hold the lock only to probe it.
+            yield
+        finally:
+            os.close(descriptor)
+            server.close()
+
+    async def _admit(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        expected, given = self._token.encode(), b""
+        with contextlib.suppress(OSError, EOFError):
+            given = await asyncio.wait_for(reader.readexactly(len(expected)), ANSWER_S_MAX)
+        if secrets.compare_digest(given, expected):
+            await self._client(reader, writer)
+        else:
+            writer.close()
+
     async def _client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self._idle.is_set() or _identity(self._data) != self._served:
             self._idle.set()
@@ -119,7 +174,7 @@ class Presence:
         self._disarm()
         try:
             writer.write(GREETING)
-            with contextlib.suppress(ConnectionError):
+            with contextlib.suppress(OSError):
                 while await reader.read(64):
                     pass
         finally:
@@ -141,7 +196,7 @@ class Presence:
 def _identity(folder: str) -> tuple[int, int] | None:
     """Return the directory's device and inode, which distinguish it from a replacement."""
     try:
-        found = os.stat(folder)
+        found = os.stat(SYSTEM.native_path(folder))
     except FileNotFoundError:
         return None
     return found.st_dev, found.st_ino
@@ -154,6 +209,6 @@ def _say(verdict: str) -> None:
 
 
 def _redirect_to_log(path: str) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     os.dup2(descriptor, sys.stderr.fileno())
     os.close(descriptor)

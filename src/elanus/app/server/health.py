@@ -24,9 +24,10 @@ from elanus.base.limits import KIB
 from elanus.http.application import HttpRequest, HttpResponse, Site
 from elanus.http.limits import HttpLimits
 from elanus.http.server import Server
+from elanus.wire.serving.http_server import connections_max
 
 LISTEN_BACKLOG: Final = 128
-_LIMITS: Final = HttpLimits(request_bytes_max=64 * KIB)
+_REQUEST_BYTES_MAX: Final = 64 * KIB
 _STOP_GRACE_S: Final = 0.2
 _TEXT: Final = b"text/plain; charset=utf-8"
 _JSON: Final = b"application/json"
@@ -57,14 +58,11 @@ STARTING: Final = Probes(
 def bind(host: str, port: int, setting: str) -> socket.socket:
     """Return a socket that listens on `host`:`port`. Raises InUseError, which names `setting`, if the port is taken."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    sock = socket.socket(family, socket.SOCK_STREAM)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:
-        sock.bind((host, port))
-        sock.listen(LISTEN_BACKLOG)
+        sock = socket.create_server((host, port), family=family, backlog=LISTEN_BACKLOG, dualstack_ipv6=host == "::")
     except OSError as error:
-        sock.close()
-        raise InUseError(f"cannot listen on {host}:{port}: {error.strerror}; choose another {setting}") from error
+        reason = (error.strerror or "").partition(" (while")[0]
+        raise InUseError(f"cannot listen on {host}:{port}: {reason}; choose another {setting}") from error
     sock.setblocking(False)
     return sock
 
@@ -76,7 +74,8 @@ class HealthServer:
         self.port: int = sock.getsockname()[1]
         self.probes = probes
         site = Site(respond=lambda request: respond(self.probes, request))
-        self._server = Server(site, report=_report, limits=_LIMITS)
+        limits = HttpLimits(request_bytes_max=_REQUEST_BYTES_MAX, connections_max=connections_max())
+        self._server = Server(site, report=_report, limits=limits)
         self._listening = asyncio.create_task(self._server.listen_on(sock), name="health")
 
     async def stop(self) -> None:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from elanus.app.config.settings import ServerSettings
 from elanus.app.server.process import Host
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.wire.serving.certificates import CertificateError, CertificateFiles, Certificates
@@ -25,11 +25,14 @@ LOOK_S: Final = 2.0
 """Interval between checks for changed certificate files."""
 
 
-def client_server(proxy: Proxy, host: Host, settings: ServerSettings) -> ClientServer:
-    """Create the listener without starting it. The grpcio server has no backup API. Raises CertificateError."""
+def client_server(proxy: Proxy, host: Host, settings: ServerSettings, *, token: str = "") -> ClientServer:
+    """Create the listener without starting it. If `token` is set, every request must carry it.
+
+    The grpcio server has no backup API and cannot demand a token. Raises CertificateError.
+    """
     report, observe, age_s_max = host.on_unexpected, host.metrics.observe, settings.connection_age_s_max
     server: ClientServer
-    if settings.transport == "grpc":
+    if settings.transport == "grpc" and not token:
         host.events.warning("server.without_rest", transport="grpc")
         kind = import_module(GRPC_SERVER).GrpcServer
         server = kind(proxy, host.runtime, report=report, observe=observe, connection_age_s_max=age_s_max)
@@ -38,11 +41,13 @@ def client_server(proxy: Proxy, host: Host, settings: ServerSettings) -> ClientS
         server = HttpServer(
             proxy, host.runtime, report=report, observe=observe, connection_age_s_max=age_s_max, web_origins=allowed
         )
+        if token:
+            server.require_token(token)
         if proxy.files is not None:
             server.offer_backups(proxy.files)
     if settings.tls_certificate:
         names = (settings.tls_certificate, settings.tls_key, settings.tls_authority)
-        files = CertificateFiles(*(os.path.abspath(name) if name else "" for name in names))
+        files = CertificateFiles(*(SYSTEM.absolute_path(name) if name else "" for name in names))
         certificates = Certificates(host.runtime, files)
         server.encrypt(certificates)
         Loop(host.runtime, "certificates", partial(_look, host, certificates), LoopSchedule(LOOK_S)).start(at_once=True)

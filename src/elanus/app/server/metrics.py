@@ -6,15 +6,13 @@ between scrapes a call costs two dictionary lookups.
 
 from __future__ import annotations
 
-import os
-import resource
+import time
 from collections.abc import Callable, Mapping
-from pathlib import Path
 
 import elanus
+from elanus.base.platform import SYSTEM
 from elanus.base.telemetry.metrics import METRICS, Registry
 
-STATM = Path("/proc/self/statm")
 READS = frozenset(("Search", "HybridSearch", "Query"))
 """Latency-sensitive calls, to which long background work yields."""
 
@@ -87,14 +85,10 @@ def _labelled(sample: str, process: str) -> str:
 
 
 def resident_bytes() -> float:
-    """Return the current resident memory, or its peak on systems without /proc."""
-    try:
-        return float(STATM.read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except OSError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024.0
+    """Return the process's resident memory."""
+    return SYSTEM.resident_bytes()
 
 
 def cpu_seconds() -> float:
     """Return the process's user plus system CPU time."""
-    used = resource.getrusage(resource.RUSAGE_SELF)
-    return used.ru_utime + used.ru_stime
+    return time.process_time()

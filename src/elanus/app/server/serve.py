@@ -15,8 +15,6 @@ import asyncio
 import contextlib
 import gc
 import os
-import resource
-import signal
 import socket
 import sys
 import threading
@@ -28,12 +26,9 @@ from elanus.app.config.settings import ServerSettings, Settings
 from elanus.app.server.health import STARTING, HealthServer, Probes, bind, not_degraded
 from elanus.base.addresses import is_loopback as is_loopback  # re-exported
 from elanus.base.errors import Action, ElanusError, InUseError
+from elanus.base.platform import SYSTEM
+from elanus.base.platform.event_loop import new_event_loop
 from elanus.objects.remote import StoreRefusesError
-
-try:
-    import uvloop
-except ImportError:  # unavailable on Windows, where asyncio's slower loop is used
-    uvloop = None
 
 STOP_S_MAX = 9.0
 SAME_SIGNAL_S = 0.5  # terminals and supervisors signal both a process and its group
@@ -41,7 +36,6 @@ EXIT_FAILED = 1
 EXIT_WRONG_SETTINGS = 2  # argparse's code for invalid flags; restarting would not help
 EXIT_IN_USE = 3
 EXIT_CUT = 70
-DESCRIPTORS_EVERYWHERE = 10_240  # macOS reports no limit but rejects more than this
 ERROR_PREFIX = "elanus: "
 """The prefix of the line that says why a process exited."""
 
@@ -171,19 +165,13 @@ def run(start: Start, settings: Settings, companion: Companion) -> None:
     allow_descriptors()
     # Exempt long-lived imports from garbage collection; each full pass over them would stall all calls for 60 ms.
     gc.freeze()
-    factory = uvloop.new_event_loop if uvloop is not None else None
-    with asyncio.Runner(loop_factory=factory) as runner:
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(serve(start, settings, companion))
 
 
 def allow_descriptors() -> None:
     """Raise the open file limit to the maximum allowed; shells default to about a thousand."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for wanted in (hard, DESCRIPTORS_EVERYWHERE):
-        if wanted == resource.RLIM_INFINITY or wanted > soft:
-            with contextlib.suppress(ValueError, OSError):
-                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-                return
+    SYSTEM.raise_descriptors_max()
 
 
 def leave(code: int) -> NoReturn:
@@ -255,7 +243,7 @@ def _bind_metrics(settings: Settings) -> socket.socket | None:
 
 
 def _watch_signals(asked: asyncio.Event) -> Callable[[], None]:
-    """Set `asked` on the first SIGTERM or SIGINT, and exit on the second. Return a function that undoes this."""
+    """Set `asked` on the first stop signal, and exit on the second. Return a function that undoes this."""
     loop = asyncio.get_running_loop()
     first_s = 0.0
 
@@ -267,14 +255,7 @@ def _watch_signals(asked: asyncio.Event) -> Callable[[], None]:
         elif loop.time() - first_s > SAME_SIGNAL_S:
             os._exit(EXIT_CUT)
 
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, ask)
-
-    def undo() -> None:
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.remove_signal_handler(number)
-
-    return undo
+    return SYSTEM.watch_stop_signals(loop, ask)
 
 
 @contextlib.contextmanager

@@ -8,7 +8,6 @@ for a full disk).
 from __future__ import annotations
 
 import asyncio
-import os
 from functools import partial
 
 from elanus.app.config.settings import Settings
@@ -22,6 +21,7 @@ from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles, no_boundary
 from elanus.app.server.store_marks import StoreMarks, torn_conditions
 from elanus.base.errors import CorruptedError
+from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.local import LocalMetaStore
@@ -42,6 +42,7 @@ class Standalone:
         self._hosting = hosting
         self._hosted: HostedReadWorkers | None = None
         self._lock = lock
+        self._token = ""
         self._host = Host(settings)
         self._host.fault = self.fault
         self.runtime = self._host.runtime
@@ -49,16 +50,18 @@ class Standalone:
         self.address = ""
 
     @classmethod
-    async def start(cls, settings: Settings, hosting: ReadWorkerConfig | None = None) -> Standalone:
+    async def start(cls, settings: Settings, hosting: ReadWorkerConfig | None = None, token: str = "") -> Standalone:
         """Open the data directory, recover and serve. `hosting` enables read workers.
 
+        If `token` is set, every request must carry it.
         Raises InUseError, DiskFullError, or CorruptedError naming the file.
         """
-        folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - no request is being served
+        folder = SYSTEM.absolute_path(settings.storage.data)
         DiskReserve(folder).make_room()
         lock = take_folder(folder)
         try:
             server = cls(settings, lock, hosting)
+            server._token = token
             await server._host.unless_failed(server._open(folder))
         except BaseException as error:
             lock.release()
@@ -133,7 +136,7 @@ class Standalone:
     async def _listen(self) -> None:
         server, proxy = self._settings.server, self.roles.proxy
         proxy.offer_files(self.objects)
-        self._wire = client_server(proxy, self._host, server)
+        self._wire = client_server(proxy, self._host, server, token=self._token)
         if self._settings.access.enabled:
             await control_access(self._wire, proxy, NODE_ID, self._host, self._settings)
             self.runtime.tasks.spawn(proxy.access.refresh_forever(NODE_ID), name="refresh RBAC policy")

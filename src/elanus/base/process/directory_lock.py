@@ -1,27 +1,25 @@
-"""Exclusive lock on a directory: an flock on a file that is never unlinked.
+"""Exclusive lock on a directory: a lock on a file that is never unlinked.
 
 The design avoids these failures, each observed on Linux:
 
-1. An flock belongs to the open file, which a forked child shares. The child would believe it owns the store, and an
+1. The lock belongs to the open file, which a forked child shares. The child would believe it owns the store, and an
    idle child would hold the lock after its parent exits. So every append compares the pid (`held`), the child closes
    its descriptor at fork, and `release` unlocks before closing.
-2. POSIX record locks are dropped when any descriptor of the file is closed, even by a reader looking up the holder's
-   pid. So this uses flock, not lockf.
-3. A lock file that is unlinked and re-created grants a second lock. So it is never unlinked, and the inode behind the
+2. A lock file that is unlinked and re-created grants a second lock. So it is never unlinked, and the inode behind the
    path is verified after locking.
-4. A file system without locks, such as a network share mounted without them, is rejected. There is no safe fallback:
+3. A file system without locks, such as a network share mounted without them, is rejected. There is no safe fallback:
    record locks are missing wherever flock is, and a plain marker file either outlives its process or is stolen from a
    live one.
 """
 
 from __future__ import annotations
 
-import fcntl
 import os
 import weakref
 from typing import Final
 
 from elanus.base.errors import InUseError, StorageError
+from elanus.base.platform import SYSTEM
 
 LOCK_FILE_NAME: Final = "LOCK"
 _PID_BYTES_MAX: Final = 32
@@ -48,14 +46,14 @@ class DirectoryLock:
         path = f"{folder}/{LOCK_FILE_NAME}"
         try:
             if make:
-                os.makedirs(folder, exist_ok=True)
+                os.makedirs(SYSTEM.native_path(folder), exist_ok=True)
             while True:
-                descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+                descriptor = SYSTEM.open(path, os.O_RDWR | os.O_CREAT)
                 try:
                     _lock(descriptor, folder)
                     if _same_file(descriptor, path):
                         os.ftruncate(descriptor, 0)
-                        os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+                        os.write(descriptor, f"{os.getpid()}\n".encode())
                         return cls(descriptor, folder)
                 except BaseException:
                     os.close(descriptor)
@@ -80,17 +78,17 @@ class DirectoryLock:
         """Release the lock. Idempotent; in a forked child it only closes the inherited descriptor."""
         if self._descriptor >= 0:
             if os.getpid() == self._pid:
-                fcntl.flock(self._descriptor, fcntl.LOCK_UN)
+                SYSTEM.unlock(self._descriptor)
             os.close(self._descriptor)
             self._descriptor = -1
 
 
 def _lock(descriptor: int, folder: str) -> None:
-    """Take the flock. Raises InUseError if another process holds it, StorageError if locks are unsupported."""
+    """Take the lock. Raises InUseError if another process holds it, StorageError if locks are unsupported."""
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        SYSTEM.lock(descriptor, wait=False)
     except BlockingIOError:
-        holder = os.pread(descriptor, _PID_BYTES_MAX, 0).decode(errors="replace").strip() or "unknown"
+        holder = SYSTEM.read_at(descriptor, _PID_BYTES_MAX, 0).decode(errors="replace").strip() or "unknown"
         raise InUseError(f"{folder} is in use by process {holder}") from None
     except OSError as error:
         raise locks_unsupported_error(folder, error) from error
@@ -106,7 +104,7 @@ def locks_unsupported_error(place: str, error: OSError) -> StorageError:
 
 def _same_file(descriptor: int, path: str) -> bool:
     try:
-        named = os.stat(path)
+        named = os.stat(SYSTEM.native_path(path))
     except FileNotFoundError:
         return False
     mine = os.fstat(descriptor)
@@ -121,4 +119,4 @@ def _drop_in_child() -> None:
         lock.release()
 
 
-os.register_at_fork(after_in_child=_drop_in_child)
+SYSTEM.after_fork(_drop_in_child)

@@ -9,10 +9,10 @@ from __future__ import annotations
 import mmap
 import os
 from collections.abc import Sequence
-from pathlib import Path
 from typing import ClassVar, Final
 
 from elanus.base.limits import MIB
+from elanus.base.platform import SYSTEM
 
 POOL_PROCESSES_MAX: Final = 256
 TRIM_BYTES_MIN: Final = 16 * MIB
@@ -41,11 +41,7 @@ class ProcessTable:
 
 def anonymous_bytes(pid: int) -> int:
     """Return the anonymous memory of a process; 0 if it has ended or the OS does not report it."""
-    try:
-        _, resident, file_backed, *_ = Path(f"/proc/{pid}/statm").read_bytes().split()
-    except (OSError, ValueError):
-        return 0
-    return (int(resident) - int(file_backed)) * mmap.PAGESIZE
+    return SYSTEM.anonymous_bytes(pid)
 
 
 def server_memory_bytes() -> int:

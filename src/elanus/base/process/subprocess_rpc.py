@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from elanus.base.errors import Action, ElanusError, OverloadedError
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.tasks import create_detached_future, settle
 
@@ -82,7 +83,7 @@ class CompanionProcess:
                 message, outcome = self._waiting[0]
                 if not outcome.done():
                     process = process or await asyncio.create_subprocess_exec(
-                        *self._command, stdin=PIPE, stdout=PIPE, start_new_session=True
+                        *self._command, stdin=PIPE, stdout=PIPE, **SYSTEM.own_process_group
                     )
                     settle(outcome, await self._runtime.tasks.timeout(within_s, _exchange(process, message)))
                     within_s = ANSWER_S_MAX

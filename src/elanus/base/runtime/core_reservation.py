@@ -13,18 +13,16 @@ the others.
 
 from __future__ import annotations
 
-import ctypes
 import math
 import os
-import sys
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
-from elanus.base.process.cgroups import cgroup_files
+from elanus.base.platform import SYSTEM
+from elanus.base.platform.cgroups import cgroup_files
 
 IDLE_AFTER_S: Final = 1.0
 """Seconds after the last response until the server counts as idle."""
@@ -35,14 +33,11 @@ LONG_WORK_THREAD_NAME: Final = "elanus builds"
 
 _QUOTAS: Final = {"": "/sys/fs/cgroup/{}/cpu.max", "cpu": "/sys/fs/cgroup/cpu/{}/cpu.cfs_quota_us"}
 _PERIOD: Final = "cpu.cfs_period_us"
-_THREADS: Final = Path("/proc/self/task")
-_SET_ATTRIBUTES: Final = {"x86_64": 314, "aarch64": 274}
-"""The syscall number of sched_setattr(2) by architecture; few C libraries have a wrapper."""
 
 
 def available_cores() -> int:
     """Return the number of usable cores: the size of the CPU affinity set, capped by the cgroup CPU quota."""
-    named = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+    named = len(SYSTEM.allowed_cores()) or os.cpu_count() or 1
     return max(1, math.floor(min(named, _quota())))
 
 
@@ -59,34 +54,12 @@ def _quota() -> float:
     return found
 
 
-class _Attributes(ctypes.Structure):
-    """The `sched_attr` argument of sched_setattr(2)."""
-
-    _fields_ = (
-        ("size", ctypes.c_uint32),
-        ("policy", ctypes.c_uint32),
-        ("flags", ctypes.c_uint64),
-        ("nice", ctypes.c_int32),
-        ("priority", ctypes.c_uint32),
-        ("runtime", ctypes.c_uint64),
-        ("deadline", ctypes.c_uint64),
-        ("period", ctypes.c_uint64),
-    )
-
-
 def set_time_slice(turn_s: float) -> None:
     """Set the scheduler time slice of the calling thread and the threads it starts; 0 restores the default.
 
     Has no effect if the kernel does not support it or the container forbids it.
     """
-    number = _SET_ATTRIBUTES.get(os.uname().machine) if sys.platform == "linux" else None
-    if number is None:
-        return
-    with suppress(OSError):
-        if os.sched_getscheduler(0) == os.SCHED_OTHER:
-            nice, size = os.getpriority(os.PRIO_PROCESS, 0), ctypes.sizeof(_Attributes)
-            wanted = _Attributes(size=size, nice=nice, runtime=round(1e9 * turn_s))
-            ctypes.CDLL(None).syscall(number, 0, ctypes.byref(wanted), 0)
+    SYSTEM.set_time_slice(turn_s)
 
 
 class LongWork:
@@ -104,14 +77,13 @@ class LongWork:
     def run(self, call: Callable[[], object]) -> None:
         """Run a long call on this thread, which must not be reused afterwards."""
         thread = threading.get_native_id()
-        with suppress(OSError):  # An unnamed thread is not re-pinned later.
-            (_THREADS / str(thread) / "comm").write_text(LONG_WORK_THREAD_NAME, encoding="ascii")
+        SYSTEM.name_thread(LONG_WORK_THREAD_NAME)
         self._threads.add(thread)
         try:
             kept = None
             while kept is not self._cores:  # The set may change concurrently.
                 kept = self._cores
-                _pin_thread(thread, _all_cores() if kept is None else kept)
+                SYSTEM.pin_thread(thread, SYSTEM.allowed_cores() if kept is None else kept)
             call()
         finally:
             self._threads.discard(thread)
@@ -132,36 +104,23 @@ class LongWork:
         if is_served != (self._cores is not None):
             self._cores = _choose_cores(available_cores() - self.spared_cores) if is_served else None
             if self._threads:
-                _pin_marked_threads(_all_cores() if self._cores is None else self._cores)
+                _pin_marked_threads(SYSTEM.allowed_cores() if self._cores is None else self._cores)
 
 
 LONG_WORK: Final = LongWork()
 """The process-wide instance."""
 
 
-def _all_cores() -> set[int]:
-    """Return the cores in the process's affinity set."""
-    return os.sched_getaffinity(os.getpid()) if sys.platform == "linux" else set()
-
-
 def _choose_cores(count: int) -> set[int]:
     """Choose `count` cores, picking the calling thread's core last. Return all cores if `count` is below 1."""
-    cores = _all_cores()
+    cores = SYSTEM.allowed_cores()
     if count < 1 or not cores:
         return cores
-    own = ctypes.CDLL(None).sched_getcpu()
+    own = SYSTEM.current_core()
     return set(sorted(cores, key=lambda core: (core <= own, core))[:count])
 
 
 def _pin_marked_threads(cores: set[int]) -> None:
     """Pin all threads named `LONG_WORK_THREAD_NAME` to these cores."""
-    for thread in _THREADS.iterdir() if _THREADS.is_dir() else ():
-        with suppress(FileNotFoundError, ProcessLookupError):  # The thread has exited.
-            if (thread / "comm").read_text(encoding="ascii", errors="replace").strip() == LONG_WORK_THREAD_NAME:
-                _pin_thread(int(thread.name), cores)
-
-
-def _pin_thread(thread: int, cores: set[int]) -> None:
-    if sys.platform == "linux":
-        with suppress(OSError):  # The thread has exited, or setting affinity is not permitted.
-            os.sched_setaffinity(thread, cores)
+    for thread in SYSTEM.threads_named(LONG_WORK_THREAD_NAME):
+        SYSTEM.pin_thread(thread, cores)

@@ -119,7 +119,7 @@ class AppendFile(Protocol):
         ...
 
     def sync(self) -> None:
-        """Return when everything appended so far survives power loss (fdatasync; F_FULLFSYNC on macOS)."""
+        """Return when everything appended so far survives power loss."""
         ...
 
     def close(self) -> None:
@@ -143,8 +143,13 @@ class ReadFile(Protocol):
         ...
 
 
+def is_absolute(path: str) -> bool:
+    """Return whether `Files` takes this path: `/data`, `//server/share/data` or `C:/data`."""
+    return path.startswith("/") or path[1:3] == ":/"
+
+
 class Files(Protocol):
-    """The file system. Paths are absolute strings with '/'. All calls block: use `Compute.run_io` after startup.
+    """The file system. Paths are as `SYSTEM.absolute_path` returns them. All calls block: use `Compute.run_io`.
 
     Creating, linking, renaming or removing a name is durable only after `sync_directory` on its directory. No plain
     OSError escapes: ENOSPC becomes DiskFullError, a missing file FileNotFoundError, an existing file FileExistsError,

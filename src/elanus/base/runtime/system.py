@@ -1,4 +1,4 @@
-"""The production runtime: system clock, OS randomness, asyncio tasks, thread pools and POSIX files."""
+"""The production runtime: system clock, OS randomness, asyncio tasks, thread pools and the local file system."""
 
 from __future__ import annotations
 
@@ -9,17 +9,15 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
 
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.core_reservation import available_cores as available_cores
-from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.deferred_removal import DeferredRemovalFiles
+from elanus.base.runtime.interfaces import Files, Runtime
 from elanus.base.runtime.offload import SWITCH_S
-from elanus.base.runtime.posix_files import PosixFiles
+from elanus.base.runtime.system_files import SystemFiles
 from elanus.base.runtime.tasks import LoopTasks, OnFailure
 from elanus.base.runtime.thread_pools import PoolCompute
-
-_STEADY_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""A clock that counts suspended time (CLOCK_MONOTONIC does on macOS): term checks must expire while a laptop sleeps."""
 
 
 class SystemClock:
@@ -29,7 +27,7 @@ class SystemClock:
         return time.time_ns() // 1_000_000
 
     def monotonic_s(self) -> float:
-        return time.clock_gettime(_STEADY_CLOCK)
+        return SYSTEM.monotonic_s()
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
@@ -67,6 +65,13 @@ class RealRuntime(Runtime):
         self.compute.close()
 
 
+def local_files() -> Files:
+    """Return the local file system, with the same behaviour on every operating system."""
+    if SYSTEM.removes_open_files:
+        return SystemFiles()
+    return DeferredRemovalFiles(SystemFiles(), SystemRandom().token, time.sleep)
+
+
 def real_runtime(
     on_failure: OnFailure,
     *,
@@ -87,5 +92,5 @@ def real_runtime(
         random=SystemRandom(),
         tasks=LoopTasks(on_failure, on_fault),
         compute=PoolCompute(cores or available_cores(), initialize_serving, initialize_background),
-        files=PosixFiles(),
+        files=local_files(),
     )

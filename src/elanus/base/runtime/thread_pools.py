@@ -13,15 +13,14 @@ never hangs on them, and every write they do is safe to lose.
 from __future__ import annotations
 
 import asyncio
-import os
 import queue
-import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, NamedTuple, TypeVar
 
 from elanus.base.errors import OverloadedError
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.tasks import settle
 
 T = TypeVar("T")
@@ -166,12 +165,11 @@ def run_at_lowest_priority(call: Callable[[], object]) -> None:
 
 
 def lower_thread_priority(niceness: int = BACKGROUND_NICENESS) -> None:
-    """Raise the calling thread's nice value so that it yields to serving threads (Linux has one per thread).
+    """Make the calling thread yield to serving threads.
 
     The change is relative to the process's nice value, because going below that requires privileges.
     """
-    if sys.platform == "linux":
-        os.nice(niceness)
+    SYSTEM.lower_thread_priority(niceness)
 
 
 class PoolCompute:

@@ -1,7 +1,7 @@
 """The conformance suite for the runtime's `Files` interface. Each case takes an empty directory.
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
-def test_real_disk(case, tmp_path): case(PosixFiles(), str(tmp_path))
+def test_real_disk(case, tmp_path): case(local_files(), str(tmp_path))
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from elanus.base.errors import CorruptedError
-from elanus.base.runtime.posix_files import PosixFiles
+from elanus.base.runtime.system import local_files
 from elanus.index import registry
 from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.columns.minhash import BANDS, BITS
@@ -200,7 +200,7 @@ def check_file(case: IndexCase) -> None:
 
 def _stored(case: IndexCase, folder: str) -> VectorIndex:
     """Save the index and open it as a query node does: memory-mapped, and for direct reads if it is disk-based."""
-    path, files = f"{folder}/index", PosixFiles()
+    path, files = f"{folder}/index", local_files()
     Path(path).write_bytes(built(case))
     local = files.open(path) if registry.lives_on_disk(case.index_type) else None
     return registry.load(files.map(path), local)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from elanus import __version__
 from elanus.base.limits import REQUEST_BYTES_MAX
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.http.application import GrpcCall, GrpcError, HttpRequest, HttpResponse, Method, Site
 from elanus.http.grpc import Status
@@ -26,6 +28,14 @@ from elanus.wire.serving.addresses import address_in_use, socket_path
 from elanus.wire.serving.backup_http import BACKUP_TARGETS, BackupDispatcher
 from elanus.wire.serving.certificates import Certificates
 from elanus.wire.serving.health import CHECK, WATCH, Health
+from elanus.wire.serving.shared_secret import require_token
+
+CONNECTIONS_SHARE: Final = 0.75
+
+
+def connections_max() -> int:
+    """Return a limit on a port's connections that leaves descriptors for data files; 0 if none is needed."""
+    return int(CONNECTIONS_SHARE * (SYSTEM.descriptors_max() or 0))
 
 
 class HttpServer:
@@ -55,11 +65,17 @@ class HttpServer:
         methods[WATCH.encode()] = Method(stream=self._health.watch)
         methods |= dict.fromkeys(reflection.PATHS, Method(answer_each=reflection.answer))
         rest = RestDispatcher(runtime, self._calls, version=__version__, allowed=web_origins)
-        limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large)
+        limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large, connections_max=connections_max())
         self._rest = rest
         self._backups: BackupDispatcher | None = None
         self._allowed = web_origins
-        self._server = Server(Site(methods, self._respond), report=report, limits=limits)
+        self._site = Site(methods, self._respond)
+        self._create_server = partial(Server, report=report, limits=limits)
+        self._server = self._create_server(self._site)
+
+    def require_token(self, token: str) -> None:
+        """Refuse every request that does not carry this token. Call this before `start`."""
+        self._server = self._create_server(require_token(self._site, token))
 
     def encrypt(self, certificates: Certificates) -> None:
         """Require TLS, except on Unix sockets. Call this before `start`."""

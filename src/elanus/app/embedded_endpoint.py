@@ -1,0 +1,128 @@
+"""Where the helper process of an embedded store listens, and how its clients find it.
+
+Both derive the same runtime directory from the store's path. It is private to the user and holds:
+
+    LOCK       held for the helper's life, so there is at most one per store
+    log        the helper's output since it began to serve
+    s          the Unix socket for Milvus clients
+    p          the Unix socket for presence: every client keeps one connection open to it
+
+Without Unix sockets the helper listens on loopback ports. Every local user can reach those, so it demands a secret:
+
+    service    the port for Milvus clients, and the secret; kept, so that the address outlives a helper
+    presence   the port for presence; locked while the helper listens, so that no client trusts a stale port
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import socket
+from typing import Final, NamedTuple
+
+from elanus.base.errors import StorageError
+from elanus.base.platform import SYSTEM
+
+SERVER_SOCKET: Final = "s"
+PRESENCE_SOCKET: Final = "p"
+SERVICE_FILE: Final = "service"
+PRESENCE_FILE: Final = "presence"
+LOOPBACK: Final = "127.0.0.1"
+GREETING: Final = b"elanus\n"
+"""The helper's reply to a presence connection that it has counted."""
+ANSWER_S_MAX: Final = 10.0
+"""Either side of a new presence connection speaks within this time."""
+_PORT_BYTES_MAX: Final = 16
+
+# The status lines of a starting helper.
+READY: Final = "elanus-helper: ready"
+BUSY: Final = "elanus-helper: busy"
+REFUSED: Final = "elanus-helper: refused: "
+UNUSABLE: Final = "elanus-helper: unusable: "
+
+
+class HelperEndpoint(NamedTuple):
+    """A helper's Milvus service: `unix:/path`, or `host:port` and the `user:secret` that every request must carry."""
+
+    target: str
+    token: str = ""
+
+    @property
+    def uri(self) -> str:
+        """The URI for `MilvusClient`."""
+        return f"http://{self.token}@{self.target}" if self.token else self.target
+
+
+def runtime_folder(folder: str) -> str:
+    """Return the runtime directory of a store, which is short enough for socket paths. Raises StorageError.
+
+    It depends only on the user and the store's canonical path `folder`, so that every process derives the same name.
+    """
+    base = SYSTEM.absolute_path(os.environ.get("ELANUS_RUNTIME_DIR") or SYSTEM.runtime_home())
+    own = f"{base}/{hashlib.sha256(os.fsencode(folder)).hexdigest()[:16]}"
+    for path in (base, own):
+        with contextlib.suppress(FileExistsError):
+            SYSTEM.make_private_directory(path)
+        if not SYSTEM.is_private_directory(path):
+            raise StorageError(
+                f"{path} is not a private folder of this user; remove it, or name another in ELANUS_RUNTIME_DIR"
+            )
+    return own
+
+
+def stored_endpoint(runtime_dir: str) -> HelperEndpoint | None:
+    """Return the loopback endpoint of the latest helper, if there was one."""
+    with contextlib.suppress(FileNotFoundError), open(f"{runtime_dir}/{SERVICE_FILE}", "rb") as file:
+        match file.read().decode(errors="replace").split("\n"):
+            case [port, token, ""] if port.isdigit():
+                return HelperEndpoint(f"{LOOPBACK}:{port}", token)
+    return None
+
+
+def store_endpoint(runtime_dir: str, endpoint: HelperEndpoint) -> None:
+    """Record a loopback endpoint. Only the helper that holds LOCK may call this, before it listens for presence."""
+    with open(f"{runtime_dir}/{SERVICE_FILE}", "wb") as file:
+        file.write(f"{endpoint.target.rpartition(':')[2]}\n{endpoint.token}\n".encode())
+
+
+def join_helper(runtime_dir: str) -> tuple[socket.socket, HelperEndpoint] | None:
+    """Return a non-blocking presence connection that the helper has counted, and the helper's endpoint.
+
+    Returns None if no helper is listening. Raises TimeoutError if one is, but does not answer.
+    """
+    address: str | tuple[str, int]
+    if (port := _presence_port(runtime_dir)) and (endpoint := stored_endpoint(runtime_dir)):
+        presence, address = socket.socket(), (LOOPBACK, port)
+    elif SYSTEM.has_unix_sockets:
+        presence, address = socket.socket(socket.AF_UNIX), f"{runtime_dir}/{PRESENCE_SOCKET}"
+        endpoint = HelperEndpoint(f"unix:{runtime_dir}/{SERVER_SOCKET}")
+    else:
+        return None
+    with contextlib.ExitStack() as unless_greeted, contextlib.suppress(FileNotFoundError, ConnectionError):
+        unless_greeted.enter_context(presence)
+        presence.settimeout(ANSWER_S_MAX)
+        presence.connect(address)
+        if endpoint.token:
+            presence.sendall(endpoint.token.encode())
+        if presence.recv(len(GREETING)) == GREETING:
+            presence.setblocking(False)
+            unless_greeted.pop_all()
+            return presence, endpoint
+    return None
+
+
+def _presence_port(runtime_dir: str) -> int:
+    """Return the loopback port on which a live helper counts its clients, or 0."""
+    try:
+        descriptor = SYSTEM.open(f"{runtime_dir}/{PRESENCE_FILE}", os.O_RDONLY)
+    except FileNotFoundError:
+        return 0
+    try:
+        SYSTEM.lock(descriptor, wait=False, shared=True)
+        SYSTEM.unlock(descriptor)
+    except BlockingIOError:
+        return int(os.read(descriptor, _PORT_BYTES_MAX) or 0)
+    finally:
+        os.close(descriptor)
+    return 0

@@ -1,0 +1,261 @@
+"""Starts the helper process of an embedded store, and keeps a client joined to it. Runs in the user's process.
+
+Each client holds one presence connection to the helper (see `embedded_endpoint`). The helper counts clients by these
+connections, and a client uses its own to see, without a call, that the helper is alive.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import selectors
+import socket
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from elanus.app.embedded_endpoint import BUSY, READY, REFUSED, UNUSABLE, HelperEndpoint, join_helper, runtime_folder
+from elanus.app.server.data_directory import check_folder
+from elanus.base.errors import ElanusError, InUseError, StorageError, UnavailableError
+from elanus.base.platform import SYSTEM
+
+START_S_MAX = 120.0  # a helper may need to replay a long WAL
+BUSY_PAUSE_S_MAX = 0.2
+SILENT_DEATHS_MAX = 10  # beyond this, something is killing helpers as they start
+VERDICT_BYTES_MAX = 64 * 1024
+REVIVAL_PAUSE_S = 0.05
+REVIVAL_PAUSE_S_MAX = 60.0  # between attempts while the directory cannot be served
+
+LAUNCH = "import sys; from elanus.app.server.embedded_server import main; main(*sys.argv[1:])"
+
+# A URL, also after `Path` has collapsed its double slash, or a bare host and port.
+_SERVER_ADDRESS = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://|(?:https?|tcp|grpc|unix|s3):/|(?:localhost|[\d.]+):\d+$")
+
+_addressed: dict[tuple[int, str], HelperLink] = {}
+_addressed_lock = threading.Lock()
+
+
+def keep_serving(link: HelperLink) -> str:
+    """Keep the link's helper running for the life of this process, and return its URI. Raises like `ensure`."""
+    link.ensure()
+    with _addressed_lock:
+        asking = (os.getpid(), link.address)  # a forked child inherits the sockets, but not the threads
+        if _addressed.setdefault(asking, link) is link:
+            threading.Thread(target=_keep_alive, args=(link,), name="elanus-address", daemon=True).start()
+        else:
+            link.close()
+    return link.address
+
+
+def _keep_alive(link: HelperLink) -> None:
+    """Restart the helper whenever it exits, for the life of this process."""
+    pause_s = REVIVAL_PAUSE_S
+    while True:
+        try:
+            link.ensure()
+            link.wait_gone()
+            pause_s = REVIVAL_PAUSE_S
+        except ElanusError:
+            # The directory is locked by another server or unusable; the library's calls fail meanwhile.
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, REVIVAL_PAUSE_S_MAX)
+
+
+def link_to(path: str | os.PathLike[str]) -> HelperLink:
+    """Return a link to the helper of a directory, which is created if missing. Raises StorageError if unusable."""
+    folder = store_directory(path)
+    check_folder(folder)
+    _check_writable(folder)
+    with suppress(OSError):  # The helper tries again, and explains a failure.
+        os.makedirs(SYSTEM.native_path(folder), 0o700, exist_ok=True)
+    folder = SYSTEM.canonical_path(folder)  # Only the file system knows which spellings mean the same.
+    return HelperLink(folder, runtime_folder(folder))
+
+
+def store_directory(path: str | os.PathLike[str]) -> str:
+    """Return the absolute directory that `path` names, with `~` expanded. Raises StorageError for a URL or no path."""
+    text = os.fspath(path)
+    if not text.strip() or text == ":memory:":
+        raise StorageError(f"{text!r} is not a directory; pass the path of a store, such as './demo.db'")
+    if text.startswith("file:/"):
+        text = SYSTEM.absolute_path(unquote(urlsplit(text).path))
+    elif _SERVER_ADDRESS.match(text):
+        raise StorageError(
+            "expected a directory, not the address of a server; "
+            "to connect to a server, pass its URL as a string: elanus.connect('http://localhost:19530')"
+        )
+    expanded = os.path.expanduser(text)
+    if expanded.startswith("~"):
+        raise StorageError(f"cannot find the home directory in {text}; pass a full path")
+    return SYSTEM.canonical_path(expanded)
+
+
+def _check_writable(folder: str) -> None:
+    """Raise StorageError unless this process can write to `folder`, or create it."""
+    native = Path(SYSTEM.native_path(folder))
+    existing = next((path for path in (native, *native.parents) if os.path.exists(path)), native)
+    if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
+        raise StorageError(
+            f"cannot keep a store in {folder}: "
+            f"{SYSTEM.absolute_path(existing)} is not a directory that this user can write to"
+        )
+
+
+class HelperLink:
+    """A client's connection to its helper's presence socket. Starts helpers as needed. Thread-safe."""
+
+    def __init__(self, folder: str, socket_dir: str) -> None:
+        self._folder = folder
+        self._socket_dir = socket_dir
+        self._lock = threading.Lock()
+        self._presence: socket.socket | None = None
+        self._launched: Launch | None = None
+        self._closed = False
+        self._endpoint: HelperEndpoint | None = None
+
+    @property
+    def endpoint(self) -> HelperEndpoint:
+        """The helper's Milvus service. It is known after `ensure`, and never changes."""
+        if self._endpoint is None:
+            raise UnavailableError(f"the helper of {self._folder} has not started yet")
+        return self._endpoint
+
+    @property
+    def target(self) -> str:
+        """Where `endpoint` listens: `unix:/path` or `host:port`."""
+        return self.endpoint.target
+
+    @property
+    def address(self) -> str:
+        """The URI of `endpoint`."""
+        return self.endpoint.uri
+
+    def begin(self) -> None:
+        """Join the helper if it runs, or start one without waiting for it."""
+        with self._lock:
+            self._presence = self._greeted()
+            if self._presence is None:
+                self._launched = Launch(self._folder, self._socket_dir)
+
+    def ensure(self) -> None:
+        """Wait until a helper is running, which takes a microsecond if it already is.
+
+        Raises UnavailableError, InUseError or StorageError if none can be started.
+        """
+        with self._lock:
+            if self._closed:
+                raise UnavailableError("this client is closed")
+            if self._presence is not None and is_open(self._presence):
+                return
+            self._let_go()
+            self._presence = self._join()
+
+    def wait_gone(self) -> None:
+        """Wait until the helper that `ensure` found has exited."""
+        presence = self._presence
+        if presence is not None:
+            with selectors.DefaultSelector() as gone:
+                gone.register(presence, selectors.EVENT_READ)
+                gone.select()
+
+    def drop(self) -> None:
+        """Stop counting as a client; a later `ensure` rejoins."""
+        with self._lock:
+            self._let_go()
+
+    def close(self) -> None:
+        """Stop counting as a client, permanently."""
+        with self._lock:
+            self._closed = True
+            self._let_go()
+
+    def _let_go(self) -> None:
+        if self._presence is not None:
+            self._presence.close()
+            self._presence = None
+
+    def _join(self) -> socket.socket:
+        deadline = time.monotonic() + START_S_MAX
+        pause = 0.01
+        silent_deaths = 0
+        while time.monotonic() < deadline:
+            presence = None if self._launched else self._greeted()
+            if presence is not None:
+                return presence
+            launched, self._launched = self._launched or Launch(self._folder, self._socket_dir), None
+            verdict = launched.verdict(deadline)
+            if verdict.startswith(REFUSED):
+                raise InUseError(verdict.removeprefix(REFUSED))
+            if verdict.startswith(UNUSABLE):
+                raise StorageError(verdict.removeprefix(UNUSABLE))
+            silent_deaths += not verdict
+            if verdict not in (READY, BUSY, "") or silent_deaths > SILENT_DEATHS_MAX:
+                raise UnavailableError(f"the helper of {self._folder} did not start: {verdict or 'it was killed'}")
+            if verdict != READY:
+                time.sleep(pause)
+                pause = min(2 * pause, BUSY_PAUSE_S_MAX)
+        raise UnavailableError(f"the helper of {self._folder} did not start within {START_S_MAX:.0f} s")
+
+    def _greeted(self) -> socket.socket | None:
+        """Return a presence connection that the helper has counted, or None if no helper is listening."""
+        try:
+            joined = join_helper(self._socket_dir)
+        except TimeoutError:
+            raise UnavailableError(f"the helper of {self._folder} is alive but does not answer") from None
+        if joined is None:
+            return None
+        presence, endpoint = joined
+        if self._endpoint not in (None, endpoint):
+            presence.close()
+            raise UnavailableError(f"the helper of {self._folder} had to move to another address; connect again")
+        self._endpoint = endpoint
+        return presence
+
+
+def is_open(presence: socket.socket) -> bool:
+    """Return whether the peer of a non-blocking socket is still connected."""
+    try:
+        return presence.recv(1, socket.MSG_PEEK) != b""
+    except BlockingIOError:
+        return True
+    except OSError:
+        return False
+
+
+def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
+    """Start a detached helper that writes its startup status to the descriptor `verdict`."""
+    package_parent = str(Path(__file__).resolve().parents[2])
+    path = os.environ.get("PYTHONPATH")
+    environment = os.environ | {"PYTHONPATH": f"{path}{os.pathsep}{package_parent}" if path else package_parent}
+    SYSTEM.start_daemon(LAUNCH, (folder, socket_dir), verdict, environment)
+
+
+class Launch:
+    """A starting helper process, and the pipe on which it reports its startup status."""
+
+    def __init__(self, folder: str, socket_dir: str) -> None:
+        self._pipe, theirs = os.pipe()
+        try:
+            start_helper(folder, socket_dir, theirs)
+        finally:
+            os.close(theirs)
+
+    def verdict(self, deadline: float) -> str:
+        """Return the helper's status line, or all its output if it exited without one (none if it was killed)."""
+        said = b""
+        try:
+            while len(said) < VERDICT_BYTES_MAX:
+                if not SYSTEM.wait_readable(self._pipe, deadline - time.monotonic()):
+                    break
+                chunk = os.read(self._pipe, 4096)
+                said += chunk
+                for line in said.decode(errors="replace").splitlines(keepends=True):
+                    if line.endswith("\n") and line.startswith((READY, BUSY, REFUSED, UNUSABLE)):
+                        return line.rstrip("\r\n")
+                if not chunk:
+                    break
+        finally:
+            os.close(self._pipe)
+        return said.decode(errors="replace").strip()

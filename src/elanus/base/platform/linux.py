@@ -1,0 +1,142 @@
+"""Linux: finer syncs and read hints, /proc, glibc's malloc, and control over each thread's scheduling."""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from elanus.base.platform.posix import Posix, last_error, libc
+
+assert sys.platform == "linux"
+
+_SYNC_FILE_RANGE_WRITE: Final = 2
+"""The `sync_file_range(2)` flag that starts writeback without waiting."""
+_PR_SET_PDEATHSIG: Final = 1
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
+_SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274}
+"""The syscall number of sched_setattr(2) by architecture; few C libraries have a wrapper."""
+_THREADS: Final = Path("/proc/self/task")
+
+
+class _SchedulingAttributes(ctypes.Structure):
+    """The `sched_attr` argument of sched_setattr(2)."""
+
+    _fields_ = (
+        ("size", ctypes.c_uint32),
+        ("policy", ctypes.c_uint32),
+        ("flags", ctypes.c_uint64),
+        ("nice", ctypes.c_int32),
+        ("priority", ctypes.c_uint32),
+        ("runtime", ctypes.c_uint64),
+        ("deadline", ctypes.c_uint64),
+        ("period", ctypes.c_uint64),
+    )
+
+
+def _memory_bytes(pid: int | str) -> tuple[int, int]:
+    """Return a process's resident memory and the part of it that files back; zeros if it has ended."""
+    try:
+        _, resident, file_backed, *_ = Path(f"/proc/{pid}/statm").read_bytes().split()
+    except (OSError, ValueError):
+        return 0, 0
+    return int(resident) * mmap.PAGESIZE, int(file_backed) * mmap.PAGESIZE
+
+
+class Linux(Posix):
+    """Linux, with glibc or another C library."""
+
+    shares_ports = True
+
+    # --- files ------------------------------------------------------------------------------------------------------
+    def sync(self, descriptor: int) -> None:
+        os.fdatasync(descriptor)
+
+    def sync_volume(self, descriptor: int) -> None:
+        if libc().syncfs(descriptor) != 0:
+            raise last_error()
+
+    def start_writeback(self, descriptor: int) -> None:
+        if hasattr(libc(), "sync_file_range"):
+            libc().sync_file_range(descriptor, ctypes.c_int64(0), ctypes.c_int64(0), _SYNC_FILE_RANGE_WRITE)
+
+    def disable_read_ahead(self, descriptor: int) -> None:
+        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_RANDOM)
+
+    def prefetch(self, descriptor: int, offset: int, length: int) -> None:
+        os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_WILLNEED)
+
+    # --- processes --------------------------------------------------------------------------------------------------
+    def daemon_command(self, code: str) -> list[str]:
+        """Fork, which saves starting a second interpreter."""
+        return [sys.executable, "-P", "-c", f"import os; os.fork() and os._exit(0); os.setsid(); {code}"]
+
+    def end_with_parent(self, number: signal.Signals) -> Callable[[], None]:
+        prctl = libc().prctl
+        return lambda: prctl(_PR_SET_PDEATHSIG, number)
+
+    def monotonic_s(self) -> float:
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+    # --- memory -----------------------------------------------------------------------------------------------------
+    def resident_bytes(self) -> int:
+        return _memory_bytes("self")[0] or super().resident_bytes()
+
+    def anonymous_bytes(self, pid: int) -> int:
+        resident, file_backed = _memory_bytes(pid)
+        return resident - file_backed
+
+    def limit_heap(self, arenas: int, large_bytes: int) -> None:
+        if hasattr(libc(), "malloc_trim"):  # glibc
+            libc().mallopt(_M_ARENA_MAX, arenas)
+            libc().mallopt(_M_MMAP_THRESHOLD, large_bytes)
+            libc().mallopt(_M_TRIM_THRESHOLD, large_bytes)
+
+    def trim_heap(self) -> None:
+        if hasattr(libc(), "malloc_trim"):
+            libc().malloc_trim(0)
+
+    # --- scheduling -------------------------------------------------------------------------------------------------
+    def lower_thread_priority(self, niceness: int) -> None:
+        os.nice(niceness)  # Linux keeps a nice value for each thread.
+
+    def set_time_slice(self, seconds: float) -> None:
+        """Has no effect before Linux 6.12, or if the container forbids it."""
+        number = _SCHED_SETATTR.get(os.uname().machine)
+        with suppress(OSError):
+            if number is not None and os.sched_getscheduler(0) == os.SCHED_OTHER:
+                nice, size = os.getpriority(os.PRIO_PROCESS, 0), ctypes.sizeof(_SchedulingAttributes)
+                wanted = _SchedulingAttributes(size=size, nice=nice, runtime=round(1e9 * seconds))
+                libc().syscall(number, 0, ctypes.byref(wanted), 0)
+
+    def allowed_cores(self) -> set[int]:
+        return os.sched_getaffinity(os.getpid())
+
+    def current_core(self) -> int:
+        return int(libc().sched_getcpu())
+
+    def pin_thread(self, thread: int, cores: set[int]) -> None:
+        with suppress(OSError):  # The thread has exited, or setting affinity is not permitted.
+            os.sched_setaffinity(thread, cores)
+
+    def name_thread(self, name: str) -> None:
+        with suppress(OSError):
+            (_THREADS / str(threading.get_native_id()) / "comm").write_text(name, encoding="ascii")
+
+    def threads_named(self, name: str) -> list[int]:
+        found = []
+        for thread in _THREADS.iterdir() if _THREADS.is_dir() else ():
+            with suppress(FileNotFoundError, ProcessLookupError):  # The thread has exited.
+                if (thread / "comm").read_text(encoding="ascii", errors="replace").strip() == name:
+                    found.append(int(thread.name))
+        return found

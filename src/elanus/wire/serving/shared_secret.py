@@ -1,0 +1,44 @@
+"""Restricts a whole site to clients that know one secret: the embedded server on a loopback port."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from dataclasses import replace
+from hmac import compare_digest
+from typing import Final
+
+from elanus.http.application import GrpcCall, GrpcError, HttpRequest, HttpResponse, Method, Site, UnaryHandler
+from elanus.http.grpc import Status
+from elanus.http.headers import Headers
+
+REFUSAL: Final = "this embedded server needs its secret: use the URI from elanus.address(), and pass no other token"
+
+
+def require_token(site: Site, token: str) -> Site:
+    """Return the site's unary methods and HTTP routes, for requests that carry `token` (`user:secret`) only."""
+    encoded = b64encode(token.encode())
+    forms = (encoded, b"Basic " + encoded, b"Bearer " + token.encode())
+
+    def is_admitted(headers: Headers) -> bool:
+        return any(compare_digest(value, form) for name, value in headers if name == b"authorization" for form in forms)
+
+    def guarded(answer: UnaryHandler) -> UnaryHandler:
+        async def checked(data: bytes, call: GrpcCall) -> bytes:
+            if not is_admitted(call.headers):
+                raise GrpcError(Status.UNAUTHENTICATED, REFUSAL)
+            return await answer(data, call)
+
+        return checked
+
+    async def respond(request: HttpRequest) -> HttpResponse:
+        if not is_admitted(request.headers):
+            headers = ((b"content-type", b"text/plain"), (b"www-authenticate", b'Basic realm="elanus"'))
+            return HttpResponse(401, headers, REFUSAL.encode())
+        return await site.respond(request)
+
+    methods = {
+        path: Method(guarded(method.answer), runs_to_end=method.runs_to_end)
+        for path, method in site.methods.items()
+        if method.answer is not None
+    }
+    return replace(site, methods=methods, respond=respond)

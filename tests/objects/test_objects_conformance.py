@@ -117,12 +117,12 @@ PUTS = """
 import asyncio, sys, time
 from dataclasses import replace
 from elanus.base.errors import NoHardLinksError
-from elanus.base.runtime.system import local_files
+from elanus.base.runtime.system_files import SystemFiles
 from elanus.base.runtime.system import real_runtime
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectExistsError
 
-class Stick(PosixFiles):
+class Stick(SystemFiles):
     def exists(self, path):
         found = super().exists(path)
         time.sleep(0.002)

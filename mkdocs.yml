@@ -55,6 +55,7 @@ nav:
           - guides/hybrid-search.md
           - guides/models.md
           - guides/indexes.md
+          - guides/explain.md
       - Operations:
           - guides/backup.md
           - guides/security.md

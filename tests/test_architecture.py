@@ -39,7 +39,7 @@ WRAPPERS = {
     "hpack": ("http/",),
     "faiss": ("index/",),
     "sqlite3": ("meta/sqlite.py",),
-    "pymilvus": ("exchange/", "client/", "app/embedded.py", "app/commands/demo.py", "app/commands/tables.py"),
+    "pymilvus": ("exchange/", "client/", "app/embedded.py", "app/commands/"),
     "rich": ("app/commands/demo.py", "app/commands/tables.py"),
     "uvloop": ("base/platform/",),
     "numba": ("base/jit.py",),

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 import elanus
-from elanus.app.commands import backup_args, check_args, cluster_args, flags, migrate_args, table_args
+from elanus.app.commands import backup_args, check_args, cluster_args, explain_args, flags, migrate_args, table_args
 from elanus.app.commands.demo import demonstrate
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings
@@ -97,6 +97,7 @@ def parser() -> argparse.ArgumentParser:
     backup_args.add(commands)
     check_args.add(commands)
     table_args.add(commands)
+    explain_args.add(commands)
     _add_demo(
         commands.add_parser("demo", help="start a server and run semantic searches on real data", description=DEMO)
     )

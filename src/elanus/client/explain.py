@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import msgspec
-from pymilvus import ParamError
+from pymilvus.exceptions import ParamError
 
 from elanus.base.telemetry.profile import Stage
 from elanus.base.telemetry.profile_report import as_html, as_text

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import numpy as np
-from pymilvus import ParamError
+from pymilvus.exceptions import ParamError
 
 _COMMON: Final = {
     "output_fields": "outputFields",

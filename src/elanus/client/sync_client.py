@@ -11,10 +11,11 @@ from pymilvus import MilvusClient, MilvusException
 from elanus.base.errors import ElanusError
 from elanus.client import rest
 from elanus.client.endpoint import EmbeddedServer, Endpoint
+from elanus.client.explain import ExplainCalls
 from elanus.client.internals import endpoint_of
 
 
-class ElanusClient(MilvusClient):
+class ElanusClient(ExplainCalls, MilvusClient):
     """A `MilvusClient` for any Milvus server, with additions for Elanus."""
 
     def __init__(self, *arguments: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:

@@ -1,0 +1,72 @@
+"""The flags of `elanus explain` and `elanus why-not`. The implementation, `explain.py`, is imported on demand."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+from importlib import import_module
+from typing import Any, Final
+
+from elanus.app.config.settings import TOKEN_VARIABLE
+
+EXPLAIN: Final = (
+    "Run a search, hybrid search or query, and print the stages that it ran with their times, and advice. "
+    "Without --vector, --text or --like it is a query."
+)
+WHY_NOT: Final = "Run a search, and say why it does not return the row with a primary key."
+_WORK: Final = "elanus.app.commands.explain"
+
+
+def add(commands: Any) -> None:
+    command = commands.add_parser("explain", help="show what a search or query runs", description=EXPLAIN)
+    add_collection(command)
+    _add_read(command)
+    command.set_defaults(action=lambda given: import_module(_WORK).run_explain(given))
+    command = commands.add_parser("why-not", help="say why a search does not return a row", description=WHY_NOT)
+    add_collection(command)
+    command.add_argument("id", metavar="ID", help="the primary key of the missing row")
+    _add_read(command)
+    command.set_defaults(action=lambda given: import_module(_WORK).run_why_not(given))
+
+
+def add_collection(command: argparse.ArgumentParser) -> None:
+    """Add the arguments that name a collection and its server, and `--json`."""
+    command.add_argument("collection", metavar="NAME", help="the collection")
+    place = "a data directory, or the address of a server (http://HOST:PORT)"
+    command.add_argument("--from", dest="place", metavar="PLACE", required=True, help=place)
+    command.add_argument("--database", metavar="NAME", default="", help="the collection's database")
+    token = os.environ.get(TOKEN_VARIABLE, "")
+    command.add_argument(
+        "--token", metavar="USER:PASSWORD", default=token, help=f"credentials (default: ${TOKEN_VARIABLE})"
+    )
+    command.add_argument("--json", action="store_true", help="print the answer as JSON")
+
+
+def _add_read(command: argparse.ArgumentParser) -> None:
+    query = command.add_mutually_exclusive_group()
+    query.add_argument("--vector", metavar="JSON", type=json_value, help="search for this vector, such as '[0.1, 0.2]'")
+    query.add_argument("--text", help="search for this text, by BM25 or the field's embedding function")
+    query.add_argument("--like", metavar="ID", help="search for the vector of the row with this primary key")
+    command.add_argument("--field", metavar="NAME", help="the vector field, if there are several")
+    command.add_argument("--filter", help="such as 'year > 1990'")
+    command.add_argument("--limit", metavar="N", type=int, help="the number of hits or rows (default: 10)")
+    command.add_argument("--params", metavar="JSON", type=json_value, help="search parameters, such as '{\"ef\": 64}'")
+    command.add_argument("--columns", metavar="NAME,…", help="the output fields")
+    command.add_argument("--partitions", metavar="NAME,…", help="read only these partitions")
+    command.add_argument(
+        "--consistency", choices=("Strong", "Session", "Bounded", "Eventually"), help="the consistency level"
+    )
+    command.add_argument(
+        "--body",
+        metavar="FILE",
+        help="the JSON body of a REST search, hybrid search or query (- for standard input); other flags override it",
+    )
+
+
+def json_value(text: str) -> Any:
+    """Parse a flag's JSON. Raises ArgumentTypeError if it is invalid."""
+    try:
+        return json.loads(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(f"not JSON: {error}") from None

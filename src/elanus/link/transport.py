@@ -42,7 +42,8 @@ from elanus.nodes.protocols.transport import NotOfferedError
 T = TypeVar("T")
 
 FORMAT: Final = 2
-"""Version of the internal protocol. Increase it for any change that older processes would misread."""
+"""Version of the framing and the handshake. Processes that differ in it cannot connect, which rules out a rolling
+upgrade; calls and their fields are versioned by `nodes.cluster.protocol_version` instead."""
 
 CALL_S_MAX: Final = 60.0
 LASTING_CALL_S_MAX: Final = 6 * 3600.0
@@ -356,7 +357,10 @@ class _Peer:
         await line.connection.room()
         method = line.methods.get(name)
         if method is None:
-            raise NotOfferedError(f"{self._target} does not offer this call: use one release")
+            raise NotOfferedError(
+                f"{self._target} does not offer the call {'.'.join(name)}, because it runs another release: retry once "
+                "every process has been upgraded"
+            )
         if not line.is_open:
             raise UnavailableError(f"{self._target}: the connection was lost before the call was sent")
         number, reply = line.begin(method, data, seconds)

@@ -39,6 +39,7 @@ CACHED_RECORDS_MAX: Final = 1024
 CLUSTER: Final = "cluster"
 PROMOTED: Final = "promoted"
 LOG: Final = "log"
+PROTOCOL_VERSION: Final = "protocol_version"
 ELECTION: Final = "coordinator/election"
 TIMESTAMP_BOUND: Final = "coordinator/timestamp_bound"
 ID_BOUND: Final = "coordinator/id_bound"
@@ -119,6 +120,19 @@ class LogRecord(CatalogRecord, frozen=True, kw_only=True):
         return LOG
 
 
+class ProtocolVersion(CatalogRecord, frozen=True, kw_only=True):
+    """The cluster's active protocol version (`nodes.cluster.protocol_version`).
+
+    It must never get another field, because nodes of different releases compare its encoded value.
+    """
+
+    value: int
+
+    @property
+    def key(self) -> str:
+        return PROTOCOL_VERSION
+
+
 class Election(CatalogRecord, frozen=True, kw_only=True):
     """The leading coordinator, stored under its lease. The key's create revision is its term."""
 
@@ -137,6 +151,7 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
     in the role's unit (task slots for a data node, bytes for a query node), or 0 if unreported. A `draining` node is
     shutting down: it gets no new work, and its load is moved away. Resource groups select nodes by `labels`.
     `controls_access` says whether it was started with access control, on which all nodes of a cluster must agree.
+    `protocol_version` is the newest that its release supports.
     """
 
     role: str
@@ -146,6 +161,7 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
     draining: bool = False
     labels: dict[str, str] = {}
     controls_access: bool = False
+    protocol_version: int = 0
 
     @property
     def place(self) -> str:
@@ -560,6 +576,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     Cluster: "cluster",
     PromotionRecord: "promoted",
     LogRecord: "log",
+    ProtocolVersion: "protocol_version",
     Election: "election",
     NodeRecord: "node",
     NodeIdBound: "node_id_bound",

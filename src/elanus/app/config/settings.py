@@ -375,6 +375,14 @@ class ClusterSettings(Section, frozen=True, kw_only=True):
             "exceed the lease plus the takeover time. 0: the lease plus ten seconds.",
         ),
     ] = 0.0
+    rollback_window_s: Annotated[
+        float,
+        Meta(
+            ge=0.0,
+            description="How long after the last process of the previous release has left the cluster starts to use "
+            "new formats, in seconds. Until then, a rolling upgrade can be rolled back.",
+        ),
+    ] = 3600.0
     start_wait_s: Annotated[
         float,
         Meta(

@@ -17,6 +17,7 @@ from elanus.base.errors import ElanusError
 from elanus.meta.records import NodeRecord
 from elanus.nodes.cluster.coordinator_client import RETRY_DEADLINE_S, active_coordinator
 from elanus.nodes.cluster.membership import Membership, Registration, allocate_node_id
+from elanus.nodes.cluster.protocol_version import VersionUpgrade
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
 from elanus.nodes.coordinator.election import Candidate, run_election_loop
 from elanus.nodes.data.node import DataNode
@@ -55,7 +56,11 @@ class ClusterProcess:
 
     @classmethod
     async def start(cls, roles: Roles, transport: Transport, role_name: str) -> ClusterProcess:
-        """Join the cluster and serve the role; a coordinator stands for election."""
+        """Join the cluster and serve the role; a coordinator stands for election.
+
+        Raises IncompatibleReleaseError if this release cannot run together with the cluster.
+        """
+        roles.context.protocol.active = roles.context.protocol.oldest  # until the registration tells the real one
         transport = SpillingTransport(transport, roles.spills())
         process = cls(roles, transport, role_name)
         await process.membership.start()
@@ -130,8 +135,11 @@ class ClusterProcess:
             controls_access=self._context.settings.access.enabled,
             labels=dict(pair.split("=") for pair in self._context.settings.cluster.labels.split(",") if pair),
         )
-        self._registration = Registration(runtime, self._context.meta, record, lease_s)
+        context = self._context
+        self._registration = Registration(runtime, context.meta, record, lease_s, context.protocol)
         await self._registration.start()
+        delay_s = context.settings.cluster.rollback_window_s
+        VersionUpgrade(runtime, context.meta, context.events, context.protocol, delay_s).start(lease_s / 2)
         if self.coordinator is not None:
             candidate = Candidate(self._roles.coordinator_context(self.node_id), self.address, lease_s)
             runtime.tasks.spawn(

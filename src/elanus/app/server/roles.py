@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any, Protocol, TypeVar, cast
 
@@ -22,6 +22,7 @@ from elanus.functions.providers.models import Models
 from elanus.meta.store import MetaStore
 from elanus.nodes.cluster.coordinator_client import sole_coordinator
 from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
 from elanus.nodes.coordinator.election import Candidate, Leadership, SoleLeadership
@@ -65,6 +66,8 @@ class ProcessContext:
     while_leading: Callable[[], Coroutine[Any, Any, None]] | None = None
     crash_directory: str = ""
     """A local directory that outlives the process, for the crash journals; empty if there is none."""
+    protocol: ClusterProtocol = field(default_factory=ClusterProtocol)
+    """A role checks its `active` version before it uses a call or format that the previous release cannot read."""
 
 
 class RoleBoundary(Protocol):

@@ -4,7 +4,7 @@ The election record holds the coordinator's address, which is cached until a cal
 record and retries the call until a deadline, if that is safe:
 
 1. After an `UnavailableError` nothing was done, because the call reached a standby or the process is gone. Every call
-   may be retried.
+   may be retried. Only a call that the current leader's release does not have fails at once.
 2. After a lost reply, or a failover during the call, the call may have taken effect, or the successor may still
    complete it. Only calls that `nodes.protocols.call_traits` marks as repeatable are retried; for others the outcome is
    unknown.
@@ -26,7 +26,7 @@ from elanus.meta.store import MetaStore
 from elanus.nodes.protocols.call_traits import Traits
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import Coordinator
-from elanus.nodes.protocols.transport import Transport
+from elanus.nodes.protocols.transport import NotOfferedError, Transport
 
 RETRY_DEADLINE_S: Final = 5.0
 """Default retry deadline. Also the maximum for calls whose callers can fall back on cached data."""
@@ -56,13 +56,14 @@ class _LeaderClient:
             )
             end_s = self._clock.monotonic_s() + patience_s
             while True:
-                found = self._found
+                cached = found = self._found
                 try:
                     if found is None:
                         found = self._found = await self._find()
                     return await getattr(found, name)(*positional, **named)
-                except UnavailableError:
-                    if self._clock.monotonic_s() >= end_s:
+                except UnavailableError as error:
+                    leader_is_older = cached is None and isinstance(error, NotOfferedError)
+                    if leader_is_older or self._clock.monotonic_s() >= end_s:
                         raise
                 except (ReplyLostError, FencedError) as error:
                     if not traits.is_repeatable or self._clock.monotonic_s() >= end_s:

@@ -24,6 +24,7 @@ from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.follow import follow
 from elanus.meta.records import NODE_ID_BOUND, NODES, NodeIdBound, NodeRecord, decode, encode
 from elanus.meta.store import MetaStore, Put, Snapshot, unchanged
+from elanus.nodes.cluster.protocol_version import ClusterProtocol, admission
 from elanus.nodes.protocols.contracts import Data, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.transport import Transport
 
@@ -158,16 +159,24 @@ def _id_of(key: str) -> int:
 class Registration:
     """A node's membership record, whose lease is renewed for the life of the process."""
 
-    def __init__(self, runtime: Runtime, meta: MetaStore, record: NodeRecord, lease_s: float = LEASE_S) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        meta: MetaStore,
+        record: NodeRecord,
+        lease_s: float = LEASE_S,
+        protocol: ClusterProtocol | None = None,
+    ) -> None:
+        self._protocol = protocol or ClusterProtocol()
         self._runtime = runtime
         self._meta = meta
         self._lease_s = lease_s
         self._lease = 0
         self._keeping = Loop(runtime, "lease of this node", self._keep, LoopSchedule(lease_s / 3, RETRY_S, lease_s / 3))
-        self.record = record
+        self.record = msgspec.structs.replace(record, protocol_version=self._protocol.newest)
 
     async def start(self) -> None:
-        """Register the node, retrying until the meta store accepts the record."""
+        """Register the node, retrying until the meta store accepts the record. Raises IncompatibleReleaseError."""
         await self._announce()
         self._keeping.start()
 
@@ -202,10 +211,11 @@ class Registration:
             try:
                 found = await self._meta.get(key)
                 lease = await self._meta.grant(self._lease_s)
-                compare = unchanged(key, 0 if found is None else found.mod_revision)
-                done = await self._meta.transact((compare,), (Put(key, encode(self.record), lease),))
+                version, admitted = await admission(self._meta, self._protocol)
+                compares = (unchanged(key, 0 if found is None else found.mod_revision), *admitted.compares)
+                done = await self._meta.transact(compares, (Put(key, encode(self.record), lease), *admitted.operations))
                 if done.succeeded:
-                    self._lease = lease
+                    self._lease, self._protocol.active = lease, version
                     return
             except ElanusError as error:
                 if error.action not in (Action.RETRY, Action.UNKNOWN, Action.FENCED):

@@ -11,6 +11,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, cast
 
 from elanus.access.authorize import Authorizer
@@ -30,6 +31,7 @@ from elanus.meta.records import ELECTION, PCHANNELS, Pchannel, decode, node_key,
 from elanus.meta.store import WatchBatch
 from elanus.model.channel import Position, pchannel_name, pchannel_of
 from elanus.model.reads import QueryResult, ShardRead
+from elanus.nodes.cluster.protocol_version import NEWEST_VERSION, ClusterProtocol, IncompatibleReleaseError
 from elanus.nodes.protocols.contracts import Frontend, ShardStatus
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.testing.harness.standalone import World
@@ -42,13 +44,14 @@ from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.meta import MetaClient
 from elanus.testing.sim.network import Network, SimTransport
 from elanus.testing.sim.online_checks import OnlineChecker
-from elanus.testing.sim.plan import CLUSTER_MACHINES, Plan
+from elanus.testing.sim.plan import CLUSTER_MACHINES, Install, Plan
 from elanus.testing.sim.trace import Trace
 from elanus.wal.log import Log
 from elanus.wal.object_store.log import ObjectLog
 
 DOWN_S_MAX: Final = 0.5
 LEAVE_S_MAX: Final = 3.0
+ROLLBACK_WINDOW_S: Final = 0.5
 REPLY_BYTES_MAX: Final = 1024
 """Small enough that reads of many rows are spilled."""
 EXPECTED: Final = (Action.RETRY, Action.ELSEWHERE, Action.FENCED, Action.UNKNOWN)
@@ -71,6 +74,9 @@ class Cluster:
         self.hosts = {name: Host(name, role, plan.seed, trace) for name, role in CLUSTER_MACHINES.items()}
         self.processes: dict[str, ClusterProcess] = {}
         self._logs: dict[str, Log] = {}
+        self._releases = dict.fromkeys(self.hosts, 0)
+        for install in plan.installs:
+            network.later(install.at_s, partial(self.install, install))
         self.exits = 0
         self.moves = 0
         self._owners: dict[str, int] = {}
@@ -87,7 +93,9 @@ class Cluster:
                 flush_idle_s=plan.growing_idle_s,
             ),
             compaction=CompactionSettings(retention_ms=60_000, deleted_ratio_min=plan.deleted_ratio_min),
-            cluster=ClusterSettings(lease_s=plan.lease_s, reply_bytes_max=REPLY_BYTES_MAX),
+            cluster=ClusterSettings(
+                lease_s=plan.lease_s, reply_bytes_max=REPLY_BYTES_MAX, rollback_window_s=ROLLBACK_WINDOW_S
+            ),
             access=AccessSettings(enabled=plan.controls_access),
         )
 
@@ -108,7 +116,11 @@ class Cluster:
         shared = self.broker.log(host, runtime) if self.log_on_broker else ObjectLog(runtime, objects)
         log = RecordingLog(shared, self.log_history)
         events = Events(runtime.clock.now_ms, level=Level.INFO, sink=self._noting(host))
-        context = ProcessContext(runtime, meta, objects, log, events, self._settings, lambda: 1 << 40)
+        newest = NEWEST_VERSION + self._releases[host.name]
+        protocol = ClusterProtocol(newest - 1, newest)
+        context = ProcessContext(
+            runtime, meta, objects, log, events, self._settings, lambda: 1 << 40, protocol=protocol
+        )
         transport = SimTransport(self.network, host)
         try:
             process = await ClusterProcess.start(self._make(context), transport, host.role)
@@ -131,7 +143,8 @@ class Cluster:
         """Crash the process after one of its tasks has failed."""
         self.trace.note(host.name, "exit", f"{task}: {type(error).__name__}: {error}")
         self.exits += 1
-        if not isinstance(error, ElanusError) or error.action not in EXPECTED:
+        is_refused = isinstance(error, IncompatibleReleaseError) and bool(self.plan.installs)
+        if not is_refused and (not isinstance(error, ElanusError) or error.action not in EXPECTED):
             self.broken.append(error)
         self.crash(host)
 
@@ -140,6 +153,16 @@ class Cluster:
         self.processes.pop(host.name, None)
         host.end(power_seed=power_seed)
         self.network.later(self._chance.random() * DOWN_S_MAX, lambda: self._begin(host))
+
+    def install(self, install: Install) -> None:
+        """Restart a host with another release, as SIGTERM does. A process that is still starting is killed."""
+        host, process = self.hosts[install.host], self.processes.get(install.host)
+        self._releases[host.name] = install.release
+        self.trace.note(host.name, "installs", f"release {install.release}")
+        if host.life is not None and process is not None:
+            host.life.start(self._leave(host, process), "leave")
+        elif host.is_up:
+            self.crash(host)
 
     def stop(self) -> None:
         """Kill every process; none restarts before `start`."""

@@ -3,10 +3,13 @@
 T8: a former leader or owner changes nothing. Only the channel's owner or the elected coordinator may move a shard's
 pointer, the owner moves the replay position, and the elected coordinator changes everything else. The meta store's
 state at the time of the change decides who these are, however long the request was in flight. Any process may write
-node registrations, node ids and candidacies. While no node is running, operator commands may change anything.
+node registrations, node ids, candidacies and the protocol version. While no node is running, operator commands may
+change anything.
 
 T9: a committed manifest references only existing objects, and no object referenced by a shard's latest two manifests is
 deleted.
+
+U1: the cluster's protocol version is never above the newest that a registered node supports.
 
 Violations are reported through a callback instead of being raised, because the offending process may have moved on.
 """
@@ -20,10 +23,12 @@ from elanus.meta.records import (
     ELECTION,
     NODE_ID_BOUND,
     NODES,
+    PROTOCOL_VERSION,
     SHARDS,
     Election,
     NodeRecord,
     Pchannel,
+    ProtocolVersion,
     ShardPointer,
     decode,
     owner_key,
@@ -44,7 +49,7 @@ OPERATOR: Final = "operator"
 
 
 class OnlineChecker:
-    """Checks T8 and T9 on every change, and calls `found` for each violation."""
+    """Checks T8, T9 and U1 on every change, and calls `found` for each violation."""
 
     def __init__(self, items: Mapping[str, Item], bucket: Bucket, found: Callable[[BrokenPromise], None]) -> None:
         self._items = items
@@ -65,12 +70,20 @@ class OnlineChecker:
                 if item is not None:
                     record = decode(NodeRecord, item.value, key)
                     self._lives[record.node_id] = life_at(record.address)
+            elif key == PROTOCOL_VERSION:
+                if item is not None:
+                    self._check_version(decode(ProtocolVersion, item.value, key).value)
             elif by != NOBODY and key not in (ELECTION, NODE_ID_BOUND) and by not in self._entitled(key, by):
                 self._found(BrokenPromise(f"T8: {by}, which was deposed, changed {key} at revision {change.revision}"))
             if key.startswith(SHARDS) and item is None:
                 self._named.pop(key.removeprefix(SHARDS), None)
             elif key.startswith(SHARDS) and item is not None:
                 self._committed(decode(ShardPointer, item.value, key))
+
+    def _check_version(self, version: int) -> None:
+        for key, item in self._items.items():
+            if key.startswith(NODES) and decode(NodeRecord, item.value, key).protocol_version < version:
+                self._found(BrokenPromise(f"U1: {key} is registered, and cannot read protocol version {version}"))
 
     def _entitled(self, key: str, by: str) -> list[str]:
         """Return the process incarnations that may change the key now."""

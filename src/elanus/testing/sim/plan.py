@@ -49,13 +49,21 @@ CLUSTER_SELDOM: Final = tuple(name for name, role in CLUSTER_MACHINES.items() if
 """Hosts that rarely get messages: a data node only receives an occasional compaction."""
 
 
+class Install(msgspec.Struct, frozen=True):
+    """At `at_s`, a host's process leaves and restarts with another release: 0 is this one, and 1 the next."""
+
+    at_s: float
+    host: str
+    release: int
+
+
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters of a run.
 
     `shape` is the kind of deployment. `growing_bytes_max` and similar fields control the amount of background work.
     `controls_access` makes a cluster's proxies track users and privileges, although the run's clients need none.
     `log_on_broker` puts a cluster's log on a message broker instead of the object store. `mirrors` is the number of
-    read workers of a standalone server.
+    read workers of a standalone server. `installs` changes the release of a cluster's hosts.
     """
 
     seed: int
@@ -71,6 +79,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     controls_access: bool = False
     log_on_broker: bool = False
     mirrors: int = 0
+    installs: tuple[Install, ...] = ()
 
 
 INDEXED_EVERY: Final = 8
@@ -148,6 +157,21 @@ def plan_damaged(seed: int) -> Plan:
     return msgspec.structs.replace(plan, faults=tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at_s)))
 
 
+ROLLBACK_S: Final = 1.0
+
+
+def plan_upgraded(seed: int) -> Plan:
+    """Plan a cluster run with a rolling upgrade in random order, besides all other faults.
+
+    At the end, one host is rolled back for a while, which is sometimes too late.
+    """
+    chance = random.Random(f"{seed} upgrade")
+    installs = [Install(chance.uniform(0.5, LASTS_S / 2), host, 1) for host in CLUSTER_MACHINES]
+    host, at_s = chance.choice(installs).host, chance.uniform(LASTS_S / 2, LASTS_S - ROLLBACK_S)
+    installs += [Install(at_s, host, 0), Install(at_s + ROLLBACK_S, host, 1)]
+    return msgspec.structs.replace(plan_cluster(seed), installs=tuple(installs))
+
+
 RIVALS: Final = 4
 
 
@@ -201,6 +225,7 @@ SHAPES: Final[Mapping[str, Shape]] = {
     **_SHAPES,
     "rivals": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_rivals),
     "damaged": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_damaged),
+    "upgraded": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_upgraded),
 }
 
 

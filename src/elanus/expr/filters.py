@@ -30,6 +30,7 @@ from elanus.expr.binding.bound_tree import (
 )
 from elanus.expr.binding.operands import Constant, Predicate, Term, label, require_unicode
 from elanus.expr.errors import FilterError, UnknownFunctionError
+from elanus.expr.key_lists import parse_key_list
 from elanus.expr.operators.sets import NumberSet, StringSet
 from elanus.expr.operators.timestamps import zone_of
 from elanus.expr.parsing.error_hints import hint
@@ -149,6 +150,8 @@ def _bound(request: _Request) -> Filter:
         identity += f"{text}\0{told.decode('latin-1')}"
     try:
         require_unicode(text)
+        if (listed := _key_list(text, schema)) is not None:
+            return Filter(text, listed, frozenset((listed.operand.field_id,)), identity)
         node = parsed_tree(text) if len(text) <= MEMO_TEXT_CHARACTERS_MAX else parse(text)
         if node is None:
             return Filter(text, None, frozenset(), identity)
@@ -162,6 +165,21 @@ def _bound(request: _Request) -> Filter:
     fields: frozenset[int] = frozenset() if predicate.tree is None else _field_ids(predicate.tree)
     key = identity if predicate.sample is None else None
     return Filter(text, predicate.tree, fields, key, predicate.sample, predicate.elements)
+
+
+def _key_list(text: str, schema: CollectionSchema) -> InSet | None:
+    """Bind a plain list of primary keys without the parser, or return None if the text is anything else."""
+    primary = next((field for field in schema.fields if field.is_primary), None)
+    keys = None if primary is None or not text.endswith("]") else parse_key_list(text, primary)
+    if primary is None or keys is None:
+        return None
+    try:
+        empty = parse_filter(f"{primary.name} in []", schema).root
+    except FilterError:  # The name is a keyword.
+        return None
+    if not isinstance(empty, InSet):
+        return None
+    return InSet(empty.operand, NumberSet.of(keys, "<i8") if isinstance(keys, np.ndarray) else StringSet(keys))
 
 
 def _printable(text: str) -> str:

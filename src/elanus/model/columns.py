@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -24,6 +25,8 @@ from elanus.model.types import DataType
 Values: TypeAlias = "npt.NDArray[Any] | pa.Array"
 TAKE_BLOCK_ROWS: Final = 4096
 """Rows that `take_across` copies at once."""
+FEW_ROWS: Final = 64
+"""Up to this many strings, a Python list is cheaper than Arrow's kernels, each call of which costs 10 to 50 µs."""
 IPC_OPTIONS: Final = pa.ipc.IpcWriteOptions()
 """Arrow's default IPC options, created once so that each write does not consult the environment."""
 Mask: TypeAlias = npt.NDArray[np.bool_]
@@ -91,11 +94,13 @@ class Column:
 
     def take(self, rows: Rows) -> Column:
         """Return the rows at these indexes, in this order."""
-        # For 2-D arrays `np.take` copies whole rows, three times as fast as fancy indexing.
-        values = (
-            self.values.take(rows, axis=0) if isinstance(self.values, np.ndarray) else self.values.take(pa.array(rows))
-        )
-        return Column(values, None if self.valid is None else self.valid[rows])
+        values, valid = self.values, None if self.valid is None else self.valid[rows]
+        if isinstance(values, np.ndarray):
+            # For 2-D arrays `np.take` copies whole rows, three times as fast as fancy indexing.
+            return Column(values.take(rows, 0), valid)
+        if 0 < len(rows) <= FEW_ROWS and (kind := _STRING_TYPES.get(type(values))) is not None:
+            return FewStrings(_strings_at(values, rows.tolist()), kind, valid)
+        return Column(values.take(pa.array(rows)), valid)
 
     def slice(self, start: int, stop: int) -> Column:
         """Return rows [start, stop) without copying."""
@@ -105,7 +110,58 @@ class Column:
     @property
     def nbytes(self) -> int:
         """Approximate size in memory."""
-        return int(self.values.nbytes) + (0 if self.valid is None else self.valid.nbytes)
+        size_bytes: int = self.values.nbytes
+        return size_bytes if self.valid is None else size_bytes + self.valid.nbytes
+
+
+STRING: Final = pa.large_string()
+BINARY: Final = pa.large_binary()
+_STRING_TYPES: Final = {pa.LargeStringArray: STRING, pa.LargeBinaryArray: BINARY}
+
+
+class FewStrings(Column):
+    """A short column of `kind` STRING (valid UTF-8) or BINARY, held as the list `items`.
+
+    The strings of a small request can go from the wire to a segment and back without becoming an Arrow array. Code
+    that does not know this class reads `values`, which builds that array.
+    """
+
+    items: list[bytes]
+    kind: pa.DataType
+
+    def __init__(self, items: list[bytes], kind: pa.DataType, valid: Mask | None = None) -> None:
+        self.__dict__.update(items=items, kind=kind)  # Column is frozen
+        object.__setattr__(self, "valid", valid)
+
+    def __len__(self) -> int:
+        return len(self.items)
+
+    @cached_property
+    def values(self) -> Values:
+        return pa.array(self.items, self.kind)
+
+    def take(self, rows: Rows) -> Column:
+        if len(rows) > FEW_ROWS:
+            return super().take(rows)
+        items = list(map(self.items.__getitem__, rows.tolist()))
+        return FewStrings(items, self.kind, None if self.valid is None else self.valid[rows])
+
+    def slice(self, start: int, stop: int) -> Column:
+        return FewStrings(self.items[start:stop], self.kind, None if self.valid is None else self.valid[start:stop])
+
+    @property
+    def nbytes(self) -> int:
+        """The size of the Arrow array, with its offsets."""
+        return sum(map(len, self.items)) + (8 if self.valid is None else 9) * len(self.items)
+
+
+def _strings_at(values: pa.Array, rows: list[int]) -> list[bytes]:
+    """Copy these rows out of the buffers of a large_string or large_binary array."""
+    _, offset_buffer, data_buffer = values.buffers()
+    start = 8 * values.offset
+    offsets = memoryview(offset_buffer)[start : start + 8 * len(values) + 8].cast("q")
+    data = memoryview(data_buffer or b"")
+    return [data[offsets[row] : offsets[row + 1]].tobytes() for row in rows]
 
 
 def concatenate(columns: Sequence[Column]) -> Column:
@@ -117,6 +173,9 @@ def concatenate(columns: Sequence[Column]) -> Column:
         valid = np.concatenate(
             [np.ones(len(column), np.bool_) if column.valid is None else column.valid for column in columns]
         )
+    few = [column for column in columns if isinstance(column, FewStrings)]
+    if len(few) == len(columns) <= FEW_ROWS:
+        return FewStrings([item for column in few for item in column.items], few[0].kind, valid)
     first = columns[0].values
     if isinstance(first, np.ndarray):
         return Column(np.concatenate([column.values for column in columns]), valid)

@@ -435,7 +435,7 @@ class SearchRequest(CollectionRequest, frozen=True, kw_only=True):
     `ids`, the stored vectors of those rows are the queries instead. `params` is search_params as sent (string to
     string), with the JSON inside `params` left unparsed. `highlighter` holds the highlighting parameters, or None.
     `aggregation` lists the bucket levels to return instead of hits. `pattern` is a number shared by single-vector
-    searches that differ only in the vector, or 0 if none is known.
+    searches that differ only in the vector, the filter text and the guarantee timestamp, or 0 if none is known.
     """
 
     queries: np.ndarray
@@ -471,7 +471,7 @@ class HybridSearchRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class QueryRequest(CollectionRequest, frozen=True, kw_only=True):
-    """A scalar query. `params` is query_params as sent."""
+    """A scalar query. `params` is query_params as sent, and `pattern` is as in `SearchRequest`."""
 
     partitions: tuple[str, ...] = ()
     filter: str = ""
@@ -479,6 +479,7 @@ class QueryRequest(CollectionRequest, frozen=True, kw_only=True):
     output_fields: tuple[str, ...] = ()
     params: dict[str, str] = {}
     consistency: Consistency = Consistency()
+    pattern: int = 0
 
 
 class OutgoingField(msgspec.Struct, frozen=True):

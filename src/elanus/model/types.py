@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum, StrEnum
+from functools import cached_property
 
 from elanus.model.errors import BadParameterError
 from elanus.model.metrics import MetricExtension, find_metric_extension
@@ -41,27 +42,27 @@ class DataType(IntEnum):
         """The name in Milvus's messages: `Int64`, `VarChar`, `FloatVector`."""
         return _LABELS[self]
 
-    @property
+    @cached_property
     def is_vector(self) -> bool:
         """Whether values are vectors of any kind."""
         return DataType.BINARY_VECTOR <= self <= DataType.ARRAY_OF_VECTOR
 
-    @property
+    @cached_property
     def is_integer(self) -> bool:
         """Whether the type is INT8, INT16, INT32 or INT64."""
         return DataType.INT8 <= self <= DataType.INT64
 
-    @property
+    @cached_property
     def is_floating(self) -> bool:
         """Whether the type is FLOAT or DOUBLE."""
         return self in (DataType.FLOAT, DataType.DOUBLE)
 
-    @property
+    @cached_property
     def is_number(self) -> bool:
         """Whether the type is an integer or floating-point type."""
         return self.is_integer or self.is_floating
 
-    @property
+    @cached_property
     def is_string(self) -> bool:
         """Whether the type is VARCHAR, TEXT or STRING."""
         return self in (DataType.VARCHAR, DataType.TEXT, DataType.STRING)

@@ -25,6 +25,7 @@ from elanus.model.requests import OutgoingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 
+_CONVERTED_TYPES: Final = frozenset({DataType.GEOMETRY, DataType.TIMESTAMPTZ})
 TIMEZONE_PROPERTY: Final = "timezone"
 DEFAULT_TIMEZONE: Final = "UTC"
 
@@ -125,10 +126,12 @@ def _shown_default(field: FieldSchema, zone: str) -> FieldSchema:
 
 def to_output_field(field: FieldSchema, column: Column, time_form: TimeForm) -> OutgoingField:
     """Convert a result column to the form that clients receive."""
+    if field.data_type not in _CONVERTED_TYPES:
+        return OutgoingField(field, column)
     values = column.values
     if field.data_type is DataType.GEOMETRY:
         return OutgoingField(field, Column(geometry.to_texts(values), column.valid))
-    if field.data_type is not DataType.TIMESTAMPTZ or not isinstance(values, np.ndarray):
+    if not isinstance(values, np.ndarray):
         return OutgoingField(field, column)
     if not time_form.parts:
         return OutgoingField(field, Column(time_zones.to_texts(values, time_form.zone), column.valid))

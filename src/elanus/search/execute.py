@@ -158,7 +158,7 @@ class SegmentExecutor:
         self._threads = threads
         self._lanes = Lanes(threads)
         self.masks = MaskCache()
-        self._masking = MaskContext(self.masks, chance)
+        self.masking = MaskContext(self.masks, chance)
 
     @staticmethod
     def larger_is_better(vector: VectorQuery) -> bool:
@@ -243,7 +243,7 @@ class SegmentExecutor:
 
     def mask(self, reader: SegmentReader, filter_: Filter, visibility: Visibility, field_id: int) -> RowMask | None:
         """Return the rows that are visible, match the filter and have a non-null vector. None means all."""
-        mask = row_mask(reader, filter_, visibility, self._masking)
+        mask = row_mask(reader, filter_, visibility, self.masking)
         valid = reader.column(field_id).valid
         if valid is None:
             return mask
@@ -336,7 +336,7 @@ class SegmentExecutor:
             return one.hits(nearest, field_ids, timestamp)
         larger = self.larger_is_better(vector)
         if vector.boosting is not None:
-            nearest = apply_boosts(nearest, one.reader, vector.boosting, one.boosts, self._masking.chance, larger)
+            nearest = apply_boosts(nearest, one.reader, vector.boosting, one.boosts, self.masking.chance, larger)
         hits = one.hits(nearest, field_ids, timestamp)
         if vector.segment_chain is not None:
             hits = apply_chain(hits, vector.segment_chain, turned=not larger)
@@ -387,7 +387,7 @@ class SegmentExecutor:
         _hold(readers, read, (filter_,), schema)
 
         async def rows_of(reader: SegmentReader) -> Rows:
-            compute, masking = self._compute, self._masking
+            compute, masking = self._compute, self.masking
             if read.with_deleted and keys is not None:
                 return np.sort(reader.find(keys)[1])
             if scans:
@@ -411,10 +411,10 @@ class SegmentExecutor:
                         span.note(strategy="key order scan" if scans else "primary key lookup", passed=len(rows))
                     elif span is not None:
                         note_mask(span, filter_, reader.row_count, len(rows))
-                cost_us = _result_cost_us(reader, len(rows), read)
+                cost_us = result_cost_us(reader, len(rows), read)
                 with stage("fetch", fields=len(read.output_field_ids)):
                     found = await run_or_offload(
-                        self._compute, cost_us, _query_result, reader, rows, read, filter_, visibility.timestamp
+                        self._compute, cost_us, segment_result, reader, rows, read, filter_, visibility.timestamp
                     )
             await partials.add(place, found, 0 if read.count_only else found.row_count)
 
@@ -435,7 +435,7 @@ class SegmentExecutor:
     def _count(self, reader: SegmentReader, filter_: Filter, visibility: Visibility, schema: CollectionSchema) -> int:
         """Count a segment's matching rows, as a stage of the request's profile."""
         with stage("filter") as span:
-            count = counted_rows(reader, filter_, visibility, schema, self._masking)
+            count = counted_rows(reader, filter_, visibility, schema, self.masking)
             if span is not None:
                 note_segment(span, reader)
                 note_mask(span, filter_, reader.row_count, count)
@@ -509,14 +509,14 @@ def _last_scores(hits: Hits) -> np.ndarray:
     return np.append(hits.scores, np.nan)[np.where(hits.counts > 0, np.cumsum(hits.counts) - 1, -1)]
 
 
-def _query_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, timestamp: int) -> QueryResult:
+def segment_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, timestamp: int) -> QueryResult:
     """Build one segment's query result from its matching rows."""
     if read.count_only:
         count = len(rows) if filter_.elements is None else len(element_places(filter_.elements, reader, rows).values)
         return QueryResult(row_count=count, read_timestamp=timestamp)
     if read.aggregation is not None:
         return partial_groups(reader, rows, read.aggregation, timestamp)
-    if reader.may_repeat_keys:
+    if len(rows) > 1 and reader.may_repeat_keys:
         rows = rows[newest_rows(key_ranks(Column(reader.keys).take(rows).values), reader.timestamps[rows], -1)]
     if read.order:
         columns = [reader.column(key.field_id).take(rows) for key in read.order]
@@ -537,8 +537,8 @@ def _query_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: F
     )
 
 
-def _result_cost_us(reader: SegmentReader, row_count: int, read: ShardRead) -> float:
-    """Estimate the cost of `_query_result`: sorting or aggregating touches all rows, otherwise only the returned
+def result_cost_us(reader: SegmentReader, row_count: int, read: ShardRead) -> float:
+    """Estimate the cost of `segment_result`: sorting or aggregating touches all rows, otherwise only the returned
     ones."""
     is_sorted = reader.may_repeat_keys or read.order or read.aggregation is not None
     returned = row_count if read.limit < 0 or read.aggregation is not None else min(row_count, read.limit)
@@ -576,7 +576,7 @@ def _hold(
 
 def row_bytes(reader: SegmentReader, field_ids: Sequence[int]) -> float:
     """Estimate the size of these fields of one row, plus its key and timestamp."""
-    return _KEY_BYTES + sum(reader.value_bytes(field_id) for field_id in field_ids)
+    return _KEY_BYTES + sum(map(reader.value_bytes, field_ids))
 
 
 def _boost_filters(vector: VectorQuery, schema: CollectionSchema, read: ShardRead) -> Sequence[Filter]:

@@ -11,15 +11,16 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
 from elanus.base.chunked_numpy import distinct
 from elanus.base.runtime.interfaces import Random
 from elanus.expr import Filter, Source, effort, element_mask, evaluate, named_values
+from elanus.expr.binding.bound_tree import And
 from elanus.index.contract import RowMask
-from elanus.model.columns import Column, Mask, Rows
+from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema
 from elanus.search.ttl import LiveRowCache
 from elanus.segment.growing import GrowingReader
@@ -28,6 +29,7 @@ from elanus.segment.sealed import SealedSegment
 
 CACHE_BYTES_MAX: Final = 64 * 1024 * 1024
 CACHE_ENTRIES_MAX: Final = 4096
+PLANS_PER_MASK_MAX: Final = 8
 COMPARISON_US: Final = 0.001
 """Cost per row of one numeric comparison."""
 
@@ -39,6 +41,20 @@ class MaskCache:
         self.living = LiveRowCache()
         self._masks: OrderedDict[tuple[object, ...], RowMask] = OrderedDict()
         self._bytes = 0
+        self._plans: dict[int, dict[object, Any]] = {}
+        """What callers derived from each cached mask, by the mask's `id`."""
+
+    def plans_of(self, mask: RowMask) -> dict[object, Any] | None:
+        """Return a place for plans that reference the mask, which is dropped with it. None if it is not cached."""
+        plans = self._plans.get(id(mask))
+        if plans is not None and len(plans) > PLANS_PER_MASK_MAX:
+            plans.clear()
+        return plans
+
+    def forget_plans(self) -> None:
+        """Drop all plans, because they may reference an index that is being replaced."""
+        for plans in self._plans.values():
+            plans.clear()
 
     def get(self, key: tuple[object, ...]) -> RowMask | None:
         mask = self._masks.get(key)
@@ -51,6 +67,7 @@ class MaskCache:
         if key in self._masks or mask.keep.nbytes > CACHE_BYTES_MAX:
             return
         self._masks[key] = mask
+        self._plans[id(mask)] = {}
         self._bytes += mask.keep.nbytes
         while self._bytes > CACHE_BYTES_MAX or len(self._masks) > CACHE_ENTRIES_MAX:
             self._evict_oldest()
@@ -63,7 +80,12 @@ class MaskCache:
         return before - self._bytes
 
     def _evict_oldest(self) -> None:
-        self._bytes -= self._masks.popitem(last=False)[1].keep.nbytes
+        self._remove(next(iter(self._masks)))
+
+    def _remove(self, key: tuple[object, ...]) -> None:
+        mask = self._masks.pop(key)
+        self._bytes -= mask.keep.nbytes
+        self._plans.pop(id(mask), None)
 
     @property
     def entry_count(self) -> int:
@@ -79,7 +101,7 @@ class MaskCache:
         """Drop all masks of a released segment."""
         self.living.forget_segment(segment_id)
         for key in [key for key in self._masks if key[0] == segment_id]:
-            self._bytes -= self._masks.pop(key).keep.nbytes
+            self._remove(key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,7 +231,8 @@ def uncached_masks(
 
 def masks_us(readers: Sequence[SegmentReader], filter_: Filter, cache: MaskCache) -> float:
     """Estimate the cost of computing all uncached masks."""
-    return sum(cost_us for _, cost_us in _unknown(readers, filter_, cache))
+    unknown = _unknown(readers, filter_, cache)
+    return sum(cost_us for _, cost_us in unknown) if unknown else 0.0
 
 
 def _unknown(
@@ -267,7 +290,19 @@ def matching_rows(
     if keys is None:
         mask = row_mask(reader, filter_, visibility, masking)
         return np.arange(reader.row_count) if mask is None else mask.rows
+    if filter_.sample is None and not isinstance(filter_.root, And):  # The filter is nothing but the list.
+        return rows_with_keys(reader, keys, visibility, masking.cache)
     return matching_among(reader, distinct(reader.find(keys)[1]), filter_, visibility, masking)
+
+
+def rows_with_keys(reader: SegmentReader, keys: Values, visibility: Visibility, cache: MaskCache) -> Rows:
+    """Return the visible rows that have one of these primary keys, in ascending order."""
+    rows = reader.find(keys)[1]
+    if not len(rows):
+        return rows
+    rows = distinct(rows) if len(rows) > 1 else rows
+    mask = _visible(reader, visibility, cache, rows)
+    return rows if mask is None else rows[mask]
 
 
 def matching_among(

@@ -72,11 +72,14 @@ def find_rows(sorted_keys: Values, probes: Values) -> tuple[Rows, Rows]:
             probe_rows, rows = find_rows(sorted_keys, probes[inside])
             return inside[probe_rows], rows
     if isinstance(sorted_keys, np.ndarray):
-        left = sorted_keys.searchsorted(probes, side="left")
-        right = sorted_keys.searchsorted(probes, side="right")
+        left = sorted_keys.searchsorted(probes)
+        right = sorted_keys.searchsorted(probes, "right")
     else:
         left = search_sorted(sorted_keys, probes)
         right = search_sorted(sorted_keys, probes, "right")
+    if len(left) == 1:
+        start, stop = left.item(), right.item()
+        return _NOTHING if start == stop else (np.zeros(stop - start, np.int64), np.arange(start, stop))
     counts = right - left
     most = int(counts.max(initial=0))
     if most == 0:

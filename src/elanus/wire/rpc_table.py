@@ -25,10 +25,10 @@ from elanus.wire.convert import (
     file_resources,
     imports,
     rbac,
+    request_cache,
     resource_groups,
     run_analyzer,
     schema_changes,
-    search_cache,
     snapshots,
 )
 from elanus.wire.proto import writer
@@ -371,7 +371,7 @@ _DATA: Final = (
         lambda frontend, request: frontend.delete(request), _of_reply(encode_data.mutation), mutates=True,
     ),
     Call(
-        "Search", needs("Search", "collection"), Quota.SEARCH, search_cache.search,
+        "Search", needs("Search", "collection"), Quota.SEARCH, request_cache.search,
         lambda frontend, request: frontend.search(request), _of_reply(encode_data.search),
     ),
     Call(
@@ -379,7 +379,7 @@ _DATA: Final = (
         lambda frontend, request: frontend.hybrid_search(request), _of_reply(encode_data.search),
     ),
     Call(
-        "Query", needs("Query", "collection"), Quota.QUERY, decode_data.query,
+        "Query", needs("Query", "collection"), Quota.QUERY, request_cache.query,
         lambda frontend, request: frontend.query(request), _of_reply(encode_data.query),
     ),
 )  # fmt: skip

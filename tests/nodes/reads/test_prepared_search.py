@@ -1,32 +1,38 @@
-"""Prepared searches return the same results as the general path after any change, and skip that path if nothing
-changed.
-"""
+"""Prepared reads return the same bytes as the general path after any change, and skip that path if nothing changed."""
 
 from __future__ import annotations
 
+import random
+import weakref
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
-from elanus.base.errors import ElanusError
+from elanus.base.errors import ElanusError, UnavailableError
 from elanus.index.contract import BestRows
 from elanus.index.planner import VectorSearch, VectorSearchPlan, plan_vector_search
 from elanus.index.scan import interim
-from elanus.model.reads import Hits, ShardRead
-from elanus.model.requests import AddFieldRequest, Consistency
+from elanus.model.reads import Hits, QueryResult, ShardRead
+from elanus.model.requests import AddFieldRequest, Consistency, SearchReply
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.prepared_search import collection, segments
-from elanus.nodes.prepared_search.contract import PreparedShardSearch
+from elanus.nodes.prepared_search.contract import PreparedShardRead
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads
 from elanus.nodes.query import node as query_node
 from elanus.testing.harness.standalone import Options, World
-from tests.nodes.node_calls import Client, python_values, rows, run
+from elanus.wire.convert import encode_data
+from tests.nodes.node_calls import Client, rows, run
 
 BOUNDED = Consistency(level=ConsistencyLevel.BOUNDED)
+STRONG = Consistency(level=ConsistencyLevel.STRONG)
+SESSION = Consistency(level=ConsistencyLevel.SESSION)
 EXTRA = FieldSchema(0, "extra", DataType.INT64, nullable=True)
 SHAPES: tuple[dict[str, Any], ...] = (
     {},
@@ -40,8 +46,17 @@ SHAPES: tuple[dict[str, Any], ...] = (
     {"params": {"order_by_fields": "value:desc", "offset": "1"}, "output_fields": ("value",)},
     {"params": {"ignore_growing": "true"}},
     {"params": {"group_by_field": "value"}},
-    {"consistency": Consistency(level=ConsistencyLevel.STRONG)},
+    {"consistency": STRONG},
+    {"consistency": SESSION, "filter": "value % 2 == 0", "output_fields": ("name",)},
 )
+QUERY_SHAPES: tuple[dict[str, Any], ...] = (
+    {},
+    {"fields": ("name",), "limit": 2, "offset": 1, "consistency": STRONG},
+    {"fields": ("value", "extra"), "consistency": SESSION},
+    {"partitions": ("p",), "limit": 3},
+    {"fields": ("count(*)",)},
+)
+FILTERS = ("id in {0}", "id in {0}", "id == {1}", "id in {0} and value > 1", "value % 2 == 0", "id > {1}", "")
 AT_ONCE = [SHAPES[place] for place in (1, 2, 3, 5, 6, 8, 9)]
 KEYS = st.sets(st.integers(0, 11), min_size=1, max_size=5).map(sorted)
 STEPS = st.lists(
@@ -55,17 +70,22 @@ STEPS = st.lists(
 )
 
 
-async def outcome(client: Client, vector: list[float], pattern: int, **shape: Any) -> Any:
-    """Return the reply without its read timestamp, or the error."""
+async def encoded(reading: Awaitable[Any]) -> Any:
+    """Return the reply as the client receives it, and apart from that its read timestamp; or the error."""
     try:
-        reply = await client.search_reply(vector, 4, pattern=pattern, **{"consistency": BOUNDED, **shape})
+        reply = await reading
     except ElanusError as error:
-        return type(error), error.message
-    fields = {one.field.name: python_values(one.column) for one in (*reply.fields, *reply.groups)}
-    return (
-        *(reply.counts.tolist(), python_values(reply.keys), reply.scores.tolist(), fields),
-        *(reply.output_fields, reply.searched_row_count, reply.collection, reply.primary_field),
-    )
+        return (type(error), error.message), 0
+    encode = encode_data.search if isinstance(reply, SearchReply) else encode_data.query
+    return encode(replace(reply, session_timestamp=0)), reply.session_timestamp
+
+
+def outcome(client: Client, vector: list[float], pattern: int, **shape: Any) -> Awaitable[Any]:
+    return encoded(client.search_reply(vector, 4, pattern=pattern, **{"consistency": BOUNDED, **shape}))
+
+
+def queried(client: Client, text: str, pattern: int, **shape: Any) -> Awaitable[Any]:
+    return encoded(client.query(text, pattern=pattern, **{"consistency": BOUNDED, **shape}))
 
 
 class Player:
@@ -75,6 +95,7 @@ class Player:
         self.world = world
         self.client = Client(world)
         self.turn = 0
+        self.written = 0
         self.has_partition, self.has_extra = False, False
 
     async def step(self, what: Any) -> None:
@@ -82,9 +103,10 @@ class Player:
         match what:
             case ("insert" | "upsert") as kind, keys, partition:
                 write = client.insert if kind == "insert" else client.upsert
-                await write(rows(keys, self.turn), partition=partition if self.has_partition else "")
+                reply = await write(rows(keys, self.turn), partition=partition if self.has_partition else "")
+                self.written = reply.timestamp
             case "delete", keys:
-                await client.delete_ids(keys)
+                self.written = (await client.delete_ids(keys)).timestamp
             case "seal":
                 await client.flush()
                 await self.world.settle(1.0)
@@ -115,22 +137,30 @@ class Player:
     async def play(self, steps: list[Any], shard_count: int) -> None:
         await self.client.create(shard_count=shard_count)
         await self.client.insert(rows(range(6)))
+        chance = random.Random(len(steps))
         for what in ["seal", *steps]:
             self.turn += 1
             await self.step(what)
             vector = [float(self.turn % 7), 0.25]
             for pattern, shape in enumerate(SHAPES, 1):
-                # Run the prepared search first, because the general path would refresh the nodes.
-                known, unknown, again = [
-                    await outcome(self.client, vector, number, **shape) for number in (pattern, 0, pattern)
-                ]
-                assert known == unknown == again, (what, shape)
+                await self.compare(partial(outcome, self.client, vector), pattern, shape)
+            for pattern, shape in enumerate(QUERY_SHAPES, 100):
+                for text in chance.sample(FILTERS, 3):
+                    keys = chance.sample(range(13), chance.randint(1, 4))
+                    await self.compare(partial(queried, self.client, text.format(keys, keys[0])), pattern, shape)
+
+    async def compare(self, read: Callable[..., Awaitable[Any]], pattern: int, shape: dict[str, Any]) -> None:
+        if shape.get("consistency") is SESSION:
+            shape = {**shape, "consistency": replace(SESSION, guarantee_timestamp=self.written)}
+        # Run the prepared read first, because the general path would refresh the nodes.
+        known, unknown, again = [await read(number, **shape) for number in (pattern, 0, pattern)]
+        assert known[0] == unknown[0] and unknown == again, (read, shape)
 
 
 @pytest.mark.slow
-@settings(max_examples=8, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=4, suppress_health_check=[HealthCheck.too_slow])
 @given(steps=STEPS, shard_count=st.integers(1, 3), seed=st.integers(0, 1000))
-def test_prepared_search_matches_general_path(steps: list[Any], shard_count: int, seed: int) -> None:
+def test_prepared_reads_match_general_path(steps: list[Any], shard_count: int, seed: int) -> None:
     run(lambda world: Player(world).play(steps, shard_count), Options(), seed=seed)
 
 
@@ -140,7 +170,11 @@ class Calls:
     def __init__(self, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
         self.reads, self.repeats = 0, 0
         node = world.process.streaming
-        search, read_shards, usual_repeat = node.search, node.read_shards, node.repeat
+        search, query, read_shards, usual_repeat = node.search, node.query, node.read_shards, node.repeat
+
+        async def queried_one(read: ShardRead) -> QueryResult:
+            self.reads += 1
+            return await query(read)
 
         async def of_one(read: ShardRead) -> Hits:
             self.reads += 1
@@ -150,11 +184,16 @@ class Calls:
             self.reads += 1
             return await read_shards(reads)
 
-        def again(read: ShardRead) -> PreparedShardSearch | None:
+        def again(read: ShardRead) -> PreparedShardRead | None:
             self.repeats += 1
             return usual_repeat(read)
 
-        for name, instead in {"search": of_one, "read_shards": of_several, "repeat": again}.items():
+        for name, instead in {
+            "search": of_one,
+            "query": queried_one,
+            "read_shards": of_several,
+            "repeat": again,
+        }.items():
             monkeypatch.setattr(node, name, instead)
 
 
@@ -187,6 +226,68 @@ def test_repeated_search_skips_general_path(
         assert await usual_reads() == 1, "many deletes take the query node too long"
         assert calls.repeats == 2 * shard_count, "one before and one after the flush"
 
+    run(scenario)
+
+
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_gets_share_one_plan_at_every_level(shard_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=shard_count)
+        await client.insert(rows(range(8)))
+        await client.flush()
+        await world.settle()
+        calls = Calls(world, monkeypatch)
+        for number in range(8, 16):
+            written = (await client.insert(rows([number]))).timestamp
+            for level in (STRONG, BOUNDED, replace(SESSION, guarantee_timestamp=written)):
+                assert await client.rows(f"id in [{number}]", ("id",), consistency=level, pattern=1) == [{"id": number}]
+            assert await client.rows(f"id == {number - 8}", ("id",), pattern=1) == [{"id": number - 8}]
+        assert (calls.reads, calls.repeats) == (0, shard_count)
+
+    run(scenario)
+
+
+def test_strong_prepared_read_needs_the_term(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def superseded(_: object) -> int:
+        return 1 << 40
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(8)))
+        assert await client.rows("id in [1]", ("id",), pattern=1)
+        with monkeypatch.context() as patched:
+            patched.setattr(world.process.streaming, "_current_term", superseded)
+            assert await client.rows("id in [1]", ("id",), consistency=BOUNDED, pattern=1)
+            with pytest.raises(UnavailableError):
+                await client.query("id in [1]", pattern=1)
+
+    run(scenario)
+
+
+def test_plan_of_filtered_search_is_evicted_with_its_mask(monkeypatch: pytest.MonkeyPatch) -> None:
+    masks: list[weakref.ref[Any]] = []
+
+    def noted(*asked: Any) -> VectorSearchPlan:
+        masks.append(weakref.ref(asked[3]))
+        return plan_vector_search(*asked)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(8)))
+        await client.flush()
+        await world.settle()
+        for number in range(3):
+            await outcome(client, [number, 0], 1, filter="id > 2", consistency=STRONG)
+        (mask,) = masks
+        assert mask() is not None
+        (node,) = world.process.query.values()
+        node._execution.masks.evict(1 << 30)
+        assert mask() is None
+
+    monkeypatch.setattr(segments, "plan_vector_search", noted)
     run(scenario)
 
 

@@ -1,8 +1,8 @@
-"""Prepared searches on the proxy: a search that repeats with only a new vector is validated and planned once.
+"""Prepared reads on the proxy: a search or query is validated and planned once for its pattern and filter.
 
-They are cached in the collection's entry, like plans, so any change to the collection discards them. The nodes that
-prepared them detect all other changes (`protocols.prepared_search`). Anything that this fast path cannot serve takes
-the general path.
+All lists of primary keys count as one filter. Plans are cached in the collection's entry, so any change to the
+collection discards them. The nodes that prepared them detect all other changes (`contract`). Access control and quotas
+have been applied before. Whatever a plan cannot serve takes the general path, which also reports every error.
 """
 
 from __future__ import annotations
@@ -10,122 +10,193 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from math import isfinite
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 import numpy as np
 
-from elanus.base.errors import ElanusError
+from elanus.base.errors import ElanusError, InvariantError
+from elanus.base.process.memory_budget import SMALL_REQUEST_BYTES
 from elanus.base.runtime.offload import LoopBudget
-from elanus.model.reads import Hits, ShardRead, VectorQuery
-from elanus.model.requests import SearchReply, SearchRequest
-from elanus.model.types import DataType
-from elanus.nodes.prepared_search.contract import PreparedShardSearch, Refusal, ShardSearchPreparer, never_waits
-from elanus.nodes.prepared_search.segments import PlannedSearchCall, all_hits, is_repeatable
-from elanus.nodes.protocols.contracts import Streaming
+from elanus.expr.key_lists import parse_key_list
+from elanus.model.columns import Column
+from elanus.model.reads import ShardRead
+from elanus.model.requests import QueryReply, QueryRequest, SearchReply, SearchRequest
+from elanus.model.types import ConsistencyLevel, DataType
+from elanus.nodes.prepared_search.contract import PreparedShardRead, Refusal, ShardSearchPreparer
+from elanus.nodes.prepared_search.segments import ReadRun, all_hits, is_repeatable
+from elanus.nodes.protocols.contracts import ShardPlace, Streaming
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
-from elanus.nodes.proxy.reads.consistency import freshness
+from elanus.nodes.proxy.reads.consistency import Freshness, freshness
+from elanus.nodes.proxy.reads.filters import listed_keys
 from elanus.nodes.proxy.reads.legacy_iterator import asks_for_range_page
-from elanus.nodes.proxy.reads.reader import Reader, page_reply
+from elanus.nodes.proxy.reads.query_plan import query_plan
+from elanus.nodes.proxy.reads.query_reply import query_reply
+from elanus.nodes.proxy.reads.reader import Reader, owners_of, page_reply, working_bytes
 from elanus.nodes.proxy.reads.search_iterator import asks_for_page
-from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, search_plan
+from elanus.nodes.proxy.reads.search_plan import checked_queries, search_plan
 
+FILTER_CHARACTERS_MAX: Final = 4096
+"""Longer filters rarely repeat."""
 _NEVER: Final = "never"
-"""Cached for a request pattern that cannot be prepared."""
+"""Cached for a request that cannot be prepared."""
+_STRONG: Final = ConsistencyLevel.STRONG
+_FLOAT_VECTOR: Final = DataType.FLOAT_VECTOR
 
 
 @dataclass(slots=True)
 class _Shard:
-    """One shard's part of a prepared search: the read, its node, and the node's prepared function."""
+    """One shard's part of a prepared read: the read, its node, and what the node has prepared."""
 
     read: ShardRead
     node: ShardSearchPreparer
-    repeat: PreparedShardSearch | None = None
-
-    def ready(self, queries: np.ndarray, loop_time: LoopBudget) -> PlannedSearchCall | None:
-        """Plan the search, preparing it again if needed. Return None if the node refuses."""
-        ready: PlannedSearchCall | Refusal = Refusal.OUTDATED
-        if self.repeat is not None:
-            ready = self.repeat(queries, loop_time)
-        if ready is Refusal.OUTDATED:
-            self.repeat = self.node.repeat(self.read)
-            if self.repeat is not None:
-                ready = self.repeat(queries, loop_time)
-        return None if isinstance(ready, Refusal) else ready
+    repeat: PreparedShardRead | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class _PreparedSearch:
-    """The prepared search for one request pattern."""
+class _Prepared:
+    """A prepared read: its `SearchPlan` or `QueryPlan`, and the shards that it may read."""
 
-    plan: SearchPlan
-    vector: VectorQuery
+    plan: Any
+    read: ShardRead
     shards: Sequence[_Shard]
 
-    def hits(self, request: SearchRequest) -> Hits | None:
-        """Search all shards, but only once every shard is ready. Return None if one refuses."""
-        queries, loop_time = self._checked(request), LoopBudget()
-        searches: list[PlannedSearchCall] = []
-        for shard in self.shards:
-            search = shard.ready(queries, loop_time)
-            if search is None:
-                return None
-            searches.append(search)
-        return all_hits(searches, self.vector)
 
-    def _checked(self, request: SearchRequest) -> np.ndarray:
-        """Return the queries. The pattern fixes their type and shape, so only the values need checking."""
-        queries = request.queries
-        is_plain = self.plan.field.data_type is DataType.FLOAT_VECTOR
-        return queries if is_plain and isfinite(np.vdot(queries, queries)) else checked_queries(self.plan, request)
-
-
-class PreparedSearches:
-    """Serves searches from their prepared form when possible."""
+class PreparedReads:
+    """Serves searches and queries from their prepared form when possible."""
 
     def __init__(self, cache: CollectionCache, reader: Reader, nodes: Mapping[int, Streaming]) -> None:
         self._cache = cache
         self._reader = reader
         self._nodes = nodes
 
-    async def answer(self, request: SearchRequest) -> SearchReply | None:
+    async def search(self, request: SearchRequest) -> SearchReply | None:
         """Serve a search that has a pattern, or return None if it must take the general path."""
         entry = self._cache.peek(request)
-        if entry is None:
+        if entry is None or len(request.filter) > FILTER_CHARACTERS_MAX:
             return None
-        known = entry.plans.get(request.pattern)
-        if known is None:
-            known = await self._known(entry, request)
-            entry.remember_plan(request.pattern, known)
-        if not isinstance(known, _PreparedSearch):
-            return None
-        hits = known.hits(request)
-        # A search cheap enough for the event loop has a result small enough to convert there too.
-        return None if hits is None else page_reply(entry, known.plan, hits)
-
-    async def _known(self, entry: CollectionEntry, request: SearchRequest) -> _PreparedSearch | str:
-        if not _is_plain(entry, request):
-            return _NEVER
+        key = (request.pattern, request.filter)
         try:
-            plan = search_plan(entry, request)
-            read = await self._reader.search_read(entry, request, plan, freshness(request.consistency, entry))
+            prepared = entry.plans.get(key)
+            if prepared is None:
+                entry.remember_plan(key, prepared := await self._prepare_search(entry, request) or _NEVER)
+            if not isinstance(prepared, _Prepared):
+                return None
+            # The pattern fixes the type and shape of the queries, so only their values need checking.
+            plan, queries = prepared.plan, request.queries
+            if plan.field.data_type is not _FLOAT_VECTOR or not isfinite(np.vdot(queries, queries)):
+                queries = checked_queries(plan, request)
+            run = await _planned(prepared.shards, queries, freshness(request.consistency, entry))
+            assert prepared.read.vector is not None
+            hits = None if run is None else all_hits(run, prepared.read.vector)
+        except InvariantError:
+            raise
         except ElanusError:
-            return _NEVER  # The general path reports the error.
-        if read.vector is None or read.vector.refusal or not never_waits(read) or not is_repeatable(read, entry.schema):
-            return _NEVER
+            return None
+        # A search cheap enough for the event loop has a result small enough to convert there too.
+        return None if hits is None else page_reply(entry, plan, hits)
+
+    async def query(self, request: QueryRequest) -> QueryReply | None:
+        """Serve a query that has a pattern, or return None if it must take the general path."""
+        entry = self._cache.peek(request)
+        if entry is None or len(request.filter) > FILTER_CHARACTERS_MAX:
+            return None
+        keys = parse_key_list(request.filter, entry.primary)
+        key = (request.pattern, request.filter if keys is None else None)
+        try:
+            prepared = entry.plans.get(key)
+            if prepared is None:
+                prepared = await self._prepare_query(entry, request, takes_keys=keys is not None) or _NEVER
+                entry.remember_plan(key, prepared)
+            if not isinstance(prepared, _Prepared):
+                return None
+            shards = prepared.shards
+            if keys is not None and len(shards) > 1:
+                owners = {owner.vchannel for owner in owners_of(entry, Column(keys))}
+                shards = [shard for shard in shards if shard.read.vchannel in owners]
+            run = await _planned(shards, keys, freshness(request.consistency, entry))
+            parts = None if run is None else run.results()
+        except InvariantError:
+            raise
+        except ElanusError:
+            return None
+        return None if parts is None else query_reply(entry, prepared.plan, prepared.read, parts)
+
+    async def _prepare_search(self, entry: CollectionEntry, request: SearchRequest) -> _Prepared | None:
+        if not self._is_local(entry) or not _needs_only_hits(request):
+            return None
+        plan = search_plan(entry, request)
+        read = await self._reader.search_read(entry, request, plan, freshness(request.consistency, entry))
+        return self._prepared(entry, plan, read, entry.shards)
+
+    async def _prepare_query(
+        self, entry: CollectionEntry, request: QueryRequest, *, takes_keys: bool
+    ) -> _Prepared | None:
+        if not self._is_local(entry):
+            return None
+        plan = query_plan(entry, request)
+        if plan.is_iterator or not request.filter:
+            return None
+        read, bound = await self._reader.query_read(entry, request, plan)
+        if not takes_keys:
+            return self._prepared(entry, plan, read, owners_of(entry, listed_keys(entry, bound, exact=False)))
+        if listed_keys(entry, bound, exact=True) is None:
+            return None
+        return self._prepared(entry, plan, msgspec.structs.replace(read, filter=""), entry.shards)
+
+    def _is_local(self, entry: CollectionEntry) -> bool:
+        """Return whether each shard has a single delegator, which is in this process."""
+        return all(
+            not shard.followers and isinstance(self._nodes.get(shard.node_id), ShardSearchPreparer)
+            for shard in entry.shards
+        )
+
+    def _prepared(
+        self, entry: CollectionEntry, plan: Any, read: ShardRead, places: Sequence[ShardPlace]
+    ) -> _Prepared | None:
+        """Return the prepared read, or None if it has a TTL or must reserve memory, or a node has gone."""
+        has_ttl = entry.ttl_ms or entry.ttl_field_id
+        if has_ttl or not is_repeatable(read, entry.schema) or working_bytes(entry, read) > SMALL_REQUEST_BYTES:
+            return None
         shards: list[_Shard] = []
-        for place in entry.shards:
+        for place in places:
             node = self._nodes.get(place.node_id)
             if not isinstance(node, ShardSearchPreparer):
-                return _NEVER
+                return None
             shards.append(_Shard(msgspec.structs.replace(read, vchannel=place.vchannel), node))
-        return _PreparedSearch(plan, read.vector, shards)
+        return _Prepared(plan, read, shards)
 
 
-def _is_plain(entry: CollectionEntry, request: SearchRequest) -> bool:
-    """Return whether the reply needs only the hits, each shard has a single delegator, and there is no TTL."""
+async def _planned(shards: Sequence[_Shard], argument: Any, fresh: Freshness) -> ReadRun | None:
+    """Plan a run on all shards, preparing them again once if needed. Return None if a node refuses."""
+    level, guarantee_timestamp, _ = fresh
+    for _ in range(2):
+        # Another request may replace a shard's repeat while this one waits. Only the confirmed ones may serve it.
+        repeats = []
+        for shard in shards:
+            repeat = shard.repeat = shard.repeat or shard.node.repeat(shard.read)
+            if repeat is None:
+                return None
+            repeats.append(repeat)
+        if level is _STRONG:
+            for repeat in repeats:
+                await repeat.confirm()
+        run, is_outdated = ReadRun(argument, LoopBudget()), False
+        for place, repeat in enumerate(repeats):
+            refusal = repeat.plan(run, level, guarantee_timestamp)
+            if refusal is None:
+                continue
+            if refusal is Refusal.NOT_AT_ONCE:
+                return None
+            shards[place].repeat, is_outdated = None, True
+        if not is_outdated:
+            return run
+    return None
+
+
+def _needs_only_hits(request: SearchRequest) -> bool:
+    """Return whether the reply is built from the nearest rows alone."""
     is_plain = request.highlighter is None and request.function_score is None
     asks_for_more = request.aggregation or request.chains or asks_for_page(request) or asks_for_range_page(request)
-    goes = entry.ttl_ms or entry.ttl_field_id
-    return is_plain and not asks_for_more and not goes and not any(shard.followers for shard in entry.shards)
+    return is_plain and not asks_for_more

@@ -1,45 +1,48 @@
-"""What streaming and query nodes offer to a prepared search.
+"""What streaming and query nodes offer to a prepared read.
 
-A role that has served a read can return a "repeat" for it: a synchronous function that plans the same read for other
-queries. Once every part of a request is planned, the searches run without yielding to the event loop in between, and
-return exactly what the ordinary calls would return at that time.
+A role returns a "repeat" for a read: an object that plans the same read for another argument, synchronously. Once every
+part of a request is planned, the parts run without yielding to the event loop in between, and return exactly what the
+ordinary calls would return at that time.
 
 Alternatively the repeat returns a `Refusal`, and the caller takes the general path. Each role thus validates its own
 state, and no change notifications are needed.
 
-Roles reached through an RPC boundary offer no prepared searches.
+Roles reached through an RPC boundary offer no prepared reads.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
+from typing import NamedTuple, Protocol, TypeAlias, runtime_checkable
 
-import numpy as np
-
-from elanus.base.runtime.offload import LoopBudget
 from elanus.model.channel import Position
 from elanus.model.reads import ShardRead
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.prepared_search.segments import PlannedSearchCall
+from elanus.nodes.prepared_search.segments import ReadRun
 from elanus.nodes.protocols.contracts import SegmentRead
 from elanus.segment.deletes import DeleteLog
 
-_LEVELS: Final = (ConsistencyLevel.BOUNDED, ConsistencyLevel.EVENTUALLY)
-
 
 class Refusal(Enum):
-    """Why a prepared search cannot be used."""
+    """Why a prepared read cannot be used."""
 
     OUTDATED = auto()
     """The state that it was prepared from has changed; prepare a new one."""
     NOT_AT_ONCE = auto()
-    """This call would have to wait, or is too expensive for the event loop. The prepared search stays valid."""
+    """This call would have to wait, or is too expensive for the event loop. The prepared read stays valid."""
 
 
-PreparedShardSearch: TypeAlias = Callable[[np.ndarray, LoopBudget], PlannedSearchCall | Refusal]
-"""A shard's prepared search. Takes queries as in `VectorQuery.queries`, and the request's remaining time budget."""
+class PreparedShardRead(Protocol):
+    """A shard's prepared read, at the shard's last applied timestamp."""
+
+    async def confirm(self) -> None:
+        """Make the checks that must precede `plan` for a Strong read. Raises like the ordinary calls."""
+        ...
+
+    def plan(self, run: ReadRun, level: ConsistencyLevel, guarantee_timestamp: int) -> Refusal | None:
+        """Add at least one part to `run`, or refuse."""
+        ...
 
 
 class RecentDeletes(NamedTuple):
@@ -50,24 +53,16 @@ class RecentDeletes(NamedTuple):
     through: Position
 
 
-SealedSearchPlanner: TypeAlias = Callable[[np.ndarray, LoopBudget, int, RecentDeletes], PlannedSearchCall | Refusal]
-"""A prepared search of sealed segments. Also takes the read timestamp, and deletes that it applies to them."""
-
-
-def never_waits(read: ShardRead) -> bool:
-    """Return whether a served shard can normally run the read immediately, at its current timestamp."""
-    return read.level in _LEVELS and not read.guarantee_timestamp and not read.at_timestamp
+SealedSearchPlanner: TypeAlias = Callable[[ReadRun, int, RecentDeletes], Refusal | None]
+"""A prepared read of sealed segments. Takes the run, the read timestamp, and deletes that it applies to them."""
 
 
 @runtime_checkable
 class ShardSearchPreparer(Protocol):
     """A streaming node of this process."""
 
-    def repeat(self, read: ShardRead) -> PreparedShardSearch | None:
-        """Prepare a search for which `never_waits` and `is_repeatable` hold.
-
-        Return None if that is not possible now.
-        """
+    def repeat(self, read: ShardRead) -> PreparedShardRead | None:
+        """Prepare a read for which `is_repeatable` holds, or return None if that is not possible now."""
         ...
 
 
@@ -76,5 +71,5 @@ class SegmentSearchPreparer(Protocol):
     """A query node of this process."""
 
     def repeat(self, read: SegmentRead) -> SealedSearchPlanner | None:
-        """Prepare a search of sealed segments, or return None if that is not possible now."""
+        """Prepare a read of sealed segments, or return None if that is not possible now."""
         ...

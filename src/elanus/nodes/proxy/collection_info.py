@@ -1,6 +1,6 @@
 """A proxy's cached view of a collection, indexed for the lookups that requests need.
 
-An entry is immutable. When the collection changes, a new entry replaces it, which also discards its cached search
+An entry is immutable. When the collection changes, a new entry replaces it, which also discards its cached
 plans.
 """
 
@@ -23,7 +23,7 @@ PARTITION_NAMED_TEXT: Final = "not support manually specifying the partition nam
 
 
 class CollectionEntry(RowRules):
-    """One cached collection. `plans` caches search plans by their request parameters; add with `remember_plan`."""
+    """One cached collection. `plans` caches plans by the shape of their requests; add with `remember_plan`."""
 
     __slots__ = (
         "casts",

@@ -22,7 +22,6 @@ from functools import partial
 from typing import Any, Final, TypeVar
 from weakref import WeakSet, WeakValueDictionary
 
-import numpy as np
 from msgspec.structs import replace
 
 from elanus.base.chunked_numpy import copy_to_heap
@@ -47,7 +46,7 @@ from elanus.model.types import Metric
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, SealedSearchPlanner
-from elanus.nodes.prepared_search.segments import BoundSegmentSearch, PlannedSearchCall, PreparedSegmentSearch
+from elanus.nodes.prepared_search.segments import BoundSegmentRead, ReadRun, prepare_segment_read
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.profiling import segment_read, with_profile
 from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, run_reads_singly
@@ -119,8 +118,8 @@ class QueryNode:
         runtime.memory.track(Consumer.CACHES, lambda: execution.masks.nbytes, execution.masks.evict)
         runtime.memory.track(Consumer.INDEXES, lambda: self._file_cache.copied_bytes + self._interims.total_bytes)
         self._lanes = Lanes(READS_AT_ONCE)
-        self._repeated: WeakSet[BoundSegmentSearch] = WeakSet()
-        """Prepared searches, which must release segments and indexes when this node does."""
+        self._repeated: WeakSet[BoundSegmentRead] = WeakSet()
+        """Prepared reads, which must release segments and indexes when this node does."""
         self._improving: Job | None = None
         self._improved_s = 0.0
         self._terms = HighestTerm()
@@ -436,39 +435,39 @@ class QueryNode:
         return [found]
 
     def repeat(self, read: SegmentRead) -> SealedSearchPlanner | None:
-        """Prepare a search of sealed segments (`protocols.prepared_search`)."""
+        """Prepare a read of sealed segments (`prepared_search.contract`)."""
         segments = tuple(self._segments[one] for one in read.segment_ids if one in self._segments)
-        is_held = len(segments) == len(read.segment_ids) and _know_schema(segments, read)
+        version = read.schema_version
+        is_held = len(segments) == len(read.segment_ids) and all(one.schema.version == version for one in segments)
         if not is_held or self._may_need_fetch(read):
             return None
-        again = BoundSegmentSearch(PreparedSegmentSearch(self._execution, read.read, segments[0].schema), segments)
+        bound = BoundSegmentRead(prepare_segment_read(self._execution, read.read, segments[0].schema), segments)
         decodes = read.read.filter or read.read.output_field_ids
-        self._repeated.add(again)
+        self._repeated.add(bound)
 
-        def plan(
-            queries: np.ndarray, loop_time: LoopBudget, timestamp: int, deletes: RecentDeletes
-        ) -> PlannedSearchCall | Refusal:
-            if not again.segments or not _know_schema(again.segments, read):
+        def plan(run: ReadRun, timestamp: int, deletes: RecentDeletes) -> Refusal | None:
+            if not bound.segments:
                 return Refusal.OUTDATED
-            if not all(_catches_up(segment, deletes, loop_time) for segment in again.segments):
-                return Refusal.NOT_AT_ONCE
-            search = again.ready(queries, timestamp, loop_time)
-            if search is None:
-                return Refusal.NOT_AT_ONCE
-            return partial(self._noted, search, again.segments) if decodes else search
+            for segment in bound.segments:
+                if segment.schema.version != version:
+                    return Refusal.OUTDATED
+                if segment.deletes_through < deletes.through and not _catches_up(segment, deletes, run.loop_time):
+                    return Refusal.NOT_AT_ONCE
+            if decodes:
+                run.afterwards.append(partial(self._note_all, bound.segments))
+            return None if bound.read.plan(run, bound.segments, timestamp, bound.plans) else Refusal.NOT_AT_ONCE
 
         return plan
 
-    def _noted(self, search: PlannedSearchCall, segments: Sequence[SealedSegment]) -> Hits | None:
-        """Run the search and account for any columns that it decoded."""
-        hits = search()
+    def _note_all(self, segments: Sequence[SealedSegment]) -> None:
+        """Account for any columns that a prepared read decoded."""
         for segment in segments:
             self._decoded.note(segment)
-        return hits
 
     def _forget_repeats(self, segment: SealedSegment) -> None:
-        for again in self._repeated:
-            again.let_go(segment)
+        self._execution.masks.forget_plans()
+        for bound in self._repeated:
+            bound.let_go(segment)
 
     def _may_need_fetch(self, read: SegmentRead) -> bool:
         """Return whether the read may have to fetch a file first: any file with a cache limit, otherwise text files."""
@@ -507,16 +506,9 @@ class QueryNode:
         )
 
 
-def _know_schema(segments: Sequence[SealedSegment], read: SegmentRead) -> bool:
-    """Return whether all segments have the read's schema version."""
-    return all(segment.schema.version == read.schema_version for segment in segments)
-
-
 def _catches_up(segment: SealedSegment, deletes: RecentDeletes, loop_time: LoopBudget) -> bool:
     """Apply the missing deletes. Return False if some are only in files, or are too many for the event loop."""
     reached = segment.deletes_through
-    if reached >= deletes.through:
-        return True
     missing = deletes.log.parts_between(reached, deletes.through)
     if reached < deletes.after or not loop_time.covers(HIT_US * sum(map(len, missing))):
         return False

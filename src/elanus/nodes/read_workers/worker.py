@@ -17,7 +17,7 @@ from elanus.meta.store import Compare, Item, Operation, Snapshot, TransactionRes
 from elanus.model.channel import Position
 from elanus.model.errors import CollectionNotLoadedError, UnsupportedError
 from elanus.model.reads import Hits, QueryResult, ShardRead
-from elanus.nodes.prepared_search.contract import PreparedShardSearch
+from elanus.nodes.prepared_search.contract import PreparedShardRead
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ShardWrite, Streaming, WriteReply
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, run_reads_singly
@@ -135,7 +135,7 @@ class LocalStreamingNode(Protocol):
 
     async def search(self, read: ShardRead) -> Hits: ...
     async def query(self, read: ShardRead) -> QueryResult: ...
-    def repeat(self, read: ShardRead) -> PreparedShardSearch | None: ...
+    def repeat(self, read: ShardRead) -> PreparedShardRead | None: ...
 
 
 class LocalFirstReads:
@@ -158,8 +158,8 @@ class LocalFirstReads:
         """Read each shard separately, locally if possible."""
         return await run_reads_singly(self, reads)
 
-    def repeat(self, read: ShardRead) -> PreparedShardSearch | None:
-        """Prepare a search locally; the primary is behind an RPC boundary and cannot offer one."""
+    def repeat(self, read: ShardRead) -> PreparedShardRead | None:
+        """Prepare a read locally; the primary is behind an RPC boundary and cannot offer one."""
         return self._near.repeat(read)
 
     async def _read(

@@ -210,10 +210,7 @@ class Delegator:
         shard = self._channel.shard(read.vchannel)
         term = self._channel.term
         if read.level is ConsistencyLevel.STRONG:
-            await self._evidence.begun_after_now(term)
-            if self._channel.log_is_shared and not self._channel.follows:
-                # A follower may have exposed a record whose append has not returned here yet.
-                await self._channel.settle()
+            await self.confirm_newest()
         elif read.level is ConsistencyLevel.BOUNDED:
             await self._evidence.verify_within(term, BOUNDED_STALENESS_S)
         wanted = max(read.guarantee_timestamp, read.at_timestamp)
@@ -235,6 +232,13 @@ class Delegator:
                 raise QuarantinedError(f"the collection is quarantined: {shard.unloaded_reason}")
             raise CollectionNotLoadedError(shard.manifest.collection_id)
         return shard
+
+    async def confirm_newest(self) -> None:
+        """Return once this node has applied every write that was acknowledged or exposed before the call."""
+        await self._evidence.begun_after_now(self._channel.term)
+        if self._channel.log_is_shared and not self._channel.follows:
+            # A follower may have exposed a record whose append has not returned here yet.
+            await self._channel.settle()
 
     async def _reach(self, shard: Shard, timestamp: int) -> None:
         """Wait until the shard is complete through `timestamp`: all earlier records are applied, and no more can come.
@@ -461,7 +465,8 @@ def _joined_deletes(unsent: _UnsentDeletes) -> DeleteRange:
 def count_segments(searched: int, ruled_out: int) -> None:
     """Record a read's searched and pruned segments in the metrics."""
     _ASKED_FOR.inc(searched)
-    _RULED_OUT.inc(ruled_out)
+    if ruled_out:
+        _RULED_OUT.inc(ruled_out)
 
 
 def is_seen(entry: SegmentEntry, visibility: Visibility) -> bool:

@@ -23,7 +23,6 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 import msgspec
-import numpy as np
 
 from elanus.base.errors import (
     FencedError,
@@ -31,7 +30,6 @@ from elanus.base.errors import (
     UnavailableError,
 )
 from elanus.base.process.memory_budget import Consumer
-from elanus.base.runtime.offload import LoopBudget
 from elanus.base.telemetry.events import Events
 from elanus.base.telemetry.profile import Span, record_apart
 from elanus.meta.catalog import fetch, fetch_channel, owns, run
@@ -49,9 +47,8 @@ from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
 from elanus.model.wal_records import Definition, ShardChange
 from elanus.nodes.cluster.term_fence import HighestTerm
-from elanus.nodes.prepared_search.contract import PreparedShardSearch, Refusal
-from elanus.nodes.prepared_search.segments import PlannedSearchCall
-from elanus.nodes.prepared_search.shard import Searchers, prepare_shard_search
+from elanus.nodes.prepared_search.contract import PreparedShardRead
+from elanus.nodes.prepared_search.shard import Searchers, prepare_shard_read
 from elanus.nodes.protocols.contracts import (
     Coordinator,
     FlushReply,
@@ -359,24 +356,9 @@ class StreamingNode:
         await self._know_schema(read.vchannel, read.schema_version)
         return await self._channels.of_shard(read.vchannel).delegator.search(read)
 
-    def repeat(self, read: ShardRead) -> PreparedShardSearch | None:
-        """Prepare a search of a shard (`protocols.prepared_search`)."""
-        vchannel, pchannel = read.vchannel, pchannel_of(read.vchannel)
-        owned = self._channels.get(pchannel)
-        shard = None if owned is None else owned.channel.shards.get(vchannel)
-        searchers = Searchers(self._nodes, self._execution, self._interims)
-        again = None if shard is None else prepare_shard_search(searchers, shard, read)
-        if again is None:
-            return None
-
-        def plan(queries: np.ndarray, loop_time: LoopBudget) -> PlannedSearchCall | Refusal:
-            owned = self._channels.get(pchannel)
-            shard = None if owned is None else owned.channel.shards.get(vchannel)
-            if owned is None or shard is None:
-                return Refusal.OUTDATED
-            return again.plan(shard, owned.evidence, queries, loop_time)
-
-        return plan
+    def repeat(self, read: ShardRead) -> PreparedShardRead | None:
+        """Prepare a read of a shard (`prepared_search.contract`)."""
+        return prepare_shard_read(Searchers(self._channels, self._nodes, self._execution, self._interims), read)
 
     async def query(self, read: ShardRead) -> QueryResult:
         if read.profiled:

@@ -1,6 +1,7 @@
 """Decodes write and read requests: insert, upsert, delete, search and query.
 
-Column data is sliced out of the raw bytes before protobuf sees the request, so megabytes of floats are never parsed.
+The columns of a large write are sliced out of the raw bytes before protobuf sees the request, so megabytes of
+floats are never parsed.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import pyarrow as pa
 from google.protobuf.message import DecodeError
 
 from elanus.index.columns.vector_arrays import pack_vector_array_queries
-from elanus.model.columns import NUMPY_DTYPES, Column
+from elanus.model.columns import FEW_ROWS, NUMPY_DTYPES, Column
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.requests import (
     BucketLevel,
@@ -30,6 +31,7 @@ from elanus.model.requests import (
     FunctionChain,
     FunctionScore,
     HybridSearchRequest,
+    IncomingField,
     InsertRequest,
     MissingRow,
     NamedOrder,
@@ -39,13 +41,16 @@ from elanus.model.requests import (
 )
 from elanus.model.types import DataType
 from elanus.wire.convert.decode import consistency_level
-from elanus.wire.convert.decode_fields import data_type_of, decode_fields
+from elanus.wire.convert.decode_fields import data_type_of, decode_fields, decode_parsed
 from elanus.wire.convert.schemas import decode_function, pairs
 from elanus.wire.proto import reader
+from elanus.wire.proto.messages import messages
 from elanus.wire.proto.parse import parse
 
 _FIELDS_DATA: Final = 5
 _PLACEHOLDERS, _PLACEHOLDER_TYPE, _PLACEHOLDER_VALUES = 1, 2, 3
+PARSED_WRITE_BYTES_MAX: Final = 128 * 1024
+"""Up to this size, protobuf parses a write of a few rows faster than Python walks it."""
 WALKED_BYTES_MIN: Final = 16 * 1024
 """Size of a placeholder group from which reading it directly is faster than protobuf, which copies each query."""
 
@@ -60,6 +65,37 @@ def upsert(data: bytes, database: str) -> InsertRequest:
 
 
 def _insert(request_name: str, data: bytes, database: str) -> InsertRequest:
+    message = _short_write(request_name, data)
+    fields: Iterable[tuple[IncomingField, ...]]
+    if message is not None:
+        fields = map(decode_parsed, message.fields_data)
+    else:
+        message, fields = _walked_write(request_name, data)
+    is_upsert = request_name == "UpsertRequest"
+    return InsertRequest(
+        database=message.db_name or database,
+        collection=message.collection_name,
+        partition=message.partition_name,
+        fields=tuple(chain.from_iterable(fields)),
+        row_count=message.num_rows,
+        schema_timestamp=message.schema_timestamp,
+        partial_update=is_upsert and message.partial_update,
+        updates=_updates(message.field_ops) if is_upsert else (),
+        condition=_condition(message.write_condition) if is_upsert and message.HasField("write_condition") else None,
+    )
+
+
+def _short_write(request_name: str, data: bytes) -> Any:
+    """Return the parsed message of a write of a few rows, or None if it is longer or has fields that are not read."""
+    if len(data) > PARSED_WRITE_BYTES_MAX:
+        return None
+    message = getattr(messages(), request_name).FromString(data)
+    message.DiscardUnknownFields()
+    return message if message.num_rows <= FEW_ROWS and message.ByteSize() == len(data) else None
+
+
+def _walked_write(request_name: str, data: bytes) -> tuple[Any, Iterator[tuple[IncomingField, ...]]]:
+    """Return a write's message without its columns, and the columns, which are read in place."""
     try:
         found = reader.entries(data, 0, len(data))
     except reader.UnusualError:
@@ -67,19 +103,7 @@ def _insert(request_name: str, data: bytes, database: str) -> InsertRequest:
         found = _entries(data)
     columns = [entry for entry in found if entry.number == _FIELDS_DATA and entry.wire_type == reader.DELIMITED]
     rest = b"".join([data[entry.begin : entry.stop] for entry in found if entry.number != _FIELDS_DATA])
-    message = parse(request_name, rest)
-    is_conditional = request_name == "UpsertRequest" and message.HasField("write_condition")
-    return InsertRequest(
-        database=message.db_name or database,
-        collection=message.collection_name,
-        partition=message.partition_name,
-        fields=tuple(chain.from_iterable(decode_fields(data, entry.value, entry.stop) for entry in columns)),
-        row_count=message.num_rows,
-        schema_timestamp=message.schema_timestamp,
-        partial_update=bool(getattr(message, "partial_update", False)),
-        updates=_updates(getattr(message, "field_ops", ())),
-        condition=_condition(message.write_condition) if is_conditional else None,
-    )
+    return parse(request_name, rest), (decode_fields(data, entry.value, entry.stop) for entry in columns)
 
 
 def _updates(message: Iterable[Any]) -> tuple[FieldUpdate, ...]:
@@ -256,7 +280,7 @@ def _consistency(message: Any) -> Consistency:
 # --- filter templates -----------------------------------------------------------------------------------------------
 def _templates(values: Any) -> dict[str, Any]:
     """Convert filter template values to plain Python values and lists."""
-    return {name: _template(value) for name, value in values.items()}
+    return {name: _template(value) for name, value in values.items()} if values else {}
 
 
 def _template(value: Any) -> Any:

@@ -1,8 +1,8 @@
 """Decodes `FieldData` messages into `IncomingField` columns.
 
-Packed numbers and byte vectors are read in place from the request's bytes. Strings, JSON documents and array rows go
-through protobuf's C parser and Arrow. A field in a non-canonical encoding is first re-serialized by protobuf (see
-`wire.proto.reader`).
+In a large write, packed numbers and byte vectors are read in place from the request's bytes. Strings, JSON documents
+and array rows go through protobuf's C parser and Arrow. A field in a non-canonical encoding is first re-serialized by
+protobuf (see `wire.proto.reader`).
 
 Clients may omit null rows from the payload or send filler values; both become a full-length column here. The same holds
 for the elements of arrays and vector arrays (`model.elements` describes their representation).
@@ -22,7 +22,17 @@ import pyarrow as pa
 
 from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.limits import DIMENSION_MAX, FILLED_BYTES_MAX
-from elanus.model.columns import NUMPY_DTYPES, Column, Values, arrow_type, as_stored
+from elanus.model.columns import (
+    BINARY,
+    FEW_ROWS,
+    NUMPY_DTYPES,
+    STRING,
+    Column,
+    FewStrings,
+    Values,
+    arrow_type,
+    as_stored,
+)
 from elanus.model.elements import NULL_VALUES, null_vectors
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.requests import IncomingField
@@ -73,8 +83,12 @@ _MEMBER_ELEMENTS: Final[Mapping[str, DataType]] = {
     "double_data": DataType.DOUBLE,
     "string_data": DataType.VARCHAR,
 }
-
-
+_PARSED_SCALARS: Final[Mapping[int, tuple[DataType, Callable[[Any], Any]]]] = {
+    int(data_type): (data_type, attrgetter(f"{member}.data"))
+    for data_type, member in {**ELEMENT_MEMBERS, DataType.TEXT: "string_data", DataType.JSON: "json_data"}.items()
+    if data_type not in (DataType.INT8, DataType.INT16)
+}
+"""The scalar types that need no conversion, each with a function that returns the values in a `ScalarField`."""
 _OWN_FLAGS: Final = attrgetter("valid_data")
 """Gets the validity flags of the elements in one row of an array or vector array."""
 _DIMENSION_MAX: Final = DIMENSION_MAX * 8
@@ -93,6 +107,52 @@ def decode_fields(data: bytes, start: int, stop: int) -> tuple[IncomingField, ..
         msgspec.structs.replace(part, name=f"{message.field_name}[{part.name}]")
         for part in (decode_field(serialized, 0, len(serialized)) for serialized in parts)
     )
+
+
+def decode_parsed(message: Any) -> tuple[IncomingField, ...]:
+    """Decode a short `FieldData` message that protobuf has parsed, like `decode_fields`.
+
+    Columns of the common types are taken from the message if it has a value for every row. That spares walking its
+    bytes in Python, which costs more than a few values do.
+    """
+    column, dimension = None, 0
+    known = _PARSED_SCALARS.get(message.type)
+    if known is not None:
+        data_type, values_of = known
+        payload = message.scalars
+        values = values_of(payload)[:]
+        if 0 < len(values) <= FEW_ROWS:
+            column = _column_of(values, data_type)
+    elif message.type == DataType.FLOAT_VECTOR:
+        data_type, payload = DataType.FLOAT_VECTOR, message.vectors
+        floats, dimension = payload.float_vector, payload.dim
+        count = len(floats.data)
+        if count and 0 < dimension <= DIMENSION_MAX and not count % dimension:
+            column = Column(np.frombuffer(floats.SerializeToString()[-4 * count :], "<f4").reshape(-1, dimension))
+    if column is not None and (flags := message.valid_data or payload.valid_data):
+        column = _with_flags(column, flags[:])
+    if column is None:
+        serialized = message.SerializeToString()
+        return decode_fields(serialized, 0, len(serialized))
+    name, is_dynamic = message.field_name, message.is_dynamic
+    return (IncomingField(name=name, data_type=data_type, column=column, dimension=dimension, is_dynamic=is_dynamic),)
+
+
+def _column_of(values: list[Any], data_type: DataType) -> Column:
+    dtype = NUMPY_DTYPES.get(data_type)
+    if dtype is not None:
+        return Column(np.array(values, dtype))
+    return FewStrings(list(map(str.encode, values)), STRING) if data_type.is_string else FewStrings(values, BINARY)
+
+
+def _with_flags(column: Column, flags: list[bool]) -> Column | None:
+    """Return the column with these validity flags, or None if it lacks the null rows."""
+    if len(flags) != len(column):
+        return None
+    valid = np.array(flags)
+    if isinstance(column, FewStrings):
+        return FewStrings(column.items, column.kind, valid)
+    return Column(column.values, valid)
 
 
 def _struct_in(data: bytes, start: int, stop: int) -> Any:

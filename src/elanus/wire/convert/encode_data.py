@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from functools import cache
+from functools import cache, lru_cache
 from typing import Final
 
 import numpy as np
@@ -15,6 +15,7 @@ from elanus.wire.proto import writer
 
 _SUCCESS: Final = writer.chunk(1, b"")
 _CACHED_ROW_NUMBERS: Final = 1 << 14
+_CACHED_PARTS_MAX: Final = 256
 _ONE_BYTE_NUMBERS: Final = 1 << 7
 
 
@@ -24,7 +25,7 @@ def mutation(reply: MutationReply) -> bytes:
     `IDs` is always present, because clients read its members. It is empty for deletes, because pymilvus would otherwise
     return the keys instead of the count.
     """
-    keys = b"" if reply.keys is None or not len(reply.keys) else encode_keys(reply.keys)
+    keys = b"" if reply.keys is None else encode_keys(reply.keys)
     parts = [_SUCCESS, writer.chunk(2, keys)]
     if reply.insert_count:
         written = reply.written
@@ -40,19 +41,16 @@ def mutation(reply: MutationReply) -> bytes:
 
 def search(reply: SearchReply) -> bytes:
     """Encode `SearchResults`: the hits of all queries in flat arrays, delimited by `topks`."""
-    counts = reply.counts
-    inner: list[writer.Part] = [
-        writer.integer(1, len(counts)),
-        writer.integer(2, max(counts.tolist(), default=0)),
-    ]
-    for parts in encode_fields(reply.fields):
-        inner += writer.wrap(3, parts)
+    counts = reply.counts.tolist()
+    head, topks = _single_counts(counts[0]) if len(counts) == 1 else _counts(reply.counts)
+    inner: list[writer.Part] = [head]
+    if reply.fields:
+        for parts in encode_fields(reply.fields):
+            inner += (writer.header(3, sum(map(len, parts))), *parts)
     if len(reply.scores):
-        inner += writer.wrap(4, [writer.raw(reply.scores, "<f4")])
-        inner.append(writer.chunk(5, encode_keys(reply.keys)))
-    if len(counts):
-        inner.append(writer.chunk(6, writer.packed_varints(counts)))
-    inner += [writer.chunk(7, name.encode()) for name in reply.output_fields]
+        scores, keys = reply.scores.astype("<f4", copy=False).tobytes(), encode_keys(reply.keys)
+        inner += (writer.header(4, len(scores)), scores, writer.header(5, len(keys)), keys)
+    inner += (topks, _names(7, reply.output_fields))
     for one in reply.groups:
         # A single group-by field uses the original protobuf field, which older clients know.
         inner += writer.wrap(8 if len(reply.groups) == 1 else 17, encode_field(one.field, one.column))
@@ -60,18 +58,32 @@ def search(reply: SearchReply) -> bytes:
     if reply.iterator_token:
         bound = b"\x15" + struct.pack("<f", reply.iterator_last_bound)
         inner.append(writer.chunk(11, writer.text(1, reply.iterator_token) + bound))
-    inner.append(writer.text(13, reply.primary_field))
-    inner += [writer.chunk(14, _highlights(one)) for one in reply.highlights]
+    inner.append(_names(13, (reply.primary_field,)))
+    for found in reply.highlights:
+        inner.append(writer.chunk(14, _highlights(found)))
     if reply.elements is not None and len(reply.elements):
         inner += writer.wrap(15, [writer.chunk(1, writer.packed_varints(reply.elements))])
-    inner += encode_buckets(reply.buckets)
-    outer = [
-        _SUCCESS,
-        *writer.wrap(2, inner),
-        writer.text(3, reply.collection),
-        writer.integer(4, reply.session_timestamp),
-    ]
-    return b"".join(outer)
+    if reply.buckets:
+        inner += encode_buckets(reply.buckets)
+    tail = _names(3, (reply.collection,)), writer.integer(4, reply.session_timestamp)
+    return b"".join((_SUCCESS, writer.header(2, sum(map(len, inner))), *inner, *tail))
+
+
+def _counts(counts: np.ndarray) -> tuple[bytes, bytes]:
+    """Encode `num_queries` with `top_k`, and `topks`."""
+    head = writer.integer(1, len(counts)) + writer.integer(2, int(counts.max(initial=0)))
+    return head, writer.chunk(6, writer.packed_varints(counts)) if len(counts) else b""
+
+
+@lru_cache(maxsize=_CACHED_PARTS_MAX)
+def _single_counts(count: int) -> tuple[bytes, bytes]:
+    return _counts(np.array([count]))
+
+
+@lru_cache(maxsize=_CACHED_PARTS_MAX)
+def _names(number: int, names: tuple[str, ...]) -> bytes:
+    """Encode a string field once for each name that is not empty."""
+    return b"".join([writer.text(number, name) for name in names])
 
 
 def _highlights(found: FieldHighlights) -> bytes:
@@ -83,11 +95,13 @@ def query(reply: QueryReply) -> bytes:
     """Encode `QueryResults`."""
     parts: list[writer.Part] = [_SUCCESS]
     for field in encode_fields(reply.fields):
-        parts += writer.wrap(2, field)
-    parts.append(writer.text(3, reply.collection))
-    parts += [writer.chunk(4, name.encode()) for name in reply.output_fields]
-    parts.append(writer.integer(5, reply.session_timestamp))
-    parts.append(writer.text(6, reply.primary_field))
+        parts += (writer.header(2, sum(map(len, field))), *field)
+    parts += (
+        _names(3, (reply.collection,)),
+        _names(4, reply.output_fields),
+        writer.integer(5, reply.session_timestamp),
+        _names(6, (reply.primary_field,)),
+    )
     if reply.element_places is not None:
         parts.append(encode_element_indices(7, reply.element_places))
     return b"".join(parts)

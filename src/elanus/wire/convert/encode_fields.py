@@ -8,6 +8,7 @@ Large payloads are assembled with NumPy (`proto.writer`); small ones with protob
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
@@ -16,7 +17,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from elanus.base.errors import InvariantError
-from elanus.model.columns import NUMPY_DTYPES, Column, Values
+from elanus.model.columns import NUMPY_DTYPES, Column, FewStrings, Values
 from elanus.model.elements import element_vectors, fill_null_elements, non_null_mask, non_null_vector_mask, vector_bytes
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import FieldSchema
@@ -67,13 +68,12 @@ def encode_fields(fields: Sequence[OutgoingField], *, omits_nulls: bool = False)
     """
     structs: dict[str, list[writer.Part]] = {}
     for one in fields:
-        struct = one.field.struct_name
-        if not struct:
+        if "[" not in one.field.name:
             yield encode_field(one.field, one.column, omits_nulls=omits_nulls)
             continue
         part = msgspec.structs.replace(one.field, name=part_name(one.field))
         encoded = encode_field(part, one.column, omits_nulls=omits_nulls)
-        structs.setdefault(struct, []).extend(writer.wrap(1, encoded))
+        structs.setdefault(one.field.struct_name, []).extend(writer.wrap(1, encoded))
     for struct, parts in structs.items():
         head = writer.integer(1, int(DataType.ARRAY_OF_STRUCT)) + writer.text(2, struct)
         yield [head, *writer.wrap(_STRUCTS, parts)]
@@ -81,29 +81,39 @@ def encode_fields(fields: Sequence[OutgoingField], *, omits_nulls: bool = False)
 
 def encode_field(field: FieldSchema, column: Column, *, omits_nulls: bool = False) -> list[writer.Part]:
     """Encode one `FieldData` message as a list of buffers."""
-    head = writer.integer(1, int(field.data_type)) + writer.text(2, field.name)
-    tail = writer.integer(5, field.field_id) + writer.integer(6, int(field.is_dynamic))
-    valid = column.valid
-    if valid is None and field.nullable:
-        valid = np.ones(len(column), np.bool_)
-    if valid is not None and len(valid):
-        tail += writer.chunk(_VALID, valid.tobytes())
-    if field.data_type.is_vector:
-        keeps_null_rows = field.data_type is DataType.ARRAY_OF_VECTOR and not omits_nulls
-        body = writer.wrap(_VECTORS, _vectors(field, column.values if keeps_null_rows else _only_valid(column)))
-    else:
-        body = writer.wrap(_SCALARS, _scalars(field, column.values, omits_nulls))
-    return [head, *body, tail]
+    kind = field.data_type
+    head, tail = _frame(kind, field.name, field.field_id, field.is_dynamic)
+    if column.valid is not None or field.nullable:
+        flags = b"\1" * len(column) if column.valid is None else column.valid.tobytes()
+        tail += writer.chunk(_VALID, flags) if flags else b""
+    if kind.is_vector:
+        keeps_null_rows = kind is DataType.ARRAY_OF_VECTOR and not omits_nulls
+        values = column.values if keeps_null_rows else _only_valid(column)
+        return [head, *writer.wrap(_VECTORS, _vectors(field, values)), tail]
+    member = _SCALAR_MEMBERS.get(kind)
+    if member is None:
+        raise InvariantError(f"no wire form for a result column of type {kind.label}")
+    content = _few_strings(column.items) if isinstance(column, FewStrings) else _scalars(field, column, omits_nulls)
+    inner = writer.header(member, len(content))
+    return [head + writer.header(_SCALARS, len(inner) + len(content)) + inner, content, tail]
+
+
+@lru_cache(maxsize=writer.CACHED_FIELDS_MAX)
+def _frame(kind: DataType, name: str, field_id: int, is_dynamic: bool) -> tuple[bytes, bytes]:
+    """Return the bytes of a `FieldData` message before and after its values."""
+    head = writer.integer(1, int(kind)) + writer.text(2, name)
+    return head, writer.integer(5, field_id) + writer.integer(6, int(is_dynamic))
 
 
 def encode_keys(keys: Column) -> bytes:
     """Encode an `IDs` message, which is empty if there are no keys."""
-    values = keys.values
-    if not len(values):
-        return b""
-    if isinstance(values, np.ndarray):
-        return writer.chunk(1, writer.chunk(1, writer.packed_varints(values)))
-    return writer.chunk(2, _strings(values))
+    if isinstance(keys, FewStrings):
+        member, content = 2, _few_strings(keys.items)
+    elif isinstance(keys.values, np.ndarray):
+        member, content = 1, writer.integer_array(keys.values)
+    else:
+        member, content = 2, _strings(keys.values)
+    return writer.header(member, len(content)) + content if content else b""
 
 
 def encode_element_indices(number: int, places: Column) -> bytes:
@@ -120,28 +130,26 @@ def encode_element_indices(number: int, places: Column) -> bytes:
 
 
 # --- scalars --------------------------------------------------------------------------------------------------------
-def _scalars(field: FieldSchema, values: Values, omits_nulls: bool) -> list[writer.Part]:
-    """Encode a `ScalarField` message."""
-    kind = field.data_type
-    member = _SCALAR_MEMBERS.get(kind)
-    if member is None:
-        raise InvariantError(f"no wire form for a result column of type {kind.label}")
-    if kind is DataType.ARRAY:
-        return writer.wrap(member, [_arrays(values, field.element_type, omits_nulls)])
-    if kind is DataType.TIMESTAMPTZ and isinstance(values, np.ndarray):
-        values = _iso_texts(values)
-    if isinstance(values, np.ndarray):
-        content = writer.raw(values, _FIXED[kind]) if kind in _FIXED else writer.packed_varints(values)
-        return writer.wrap(member, writer.wrap(1, [content]) if len(content) else [])
-    return writer.wrap(member, [_strings(values)])
+def _scalars(field: FieldSchema, column: Column, omits_nulls: bool) -> bytes:
+    """Encode the member of a `ScalarField` that holds the values."""
+    kind, values = field.data_type, column.values
+    if not isinstance(values, np.ndarray):
+        return _arrays(values, field.element_type, omits_nulls) if kind is DataType.ARRAY else _strings(values)
+    if kind in _FIXED:
+        return writer.chunk(1, values.astype(_FIXED[kind], copy=False).tobytes()) if len(values) else b""
+    return _strings(_iso_texts(values)) if kind is DataType.TIMESTAMPTZ else writer.integer_array(values)
+
+
+def _few_strings(items: list[bytes]) -> bytes:
+    serialized: bytes = messages().BytesArray(data=items).SerializeToString()
+    return serialized
 
 
 def _strings(values: pa.Array) -> bytes:
     """Encode the content of a `StringArray`, `BytesArray` or similar message: repeated field 1."""
     if len(values) < _VECTORISED_FROM:
         binary = values if pa.types.is_large_binary(values.type) else values.view(pa.large_binary())
-        serialized: bytes = messages().BytesArray(data=binary.to_pylist()).SerializeToString()
-        return serialized
+        return _few_strings(binary.to_pylist())
     content, _ = writer.delimited(1, *row_bytes(values))
     return content.tobytes()
 

@@ -61,6 +61,7 @@ class Messages:
     ) -> None:
         self.files = files
         self._classes = classes
+        vars(self).update(classes)  # Spares each request the calls of `__getattr__`.
         self.methods = methods
         self.enums = enums
         self.unread = unread

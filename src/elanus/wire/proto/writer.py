@@ -7,7 +7,7 @@ headers with all payloads in a few NumPy passes, with no loop over rows.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -18,15 +18,15 @@ from elanus.wire.proto.messages import messages
 
 _VARINT: Final = 0
 _DELIMITED: Final = 2
-_FEW: Final = 8
+_FEW: Final = 2
 """Up to this many numbers, encoding them one by one is fastest."""
-_SOME: Final = 32
-_SHORT: Final = 0x4000
-"""Up to `_SOME` numbers are also encoded one by one if all are below this value."""
 _SHIFTS: Final = np.arange(0, 70, 7).astype(np.uint64)
 """Bit offset of each varint byte within its number."""
 _VECTORISED_FROM: Final = 2048
 """Below this count, protobuf encodes packed integers faster, because of NumPy's overhead per call."""
+
+CACHED_FIELDS_MAX: Final = 4096
+"""Size of the caches of encoded headers and integers. A hit costs a tenth of the encoding."""
 
 PADDING_MAX: Final = 2
 """Largest ratio of padded size to content at which rows are assembled in a rectangular table."""
@@ -46,6 +46,13 @@ def tag(number: int, kind: int) -> bytes:
     return varint(number << 3 | kind)
 
 
+@lru_cache(maxsize=CACHED_FIELDS_MAX)
+def header(number: int, size_bytes: int) -> bytes:
+    """Encode the tag and length of a length-delimited field."""
+    return tag(number, _DELIMITED) + varint(size_bytes)
+
+
+@lru_cache(maxsize=CACHED_FIELDS_MAX)
 def integer(number: int, value: int) -> bytes:
     """Encode a varint field, omitting the default 0."""
     return tag(number, _VARINT) + varint(value) if value else b""
@@ -53,13 +60,12 @@ def integer(number: int, value: int) -> bytes:
 
 def chunk(number: int, content: bytes) -> bytes:
     """Encode a length-delimited field. Empty content is written too, which marks a message as present."""
-    return tag(number, _DELIMITED) + varint(len(content)) + content
+    return header(number, len(content)) + content
 
 
 def wrap(number: int, parts: Sequence[Part]) -> list[Part]:
     """Wrap parts in a length-delimited field without joining them, so that nesting does not copy the payload."""
-    size_bytes = sum(map(len, parts))
-    return [tag(number, _DELIMITED) + varint(size_bytes), *parts]
+    return [header(number, sum(map(len, parts))), *parts]
 
 
 def text(number: int, value: str) -> bytes:
@@ -79,12 +85,18 @@ def packed_varints(values: npt.NDArray[Any]) -> bytes:
         return b"".join(map(varint, values.tolist()))
     if len(values) < _VECTORISED_FROM:
         numbers = values.astype(np.int64, copy=False).tolist()
-        if len(numbers) <= _SOME and min(numbers) >= 0 and max(numbers) < _SHORT:
-            return b"".join(map(varint, numbers))
         return _content_of_one_field(messages().LongArray(data=numbers).SerializeToString())
     unsigned = values.astype(np.int64).view(np.uint64)
     data, _ = _varint_bytes(unsigned)
     return data.tobytes()
+
+
+def integer_array(values: npt.NDArray[Any]) -> bytes:
+    """Encode a message whose field 1 holds these integers or booleans, packed."""
+    if values.dtype.kind == "i" and len(values) < _VECTORISED_FROM:
+        serialized: bytes = messages().LongArray(data=values.tolist()).SerializeToString()
+        return serialized
+    return chunk(1, packed_varints(values)) if len(values) else b""
 
 
 def packed_varint_rows(values: npt.NDArray[Any]) -> tuple[npt.NDArray[np.uint8], Lengths]:

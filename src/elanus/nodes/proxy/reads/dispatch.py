@@ -12,7 +12,7 @@ from elanus.model.requests import (
     SearchReply,
     SearchRequest,
 )
-from elanus.nodes.prepared_search.collection import PreparedSearches
+from elanus.nodes.prepared_search.collection import PreparedReads
 from elanus.nodes.protocols.contracts import Streaming
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.ddl.names import (
@@ -42,14 +42,14 @@ class ReadDispatcher:
         self._runtime = runtime
         self._reader = reader
         self._cache = cache
-        self._repeated = PreparedSearches(cache, reader, nodes)
+        self._prepared = PreparedReads(cache, reader, nodes)
         self._hybrid = HybridReader(reader, routes)
         self._facets = FacetReader(reader, routes)
         self._pages = IteratorReader(runtime, reader, routes)
         self._range_pages = LegacyIteratorReader(reader, routes)
 
     async def search(self, request: SearchRequest) -> SearchReply:
-        reply = await self._repeated.answer(request) if request.pattern else None
+        reply = await self._prepared.search(request) if request.pattern else None
         if reply is not None:
             return reply
         check_known_name(request)
@@ -60,6 +60,9 @@ class ReadDispatcher:
         return await self._marked(request, self._hybrid.search)
 
     async def query(self, request: QueryRequest) -> QueryReply:
+        reply = await self._prepared.query(request) if request.pattern else None
+        if reply is not None:
+            return reply
         check_collection(request)
         return await self._reader.query(request)
 

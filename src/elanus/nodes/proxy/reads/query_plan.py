@@ -75,7 +75,17 @@ class QueryPlan(NamedTuple):
 
 
 def query_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
-    """Validate a query's parameters and plan it. Raises client-facing errors."""
+    """Return the cached plan, or validate the query's parameters and make one. Raises client-facing errors."""
+    key = (tuple(request.params.items()), request.output_fields)
+    plan: QueryPlan | None = entry.plans.get(key)
+    if plan is None:
+        plan = _new_plan(entry, request)
+        if plan.cursor is None:
+            entry.remember_plan(key, plan)
+    return plan
+
+
+def _new_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
     params = request.params
     _check_identity(entry, params)
     is_iterator = boolean(params, {}, "iterator", "value for iterator field is invalid")

@@ -17,6 +17,7 @@ from elanus.base.limits import INTERNAL_MESSAGE_BYTES_MAX, OUTPUT_BYTES_MAX, QUE
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import run_or_offload
 from elanus.base.telemetry.profile import stage
+from elanus.expr import Filter
 from elanus.functions.chains import Stage
 from elanus.functions.rankers import MAX
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
@@ -40,7 +41,7 @@ from elanus.nodes.proxy.reads.filters import (
 from elanus.nodes.proxy.reads.function_chains import chained_hits, checked_chains
 from elanus.nodes.proxy.reads.grouping import outgoing_groups
 from elanus.nodes.proxy.reads.outputs import outgoing
-from elanus.nodes.proxy.reads.query_plan import query_plan
+from elanus.nodes.proxy.reads.query_plan import QueryPlan, query_plan
 from elanus.nodes.proxy.reads.query_reply import check_elements, query_reply
 from elanus.nodes.proxy.reads.reduce import merge_parts, page_of, reduce_hits, rounded
 from elanus.nodes.proxy.reads.rerank import check_model, ranked
@@ -189,7 +190,7 @@ class Reader:
         read = with_ttl_at(
             entry, read_of_ids(entry, request.ids, field, plan, fresh), begun_ms or self._runtime.clock.now_ms()
         )
-        parts = await self.query_shards(_owners(entry, request.ids), read)
+        parts = await self.query_shards(owners_of(entry, request.ids), read)
         return with_vectors(request, field, merge_parts(parts, read))
 
     async def searched(
@@ -199,10 +200,10 @@ class Reader:
 
         Each shard serves all reads at one timestamp; with `one_timestamp`, the same one.
         """
-        working_bytes = sum([_working_bytes(entry, read) for read in reads])
-        if not working_bytes:
+        size_bytes = sum([working_bytes(entry, read) for read in reads])
+        if not size_bytes:
             return await self._searched(entry, reads, one_timestamp)
-        async with self._runtime.memory.reserve(min(working_bytes, self._runtime.memory.request_bytes_max)):
+        async with self._runtime.memory.reserve(min(size_bytes, self._runtime.memory.request_bytes_max)):
             return await self._searched(entry, reads, one_timestamp)
 
     async def _searched(self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool) -> list[Hits]:
@@ -262,6 +263,17 @@ class Reader:
 
     async def _query(self, entry: CollectionEntry, request: QueryRequest) -> QueryReply:
         plan = query_plan(entry, request)
+        read, bound = await self.query_read(entry, request, plan)
+        owners = owners_of(entry, listed_keys(entry, bound, exact=False))
+        async with self._runtime.memory.reserve(working_bytes(entry, read)):
+            parts = await self.query_shards(owners, read, one_timestamp=plan.is_iterator)
+            with stage("reply", parts=len(parts)):
+                return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
+
+    async def query_read(
+        self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan
+    ) -> tuple[ShardRead, Filter]:
+        """Build the shard read from the cached plan and this request's filter, which is also returned."""
         entry.check_partitions(request.partitions)
         entry.require_loaded("query")
         zone = plan.time_form.zone or entry.timezone
@@ -295,11 +307,7 @@ class Reader:
             expire_before=self._expire_before(entry),
             expiry=entry.expiry(self._runtime.clock.now_ms()),
         )
-        owners = _owners(entry, listed_keys(entry, bound, exact=False))
-        async with self._runtime.memory.reserve(_working_bytes(entry, read)):
-            parts = await self.query_shards(owners, read, one_timestamp=plan.is_iterator)
-            with stage("reply", parts=len(parts)):
-                return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
+        return read, bound
 
     async def query_shards(
         self, shards: Sequence[ShardPlace], read: ShardRead, *, one_timestamp: bool = False
@@ -309,7 +317,7 @@ class Reader:
         return [found for (found,) in by_shard]
 
 
-def _working_bytes(entry: CollectionEntry, read: ShardRead) -> int:
+def working_bytes(entry: CollectionEntry, read: ShardRead) -> int:
     """Estimate the memory that a read's results take; 0 if they are few, or a query does not limit their number."""
     row_count = read.limit if read.vector is None else len(read.vector.queries) * read.vector.k
     if row_count <= SMALL_ROWS:
@@ -365,7 +373,7 @@ def search_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> Search
     )
 
 
-def _owners(entry: CollectionEntry, keys: Column | None) -> Sequence[ShardPlace]:
+def owners_of(entry: CollectionEntry, keys: Column | None) -> Sequence[ShardPlace]:
     """Return the shards that can hold these keys: all for None, and one for no keys, which returns an empty result."""
     if keys is None or len(entry.shards) == 1:
         return entry.shards

@@ -1,4 +1,4 @@
-"""The search decode cache gives the same results as decoding from scratch."""
+"""Cached searches and queries, and short writes, decode like any other."""
 
 from __future__ import annotations
 
@@ -6,13 +6,16 @@ from typing import Any
 
 import msgspec
 import numpy as np
+import pytest
 from google.protobuf.message import DecodeError
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from elanus.base.errors import ElanusError
 from elanus.model.columns import Column
-from elanus.wire.convert import decode_data, search_cache
+from elanus.model.types import DataType
+from elanus.wire.convert import decode_data, request_cache
+from elanus.wire.convert.decode_fields import decode_fields, decode_parsed
 from elanus.wire.proto.messages import messages
 
 
@@ -56,6 +59,8 @@ PARTS = (
     part(output_fields=["x", "y"]),
     part(search_params=[{"key": "topk", "value": "10"}]),
     part(nq=1, consistency_level=2, use_default_consistency=True),
+    part(guarantee_timestamp=1),
+    part(guarantee_timestamp=1 << 60),
     part(expr_template_values={"a": {"int64_val": 3}}),
     bytes.fromhex("fa 3f 01 00"),  # an unknown field
     b"\x32\x7f",  # truncated
@@ -83,16 +88,73 @@ def _plain(value: Any) -> Any:
 def test_cached_decode_matches_uncached(parts: list[bytes], is_ordered: bool) -> None:
     data = b"".join(sorted(parts, key=PARTS.index) if is_ordered else parts)
     expected = outcome(decode_data.search, data)
-    assert outcome(search_cache.search, data) == expected
-    assert outcome(search_cache.search, data) == expected
+    assert outcome(request_cache.search, data) == expected
+    assert outcome(request_cache.search, data) == expected
+
+
+QUERY_FIELDS: tuple[dict[str, Any], ...] = (
+    {"collection_name": "c"},
+    {"expr": "id in [1]"},
+    {"expr": "id in [22]"},
+    {"output_fields": ["x"]},
+    {"guarantee_timestamp": 2},
+    {"guarantee_timestamp": 1 << 60},
+    {"consistency_level": 1, "query_params": [{"key": "limit", "value": "3"}]},
+    {"expr_template_values": {"a": {"int64_val": 3}}},
+)
+QUERY_PARTS = (*(messages().QueryRequest(**fields).SerializeToString() for fields in QUERY_FIELDS), *PARTS[-2:])
+
+
+@settings(max_examples=100, deadline=None)
+@given(st.lists(st.sampled_from(QUERY_PARTS), max_size=5))
+def test_cached_query_matches_uncached(parts: list[bytes]) -> None:
+    data = b"".join(parts)
+    assert outcome(request_cache.query, data) == outcome(request_cache.query, data) == outcome(decode_data.query, data)
+
+
+SCALARS = (
+    {"bool_data": {"data": [True, False]}},
+    {"int_data": {"data": [-1, 300]}},
+    {"long_data": {"data": [-(1 << 63), 7]}},
+    {"long_data": {"data": [7]}},
+    {"float_data": {"data": [0.1, 2]}},
+    {"double_data": {"data": [0.1, 2]}},
+    {"string_data": {"data": ["", "é"]}},
+    {"string_data": {"data": ["a", "b"]}, "valid_data": [True, False]},
+    {"json_data": {"data": [b"{}", b"\xff"]}},
+    {},
+)
+VECTORS = [{"dim": dimension, "float_vector": {"data": [1, 2, 3, 4]}} for dimension in (0, 2, 3)]
+FIELDS = st.builds(
+    lambda kind, payload, more: {"type": int(kind), "field_name": "f", **payload, **more},
+    st.sampled_from([kind for kind in DataType if kind <= DataType.FLOAT16_VECTOR]),
+    st.sampled_from([{"scalars": one} for one in SCALARS] + [{"vectors": one} for one in VECTORS]),
+    st.sampled_from([{}, {"is_dynamic": True}, {"valid_data": [True, False]}, {"valid_data": [True, False, True]}]),
+)
+
+
+@pytest.mark.slow
+@settings(max_examples=600, deadline=None)
+@given(FIELDS)
+def test_parsed_field_matches_walked(field: dict[str, Any]) -> None:
+    def columns(decode: Any, *arguments: Any) -> Any:
+        try:
+            (found,) = decode(*arguments)
+        except ElanusError as error:
+            return type(error), error.message
+        return msgspec.structs.replace(found, column=None), _plain(found.column), _plain(found.column.valid)
+
+    message = messages().FieldData(**field)
+    data = message.SerializeToString()
+    assert columns(decode_parsed, message) == columns(decode_fields, data, 0, len(data))
 
 
 def test_searches_differing_only_in_vector_share_a_pattern() -> None:
     around = part(collection_name="c", dsl="a > 1"), part(output_fields=["x"])
     first, second, third = (
-        search_cache.search(around[0] + queries(101, floats(*numbers)) + around[1], "")
+        request_cache.search(around[0] + queries(101, floats(*numbers)) + around[1], "")
         for numbers in ((1, 2), (3, 4), (5, 6))
     )
-    assert first.output_fields is second.output_fields
+    assert third.output_fields is second.output_fields
     assert first.pattern == 0 != second.pattern == third.pattern
     assert (first.queries.tolist(), second.queries.tolist()) == ([[1, 2]], [[3, 4]])

@@ -1,0 +1,101 @@
+"""Cache of decoded searches and queries, by their shape.
+
+A request's *shape* is all of it except what clients vary from call to call: the filter text, the guarantee timestamp
+and a search's query vector. Protobuf takes those out, and the remaining bytes are the cache key. Requests of one shape
+share all other values, which must therefore not be modified, and carry the same `pattern`, under which the proxy caches
+their plan. A search with several vectors, with texts or by primary keys is always decoded in full.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import count
+from typing import Any, Final
+
+import numpy as np
+from msgspec.structs import replace
+
+from elanus.model.requests import Consistency, QueryRequest, SearchRequest
+from elanus.wire.convert import decode_data
+from elanus.wire.proto import reader
+from elanus.wire.proto.messages import messages
+
+CACHED_REQUESTS_MAX: Final = 1024
+CACHED_REQUEST_BYTES_MAX: Final = 4096
+"""Size limit of a shape."""
+SPLIT_BYTES_MAX: Final = 64 * 1024
+"""A larger request is decoded at once, since parsing it twice would cost more than the cache saves."""
+_PLACEHOLDER, _VALUE = 1, 3
+"""The protobuf field numbers on the path from a placeholder group to its vector."""
+_PATTERNS: Final = count(1)
+
+
+@dataclass(slots=True)
+class _Shape:
+    """The first request of a shape, if it can be reused. `head` is a search's placeholder group up to the vector."""
+
+    request: Any = None
+    head: bytes = b""
+
+
+def search(data: bytes, database: str) -> SearchRequest:
+    """Decode a search like `decode_data.search`, using the cache if possible."""
+    if len(data) > SPLIT_BYTES_MAX:
+        return decode_data.search(data, database)
+    message = messages().SearchRequest.FromString(data)
+    group, text, guarantee = message.placeholder_group, message.dsl, message.guarantee_timestamp
+    message.ClearField("placeholder_group")
+    message.dsl, message.guarantee_timestamp = "", 0
+    rest = message.SerializeToString()
+    if len(rest) > CACHED_REQUEST_BYTES_MAX:
+        return decode_data.search(data, database)
+    shape = _shape("Search", rest, len(group), database)
+    known: SearchRequest | None = shape.request
+    if known is None or not group.startswith(shape.head):
+        request = decode_data.search(data, database)
+        is_dense = request.ids is None and request.queries.dtype != object and len(request.queries) == 1
+        if is_dense and (start := _vector_start(group)):
+            no_queries = np.empty((0, 0), request.queries.dtype)
+            shape.request = replace(request, queries=no_queries, filter="", pattern=next(_PATTERNS))
+            shape.head = group[:start]
+        return request
+    vector = np.frombuffer(group[len(shape.head) :], known.queries.dtype)
+    consistency = Consistency(known.consistency.level, guarantee, known.consistency.use_default)
+    return replace(known, queries=vector[None], filter=text, consistency=consistency)
+
+
+def query(data: bytes, database: str) -> QueryRequest:
+    """Decode a query like `decode_data.query`, using the cache if possible."""
+    if len(data) > SPLIT_BYTES_MAX:
+        return decode_data.query(data, database)
+    message = messages().QueryRequest.FromString(data)
+    text, guarantee = message.expr, message.guarantee_timestamp
+    message.expr, message.guarantee_timestamp = "", 0
+    rest = message.SerializeToString()
+    if len(rest) > CACHED_REQUEST_BYTES_MAX:
+        return decode_data.query(data, database)
+    shape = _shape("Query", rest, 0, database)
+    known: QueryRequest | None = shape.request
+    if known is None:
+        request = decode_data.query(data, database)
+        shape.request = replace(request, filter="", pattern=next(_PATTERNS))
+        return request
+    consistency = Consistency(known.consistency.level, guarantee, known.consistency.use_default)
+    return replace(known, filter=text, consistency=consistency)
+
+
+@lru_cache(maxsize=CACHED_REQUESTS_MAX)
+def _shape(call: str, rest: bytes, group_bytes: int, database: str) -> _Shape:
+    """Return the cache entry under this key, which is empty at first."""
+    return _Shape()
+
+
+def _vector_start(group: bytes) -> int:
+    """Return the offset of the first vector in a placeholder group if nothing follows that vector, else 0."""
+    try:
+        start, stop = reader.field_bounds(group, 0, len(group), _PLACEHOLDER)
+        start, stop = reader.field_bounds(group, start, stop, _VALUE)
+    except reader.UnusualError:
+        return 0
+    return start if start < stop == len(group) else 0

@@ -7,22 +7,28 @@ all that matters here.
 
 The process may have died of something else. So a job with one death runs again only after a pause, and never at the
 same time as another such job of its node. A job that ends, even with an error, clears its record.
+
+WAL replay has too many steps for a marker each. It appends to a trail file instead, before and after each record, and
+the next start turns an unfinished last step into a marker.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from typing import Final
 
 from elanus.base.errors import DiskFullError, ElanusError, StorageError
-from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.interfaces import AppendFile, Runtime
 
 DEATHS_MAX: Final = 2
 PROBATION_S: Final = 2.0
 """The pause before a job runs again. A process that is killed right after each start does not count against it."""
+_DIGEST_LENGTH: Final = 16
+_TRAIL: Final = "trail"
+_STEP_ENDED: Final = b"." * _DIGEST_LENGTH
 
 
 class JobCrashedError(ElanusError):
@@ -41,7 +47,42 @@ class CrashJournal:
         self._deaths: dict[str, list[str]] = {}
         """Markers that earlier processes left, by the digest of their subject."""
         for name in runtime.files.list(directory) if directory else ():
-            self._deaths.setdefault(name.partition("-")[0], []).append(name)
+            if marker := self._marker_from_trail(name) if name.startswith(_TRAIL) else name:
+                self._deaths.setdefault(marker.partition("-")[0], []).append(marker)
+
+    def _marker_from_trail(self, name: str) -> str:
+        """Rename a trail that ends within a step to that step's marker, and return it. Remove any other trail."""
+        files, path = self._runtime.files, f"{self._directory}/{name}"
+        with suppress(DiskFullError, StorageError):
+            last = files.read(path, max(0, files.size(path) - _DIGEST_LENGTH))
+            if len(last) == _DIGEST_LENGTH and last.isalnum():
+                marker = last.decode() + name.removeprefix(_TRAIL)
+                files.rename(path, f"{self._directory}/{marker}")
+                return marker
+            files.remove(path)
+        return ""
+
+    def check(self, subject: str, way_out: str = "") -> None:
+        """Raise JobCrashedError if the process died `DEATHS_MAX` times during `subject`."""
+        digest = _digest(subject)
+        if len(self._deaths.get(digest, ())) >= DEATHS_MAX:
+            way_out = way_out or f"to try again, delete {self._directory}/{digest}-* and restart the server"
+            raise JobCrashedError(f"the process died {DEATHS_MAX} times during {subject}; {way_out}")
+
+    @contextmanager
+    def trail(self) -> Iterator[Trail]:
+        """Open a trail for the duration of the block."""
+        file = None
+        if self._directory:
+            name = f"{_TRAIL}-{self._runtime.random.token()}"
+            with suppress(DiskFullError, StorageError):
+                file = self._create(name)
+        try:
+            yield Trail(self, file)
+        finally:
+            if file is not None:
+                file.close()
+                self._remove([name])
 
     @asynccontextmanager
     async def running(self, subjects: Sequence[str], way_out: str = "") -> AsyncIterator[None]:
@@ -52,10 +93,7 @@ class CrashJournal:
         times in a job with one of these subjects.
         """
         for subject in subjects:
-            digest = _digest(subject)
-            if len(self._deaths.get(digest, ())) >= DEATHS_MAX:
-                way_out = way_out or f"to try again, delete {self._directory}/{digest}-* and restart the server"
-                raise JobCrashedError(f"the process died {DEATHS_MAX} times during {subject}; {way_out}")
+            self.check(subject, way_out)
         is_suspect = any(_digest(subject) in self._deaths for subject in subjects)
         if is_suspect:
             await self._runtime.clock.sleep(PROBATION_S)
@@ -81,12 +119,15 @@ class CrashJournal:
         markers: list[str] = []
         if self._directory:
             with suppress(DiskFullError, StorageError):
-                if not self._runtime.files.exists(self._directory):
-                    self._runtime.files.make_directory(self._directory)
                 for subject in subjects:
                     markers.append(f"{_digest(subject)}-{self._runtime.random.token()}")
-                    self._runtime.files.create(f"{self._directory}/{markers[-1]}").close()
+                    self._create(markers[-1]).close()
         return markers
+
+    def _create(self, name: str) -> AppendFile:
+        if not self._runtime.files.exists(self._directory):
+            self._runtime.files.make_directory(self._directory)
+        return self._runtime.files.create(f"{self._directory}/{name}")
 
     def _remove(self, markers: Sequence[str]) -> None:
         with suppress(DiskFullError, StorageError):
@@ -94,5 +135,27 @@ class CrashJournal:
                 self._runtime.files.remove(f"{self._directory}/{name}")
 
 
+class Trail:
+    """Records short steps that run one after another, at two unsynced appends each."""
+
+    def __init__(self, journal: CrashJournal, file: AppendFile | None) -> None:
+        self._journal = journal
+        self._file = file
+
+    @contextmanager
+    def step(self, subject: str) -> Iterator[None]:
+        """Record that the block runs, which must not await. Raises JobCrashedError like `CrashJournal.check`."""
+        self._journal.check(subject)
+        self._append(_digest(subject).encode())
+        yield
+        self._append(_STEP_ENDED)
+        self._journal.forget([subject])
+
+    def _append(self, entry: bytes) -> None:
+        if self._file is not None:
+            with suppress(DiskFullError, StorageError):  # A store on a full disk must still open.
+                self._file.append(entry)
+
+
 def _digest(subject: str) -> str:
-    return hashlib.sha256(subject.encode(errors="replace")).hexdigest()[:16]
+    return hashlib.sha256(subject.encode(errors="replace")).hexdigest()[:_DIGEST_LENGTH]

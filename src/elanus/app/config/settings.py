@@ -216,6 +216,13 @@ class LogSettings(Section, frozen=True, kw_only=True):
         float,
         Meta(ge=1.0, description="A shard that has pinned the WAL for this many seconds is flushed, even if busy."),
     ] = 3600.0
+    skip_records: Annotated[
+        str,
+        Meta(
+            description="Comma-separated writes in the WAL that are given up, because applying them quarantines their "
+            "shard. The quarantine's message names them. See docs/guides/recovery.md."
+        ),
+    ] = ""
 
 
 class SegmentSettings(Section, frozen=True, kw_only=True):

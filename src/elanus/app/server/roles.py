@@ -140,8 +140,11 @@ class Roles:
             log_bytes_max=settings.log.bytes_max,
             log_obsolete_bytes_max=settings.log.obsolete_bytes_max,
             log_age_s_max=settings.log.age_s_max,
+            skipped_records=frozenset(settings.log.skip_records.replace(",", " ").split()),
         )
-        return self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
+        node = self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
+        node.recovery.crashes = self._crash_journal("streaming")
+        return node
 
     def query(self) -> QueryNode:
         context = self.context

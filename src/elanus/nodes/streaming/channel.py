@@ -182,6 +182,8 @@ class Channel:
         self._appender: Job | None = None
         self.is_closed = False
         self.follows = False
+        self.skipped_records: frozenset[str] = frozenset()
+        """The `record_name` of each write that the operator has given up. It is applied as an empty write."""
 
     # --- ownership --------------------------------------------------------------------------------------------------
     @property
@@ -515,12 +517,29 @@ class Channel:
                 with isolate_errors(self._runtime.tasks, f"applying a record to {shard.vchannel}"):
                     if isinstance(record, ChangeRecord):
                         shard.apply_change(record, position)
+                    elif self.skipped_records and self.skips(record):
+                        shard.apply(WriteRecord(record.vchannel, record.timestamp, record.schema_version), position)
                     else:
                         shard.apply(record, position)
                 return
             except ElanusError as error:
-                shard.enter_quarantine(f"{error.message}; restart the server to replay the WAL, or drop the collection")
+                self.quarantine(record, f"{error.message}; restart the server to replay the WAL")
         shard.skip(record, position)
+
+    def skips(self, record: Record) -> bool:
+        """Return whether the operator has given up this record. DDL is never skipped."""
+        return isinstance(record, WriteRecord) and record_name(record) in self.skipped_records
+
+    def quarantine(self, record: Record, reason: str) -> None:
+        """Quarantine the shard of a record that cannot be applied, and say what giving the record up would lose."""
+        if isinstance(record, WriteRecord):
+            inserted = 0 if record.batch is None else record.batch.row_count
+            deleted = 0 if record.delete_keys is None else len(record.delete_keys)
+            reason += (
+                f", or give up this write (rows: {inserted}, deletes: {deleted}) by starting with the setting "
+                f"log.skip_records={record_name(record)}"
+            )
+        self.shards[record.vchannel].enter_quarantine(f"{reason}, or drop the collection")
 
     def _keep_definition(self, number: int, before: Position) -> None:
         self._definitions.append((number, before))
@@ -559,6 +578,11 @@ class Channel:
             await self._in_flight.wait()
         if not self.is_owned:
             raise UnavailableError(f"{self.pchannel} lost its WAL handle and is being reopened")
+
+
+def record_name(record: Record) -> str:
+    """Return the name by which messages and the setting `log.skip_records` identify a record."""
+    return f"{record.vchannel}@{record.timestamp}"
 
 
 def _encoded(records: Sequence[Record]) -> list[Payload]:

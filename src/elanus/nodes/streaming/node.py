@@ -102,7 +102,7 @@ class StreamingNode:
         self._channels = OpenChannels()
         self._opening: dict[str, asyncio.Lock] = {}
         self.backpressure = Backpressure(storage, limits, self._channels)
-        self._recovery = self.recovery_kind(storage, log, events)
+        self.recovery = self.recovery_kind(storage, log, events)
         self._truncator = WalTruncator(storage, log, events)
         self._dropped = DroppedShards(storage, self._channels, self._truncator)
         self._terms = HighestTerm()
@@ -173,7 +173,7 @@ class StreamingNode:
         await self._forget(pchannel)
         owned = self._new_channel(pchannel)
         channel = owned.channel
-        await self._recovery.load_shards(channel)
+        await self.recovery.load_shards(channel)
         channel.applied = record.replay_from.record.position
         follower = self._log.follow(pchannel, channel.applied)
         owned.following = ChannelFollower(self._storage.runtime, channel, follower, partial(self._lose, channel))
@@ -214,6 +214,7 @@ class StreamingNode:
     def _new_channel(self, pchannel: str) -> OpenChannel:
         runtime = self._storage.runtime
         channel = Channel(runtime, pchannel, self._coordinator, self, log_is_shared=isinstance(self._log, SharedLog))
+        channel.skipped_records = self._limits.skipped_records
         evidence = TermCheck(runtime.clock, lambda: self._current_term(channel))
         delegator = Delegator(runtime, channel, evidence, self._nodes, self._execution, self._interims)
         delegator.segment_ratio = self._limits.segment_ratio
@@ -269,12 +270,12 @@ class StreamingNode:
         if followed and replay_from > channel.applied:
             raise UnavailableError(f"{channel.pchannel}: this follower was overtaken")
         if owned.owner is None and not followed:
-            await self._recovery.load_shards(channel)
-            await self._recovery.replay(channel, replay_from, lambda shard: self._flusher.flush(shard, guard, term))
+            await self.recovery.load_shards(channel)
+            await self.recovery.replay(channel, replay_from, lambda shard: self._flusher.flush(shard, guard, term))
         else:
-            await self._recovery.catch_up(channel, max(replay_from, channel.applied))
+            await self.recovery.catch_up(channel, max(replay_from, channel.applied))
         if followed:
-            await self._recovery.take_newest(channel)
+            await self.recovery.take_newest(channel)
         channel.stamps.raise_floor(record.replay_from.record.timestamp)
         for shard in channel.shards.values():
             channel.stamps.raise_floor(max(shard.last_timestamp, shard.manifest.timestamp_max))

@@ -8,20 +8,23 @@ committed.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from elanus.base.errors import CorruptedError, ElanusError, FencedError
 from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.tasks import run_concurrently
 from elanus.base.telemetry.events import Events
-from elanus.meta.catalog import fetch, fetch_all
+from elanus.meta.catalog import fetch, stored
 from elanus.meta.integrity import WAY_OUT
 from elanus.meta.manifests import Manifests
-from elanus.meta.records import COLLECTIONS, LOADS, Collection, CollectionState, LoadRecord, ShardPointer, shard_key
+from elanus.meta.records import COLLECTIONS, LOADS, Collection, CollectionState, ShardPointer, load_key, shard_key
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.model.segment import Manifest
-from elanus.model.wal_records import ChangeKind, ChangeRecord
-from elanus.nodes.streaming.channel import Channel
+from elanus.model.wal_records import ChangeKind, ChangeRecord, Record
+from elanus.nodes.crash_journal import CrashJournal, JobCrashedError, Trail
+from elanus.nodes.streaming.channel import Channel, record_name
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.flush_policy import largest_shards
 from elanus.nodes.streaming.limits import GROWING_SHARE_FLUSH
@@ -40,6 +43,7 @@ class ChannelRecovery:
         self._storage = storage
         self._log = log
         self._events = events
+        self.crashes = CrashJournal(storage.runtime)
         self._budget = storage.runtime.memory
         self._replaying: list[Channel] = []
         """Channels that are not open yet, so that their rows are counted nowhere else."""
@@ -51,29 +55,39 @@ class ChannelRecovery:
 
         Reads of loaded collections wait for the coordinator's target.
         """
-        manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
-        loads = {stored.record.collection_id for stored in await fetch_all(self._storage.meta, LoadRecord, LOADS)}
-        for stored in await fetch_all(self._storage.meta, Collection, COLLECTIONS):
-            collection = stored.record
-            if collection.state is not CollectionState.CREATED:
-                continue
-            for vchannel in collection.vchannels:
-                if pchannel_of(vchannel) != channel.pchannel:
-                    continue
-                shard = await self._read_shard(manifests, collection, vchannel)
-                shard.partition_ids.update(partition.partition_id for partition in collection.partitions)
-                shard.expect(collection.collection_id in loads and not shard.quarantine)
-                channel.add(shard)
+        meta = self._storage.meta
+        manifests = Manifests(self._storage.runtime, meta, self._storage.objects)
+        load_keys = {item.key for item in await meta.range(LOADS)}
+        # A record contains its channels' names verbatim, so those of other channels need not be decoded.
+        name = channel.pchannel.encode()
+        collections = [stored(Collection, item).record for item in await meta.range(COLLECTIONS) if name in item.value]
+        wanted = {
+            vchannel: collection
+            for collection in collections
+            for vchannel in collection.vchannels
+            if collection.state is CollectionState.CREATED and pchannel_of(vchannel) == channel.pchannel
+        }
+        shards: dict[str, Shard] = {}
+
+        async def read(vchannel: str) -> None:
+            shards[vchannel] = await self._read_shard(manifests, wanted[vchannel], vchannel)
+
+        await run_concurrently(partial(read, vchannel) for vchannel in wanted)
+        for vchannel, collection in wanted.items():
+            shard = shards[vchannel]
+            shard.partition_ids.update(partition.partition_id for partition in collection.partitions)
+            shard.expect(load_key(collection.collection_id) in load_keys and not shard.quarantine)
+            channel.add(shard)
 
     async def _read_shard(self, manifests: Manifests, collection: Collection, vchannel: str) -> Shard:
         """Return the shard as its manifest has it; empty and quarantined if the manifest is damaged."""
         try:
             head = await manifests.read(vchannel)
         except (CorruptedError, ObjectNotFoundError) as error:
-            stored = await fetch(self._storage.meta, ShardPointer, shard_key(vchannel))
-            if stored is None:
+            found = await fetch(self._storage.meta, ShardPointer, shard_key(vchannel))
+            if found is None:
                 raise ChannelNotAvailableError(vchannel) from error
-            pointer = stored.record
+            pointer = found.record
             empty = Manifest(vchannel, collection.collection_id, pointer.version, "", 0, pointer.flushed_through)
             shard = Shard(empty, collection.schema, committed=True, replay_after=_replay_after(pointer))
             shard.enter_quarantine(f"{error.message}; stop the server, then {WAY_OUT}")
@@ -114,9 +128,11 @@ class ChannelRecovery:
         dropped: set[str] | None = None
         self._replaying.append(channel)
         try:
-            async for position, data in self._log.read(channel.pchannel, after):
-                channel.apply(decode_record(data), position, data.nbytes)
-                if self._is_over_budget(channel.usage.total_bytes - unreleased_bytes):
+            with self.crashes.trail() as trail:
+                async for position, data in self._log.read(channel.pchannel, after):
+                    _apply_recorded(trail, channel, decode_record(data), position, data.nbytes)
+                    if not self._is_over_budget(channel.usage.total_bytes - unreleased_bytes):
+                        continue
                     for shard in largest_shards(channel.shards.values(), channel.usage.total_bytes // 2):
                         if shard.committed:
                             await self._try_flush(shard, flush)
@@ -155,6 +171,18 @@ class ChannelRecovery:
             async for record in records
             if isinstance(record, ChangeRecord) and record.change.kind == ChangeKind.DROP
         }
+
+
+def _apply_recorded(trail: Trail, channel: Channel, record: Record, position: Position, size_bytes: int) -> None:
+    """Apply a record, unless it has killed the process before: then quarantine its shard."""
+    if record.vchannel in channel.shards and not channel.skips(record):
+        try:
+            with trail.step(f"the replay of the WAL record {record_name(record)}"):
+                channel.apply(record, position, size_bytes)
+            return
+        except JobCrashedError as error:
+            channel.quarantine(record, error.message)
+    channel.apply(record, position, size_bytes)
 
 
 def _replay_after(pointer: ShardPointer) -> Position:

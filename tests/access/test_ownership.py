@@ -24,6 +24,7 @@ from elanus.model.requests import (
     CollectionRequest,
     DatabaseRequest,
     DeleteRequest,
+    FlushRequest,
     QueryRequest,
     RenameCollectionRequest,
 )
@@ -199,6 +200,9 @@ def test_an_action_reaches_the_collection_that_was_checked() -> None:
         scene.gate.meanwhile = lambda: scene.proxy.alter_alias(AliasRequest(collection="pay", alias="x"))
         await scene.ask("ada", "TruncateCollection", CollectionRequest(collection="x"))
         assert (await Client(world, "mine").count(), await Client(world, "pay").count()) == (0, 3)
+        await scene.proxy.alter_alias(AliasRequest(collection="mine", alias="x"))
+        (flushed,) = await scene.ask("ada", "Flush", FlushRequest(collections=("x",)))
+        assert flushed.collection == "mine"
 
     play(scenario)
 

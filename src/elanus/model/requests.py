@@ -558,6 +558,8 @@ class FlushRequest(Request, frozen=True, kw_only=True):
     """Seals everything written so far in these collections, or in the whole database if none is named."""
 
     collections: tuple[str, ...] = ()
+    authorized_ids: tuple[int, ...] = ()
+    """Set by access control: `CollectionRequest.authorized_id` for each of `collections`."""
 
 
 class FlushedCollection(msgspec.Struct, frozen=True):

@@ -21,7 +21,7 @@ from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel
 from elanus.model.caller import Caller
 from elanus.model.errors import BadParameterError, DatabaseNotFoundError, ImportFailedError, NotPermittedError
 from elanus.model.imports import ImportJobReply, ImportJobsRequest
-from elanus.model.requests import AddFieldRequest, CollectionRequest, Request
+from elanus.model.requests import AddFieldRequest, CollectionRequest, FlushRequest, Request
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreReply
 from elanus.wire.auth.authenticate import Authenticator
@@ -103,8 +103,11 @@ class AccessGate:
         if isinstance(request, tuple):
             return tuple([await self._checked(user, need, part) for part in request])
         if isinstance(request, Request):
-            for subject in subjects_of(need, request):
-                collection_id = await self._authorize(user, need.privilege, subject)
+            subjects = subjects_of(need, request)
+            ids = [await self._authorize(user, need.privilege, subject) for subject in subjects]
+            if isinstance(request, FlushRequest) and len(ids) == len(request.collections):
+                return replace(request, authorized_ids=tuple(ids))
+            for subject, collection_id in zip(subjects, ids, strict=True):
                 if collection_id and subject.field in _ID_FIELDS:
                     request = replace(request, **{_ID_FIELDS[subject.field]: collection_id})
         return request

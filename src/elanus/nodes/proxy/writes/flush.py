@@ -46,8 +46,8 @@ class Flusher:
             listed = await self._coordinator.list_collections(ListCollectionsRequest(database=request.database))
             names = tuple(one.name for one in listed)
         flushed = []
-        for name in names:
-            target = CollectionRequest(database=request.database, collection=name)
+        for name, authorized_id in zip(names, request.authorized_ids or [0] * len(names), strict=True):
+            target = CollectionRequest(database=request.database, collection=name, authorized_id=authorized_id)
             flushed.append(await self._routes.with_entry(target, self._flush))
         return tuple(flushed)
 

@@ -145,6 +145,13 @@ def validate_definition(params: Mapping[str, str], field: FieldSchema) -> dict[s
     return stored
 
 
+def ignored_build_parameters(stored: Mapping[str, str]) -> list[str]:
+    """Return the keys of a validated definition that its index type does not use, if the type declares its keys."""
+    declared = {one.name for one in find_index_type(stored["index_type"]).build_parameters}
+    common = {"index_type", "metric_type", "dim", "mmap.enabled", "bm25_k1", "bm25_b", OFFSET_CACHE}
+    return sorted(stored.keys() - declared - common) if declared else []
+
+
 def resolve(params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
     """Return the concrete index that a stored definition builds."""
     return find_index_type(params.get("index_type", "")).resolve(params, field)

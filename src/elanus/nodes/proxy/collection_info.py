@@ -6,7 +6,7 @@ plans.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from elanus.functions.contract import Services
@@ -20,12 +20,15 @@ from elanus.rows.rules import RowRules
 
 PLAN_COUNT_MAX: Final = 256
 PARTITION_NAMED_TEXT: Final = "not support manually specifying the partition names if partition key mode is used"
+IGNORED_KEY_COUNT_MAX: Final = 32
+IGNORED_KEY_LENGTH_MAX: Final = 64
 
 
 class CollectionEntry(RowRules):
     """One cached collection. `plans` caches plans by the shape of their requests; add with `remember_plan`."""
 
     __slots__ = (
+        "_ignored",
         "casts",
         "collection_id",
         "denied",
@@ -67,6 +70,17 @@ class CollectionEntry(RowRules):
         self.ttl_field_id = 0 if ttl_field is None else ttl_field.field_id
         self.denied = view.denied
         self.plans: dict[Any, Any] = {}
+        self._ignored: set[tuple[str, str]] = set()
+
+    def warn_of_ignored(self, call: str, index_type: str, keys: Iterable[str]) -> None:
+        """Log parameters that the index type does not use, once each. Milvus ignores them too, so they are accepted."""
+        for key in keys:
+            name = key[:IGNORED_KEY_LENGTH_MAX]
+            if (call, name) not in self._ignored and len(self._ignored) < IGNORED_KEY_COUNT_MAX:
+                self._ignored.add((call, name))
+                self.services.events.warning(
+                    "parameter.ignored", call=call, collection=self.name, index_type=index_type, parameter=name
+                )
 
     def remember_plan(self, key: Any, plan: Any) -> None:
         """Cache a plan, evicting the oldest if the cache is full."""

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 from elanus.index.errors import IndexParameterError, IndexTypeNotServedError
-from elanus.index.registry import validate_definition
+from elanus.index.registry import ignored_build_parameters, validate_definition
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.index import NESTED, path_in
 from elanus.model.requests import CreateIndexRequest, IndexReply, IndexRequest
@@ -59,6 +59,7 @@ def _checked_params(entry: CollectionEntry, field: FieldSchema, given: Mapping[s
         if "invalid parameter" in error.message:
             raise
         raise BadParameterError(error.message, expected="valid index params", actual="invalid index params") from None
+    entry.warn_of_ignored("create_index", params["index_type"], ignored_build_parameters(params))
     if field.data_type.is_vector:
         check_isolated_index(entry, params.get("index_type", ""))
         if params["index_type"] == "AUTOINDEX":

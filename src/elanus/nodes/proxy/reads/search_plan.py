@@ -39,6 +39,8 @@ from elanus.rows.time_and_geometry import TimeForm, time_form_of
 from elanus.rows.validate_column import check_finite, check_finite_vectors, validate_column_values
 from elanus.search.grouping.collapse import BEST, Collapse
 
+_OTHER_ENGINE_KEYS: Final = frozenset(["element_scope", "enable_recall_calculation", "target_recall"])
+"""Search parameters that the proxy reads, and no index."""
 _CONTROL_KEYS: Final = frozenset(
     [
         "anns_field",
@@ -207,6 +209,8 @@ def _vector_query(
         raise RequestError(f"field {field.name} is not loaded, please reload the collection")
     metric = _metric(params.get("metric_type") or str(engine.get("metric_type") or ""), index.metric_type)
     checked = validate_search(index.index_type, metric, engine)
+    ignored = engine.keys() - checked.keys() - _CONTROL_KEYS - _OTHER_ENGINE_KEYS
+    entry.warn_of_ignored("search", index.index_type, sorted(ignored))
     refusal = search_refusal(index.index_type, checked, k)
     if field.data_type is DataType.ARRAY_OF_VECTOR:
         _check_vector_list(request, checked, metric)

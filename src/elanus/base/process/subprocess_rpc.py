@@ -64,6 +64,12 @@ class CompanionProcess:
             raise CompanionError(f"{self._name}: {answer[1:].decode(errors='replace')}")
         return answer[1:]
 
+    async def close(self) -> None:
+        """Kill the subprocess, if it runs, and wait until it has exited."""
+        if self._job is not None:
+            self._job.cancel()
+            await self._job.wait()
+
     async def _supervise(self) -> None:
         try:
             while True:

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 import msgspec
 
 from elanus.base.errors import Action, ElanusError
+from elanus.base.process.worker_pool import WorkerPool
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_or_offload
 from elanus.model.errors import CollectionNotFoundError, UnsupportedError
@@ -96,6 +97,8 @@ class RestCaller:
     database: str = ""
     takes_int64: bool = True
     make: Make = _table_only
+    workers: WorkerPool | None = None
+    """Runs the console's jobs; None if the console is turned off."""
 
     def database_of(self, body: Any) -> str:
         """Return the body's database, or else the header's."""

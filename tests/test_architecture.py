@@ -51,6 +51,7 @@ WRAPPERS = {
     "xxhash": ("functions/minhash.py",),
     "urllib3": ("functions/providers/",),
     "huggingface_hub": ("functions/providers/minilm.py",),
+    "opentelemetry": ("app/server/tracing.py",),
     "pandas": (),
 }
 

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Install missing services for the real-cluster tests: etcd, S3 servers (Ceph's gateway and MinIO), nginx, and the tools
-# for network namespaces. Uses apt as root, and conda-forge for MinIO if micromamba is available. Otherwise it prints
+# Install missing services for the real-cluster tests: etcd, S3 servers (Ceph's gateway and MinIO), nginx, Prometheus, and
+# the tools for network namespaces. Uses apt as root, and conda-forge for MinIO if micromamba is available. Otherwise it prints
 # what is missing, and the tests skip.
 set -eu
 cd "$(dirname "$0")/.."
@@ -13,6 +13,7 @@ need etcd etcd-server
 need etcdctl etcd-client
 need radosgw "ceph-mon ceph-osd ceph-mgr radosgw ceph-common uuid-runtime"
 need nginx nginx-light
+need promtool prometheus
 need ip iproute2
 need nft nftables
 need unshare util-linux

@@ -155,7 +155,7 @@ def declared_metrics() -> Iterator[tuple[str, str, str, str]]:
     """Yield each metric's name, type, labels and help text. The source is parsed, as some exist only in a server."""
     for file in SOURCE.rglob("*.py"):
         text = file.read_text(encoding="utf-8")
-        if '"elanus_' not in text:
+        if '"elanus_' not in text and '"milvus_' not in text:
             continue
         for node in ast.walk(ast.parse(text)):
             match node:

@@ -98,7 +98,7 @@ def test_degraded_server_answers_200_and_says_why(
         assert (status, code) == (200, 0)
         for said in (health, text):
             assert f"quarantined: collection default.c: {key}" in said and "writes refused: disk limit" in said
-        assert json.loads(run_command(capsys, "status", server.uri, "--json")[1])["state"] == "degraded"
+        assert json.loads(run_command(capsys, "status", server.uri, "--json")[1])["health"] == "degraded"
         assert run_command(capsys, "check", folder)[0] == 3
     finally:
         assert server.stop() == 0

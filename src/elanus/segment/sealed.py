@@ -25,6 +25,7 @@ from elanus.model.channel import Position
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import IndexFile, SegmentEntry
+from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.segment.cache.lazy_vectors import LazyVectorColumn, LazyVectors
 from elanus.segment.cache.remote_rows import RemoteRows
 from elanus.segment.deletes import Deletes, Timestamps, hide, never_deleted
@@ -69,6 +70,8 @@ class SealedSegment:
         self.entry = entry
         self.schema = schema
         self.deletes_through = entry.deletes_through
+        self._counted = -1, 0
+        """The delete version at which deleted rows were last counted, and their count."""
         self.delete_version = 0
         self.delete_timestamp_max = 0
         self.indexes: Mapping[int, FileHandle[VectorIndex]] = {}
@@ -114,6 +117,13 @@ class SealedSegment:
     def deleted_at(self) -> Timestamps | None:
         """Delete timestamps by row; None when no row was ever deleted."""
         return self._deleted_at
+
+    @property
+    def deleted_count(self) -> int:
+        """The rows that the applied deletes hide."""
+        if self._deleted_at is not None and self._counted[0] != self.delete_version:
+            self._counted = self.delete_version, int(np.count_nonzero(self._deleted_at != np.uint64(TIMESTAMP_MAX)))
+        return self._counted[1]
 
     @property
     def may_repeat_keys(self) -> bool:

@@ -30,6 +30,7 @@ from elanus.wire.proto.messages import messages
 from elanus.wire.rpc_spec import Call
 from elanus.wire.rpc_table import CALLS
 from elanus.wire.status import INTERNAL_CODE, in_response, internal_status, status_field, status_of
+from elanus.wire.telemetry.observer import EndedRequest, RequestObserver
 
 T = TypeVar("T")
 Report: TypeAlias = Callable[[BaseException], None]
@@ -63,6 +64,7 @@ class RpcDispatcher:
 
     def __init__(self, frontend: Frontend, runtime: Runtime, *, report: Report, observe: Observe) -> None:
         self.gate: Gate | None = None
+        self.observer: RequestObserver | None = None
         self._frontend = frontend
         self._runtime = runtime
         self.report = report
@@ -89,12 +91,16 @@ class RpcDispatcher:
         Raises only CancelledError, and CallerError if the caller is not authenticated or authorized.
         """
         call, request, code = CALLS[name], None, 0
+        observer, user, reply, recording = self.observer, "", None, None
         started_s = self._runtime.clock.monotonic_s()
         try:
             compute = self._runtime.compute
             user = await self.identify(caller)
             request = await run_or_offload(compute, _DECODED_BYTE_US * len(data), call.decode, data, caller.database)
-            reply = await self._handle(call, request, user)
+            if observer is not None and observer.is_alert:
+                recording = observer.begin(name, request, caller)
+            handling = self._handle(call, request, user)
+            reply = await (handling if recording is None else recording.run(handling))
             response = await run_or_offload(compute, BYTE_US * _column_bytes(reply), call.encode, request, reply)
             if len(response) > RESPONSE_BYTES_MAX:
                 raise AnswerTooLargeError(len(response))
@@ -119,7 +125,10 @@ class RpcDispatcher:
             self.report(error)
             return in_response(self._status_numbers[name], internal_status())
         finally:
-            self._observe(name, code, self._runtime.clock.monotonic_s() - started_s)
+            seconds = self._runtime.clock.monotonic_s() - started_s
+            self._observe(name, code, seconds)
+            if observer is not None and (observer.count(name, request, reply, code, seconds) or recording):
+                observer.report(EndedRequest(name, caller, user, request, code, seconds, recording))
 
     async def _handle(self, call: Call, request: Any, user: str) -> Any:
         """Check privileges and quota, run the call, and return the filtered reply."""
@@ -144,10 +153,13 @@ class RpcDispatcher:
     async def make(self, caller: Caller, call: Call, request: Any) -> Any:
         """Like `perform`, for a call that need not be in the table."""
         code = INTERNAL_CODE
+        observer, user, reply, recording = self.observer, "", None, None
         started_s = self._runtime.clock.monotonic_s()
         try:
             user = await self.identify(caller)
             handling = self._handle(call, request, user)
+            if observer is not None and observer.is_alert and (recording := observer.begin(call.name, request, caller)):
+                handling = recording.run(handling)
             reply = await (self.run_shielded(call.name, handling) if call.mutates else handling)
             code = 0
             return reply
@@ -155,7 +167,10 @@ class RpcDispatcher:
             code = error.code
             raise
         finally:
-            self._observe(call.name, code, self._runtime.clock.monotonic_s() - started_s)
+            seconds = self._runtime.clock.monotonic_s() - started_s
+            self._observe(call.name, code, seconds)
+            if observer is not None and (observer.count(call.name, request, reply, code, seconds) or recording):
+                observer.report(EndedRequest(call.name, caller, user, request, code, seconds, recording))
 
     async def exchange(self, caller: Caller, name: str, fields: dict[str, Any], database: str) -> Any:
         """Run a call on a request message built from `fields`, and return the response message. Raises on failure."""

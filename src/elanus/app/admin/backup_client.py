@@ -72,7 +72,7 @@ def connector(place: str) -> Callable[[], HTTPConnection]:
 
     Raises PlaceError for an invalid URI, and InUseError or StorageError for an unusable directory.
     """
-    url = urlsplit(place if "://" in place else address(place))
+    url = urlsplit(place if "://" in place or place.startswith("unix:") else address(place))
     if url.scheme == "unix":
         return lambda: _UnixConnection(unquote(url.path))
     kinds = {"http": HTTPConnection, "tcp": HTTPConnection, "https": HTTPSConnection}
@@ -80,6 +80,14 @@ def connector(place: str) -> Callable[[], HTTPConnection]:
     if url.scheme not in kinds or not host:
         raise PlaceError(f"{place}: give a server as http://HOST:PORT or https://HOST:PORT, or give a data directory")
     return lambda: kinds[url.scheme](host, port, timeout=SILENCE_S_MAX)
+
+
+def reach(place: str, token: str) -> tuple[Callable[[], HTTPConnection], dict[str, str]]:
+    """Return `connector(place)` and the headers that log in with `token`, which is `USER:PASSWORD` or empty."""
+    uri = place if "://" in place or place.startswith("unix:") else address(place)
+    if uri != place:
+        token = urlsplit(uri).netloc.rpartition("@")[0] or token  # the secret of an embedded server on loopback
+    return connector(uri), {"authorization": f"Basic {b64encode(token.encode()).decode()}"} if token else {}
 
 
 def _host_and_port(url: SplitResult) -> tuple[str, int]:
@@ -97,14 +105,9 @@ class BackupClient:
         self._runtime = runtime
         self._place = place
         self._retry_deadline_s = patience_s
-        uri = place if "://" in place else address(place)
-        self._connect = connector(uri)
-        if uri != place:
-            token = urlsplit(uri).netloc.rpartition("@")[0] or token  # the secret of an embedded server on loopback
+        self._connect, login = reach(place, token)
         self._idle: list[HTTPConnection] = []
-        self._headers = {"content-type": "application/msgpack"}
-        if token:
-            self._headers["authorization"] = f"Basic {b64encode(token.encode()).decode()}"
+        self._headers = {"content-type": "application/msgpack", **login}
 
     async def take_moment(self) -> PinnedBackupPoint:
         return await self._call("take_moment", None, PinnedBackupPoint)

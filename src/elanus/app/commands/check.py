@@ -1,4 +1,4 @@
-"""Runs `elanus check` and `elanus repair`, and `elanus status` for a server's URL."""
+"""Runs `elanus check` and `elanus repair`."""
 
 from __future__ import annotations
 
@@ -55,22 +55,6 @@ class _Target:
         if self.shared_meta is None:
             return inspected(self.runtime, self.objects, self.folder)
         return nullcontext(StoppedStore(self.runtime, self.objects, self.shared_meta))
-
-
-def run_status(given: argparse.Namespace) -> None:
-    """Run `elanus status SERVER`."""
-    if not given.server.startswith(SERVER_SCHEMES) and not Path(given.server, META_NAME).exists():
-        raise SettingsError(f"{given.server} is neither a server's URL (http://HOST:PORT) nor a data directory")
-
-    async def ask(runtime: Runtime) -> str:
-        with closing(BackupClient(runtime, given.server, given.token, CONNECT_S_MAX)) as server:
-            conditions = await server.conditions()
-        state = "degraded" if conditions else "ready"
-        if given.json:
-            return _json({"state": state, "conditions": conditions})
-        return "".join(f"{line}\n" for line in (f"{given.server}: {state}", *(one.line() for one in conditions)))
-
-    sys.stdout.write(_run(ask))
 
 
 def run_check(given: argparse.Namespace) -> None:

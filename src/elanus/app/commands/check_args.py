@@ -50,13 +50,13 @@ def add(commands: Any) -> None:
     repair.set_defaults(action=lambda given: import_module(_WORK).run_repair(given))
 
 
-def add_token(command: argparse.ArgumentParser) -> None:
+def add_token(command: argparse.ArgumentParser, privilege: str = "BackupStore") -> None:
     """Add the option that logs in to a server."""
     command.add_argument(
         "--token",
         metavar="USER:PASSWORD",
         default=os.environ.get(TOKEN_VARIABLE, ""),
-        help=f"for a server with access control; needs the privilege BackupStore (default: ${TOKEN_VARIABLE})",
+        help=f"for a server with access control; needs the privilege {privilege} (default: ${TOKEN_VARIABLE})",
     )
 
 

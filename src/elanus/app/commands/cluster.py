@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from elanus.app.commands import flags, status
+from elanus.app.commands.server_status import json_text, show
 from elanus.app.config.object_store_urls import open_place
 from elanus.app.config.settings import UNIX_PATH_BYTES_MAX, ClusterSettings, SettingsError
 from elanus.app.distributed import supervisor
@@ -96,6 +97,13 @@ def _say(line: str) -> None:
 
 
 def show_status(given: argparse.Namespace) -> None:
-    """Run `elanus status`."""
-    report = asyncio.run(status.read(flags.load(given, needed=("--meta",))))
-    sys.stdout.write(status.json(report) if given.json else status.text(report))
+    """Run `elanus status --meta`."""
+    chosen = flags.load(given)
+    if not chosen.cluster.meta:
+        raise SettingsError("name a server (http://HOST:PORT) or a data directory, or give a cluster's --meta")
+
+    def render() -> str:
+        report = asyncio.run(status.read(chosen))
+        return json_text(report, given) if given.json else status.text(report)
+
+    show(render, given)

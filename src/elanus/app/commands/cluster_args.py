@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 from importlib import import_module
 from typing import Any, Final
 
@@ -32,12 +33,19 @@ UP = (
     "are stored in --folder."
 )
 STATUS = (
-    "Show what is loading or quarantined, and why writes are refused. With --meta instead of SERVER, also show a "
-    "cluster's nodes, its active coordinator, and where every channel, shard and segment is."
+    "Show health, warnings with what to do, collections, jobs, nodes, memory, disk, WAL and requests. With --meta "
+    "instead of SERVER, ask a cluster's nodes directly, and also show etcd and where every shard and segment is."
 )
 UP_COUNTS = {"coordinator": 2, "streaming": 2, "query": 2, "data": 1, "proxy": 1}
+INTERVAL_S_MAX: Final = 3600
 _WORK: Final = "elanus.app.commands.cluster"
-_CHECK: Final = "elanus.app.commands.check"
+_SERVER_STATUS: Final = "elanus.app.commands.server_status"
+
+
+def _seconds(text: str) -> float:
+    if not 0 < (seconds := float(text)) <= INTERVAL_S_MAX:
+        raise argparse.ArgumentTypeError(f"give a number above 0 and up to {INTERVAL_S_MAX}")
+    return seconds
 
 
 def add(commands: Any) -> None:
@@ -64,16 +72,20 @@ def add(commands: Any) -> None:
 
     show = commands.add_parser("status", help="show the state of a server or a cluster", description=STATUS)
     show.add_argument("--json", action="store_true", help="as JSON")
+    show.add_argument("--watch", action="store_true", help="repeat until Ctrl-C; with --json, one line each time")
+    show.add_argument(
+        "--interval", type=_seconds, default=2.0, metavar="SECONDS", help="the pause of --watch (default: %(default)s)"
+    )
     show.add_argument(
         "server",
         nargs="?",
         metavar="SERVER",
         help="http://HOST:PORT of a server or proxy, or an embedded store's directory",
     )
-    add_token(show)
+    add_token(show, "MonitorServer to show nodes and requests")
     flags.add(show, "--meta")
     show.set_defaults(
         action=lambda given: (
-            import_module(_CHECK).run_status(given) if given.server else import_module(_WORK).show_status(given)
+            import_module(_SERVER_STATUS).run_status(given) if given.server else import_module(_WORK).show_status(given)
         )
     )

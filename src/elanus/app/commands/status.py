@@ -1,4 +1,4 @@
-"""`elanus status`: the live nodes, the leader, and the location of every channel and segment.
+"""`elanus status --meta`: the live nodes, the leader, and the location of every channel and segment.
 
 The data comes from the meta store and from the processes themselves. A process that holds a lease but does not respond
 is listed as silent.
@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from elanus.app.commands.etcd_report import MemberReport, ask_members
+from elanus.app.commands.status_text import collections_and_jobs, memory_table, table
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_meta
 from elanus.app.distributed.process import link_of
@@ -42,7 +43,8 @@ from elanus.meta.records import (
 )
 from elanus.meta.store import MetaStore
 from elanus.model.channel import pchannel_of
-from elanus.model.health import Condition
+from elanus.model.health import Condition, ConditionKind
+from elanus.model.status import StatusReport
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.protocols.contracts import (
     Coordinator,
@@ -96,6 +98,8 @@ class ClusterReport(msgspec.Struct, kw_only=True):
     etcd: list[MemberReport] = []
     warnings: list[str] = []
     conditions: list[Condition] = []
+    store: StatusReport | None = None
+    """The active coordinator's report, as `elanus status SERVER` shows it."""
 
 
 async def read(settings: Settings) -> ClusterReport:
@@ -151,6 +155,7 @@ class _StatusCollector:
         if election is not None and election.record.address:
             coordinator = self._transport.connect(election.record.address, Coordinator)
             report.conditions += await self._ask(coordinator.conditions()) or ()
+            report.store = await self._ask(coordinator.status_report())
         return report
 
     async def _channels(self) -> list[Pchannel]:
@@ -214,14 +219,19 @@ def _warnings(process: ProcessStatus, now_ms: int) -> Iterable[str]:
 # --- formatting -----------------------------------------------------------------------------------------------------
 def text(report: ClusterReport) -> str:
     """Format the report as tables."""
-    parts = [f"cluster {report.cluster_id}\n", _table(_NODE_HEAD, (_node_row(one) for one in report.nodes))]
+    parts = [f"cluster {report.cluster_id}\n", table(_NODE_HEAD, (_node_row(one) for one in report.nodes))]
     channels = ((one.name, str(one.owner or "nobody"), str(one.term)) for one in report.channels)
-    parts.append(_table(("channel", "owner", "term"), channels))
-    parts.append(_table(_SHARD_HEAD, (_shard_row(one) for one in report.shards)))
+    parts.append(table(("channel", "owner", "term"), channels))
+    parts.append(table(_SHARD_HEAD, (_shard_row(one) for one in report.shards)))
     places = sorted((segment, one.record.node_id) for one in report.nodes if one.held for segment in one.held.segments)
-    parts.append(_table(("segment", "on query node"), ((str(segment), str(node)) for segment, node in places)))
-    parts.append(_table(("etcd", "version", "file", "writes end at"), (_member_row(one) for one in report.etcd)))
-    parts.append(_table(("node", "certificate", "expires"), _certificate_rows(report.nodes)))
+    parts.append(table(("segment", "on query node"), ((str(segment), str(node)) for segment, node in places)))
+    parts.append(table(("etcd", "version", "file", "writes end at"), (_member_row(one) for one in report.etcd)))
+    parts.append(table(("node", "certificate", "expires"), _certificate_rows(report.nodes)))
+    if report.store is not None:
+        parts += [collections_and_jobs(report.store), memory_table(report.store.nodes)]
+        parts += [
+            f"{one.severity}: {one.message}\n" for one in report.store.warnings if one.kind not in _SHOWN_OTHERWISE
+        ]
     parts += [f"{one.line()}\n" for one in report.conditions]
     parts += [f"warning: {one.warning}\n" for one in report.etcd if one.warning]
     parts += [f"warning: {one}\n" for one in report.warnings]
@@ -233,6 +243,7 @@ def json(report: ClusterReport) -> str:
     return msgspec.json.format(msgspec.json.encode(report), indent=2).decode() + "\n"
 
 
+_SHOWN_OTHERWISE = (*ConditionKind, "certificate", "open_port", "node_silent", "channel_unowned")
 _NODE_HEAD = ("node", "role", "state", "up", "memory", "segments", "address", "clients")
 _SHARD_HEAD = (
     *("shard", "collection", "owner", "manifest", "served", "growing rows", "growing bytes", "unflushed"),
@@ -299,13 +310,3 @@ def unflushed(status: ShardStatus) -> str:
     if not status.flushed_timestamp:
         return "all"
     return f"{(physical_ms(status.last_timestamp) - physical_ms(status.flushed_timestamp)) / 1000:.1f} s"
-
-
-def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    lines = [head, *rows]
-    widths = [max(len(line[column]) for line in lines) for column in range(len(head))]
-    if len(lines) == 1:
-        return ""
-    return "".join(
-        "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() + "\n" for line in lines
-    )

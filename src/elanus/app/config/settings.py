@@ -25,6 +25,7 @@ from msgspec import Meta
 from elanus.app.config.indexes import IndexSettings
 from elanus.app.config.memory import LIMIT_BYTES_MIN, MemorySettings
 from elanus.app.config.models import ModelSettings
+from elanus.app.config.monitoring import MonitoringSettings
 from elanus.app.config.quotas import QuotaSettings
 from elanus.app.config.sections import Section
 from elanus.base.errors import Action, ElanusError
@@ -455,6 +456,7 @@ class Settings(Section, frozen=True, kw_only=True):
     quotas: QuotaSettings = QuotaSettings()
     models: ModelSettings = ModelSettings()
     logging: LoggingSettings = LoggingSettings()
+    monitoring: MonitoringSettings = MonitoringSettings()
     cluster: ClusterSettings = ClusterSettings()
     embedded: EmbeddedSettings = EmbeddedSettings()
 

@@ -22,6 +22,7 @@ from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
 from elanus.nodes.coordinator.election import Candidate, run_election_loop
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import Coordinator, Data, ProxyCache, Query, Streaming
+from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.spill import SpillingTransport
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
@@ -68,7 +69,7 @@ class ClusterProcess:
             process._agree_on_access()
             roles.context.runtime.tasks.spawn(process._stay_agreed(), name="agreement on access")
         process.node_id = await allocate_node_id(process._context.runtime, process._context.meta)
-        process.address = await transport.serve(process._offered())
+        process.address = await transport.serve({**process._offered(), ProcessMonitoring: roles.monitor})
         await process._announce()
         if process.proxy is not None and process._context.settings.access.enabled:
             rights = process.proxy.access.refresh_forever(process.node_id)

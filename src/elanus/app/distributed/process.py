@@ -26,12 +26,13 @@ from elanus.app.server.listener import ClientServer, client_server, listen
 from elanus.app.server.metrics import cpu_seconds, merged, resident_bytes
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
+from elanus.app.server.telemetry import Place
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, compact_history_periodically, unsafe_version_message
 from elanus.meta.store import MetaStore
 from elanus.nodes.protocols.contracts import Coordinator, Process, ProcessStatus
-from elanus.objects.cache import CacheLimits, open_cache
+from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
 from elanus.objects.store import ObjectStore
 from elanus.wire.serving.certificates import ends_ms
 
@@ -100,6 +101,7 @@ class Node:
             serving_threads=host.serving_threads,
             building_threads=host.building_threads,
             crash_directory=cluster.cache and f"{absolute(cluster.cache)}/jobs",
+            monitor=host.telemetry.monitor,
             while_leading=self._keep_history if is_etcd(cluster.meta) and cluster.meta_history_s else None,
         )
         transport = StreamTransport(
@@ -112,11 +114,18 @@ class Node:
             ends_at_ms = ends_ms(host.runtime.files.read(absolute(cluster.tls_certificate)))
             host.certificate_ends("cluster.tls_certificate", ends_at_ms)
         transport.offer(Process, self)
+        telemetry = host.telemetry
+        telemetry.place = Place("cluster", roles=(self.role_name,), directory=cluster.cache)
+        telemetry.cache = context.objects if isinstance(context.objects, CachedObjectStore) else None
         self.process = await ClusterProcess.start(Roles(context), transport, self.role_name)
         self.address = self.process.address.partition("#")[0]
+        telemetry.place = telemetry.place._replace(node_id=self.process.node_id)
         if self.process.proxy is not None:
             self.process.proxy.offer_files(objects)
             await self._listen()
+            telemetry.place = telemetry.place._replace(
+                client_address=self.address, is_open=is_unauthenticated(settings)
+            )
 
     async def _look_at_etcd(self) -> None:
         """Warn if this etcd version can lose acknowledged writes.
@@ -169,13 +178,19 @@ class Node:
 
     def metrics(self) -> bytes:
         """Return Prometheus text, including slightly older metrics of other processes on the same port."""
-        own = self._host.metrics.render()
+        own = self._host.telemetry.page()
         if self._seat is None:
             return own
         return merged(own, self._seat.others(self._host.runtime.clock.monotonic_s()))
 
+    async def collect_metrics(self) -> None:
+        """Gather the metrics of the whole cluster for the next call of `metrics`, if this is the active coordinator."""
+        coordinator = self.process.coordinator
+        if coordinator is not None and coordinator.is_started:
+            await self._host.telemetry.collect_store(cast("Coordinator", coordinator))
+
     async def _tell(self, seat: MetricsSlot) -> None:
-        seat.write(self._host.metrics.render(), self._host.runtime.clock.monotonic_s())
+        seat.write(self._host.telemetry.page(), self._host.runtime.clock.monotonic_s())
 
     def warnings(self) -> tuple[str, ...]:
         """Return non-fatal warnings for the operator."""

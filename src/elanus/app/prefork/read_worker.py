@@ -18,9 +18,11 @@ from elanus.app.server.access import control_access
 from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
+from elanus.app.server.telemetry import Place
 from elanus.base.errors import ReplyLostError, UnavailableError
 from elanus.link.transport import Link, StreamTransport
 from elanus.nodes.protocols.contracts import Coordinator, ProxyCache, Query, Streaming
+from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.read_workers.protocol import Origin, Teller
@@ -58,6 +60,7 @@ class ReadWorkerRoles:
         assert isinstance(streaming, ReadWorkerStreamingNode)
         self.streaming = streaming
         self.query = roles.query()
+        self._monitor = roles.monitor
         streaming.connect(coordinator, {OWNER_ID: self.query})
         nearest = cast("Streaming", LocalFirstReads(streaming, transport.connect(address, Streaming)))
         self.proxy: Proxy = roles.proxy(coordinator, {OWNER_ID: nearest})
@@ -66,7 +69,7 @@ class ReadWorkerRoles:
     async def join(self) -> None:
         """Join the primary, and return once this worker serves everything that it does."""
         roles = {Streaming: self.streaming, Query: self.query, ProxyCache: self.proxy, Teller: self}
-        offered = cast("dict[type, object]", roles)
+        offered = cast("dict[type, object]", {**roles, ProcessMonitoring: self._monitor})
         self.node_id = await self._origin.join(self._name, await self._transport.serve(offered))
 
     async def metrics(self) -> bytes:
@@ -116,12 +119,15 @@ class ReadWorker:
                 settings,
                 partial(host.runtime.files.free_bytes, folder),
                 serving_threads=host.serving_threads,
+                monitor=host.telemetry.monitor,
             )
             return Roles(context)
 
         self.roles = ReadWorkerRoles(self._transport, owner.address, make, name, self.metrics)
         self.roles.proxy.offer_files(objects)
+        host.telemetry.place = Place("standalone", roles=("read worker",))
         await self.roles.join()
+        host.telemetry.place = host.telemetry.place._replace(node_id=self.roles.node_id)
         await self._listen()
 
     async def _listen(self) -> None:
@@ -139,7 +145,7 @@ class ReadWorker:
 
     def metrics(self) -> bytes:
         """Return the metrics as Prometheus text."""
-        return self._host.metrics.render()
+        return self._host.telemetry.page()
 
     def warnings(self) -> tuple[str, ...]:
         """Return non-fatal warnings for the operator."""

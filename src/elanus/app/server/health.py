@@ -39,6 +39,10 @@ async def not_degraded() -> Sequence[str]:
     return ()
 
 
+async def collect_nothing() -> None:
+    """Do nothing."""
+
+
 @dataclass(frozen=True)
 class Probes:
     """The server's callbacks for the metrics port."""
@@ -48,6 +52,8 @@ class Probes:
     metrics: Callable[[], bytes]
     warnings: Callable[[], Sequence[str]] = tuple
     degraded: Callable[[], Awaitable[Sequence[str]]] = not_degraded
+    collect: Callable[[], Awaitable[None]] = collect_nothing
+    """Gathers what `metrics` needs from other roles."""
 
 
 STARTING: Final = Probes(
@@ -98,6 +104,7 @@ async def respond(probes: Probes, request: HttpRequest) -> HttpResponse:
     if path == "/livez":
         return _response(200, _TEXT, b"OK")
     if path == "/metrics":
+        await probes.collect()
         return _response(200, _PROMETHEUS, probes.metrics())
     return await _readiness(probes, as_json=_JSON in dict(request.headers).get(b"accept", b""))
 

@@ -45,6 +45,7 @@ def client_server(proxy: Proxy, host: Host, settings: ServerSettings, *, token: 
             server.require_token(token)
         if proxy.files is not None:
             server.offer_backups(proxy.files)
+    server.observe_with(host.telemetry.observer(proxy.resolve))
     if settings.tls_certificate:
         names = (settings.tls_certificate, settings.tls_key, settings.tls_authority)
         files = CertificateFiles(*(SYSTEM.absolute_path(name) if name else "" for name in names))

@@ -1,7 +1,7 @@
 """A server's Prometheus metrics: its calls, its components' counters, and its process.
 
 Names follow Prometheus conventions: the unit comes last, and counters end in `_total`. The page is rendered on demand;
-between scrapes a call costs two dictionary lookups.
+between scrapes a call costs one dictionary lookup.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ from collections.abc import Callable, Mapping
 
 import elanus
 from elanus.base.platform import SYSTEM
-from elanus.base.telemetry.metrics import METRICS, Registry
+from elanus.base.telemetry.metrics import METRICS, Counter, Histogram, Registry
+from elanus.model.status import MethodCounts
 
 READS = frozenset(("Search", "HybridSearch", "Query"))
 """Latency-sensitive calls, to which long background work yields."""
@@ -23,6 +24,7 @@ class ServerMetrics:
     def __init__(self, fault: Callable[[], str]) -> None:
         """`fault` returns why the server cannot serve, or an empty string."""
         self.registry = Registry()
+        self.fault = fault
         self.read_count = 0
         """The number of reads served."""
         self._calls = self.registry.counter(
@@ -31,6 +33,7 @@ class ServerMetrics:
         self._seconds = self.registry.histogram(
             "elanus_call_seconds", "Latency from a decoded request to its encoded reply.", ("method",)
         )
+        self._children: dict[tuple[str, int], tuple[Counter, Histogram]] = {}
         self.loop_delayed = (
             self.registry.histogram(
                 "elanus_loop_delay_seconds", "Event loop lag, which adds to the latency of every call."
@@ -52,8 +55,22 @@ class ServerMetrics:
         """Record one completed call."""
         if method in READS:
             self.read_count += 1
-        self._calls.of(method, str(code)).inc()
-        self._seconds.of(method).observe(seconds)
+        found = self._children.get((method, code))
+        if found is None:
+            found = self._children[method, code] = self._calls.of(method, str(code)), self._seconds.of(method)
+        found[0].value += 1
+        found[1].observe(seconds)
+
+    def client_requests(self) -> dict[str, MethodCounts]:
+        """Return the counts of the calls from clients. The calls between nodes have a dot in their name."""
+        errors: dict[str, int] = {}
+        for (method, code), (counter, _) in self._children.items():
+            errors[method] = errors.get(method, 0) + (int(counter.value) if code else 0)
+        return {
+            method: MethodCounts(count=sum(one.counts), errors=errors[method], sum_s=one.sum, buckets=tuple(one.counts))
+            for (method, _), (_, one) in self._children.items()
+            if "." not in method
+        }
 
     def render(self) -> bytes:
         """Render this server's and the process-wide metrics as Prometheus text."""

@@ -15,6 +15,7 @@ from threadpoolctl import threadpool_limits
 from elanus.app.config.settings import Settings
 from elanus.app.server import certificate_expiry, log_format
 from elanus.app.server.metrics import ServerMetrics
+from elanus.app.server.telemetry import Telemetry
 from elanus.base.errors import ElanusError, suppress_transient
 from elanus.base.jit import CompileListener
 from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
@@ -70,12 +71,11 @@ class Host:
         self.events = Events(self.runtime.clock.now_ms, level=level, sink=log_format.sink(settings.logging))
         self.metrics = ServerMetrics(lambda: self.fault())
         self.fault = self.failure
-        self._shows_names = not settings.access.enabled
+        self.telemetry = Telemetry(self.runtime, self.events, settings, self.metrics)
         self._watch = LoopWatch(self._on_beat, self._on_held)
         self._told_s = float("inf")
         """When a blocked event loop was last logged; infinite during startup, to suppress the warning."""
-        self.certificates: dict[str, int] = {}
-        """Certificate expiry times in Unix milliseconds, keyed by the setting that names the file."""
+        self.certificates = self.telemetry.certificates
         self._warned_ms: dict[str, int] = {}
 
     def prepare_libraries(self) -> None:
@@ -150,13 +150,13 @@ class Host:
     async def condition_lines(self, source: ConditionSource) -> list[str]:
         """Return the source's conditions for the health port.
 
-        That port asks for no credentials, so it identifies collections by id if access control is on.
+        That port asks for no credentials, so it identifies collections by id unless the settings allow names.
         """
         try:
             found = await self.runtime.tasks.timeout(CONDITIONS_S_MAX, source.conditions())
         except (ElanusError, TimeoutError) as error:
             return [f"the coordinator does not answer: {error}"]
-        lines = [one.line(with_name=self._shows_names) for one in found[:CONDITIONS_SHOWN_MAX]]
+        lines = [one.line(with_name=self.telemetry.shows_names) for one in found[:CONDITIONS_SHOWN_MAX]]
         return lines + [f"and {len(found) - len(lines)} more"] * (len(found) > len(lines))
 
     def fail(self, error: BaseException) -> None:
@@ -188,6 +188,7 @@ class Host:
     async def close(self) -> None:
         """Stop all tasks and threads."""
         self._watch.close()
+        self.telemetry.close()
         await self.runtime.stop_tasks()
         self.runtime.close()
         if self._failed.done():

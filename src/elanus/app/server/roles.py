@@ -22,6 +22,7 @@ from elanus.functions.providers.models import Models
 from elanus.meta.store import MetaStore
 from elanus.nodes.cluster.coordinator_client import sole_coordinator
 from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.cluster.process_monitor import ProcessMonitor
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
@@ -33,6 +34,7 @@ from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.data.journaled import JournaledDataNode
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import Coordinator, Data, ProxyCache, Query, Streaming
+from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.spill import Spills
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S
@@ -66,6 +68,8 @@ class ProcessContext:
     while_leading: Callable[[], Coroutine[Any, Any, None]] | None = None
     crash_directory: str = ""
     """A local directory that outlives the process, for the crash journals; empty if there is none."""
+    monitor: ProcessMonitor | None = None
+    """A real server's monitor, which also reports on the operating system's process."""
     protocol: ClusterProtocol = field(default_factory=ClusterProtocol)
     """A role checks its `active` version before it uses a call or format that the previous release cannot read."""
 
@@ -108,6 +112,7 @@ class Roles:
     def __init__(self, context: ProcessContext) -> None:
         self.context = context
         self.execution = SegmentExecutor(context.runtime.compute, context.runtime.random, context.serving_threads)
+        self.monitor = context.monitor or ProcessMonitor(context.runtime.memory, context.events)
 
     @cached_property
     def services(self) -> Services:
@@ -177,7 +182,9 @@ class Roles:
         """Create a proxy that retries calls to unavailable shards for `patience_s`."""
         limits = self.context.settings.quotas.limits()
         # The constructor binds the methods that look abstract to services.
-        return Proxy(self.context.runtime, coordinator, streaming, patience_s, limits, self.services)  # type: ignore[abstract]
+        proxy = Proxy(self.context.runtime, coordinator, streaming, patience_s, limits, self.services)  # type: ignore[abstract]
+        proxy.monitoring.process = self.monitor
+        return proxy
 
     def spills(self) -> Spills:
         """Create the mechanism by which large results reach other processes."""
@@ -224,7 +231,9 @@ class Roles:
         known_streaming = {node_id: border(streaming, Streaming)}
         known_query = {number: border(node, Query) for number, node in query.items()}
         known_proxies: dict[int, ProxyCache] = {}
-        peers = Peers(known_streaming, known_query, {node_id: border(self.journaled(data), Data)}, known_proxies)
+        known_data = {node_id: border(self.journaled(data), Data)}
+        monitors = {node_id: border(self.monitor, ProcessMonitoring)}
+        peers = Peers(known_streaming, known_query, known_data, known_proxies, monitors=monitors)
         coordinator = self.coordinator(peers, adopts=False)
         known_coordinator = sole_coordinator(self.context.runtime.clock, border(coordinator, Coordinator))
         streaming.connect(known_coordinator, known_query)

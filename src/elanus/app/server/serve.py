@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Any, NoReturn, Protocol, TextIO, runtime_checkable
 
 from elanus.app.config.settings import ServerSettings, Settings
-from elanus.app.server.health import STARTING, HealthServer, Probes, bind, not_degraded
+from elanus.app.server.health import STARTING, HealthServer, Probes, bind
 from elanus.base.addresses import is_loopback as is_loopback  # re-exported
 from elanus.base.errors import Action, ElanusError, InUseError
 from elanus.base.platform import SYSTEM
@@ -75,6 +75,10 @@ class Degradable(Protocol):
 
     async def degraded(self) -> Sequence[str]:
         """Return one line for each condition that degrades it."""
+        ...
+
+    async def collect_metrics(self) -> None:
+        """Gather the metrics of the whole store for the next call of `metrics`."""
         ...
 
 
@@ -221,8 +225,8 @@ async def _start_unless_asked(start: Start, settings: Settings, asked: asyncio.E
 
 async def _serve_until(server: Server, health: HealthServer | None, companion: Companion, asked: asyncio.Event) -> None:
     if health is not None:
-        degraded = server.degraded if isinstance(server, Degradable) else not_degraded
-        health.probes = Probes(server.fault, server.metrics, server.warnings, degraded)
+        of_store = (server.degraded, server.collect_metrics) if isinstance(server, Degradable) else ()
+        health.probes = Probes(server.fault, server.metrics, server.warnings, *of_store)
     companion.ready(ServerAddresses(server.address, health.port if health else -1))
     ends = [asyncio.create_task(end) for end in (asked.wait(), server.wait_failed(), companion.until())]
     try:

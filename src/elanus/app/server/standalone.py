@@ -12,7 +12,7 @@ from functools import partial
 
 from elanus.app.config.settings import Settings
 from elanus.app.prefork.primary import HostedReadWorkers, ReadWorkerConfig
-from elanus.app.server.access import control_access
+from elanus.app.server.access import control_access, is_unauthenticated
 from elanus.app.server.cluster_id import settle_cluster_id
 from elanus.app.server.data_directory import take_folder
 from elanus.app.server.disk_reserve import HEADROOM_BYTES, REFILL_S, DiskReserve
@@ -20,6 +20,7 @@ from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles, no_boundary
 from elanus.app.server.store_marks import StoreMarks, torn_conditions
+from elanus.app.server.telemetry import Place
 from elanus.base.errors import CorruptedError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
@@ -131,6 +132,7 @@ class Standalone:
             serving_threads=self._host.serving_threads,
             building_threads=self._host.building_threads,
             crash_directory=f"{folder}/jobs",
+            monitor=self._host.telemetry.monitor,
         )
 
     async def _listen(self) -> None:
@@ -145,6 +147,10 @@ class Standalone:
             await self._wire.start((self.address,))
         else:
             self.address = await listen(self._wire, server, shares_port=self._hosted is not None)
+        mode = "embedded" if server.unix_path else "standalone"
+        self._host.telemetry.place = Place(
+            mode, NODE_ID, (), self._folder, self.address, is_unauthenticated(self._settings)
+        )
         if self._hosted is not None:
             await self._hosted.open(self.roles)
 
@@ -159,8 +165,12 @@ class Standalone:
 
     def metrics(self) -> bytes:
         """Return the metrics as Prometheus text."""
-        own = self._host.metrics.render()
+        own = self._host.telemetry.page()
         return own if self._hosted is None else self._hosted.metrics(own)
+
+    async def collect_metrics(self) -> None:
+        """Gather the metrics of the whole store for the next call of `metrics`."""
+        await self._host.telemetry.collect_store(self.roles.known_coordinator)
 
     def warnings(self) -> tuple[str, ...]:
         """Return non-fatal warnings for the operator."""

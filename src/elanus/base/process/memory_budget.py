@@ -122,6 +122,12 @@ class MemoryBudget:
             self._measured_s = now_s
         return self.unexplained_bytes + tracked + reserved
 
+    def consumers(self) -> dict[str, int]:
+        """Return the memory in use by the name of its consumer, and as `other` what none accounts for."""
+        used_bytes = self.used_bytes()
+        held = {consumer.value: self.held_bytes(consumer) for consumer in Consumer}
+        return {**held, "other": used_bytes - sum(held.values())}
+
     def used_share(self) -> float:
         """Return the memory in use as a share of the limit; 0 without a limit."""
         return self.used_bytes() / self.limit_bytes if self.limit_bytes else 0.0
@@ -162,9 +168,8 @@ class MemoryBudget:
 
     def refusal(self, size_bytes: int = 0) -> MemoryFullError:
         """Return the error for a request that does not fit. It names the consumers, largest first."""
-        used = self.used_bytes()
-        held = {consumer.value: self.held_bytes(consumer) for consumer in Consumer}
-        held["other"] = used - sum(held.values())
+        held = self.consumers()
+        used = sum(held.values())
         largest = sorted(held.items(), key=lambda item: -item[1])
         shares = ", ".join(f"{name} {size / MIB:.0f} MiB" for name, size in largest if size > 0)
         needs = f" and the request needs {size_bytes // MIB} MiB" if size_bytes >= MIB else ""

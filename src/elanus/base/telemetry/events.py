@@ -2,7 +2,7 @@
 
 Names have the form `package.what_happened`. By default only warnings and errors are written to stderr, one line each.
 The last EVENTS_KEPT_MAX events of all levels are retained for the console and for tests. No event is emitted per
-request or per row.
+row, and per request only by `Events.always`.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def discard(_: Event) -> None:
 class Events:
     """A structured logger with bound fields. Loggers derived from one root share its sink and event history."""
 
-    __slots__ = ("_bound", "_kept", "_level", "_now_ms", "_sink")
+    __slots__ = ("_bound", "_kept", "_level", "_now_ms", "_root", "_sink")
 
     def __init__(
         self,
@@ -67,6 +67,7 @@ class Events:
     ) -> None:
         self._now_ms = now_ms
         self._level = level
+        self._root = self
         self._sink = sink
         self._bound: Mapping[str, Any] = {}
         self._kept: deque[Event] = deque(maxlen=EVENTS_KEPT_MAX)
@@ -76,7 +77,17 @@ class Events:
         child = Events(self._now_ms, level=self._level, sink=self._sink)
         child._bound = {**self._bound, **fields}
         child._kept = self._kept
+        child._root = self._root
         return child
+
+    @property
+    def level(self) -> Level:
+        """The lowest severity that is written. Setting it affects all loggers of the same root."""
+        return self._root._level
+
+    @level.setter
+    def level(self, level: Level) -> None:
+        self._root._level = level
 
     def kept(self, name: str | None = None) -> list[Event]:
         """Return the retained events, oldest first, optionally only those with this name."""
@@ -98,10 +109,14 @@ class Events:
         """Log an error that ended a role or task."""
         self._emit(Level.ERROR, name, fields)
 
+    def always(self, name: str, **fields: Any) -> None:
+        """Write a line of a log that the operator turned on, such as the access log, whatever the level."""
+        self._sink(Event(self._now_ms(), Level.INFO, name, {**self._bound, **fields}))
+
     def _emit(self, level: Level, name: str, fields: dict[str, Any]) -> None:
         event = Event(self._now_ms(), level, name, {**self._bound, **fields})
         self._kept.append(event)
-        if level >= self._level:
+        if level >= self._root._level:
             self._sink(event)
 
 

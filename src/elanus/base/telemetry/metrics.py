@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from functools import cache
 from typing import Any, Final, Generic, TypeVar
 
 from elanus.base.errors import check
@@ -98,9 +99,9 @@ class Histogram:
     def samples(self) -> Iterator[tuple[str, str, float]]:
         """Yield (name suffix, extra label, value) for each line; buckets are cumulative."""
         total = 0
-        for bound, count in zip((*self.bounds, float("inf")), self.counts, strict=True):
+        for label, count in zip(_bucket_labels(self.bounds), self.counts, strict=True):
             total += count
-            yield "_bucket", f'le="{_number(bound)}"', total
+            yield "_bucket", label, total
         yield "_sum", "", self.sum
         yield "_count", "", total
 
@@ -170,14 +171,24 @@ class Registry:
         """Return all metrics in the Prometheus text format 0.0.4."""
         return "".join(f"{line}\n" for name in sorted(self._families) for line in self._families[name].lines())
 
+    def clear(self) -> None:
+        """Remove the children of all families, in a registry that is filled again at each scrape."""
+        for family in self._families.values():
+            family._children.clear()
+
     def _family(self, name: str, text: str, labels: tuple[str, ...], make: Callable[[], M]) -> Family[M]:
-        found = self._families.setdefault(name, Family(name, text, labels, make))
+        found = self._families.get(name) or self._families.setdefault(name, Family(name, text, labels, make))
         check(found.labels == labels, f"{name} is already registered with labels {found.labels}")
         return found
 
 
 METRICS: Final = Registry()
 """The registry of this process."""
+
+
+@cache
+def _bucket_labels(bounds: tuple[float, ...]) -> tuple[str, ...]:
+    return tuple(f'le="{_number(bound)}"' for bound in (*bounds, float("inf")))
 
 
 def _number(value: float) -> str:

@@ -26,6 +26,7 @@ from elanus.meta.records import NODE_ID_BOUND, NODES, NodeIdBound, NodeRecord, d
 from elanus.meta.store import MetaStore, Put, Snapshot, unchanged
 from elanus.nodes.cluster.protocol_version import ClusterProtocol, admission
 from elanus.nodes.protocols.contracts import Data, ProxyCache, Query, Streaming
+from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.transport import Transport
 
 T = TypeVar("T")
@@ -69,6 +70,8 @@ class Peers:
     records: Mapping[int, NodeRecord] = field(default_factory=dict)
     draining: Set[int] = frozenset()
     changes: ChangeNotifier = field(default_factory=ChangeNotifier)
+    monitors: Mapping[int, ProcessMonitoring] = field(default_factory=dict)
+    """Every process, coordinators included."""
 
     def non_draining(self, nodes: Mapping[int, object]) -> list[int]:
         """Return the sorted ids of the nodes that are not draining."""
@@ -102,6 +105,7 @@ class Membership:
         self._nodes: dict[str, dict[int, Any]] = {role: {} for role in PROTOCOLS}
         self._records: dict[int, NodeRecord] = {}
         self._draining: set[int] = set()
+        self._monitors: dict[int, ProcessMonitoring] = {}
         self._listed = asyncio.Event()
         self.peers = Peers(
             streaming=self._nodes["streaming"],
@@ -110,6 +114,7 @@ class Membership:
             proxies=self._nodes["proxy"],
             records=self._records,
             draining=self._draining,
+            monitors=self._monitors,
         )
 
     async def start(self) -> None:
@@ -141,12 +146,15 @@ class Membership:
             self._draining.add(record.node_id)
         else:
             self._draining.discard(record.node_id)
+        if known is None or known.address != record.address:
+            self._monitors[record.node_id] = self._transport.connect(record.address, ProcessMonitoring)
         protocol = PROTOCOLS.get(record.role)
         if protocol is not None and (known is None or known.address != record.address):
             self._nodes[record.role][record.node_id] = self._transport.connect(record.address, protocol)
 
     def _leave(self, node_id: int) -> None:
         record = self._records.pop(node_id, None)
+        self._monitors.pop(node_id, None)
         self._draining.discard(node_id)
         if record is not None and record.role in self._nodes:
             self._nodes[record.role].pop(node_id, None)

@@ -14,6 +14,7 @@ from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.api.imports import BulkImport
 from elanus.nodes.coordinator.api.indexes import IndexService
 from elanus.nodes.coordinator.api.loads import QueryViews
+from elanus.nodes.coordinator.api.monitoring import StoreMonitor
 from elanus.nodes.coordinator.api.nodes import ChannelAssignment, Timestamps
 from elanus.nodes.coordinator.api.partitions import PartitionDdl
 from elanus.nodes.coordinator.api.rbac import AccessControl
@@ -35,7 +36,7 @@ class Coordinator:
         self._ddl = ddl = DdlRunner()
         self.is_started = False
         access, indexing, views = AccessControl(ddl), IndexService(ddl), QueryViews(ddl)
-        backups = Backups(ddl, access)
+        backups, health = Backups(ddl, access), Health(ddl)
         self._snapshots = Snapshots(ddl, backups)
         self._exports = SnapshotExports(ddl, self._snapshots)
         services = (
@@ -46,7 +47,8 @@ class Coordinator:
             access,
             Timestamps(ddl),
             ChannelAssignment(ddl),
-            Health(ddl),
+            health,
+            StoreMonitor(ddl, health),
             views,
             ResourceGroups(ddl),
             Compaction(ddl),

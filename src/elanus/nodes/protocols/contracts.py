@@ -81,6 +81,7 @@ from elanus.nodes.protocols.call_traits import Effect, call, reads, repeatable
 from elanus.nodes.protocols.data_management import ImportJobs, ImportTasks, SchemaChanges, Snapshots
 from elanus.nodes.protocols.explain import Explaining
 from elanus.nodes.protocols.health import ConditionSource, StoreHealth
+from elanus.nodes.protocols.monitoring import Monitoring, StoreMonitoring, WalUsageSource
 from elanus.nodes.protocols.reads import SegmentRead, SegmentReading, ShardReading
 from elanus.quotas.rates import Quota
 from elanus.quotas.storage import StoredSize
@@ -177,7 +178,7 @@ class Restriction(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Frontend(Definitions, Explaining, Protocol):
+class Frontend(Definitions, Monitoring, Explaining, Protocol):
     """The proxy's interface to `wire/`: one method per request type, for both gRPC and REST.
 
     A rejected request raises an `ElanusError`.
@@ -293,7 +294,7 @@ It exceeds the coordinator's failover time, and bounds how long a revocation may
 """
 
 
-class Coordinator(Definitions, BackupKeeping, StoreHealth, Protocol):
+class Coordinator(Definitions, BackupKeeping, StoreHealth, StoreMonitoring, Protocol):
     """The coordinator: runs DDL, allocates ids and timestamps, and decides which node serves what.
 
     One is active at a time; standbys reject every call.
@@ -410,7 +411,7 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     is_sealing: bool = False
 
 
-class Streaming(MomentSharing, ShardReading, ConditionSource, Protocol):
+class Streaming(MomentSharing, ShardReading, ConditionSource, WalUsageSource, Protocol):
     """A streaming node.
 
     It is the only writer of the WALs of the pchannels that it owns. It is also their shards' delegator: reads of a
@@ -525,6 +526,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     sizes: dict[int, int] = {}
     memory_bytes: int
     memory_bytes_max: int = 0
+    deleted: dict[int, int] = {}
+    """The deleted rows of each segment that has any."""
 
 
 class Query(SegmentReading, Protocol):

@@ -40,6 +40,7 @@ from elanus.nodes.proxy.ddl.resource_groups import ResourceGroupCalls
 from elanus.nodes.proxy.ddl.snapshots import SnapshotCalls
 from elanus.nodes.proxy.explain.service import Explainer
 from elanus.nodes.proxy.maintenance import Maintenance
+from elanus.nodes.proxy.monitoring import MonitoringCalls
 from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S, ShardRouter
@@ -80,7 +81,9 @@ class Proxy(Frontend, ProxyCache):
         self._writer = Writer(runtime, routes, ids, reader)
         self._file_resources = FileResources(runtime, services.events)
         reads = ReadDispatcher(runtime, reader, cache, routes, streaming_nodes)
+        self.monitoring = MonitoringCalls(runtime, coordinator, cache)
         parts = (
+            self.monitoring,
             self._file_resources,
             self._admission,
             DatabaseDdl(coordinator),

@@ -503,6 +503,7 @@ class QueryNode:
             sizes={segment_id: segment.entry.size_bytes for segment_id, segment in self._segments.items()},
             memory_bytes=sum(footprint(segment.entry) for segment in self._segments.values()),
             memory_bytes_max=self._memory_bytes_max,
+            deleted={one: count for one, segment in self._segments.items() if (count := segment.deleted_count)},
         )
 
 

@@ -44,6 +44,7 @@ from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.prepared_search.contract import SegmentSearchPreparer, ShardSearchPreparer
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ProxyCache, Query, SegmentLoad, ShardTarget, Streaming
+from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.read_workers.protocol import Records, Teller
 from elanus.wal.worker_feed import FeedingLog, StoredRecord
@@ -280,7 +281,8 @@ class ReadWorkers:
             known = self._read_workers[worker] = _ReadWorker(number, *roles, connect(address, Teller), due)
             known.job = self._runtime.tasks.spawn(self._keep(worker, known), name=f"mirror {number}")
         await self._until_whole(worker)
-        proxies, records = self._listed()
+        proxies, records, monitors = self._listed()
+        monitors[known.number] = self._transport.connect(address, ProcessMonitoring)
         proxies[known.number] = known.proxy
         records[known.number] = NodeRecord(
             role="proxy", node_id=known.number, address=address, controls_access=self._controls_access
@@ -335,9 +337,10 @@ class ReadWorkers:
             listed.pop(worker.number, None)
         self._peers.changes.notify()
 
-    def _listed(self) -> tuple[dict[int, ProxyCache], dict[int, NodeRecord]]:
+    def _listed(self) -> tuple[dict[int, ProxyCache], dict[int, NodeRecord], dict[int, ProcessMonitoring]]:
         """Return the coordinator's mutable peer maps, of which others hold live views."""
-        return cast("Any", self._peers.proxies), cast("Any", self._peers.records)
+        peers = self._peers
+        return cast("Any", peers.proxies), cast("Any", peers.records), cast("Any", peers.monitors)
 
     def _check(self, name: str) -> None:
         if name not in self._read_workers:

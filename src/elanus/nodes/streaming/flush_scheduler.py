@@ -87,6 +87,7 @@ class FlushScheduler:
                 while shard.manifest.flushed_through < request.through and not shard.dropped:
                     shard.check_quarantine()
                     await self._flusher.flush(shard, owned.guard, owned.channel.term)
+                    self._events.info("shard.flushed", shard=vchannel, manifest=shard.manifest.version)
                 if request.unpins or not shard.has_unflushed:
                     request.unpins = False
                     await self._flusher.settle(shard, owned.guard, owned.channel.term)

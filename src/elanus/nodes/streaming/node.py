@@ -58,6 +58,7 @@ from elanus.nodes.protocols.contracts import (
     ShardWrite,
     WriteReply,
 )
+from elanus.nodes.protocols.monitoring import WalUsage
 from elanus.nodes.protocols.profiling import shard_read, with_profile
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, gather_answers
 from elanus.nodes.streaming.backpressure import Backpressure
@@ -74,6 +75,7 @@ from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.query_batching import BatchingCaller, QueryNodeCaller
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
+from elanus.nodes.streaming.usage_report import wal_usage
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.search.execute import SegmentExecutor
 from elanus.wal.log import Log, SharedLog
@@ -431,6 +433,9 @@ class StreamingNode:
         found += self.host_conditions()
         shortage = await self.shortage()
         return (*found, Condition(ConditionKind.WRITES_REFUSED, shortage)) if shortage else tuple(found)
+
+    async def wal_usage(self) -> WalUsage:
+        return wal_usage(one.channel for one in self._channels.values() if one.following is None)
 
     async def ping(self) -> tuple[str, ...]:
         return tuple(sorted(pchannel for pchannel, owned in self._channels.items() if owned.following is None))

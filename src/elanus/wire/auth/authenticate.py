@@ -28,13 +28,15 @@ from elanus.model.errors import NotAuthenticatedError
 
 def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) -> Caller:
     """Return the caller of a gRPC request. `now_s` is the monotonic time from which its timeout counts."""
-    database = authorization = b""
+    database = authorization = traceparent = b""
     deadline_s = inf
     for name, value in headers:
         if name == b"dbname":
             database = value
         elif name == b"authorization":
             authorization = value
+        elif name == b"traceparent":
+            traceparent = value
         elif name == b"grpc-timeout":
             deadline_s = now_s + (seconds_of(value) or inf)
     return Caller(
@@ -43,6 +45,7 @@ def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) 
         address=peer.address,
         certificate=peer.subject,
         deadline_s=deadline_s,
+        traceparent=traceparent.decode("latin-1"),
     )
 
 

@@ -39,7 +39,7 @@ TIMEOUT_S_MAX: Final = 3600.0
 _VERSION_2: Final = "/v2/vectordb/"
 _VERSION_1: Final = "/v1/vector/"
 _JSON: Final[Headers] = ((b"content-type", b"application/json; charset=utf-8"), (b"x-content-type-options", b"nosniff"))
-_HEADERS: Final = b"authorization, content-type, db-name, request-timeout, accept-type-allow-int64"
+_HEADERS: Final = b"authorization, content-type, db-name, request-timeout, accept-type-allow-int64, traceparent"
 
 
 class RestDispatcher:
@@ -109,6 +109,7 @@ class RestDispatcher:
         return Caller(
             database=headers.get(b"db-name", b"").decode("latin-1"),
             authorization=headers.get(b"authorization", b"").decode("latin-1"),
+            traceparent=headers.get(b"traceparent", b"").decode("latin-1"),
             address=request.peer.address,
             certificate=request.peer.subject,
             deadline_s=self._runtime.clock.monotonic_s() + _seconds(headers),

@@ -26,6 +26,7 @@ from elanus.wire.rpc_table import CALLS
 from elanus.wire.serving.addresses import address_in_use, socket_path
 from elanus.wire.serving.certificates import Certificates, LoadedCertificate
 from elanus.wire.serving.health import CHECK, WATCH, Health
+from elanus.wire.telemetry.observer import RequestObserver
 
 
 def credentials_of(certificates: Certificates) -> Any:
@@ -103,6 +104,10 @@ class GrpcServer:
         """Check every call with this gate. Call this before `start`."""
         self._calls.gate = gate
 
+    def observe_with(self, observer: RequestObserver) -> None:
+        """Report every call to this observer. Call this before `start`."""
+        self._calls.observer = observer
+
     async def start(self, addresses: Sequence[str]) -> tuple[int, ...]:
         """Listen on `host:port` and `unix:/path` addresses and return the bound ports (1 for a path).
 
@@ -152,6 +157,7 @@ class GrpcServer:
         return Caller(
             database=str(sent.get("dbname", "")),
             authorization=str(sent.get("authorization", "")),
+            traceparent=str(sent.get("traceparent", "")),
             address=context.peer(),
             certificate=subject_of(context) if self._credentials else "",
             deadline_s=inf if remaining_s is None else self._runtime.clock.monotonic_s() + remaining_s,

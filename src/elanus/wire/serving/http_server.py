@@ -29,6 +29,7 @@ from elanus.wire.serving.backup_http import BACKUP_TARGETS, BackupDispatcher
 from elanus.wire.serving.certificates import Certificates
 from elanus.wire.serving.health import CHECK, WATCH, Health
 from elanus.wire.serving.shared_secret import require_token
+from elanus.wire.telemetry.observer import RequestObserver
 
 CONNECTIONS_SHARE: Final = 0.75
 
@@ -84,6 +85,10 @@ class HttpServer:
     def control_access(self, gate: Gate) -> None:
         """Check every call with this gate. Call this before `start`."""
         self._calls.gate = gate
+
+    def observe_with(self, observer: RequestObserver) -> None:
+        """Report every call to this observer. Call this before `start`."""
+        self._calls.observer = observer
 
     def offer_backups(self, backups: Backups) -> None:
         """Also serve `elanus backup` and `elanus restore`. Call this before `start`."""

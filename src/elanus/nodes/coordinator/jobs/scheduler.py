@@ -173,6 +173,10 @@ class BackgroundScheduler:
         """Return whether a data node may be working on the collection."""
         return any(task.is_running for task in self._tasks.get(collection_id, ()))
 
+    def tasks_of(self, collection_id: int) -> list[tuple[bool, bool]]:
+        """Return for each task of the collection whether it is an index build, and whether it is running."""
+        return [(bool(task.index_id), task.is_running) for task in self._tasks.get(collection_id, ())]
+
     def mark(self, collection_id: int) -> None:
         """Schedule a changed collection for a check."""
         self._dirty[collection_id] = self._runtime.clock.monotonic_s()

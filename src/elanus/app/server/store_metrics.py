@@ -1,0 +1,136 @@
+"""The metrics of a whole store, under Elanus's names and under Milvus's.
+
+They are made from the status report at each scrape, and only in the process of the active coordinator, so a sum over a
+cluster counts everything once.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+from elanus.base.telemetry.metrics import Registry
+from elanus.model.status import CRITICAL, WARNING, CollectionSummary, StatusReport
+from elanus.wire.telemetry.collection_counts import OTHER, Labels
+
+STATES: Final = ("loaded", "loading", "released", "quarantined")
+JOB_KINDS: Final = ("index", "compaction", "import", "load")
+ROLES: Final = ("proxy", "coordinator", "streaming", "query", "data")
+
+
+def store_metrics(report: StatusReport, collections_max: int, *, shows_names: bool) -> str:
+    """Return Prometheus text. The `collections_max` largest collections have labels: names, or else their ids."""
+    registry = Registry()
+    by_size = sorted(report.collections, key=lambda one: -(one.data_bytes + one.growing_bytes))
+    for place, collection in enumerate(by_size):
+        labels = (collection.database, collection.name) if shows_names else ("", collection.id)
+        if place >= collections_max:
+            labels = ("", OTHER)
+        _add_collection(registry, labels, collection)
+        _add_milvus_collection(registry, labels, collection.id if place < collections_max else OTHER, collection)
+    _add_state(registry, report)
+    _add_work(registry, report)
+    _add_milvus_state(registry, report, shows_names)
+    return registry.render()
+
+
+def _add_collection(registry: Registry, labels: Labels, one: CollectionSummary) -> None:
+    rows = registry.gauge("elanus_collection_rows", "Rows, less those known to be deleted.", ("database", "collection"))
+    deleted = registry.gauge(
+        "elanus_collection_deleted_rows", "Deleted rows that await a compaction.", ("database", "collection")
+    )
+    index_rows = registry.gauge(
+        "elanus_collection_index_rows",
+        "Index progress: rows that are indexed, waiting for a build, or growing.",
+        ("database", "collection", "state"),
+    )
+    segments = registry.gauge(
+        "elanus_collection_segments", "Segments, growing or sealed.", ("database", "collection", "state")
+    )
+    growing = registry.gauge(
+        "elanus_collection_growing_bytes", "Size of the unflushed rows.", ("database", "collection")
+    )
+    disk = registry.gauge(
+        "elanus_collection_disk_bytes", "Size of the data files or index files.", ("database", "collection", "kind")
+    )
+    wal = registry.gauge("elanus_collection_wal_bytes", "WAL that the collection pins.", ("database", "collection"))
+    rows.of(*labels).inc(one.rows)
+    deleted.of(*labels).inc(one.deleted_rows)
+    index_rows.of(*labels, "indexed").inc(one.indexed_rows)
+    index_rows.of(*labels, "waiting").inc(one.unindexed_rows)
+    index_rows.of(*labels, "growing").inc(one.growing_rows)
+    segments.of(*labels, "growing").inc(one.growing_segments)
+    segments.of(*labels, "sealed").inc(one.sealed_segments)
+    growing.of(*labels).inc(one.growing_bytes)
+    disk.of(*labels, "data").inc(one.data_bytes)
+    disk.of(*labels, "index").inc(one.index_bytes)
+    wal.of(*labels).inc(one.wal_bytes)
+
+
+def _add_state(registry: Registry, report: StatusReport) -> None:
+    collections = registry.gauge("elanus_collections", "Loaded, loading, released and quarantined ones.", ("state",))
+    states = Counter(one.state for one in report.collections)
+    for state in STATES:
+        collections.of(state).set(states[state])
+    nodes = registry.gauge("elanus_nodes", "Registered nodes that answer, by role.", ("role",))
+    for role in ROLES:
+        nodes.of(role).set(_node_count(report, role))
+    warnings = registry.gauge("elanus_warnings", "The warnings that `elanus status` shows.", ("severity", "kind"))
+    warnings.of(CRITICAL, "writes_refused")  # Series that exist while all is well, for dashboards.
+    warnings.of(WARNING, "index_failed")
+    for warning in report.warnings:
+        warnings.of(warning.severity, warning.kind).inc()
+
+
+def _add_work(registry: Registry, report: StatusReport) -> None:
+    jobs = registry.gauge("elanus_jobs", "Background tasks, running or waiting.", ("kind", "state"))
+    for kind in JOB_KINDS:
+        jobs.of(kind, "running").set(sum(one.running for one in report.jobs if one.kind == kind))
+        jobs.of(kind, "waiting").set(sum(one.waiting for one in report.jobs if one.kind == kind))
+    wal = registry.gauge("elanus_wal_bytes", "WAL that a restart or failover would replay.", ("channel",))
+    for channel in report.channels:
+        wal.of(channel.name).set(channel.wal_bytes)
+
+
+def _add_milvus_collection(registry: Registry, labels: Labels, collection_id: str, one: CollectionSummary) -> None:
+    entities = registry.gauge(
+        "milvus_rootcoord_entity_num", "Rows; status is total or loaded.", ("db_name", "collection_name", "status")
+    )
+    rows = registry.gauge(
+        "milvus_datacoord_stored_rows_num",
+        "Rows in segments, deleted ones included.",
+        ("db_name", "collection_id", "collection_name", "segment_state"),
+    )
+    data = registry.gauge("milvus_datacoord_stored_binlog_size", "Bytes of data files.", ("db_name", "collection_id"))
+    indexes = registry.gauge(
+        "milvus_datacoord_stored_index_files_size",
+        "Bytes of index files.",
+        ("db_name", "collection_name", "collection_id"),
+    )
+    database, name = labels
+    entities.of(*labels, "total").inc(one.rows)
+    entities.of(*labels, "loaded").inc(one.rows if one.state == "loaded" else 0)
+    rows.of(database, collection_id, name, "Growing").inc(one.growing_rows)
+    rows.of(database, collection_id, name, "Flushed").inc(one.rows + one.deleted_rows - one.growing_rows)
+    data.of(database, collection_id).inc(one.data_bytes)
+    indexes.of(*labels, collection_id).inc(one.index_bytes)
+
+
+def _add_milvus_state(registry: Registry, report: StatusReport, shows_names: bool) -> None:
+    listed = report.collections
+    created = registry.gauge("milvus_rootcoord_collection_num", "Collections.", ("db_name",))
+    for one in listed:
+        created.of(one.database if shows_names else "").inc()
+    segments = registry.gauge("milvus_datacoord_segment_num", "Segments, Growing or Flushed.", ("segment_state",))
+    segments.of("Growing").set(sum(one.growing_segments for one in listed))
+    segments.of("Flushed").set(sum(one.sealed_segments for one in listed))
+    loaded_count = sum(one.state == "loaded" for one in listed)
+    registry.gauge("milvus_rootcoord_partition_num", "Partitions.").of().set(sum(one.partitions for one in listed))
+    registry.gauge("milvus_querycoord_collection_num", "Loaded collections.").of().set(loaded_count)
+    registry.gauge("milvus_rootcoord_proxy_num", "Proxies.").of().set(_node_count(report, "proxy"))
+    registry.gauge("milvus_querycoord_querynode_num", "Query nodes.").of().set(_node_count(report, "query"))
+    registry.gauge("milvus_datacoord_datanode_num", "Data nodes.").of().set(_node_count(report, "data"))
+
+
+def _node_count(report: StatusReport, role: str) -> int:
+    return sum(role in one.roles and one.state != "silent" for one in report.nodes)

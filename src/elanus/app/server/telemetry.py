@@ -1,0 +1,146 @@
+"""Wires up a server process's monitoring: its report about itself, the request observer, and its metrics page."""
+
+from __future__ import annotations
+
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import elanus
+from elanus.app.config.settings import Settings, SettingsError
+from elanus.app.server.metrics import ServerMetrics, cpu_seconds, resident_bytes
+from elanus.app.server.process_report import disk_use, process_warnings, setting_values
+from elanus.app.server.request_metrics import RequestMetrics
+from elanus.app.server.store_metrics import store_metrics
+from elanus.base.errors import ElanusError
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.events import Events
+from elanus.base.telemetry.metrics import Registry
+from elanus.model.status import NodeSummary
+from elanus.nodes.cluster.process_monitor import ProcessMonitor
+from elanus.nodes.protocols.monitoring import ProcessReport, StoreMonitoring
+from elanus.wire.telemetry.collection_counts import CollectionCounts
+from elanus.wire.telemetry.observer import ObserverOptions, RequestObserver, Resolve
+
+if TYPE_CHECKING:
+    from elanus.app.server.tracing import OtlpTracer
+    from elanus.objects.cache import CachedObjectStore
+
+TRACING: Final = "elanus.app.server.tracing"
+STORE_REPORT_S_MAX: Final = 5.0
+"""Half of Prometheus's default scrape timeout."""
+
+
+class Place(NamedTuple):
+    """A process's place in its deployment.
+
+    `roles` is empty if it has all. `directory` holds its data or cache. `is_open`: other machines can reach
+    `client_address` without authentication.
+    """
+
+    mode: str
+    node_id: int = 0
+    roles: tuple[str, ...] = ()
+    directory: str = ""
+    client_address: str = ""
+    is_open: bool = False
+
+
+class Telemetry:
+    """The monitoring of one process. Its server sets `place` and `cache` as it starts."""
+
+    def __init__(self, runtime: Runtime, events: Events, settings: Settings, metrics: ServerMetrics) -> None:
+        self._runtime = runtime
+        self._events = events
+        self._settings = settings
+        self._metrics = metrics
+        self.shows_names = settings.monitoring.shows_names(settings.access.enabled)
+        self._counts = CollectionCounts(settings.monitoring.collections_max if self.shows_names else 0)
+        self._requests = RequestMetrics(self._counts)
+        self._store_page = ""
+        self._tracer: OtlpTracer | None = None
+        self._started_s = runtime.clock.monotonic_s()
+        self._started_ms = runtime.clock.now_ms()
+        self.place = Place("standalone")
+        self.cache: CachedObjectStore | None = None
+        self.certificates: dict[str, int] = {}
+        """Certificate expiry times in Unix milliseconds, keyed by the setting that names the file."""
+        self.monitor = ProcessMonitor(runtime.memory, events, settings.monitoring.slow_query_s)
+        self.monitor.describe = self._describe
+        self.monitor.requests = metrics.client_requests
+        self.monitor.settings = partial(setting_values, settings)
+
+    def observer(self, resolve: Resolve) -> RequestObserver:
+        """Create the observer of the process's client requests. Raises SettingsError if traces lack their library."""
+        chosen = self._settings.monitoring
+        if chosen.trace_endpoint:
+            try:
+                kind = import_module(TRACING).OtlpTracer
+            except ImportError as error:
+                raise SettingsError("monitoring.trace_endpoint needs: pip install 'elanus[tracing]'") from error
+            self._tracer = kind(self._runtime, self._events, chosen.trace_endpoint, chosen.trace_ratio)
+        keep = self.monitor.slow_queries.append
+        options = ObserverOptions(chosen.slow_query_s, chosen.profile_all, chosen.request_log, keep, self._tracer)
+        return RequestObserver(self._runtime, self._events, self._counts, resolve, options)
+
+    def _describe(self) -> ProcessReport:
+        clock, place = self._runtime.clock, self.place
+        disk = disk_use(place.directory)
+        node = NodeSummary(
+            id=place.node_id,
+            roles=place.roles,
+            state=self._metrics.fault() or "ready",
+            address=place.client_address,
+            version=elanus.__version__,
+            up_s=clock.monotonic_s() - self._started_s,
+            cpu_s=cpu_seconds(),
+            resident_bytes=int(resident_bytes()),
+            disk=disk,
+        )
+        open_address = place.client_address if place.is_open else ""
+        warnings = process_warnings(disk, self.certificates, clock.now_ms(), open_address)
+        return ProcessReport(node=node, mode=place.mode, warnings=tuple(warnings))
+
+    # --- the metrics page -------------------------------------------------------------------------------------------
+    async def collect_store(self, coordinator: StoreMonitoring) -> None:
+        """Prepare the metrics of the whole store for the next `page`, which lacks them if the coordinator fails."""
+        try:
+            report = await self._runtime.tasks.timeout(STORE_REPORT_S_MAX, coordinator.status_report())
+        except (ElanusError, TimeoutError) as error:
+            self._events.info("metrics.store_skipped", error=str(error))
+            return
+        collections_max = self._settings.monitoring.collections_max
+        self._store_page = store_metrics(report, collections_max, shows_names=self.shows_names)
+
+    def page(self) -> bytes:
+        """Return all metrics of the process as Prometheus text."""
+        self._counts.evict_idle(self._runtime.clock.monotonic_s())
+        requests = self._requests.render(self.place.node_id, self._metrics.client_requests())
+        store, self._store_page = self._store_page, ""
+        return self._metrics.render() + (self._resources().render() + requests + store).encode()
+
+    def _resources(self) -> Registry:
+        registry, memory = Registry(), self._runtime.memory
+        consumers = registry.gauge("elanus_memory_bytes", "Memory in use, by consumer.", ("consumer",))
+        for name, size_bytes in memory.consumers().items():
+            consumers.of(name).set(size_bytes)
+        registry.gauge("elanus_memory_limit_bytes", "The memory limit; 0 if none.").of().set(memory.limit_bytes)
+        if (disk := disk_use(self.place.directory)) is not None:
+            free = registry.gauge("elanus_disk_free_bytes", "Free space for the data directory or a node's cache.")
+            free.of().set(disk.free_bytes)
+            registry.gauge("elanus_disk_size_bytes", "Size of that file system.").of().set(disk.total_bytes)
+        if self.cache is not None:
+            reads = registry.counter("elanus_object_cache_reads_total", "Disk cache hits and misses.", ("outcome",))
+            reads.of("hit").inc(self.cache.hits)
+            reads.of("miss").inc(self.cache.misses)
+            registry.gauge("elanus_object_cache_bytes", "Size of the disk cache.").of().set(self.cache.disk_bytes)
+        registry.counter("process_cpu_seconds_total", "CPU time of the process.").of().inc(cpu_seconds())
+        registry.gauge("process_resident_memory_bytes", "Resident memory of the process.").of().set(resident_bytes())
+        started = registry.gauge("process_start_time_seconds", "When the server started, in Unix time.")
+        started.of().set(self._started_ms / 1000)
+        return registry
+
+    def close(self) -> None:
+        """Send the remaining spans. Blocking."""
+        if self._tracer is not None:
+            self._tracer.close()

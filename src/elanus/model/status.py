@@ -1,0 +1,256 @@
+"""What a server reports about itself to `elanus status`, the console and the metrics port.
+
+These values are also the JSON of the routes below `/elanus/`. 64-bit ids are strings, which JavaScript does not round.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from elanus.base.telemetry.metrics import SECONDS_BUCKETS
+
+WARNING: Final = "warning"
+CRITICAL: Final = "critical"
+
+
+class StatusValue(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
+    """Base class of the reported values."""
+
+
+class StatusWarning(StatusValue, frozen=True, kw_only=True):
+    """Something that is wrong, and what to do about it. A critical one means that some requests fail now."""
+
+    severity: str = WARNING
+    kind: str
+    message: str
+    advice: str
+    database: str = ""
+    collection: str = ""
+
+
+class CollectionSummary(StatusValue, frozen=True, kw_only=True):
+    """The size and state of a collection: `loaded`, `loading`, `released` or `quarantined`.
+
+    `rows` excludes `deleted_rows`. A delete of a sealed row is counted once a read or a compaction has applied it.
+    `unindexed_rows` are sealed and wait for an index. `wal_bytes` is how much WAL its shards pin.
+    """
+
+    id: str
+    database: str
+    name: str
+    state: str
+    loaded_percent: int = 0
+    shards: int = 0
+    partitions: int = 0
+    rows: int = 0
+    growing_rows: int = 0
+    deleted_rows: int = 0
+    indexed_rows: int = 0
+    unindexed_rows: int = 0
+    growing_segments: int = 0
+    sealed_segments: int = 0
+    growing_bytes: int = 0
+    data_bytes: int = 0
+    index_bytes: int = 0
+    wal_bytes: int = 0
+
+
+class Totals(StatusValue, frozen=True, kw_only=True):
+    """Sums over the collections that the caller sees."""
+
+    collections: int = 0
+    rows: int = 0
+    segments: int = 0
+    disk_bytes: int = 0
+    growing_bytes: int = 0
+
+
+class JobSummary(StatusValue, frozen=True, kw_only=True):
+    """A collection's background work of one kind: `index`, `compaction`, `import` or `load`. `progress` is 0 to 1."""
+
+    kind: str
+    id: str = ""
+    database: str
+    collection: str
+    running: int = 0
+    waiting: int = 0
+    progress: float | None = None
+    detail: str = ""
+
+
+class MemoryUse(StatusValue, frozen=True, kw_only=True):
+    """A memory budget: its limit (0: none), its use, and the bytes of each consumer."""
+
+    limit_bytes: int = 0
+    used_bytes: int = 0
+    consumers: dict[str, int] = {}
+
+
+class DiskUse(StatusValue, frozen=True, kw_only=True):
+    """The file system of a data or cache directory."""
+
+    free_bytes: int
+    total_bytes: int
+
+
+class NodeSummary(StatusValue, frozen=True, kw_only=True):
+    """One process. `state` is `ready`, `silent`, `leaving`, or why it cannot serve."""
+
+    id: int = 0
+    roles: tuple[str, ...] = ()
+    state: str = "ready"
+    leader: bool = False
+    address: str = ""
+    version: str = ""
+    up_s: float = 0.0
+    cpu_s: float = 0.0
+    resident_bytes: int = 0
+    memory: MemoryUse = MemoryUse()
+    disk: DiskUse | None = None
+    segments: int = 0
+    segment_bytes: int = 0
+    log_level: str = ""
+
+
+class ChannelSummary(StatusValue, frozen=True, kw_only=True):
+    """A pchannel. `owner` is 0 while it has none. `pinned_by` is the collection that pins most of its WAL."""
+
+    name: str
+    owner: int = 0
+    term: int = 0
+    shards: int = 0
+    wal_bytes: int = 0
+    pinned_by: str = ""
+
+
+class MethodCounts(StatusValue, frozen=True, kw_only=True):
+    """The requests of one method since the start. `buckets` has a count per latency bound, and one for the rest."""
+
+    count: int
+    errors: int
+    sum_s: float
+    buckets: tuple[int, ...]
+
+    def plus(self, other: MethodCounts) -> MethodCounts:
+        """Return the counts of both."""
+        return MethodCounts(
+            count=self.count + other.count,
+            errors=self.errors + other.errors,
+            sum_s=self.sum_s + other.sum_s,
+            buckets=tuple(map(sum, zip(self.buckets, other.buckets, strict=True))),
+        )
+
+
+class RequestCounts(StatusValue, frozen=True, kw_only=True):
+    """The client requests of all proxies, by method."""
+
+    bounds_s: tuple[float, ...] = SECONDS_BUCKETS
+    methods: dict[str, MethodCounts] = {}
+
+
+class StatusReport(StatusValue, frozen=True, kw_only=True):
+    """The state of a server or cluster. `health` is `ok`, `degraded` or `unavailable`.
+
+    Unless the caller `monitors` (the privilege MonitorServer), nodes, channels and requests are empty.
+    """
+
+    at_ms: int = 0
+    version: str = ""
+    mode: str = ""
+    health: str = "ok"
+    warnings: tuple[StatusWarning, ...] = ()
+    totals: Totals = Totals()
+    collections: tuple[CollectionSummary, ...] = ()
+    jobs: tuple[JobSummary, ...] = ()
+    monitors: bool = True
+    nodes: tuple[NodeSummary, ...] = ()
+    channels: tuple[ChannelSummary, ...] = ()
+    requests: RequestCounts = RequestCounts()
+
+    def summed(self) -> StatusReport:
+        """Return the report with the totals of its collections."""
+        listed = self.collections
+        totals = Totals(
+            collections=len(listed),
+            rows=sum(one.rows for one in listed),
+            segments=sum(one.sealed_segments + one.growing_segments for one in listed),
+            disk_bytes=sum(one.data_bytes + one.index_bytes for one in listed),
+            growing_bytes=sum(one.growing_bytes for one in listed),
+        )
+        return msgspec.structs.replace(self, totals=totals)
+
+
+class SegmentSummary(StatusValue, frozen=True, kw_only=True):
+    """A segment: `growing` (without an id), `sealed`, or `indexed`. `rows` includes `deleted_rows`."""
+
+    id: str = ""
+    shard: str
+    partition: str
+    state: str
+    rows: int
+    deleted_rows: int = 0
+    data_bytes: int = 0
+    index_bytes: int = 0
+    indexes: tuple[str, ...] = ()
+    nodes: tuple[int, ...] = ()
+
+
+class SegmentList(StatusValue, frozen=True, kw_only=True):
+    """The segments of one collection."""
+
+    segments: tuple[SegmentSummary, ...]
+
+
+class SlowQuerySummary(StatusValue, frozen=True, kw_only=True):
+    """A slow search or query. `shape` describes the request without its vectors and values.
+
+    `database` and `collection` are the collection's current names. If it was `dropped`, they are its last ones.
+    """
+
+    at_ms: int
+    method: str
+    database: str
+    collection: str
+    collection_id: str
+    dropped: bool = False
+    user: str = ""
+    seconds: float
+    code: int = 0
+    trace_id: str = ""
+    shape: dict[str, Any] = {}
+
+
+class SlowQuery(SlowQuerySummary, frozen=True, kw_only=True):
+    """A slow query as it is retained: with its profile, a `Stage` in MessagePack, or none."""
+
+    profile: bytes = b""
+
+
+class SlowQueryList(StatusValue, frozen=True, kw_only=True):
+    """Recent slow queries, newest first. `threshold_s` is negative if the log is off."""
+
+    threshold_s: float
+    queries: tuple[SlowQuery, ...]
+
+
+class SettingValue(StatusValue, frozen=True, kw_only=True):
+    """A setting of the process that answered, as text and without secrets."""
+
+    name: str
+    value: str
+    default: str
+    description: str
+
+
+class SettingList(StatusValue, frozen=True, kw_only=True):
+    """All settings."""
+
+    settings: tuple[SettingValue, ...]
+
+
+class LogLevel(StatusValue, frozen=True, kw_only=True):
+    """The lowest severity that is logged."""
+
+    level: str

@@ -1,0 +1,67 @@
+"""One process's account of itself: memory, requests, slow queries and log level."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from elanus.base.limits import MIB
+from elanus.base.process.memory_budget import BACKGROUND_SHARE, MemoryBudget
+from elanus.base.telemetry.events import Events, Level
+from elanus.model.status import MemoryUse, MethodCounts, SettingValue, SlowQuery, StatusWarning
+from elanus.nodes.protocols.monitoring import ProcessReport
+
+SLOW_QUERIES_MAX: Final = 200
+"""The slow queries that one process retains."""
+
+
+class ProcessMonitor:
+    """Implements `ProcessMonitoring`. A server sets the three callbacks to add what only it knows."""
+
+    def __init__(self, memory: MemoryBudget, events: Events, slow_query_s: float = -1.0) -> None:
+        self._memory = memory
+        self._events = events
+        self.slow_query_s = slow_query_s
+        self.slow_queries: deque[SlowQuery] = deque(maxlen=SLOW_QUERIES_MAX)
+        self.describe: Callable[[], ProcessReport] = ProcessReport
+        self.requests: Callable[[], dict[str, MethodCounts]] = dict
+        self.settings: Callable[[], tuple[SettingValue, ...]] = tuple
+
+    @property
+    def log_level(self) -> str:
+        """The name of the lowest severity that is logged."""
+        return self._events.level.name.lower()
+
+    async def process_report(self) -> ProcessReport:
+        report, budget = self.describe(), self._memory
+        consumers = budget.consumers()
+        memory = MemoryUse(limit_bytes=budget.limit_bytes, used_bytes=sum(consumers.values()), consumers=consumers)
+        return replace(
+            report,
+            node=replace(report.node, memory=memory, log_level=self.log_level),
+            warnings=(*report.warnings, *_memory_warnings(memory)),
+            requests=self.requests(),
+        )
+
+    async def own_slow_queries(self) -> tuple[SlowQuery, ...]:
+        return tuple(self.slow_queries)
+
+    async def set_own_log_level(self, level: str) -> None:
+        self._events.level = Level[level.upper()]
+
+
+def _memory_warnings(memory: MemoryUse) -> tuple[StatusWarning, ...]:
+    if not 0 < BACKGROUND_SHARE * memory.limit_bytes < memory.used_bytes:
+        return ()
+    largest = max(memory.consumers, key=memory.consumers.__getitem__)
+    used = f"{memory.used_bytes // MIB} of {memory.limit_bytes // MIB} MiB of memory are in use"
+    return (
+        StatusWarning(
+            kind="memory",
+            message=f"{used} (largest consumer: {largest}), so index builds and compactions wait",
+            advice="Release collections that are not needed, or raise memory.limit (--memory).",
+        ),
+    )

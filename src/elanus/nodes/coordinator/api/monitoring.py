@@ -1,0 +1,211 @@
+"""The coordinator's monitoring calls, which gather the state of all processes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from elanus.base.errors import ElanusError, UnavailableError
+from elanus.meta.records import Collection, CollectionState
+from elanus.model.channel import pchannel_of
+from elanus.model.requests import CollectionRequest
+from elanus.model.status import (
+    CRITICAL,
+    ChannelSummary,
+    JobSummary,
+    MethodCounts,
+    NodeSummary,
+    RequestCounts,
+    SegmentList,
+    SlowQuery,
+    StatusReport,
+)
+from elanus.nodes.coordinator.api.base import DdlRunner, Service
+from elanus.nodes.coordinator.api.health import Health
+from elanus.nodes.coordinator.status import warnings
+from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums
+from elanus.nodes.protocols.contracts import NodeStatus
+from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage, WalUsage
+from elanus.nodes.protocols.transport import NotOfferedError
+
+N = TypeVar("N")
+T = TypeVar("T")
+
+ASK_S_MAX: Final = 2.0
+"""A node that takes longer to answer is reported as silent."""
+MANIFESTS_S_MAX: Final = 1.0
+"""How long a report reads manifests. Shards that are still unread then count as empty."""
+SLOW_QUERIES_MAX: Final = 1000
+
+
+class StoreMonitor(Service):
+    """Implements `StoreMonitoring`. A report asks each node once, however many collections there are."""
+
+    def __init__(self, ddl: DdlRunner, health: Health) -> None:
+        super().__init__(ddl)
+        self._health = health
+        self._sums: dict[str, SealedSums] = {}
+
+    async def status_report(self) -> StatusReport:
+        leader = self.leader
+        conditions, reports, (wals, loaded) = await asyncio.gather(
+            self._health.conditions(),
+            self._ask(leader.peers.monitors, lambda node: node.process_report(), ProcessReport()),
+            self._ask_holders(),
+        )
+        counts = await self._counts(wals, loaded)
+        records = self._records()
+        collections = [CollectionStatus(leader, record, counts, self._sums) for record in records]
+        for vchannel in self._sums.keys() - leader.placement.shards.keys():
+            del self._sums[vchannel]
+        nodes = tuple(self._node(one, reports.get(one), loaded.get(one)) for one in sorted(leader.peers.monitors))
+        channels = tuple(self._channels(records, wals, counts))
+        found = [
+            *map(warnings.of_condition, conditions),
+            *warnings.of_nodes(nodes, channels),
+            *warnings.of_processes(reports),
+            *(warning for one in collections for warning in one.warnings()),
+        ]
+        return StatusReport(
+            at_ms=leader.context.runtime.clock.now_ms(),
+            health="degraded" if conditions or any(one.severity == CRITICAL for one in found) else "ok",
+            warnings=tuple(sorted(found, key=lambda one: one.severity != CRITICAL)),
+            collections=tuple(sorted((one.summary for one in collections), key=lambda one: (one.database, one.name))),
+            jobs=(*(job for one in collections for job in one.jobs()), *self._imports()),
+            nodes=nodes,
+            channels=channels,
+            requests=_summed_requests(list(reports.values())),
+        ).summed()
+
+    async def segment_list(self, request: CollectionRequest) -> SegmentList:
+        counts = await self._counts(*await self._ask_holders())
+        record = self.leader.catalog.collection(request).record
+        return SegmentList(segments=tuple(CollectionStatus(self.leader, record, counts, {}).segments()))
+
+    async def slow_queries(self) -> tuple[SlowQuery, ...]:
+        answers = await self._ask(self.leader.peers.monitors, lambda node: node.own_slow_queries(), ())
+        found = sorted((one for answer in answers.values() for one in reversed(answer)), key=lambda one: -one.at_ms)
+        return tuple(map(self._renamed, found[:SLOW_QUERIES_MAX]))
+
+    async def set_log_level(self, level: str) -> None:
+        monitors = dict(self.leader.peers.monitors)
+        if silent := monitors.keys() - await self._ask(monitors, lambda node: node.set_own_log_level(level), None):
+            raise UnavailableError(f"the log level is set, except on the nodes {sorted(silent)}, which did not answer")
+
+    # --- asking the nodes -------------------------------------------------------------------------------------------
+    async def _ask(self, nodes: Mapping[int, N], call: Callable[[N], Coroutine[Any, Any, T]], older: T) -> dict[int, T]:
+        """Return the answers of the nodes that gave one in time. `older` stands for a release without the call."""
+        tasks, answers = self.leader.tasks, dict[int, T]()
+
+        async def ask(node_id: int, node: N) -> None:
+            try:
+                answers[node_id] = await tasks.timeout(ASK_S_MAX, call(node))
+            except NotOfferedError:
+                answers[node_id] = older
+            except (ElanusError, TimeoutError):
+                return
+
+        await asyncio.gather(*(ask(node_id, node) for node_id, node in list(nodes.items())))
+        return dict(sorted(answers.items()))
+
+    async def _ask_holders(self) -> tuple[dict[int, WalUsage], dict[int, NodeStatus]]:
+        peers = self.leader.peers
+        return await asyncio.gather(
+            self._ask(peers.streaming, lambda node: node.wal_usage(), WalUsage()),
+            self._ask(peers.query, lambda node: node.status(), NodeStatus(segments={}, indexes={}, memory_bytes=0)),
+        )
+
+    async def _counts(self, wals: Mapping[int, WalUsage], loaded: Mapping[int, NodeStatus]) -> NodeCounts:
+        """Combine the nodes' counts, and bring the manifests up to them."""
+        growing = {vchannel: usage for one in wals.values() for vchannel, usage in one.shards.items()}
+        with suppress(TimeoutError):
+            await self.leader.tasks.timeout(MANIFESTS_S_MAX, self._read_manifests(growing))
+        deleted: dict[int, int] = {}
+        for status in loaded.values():
+            deleted |= {one: count for one, count in status.deleted.items() if count > deleted.get(one, 0)}
+        return NodeCounts(growing, deleted)
+
+    async def _read_manifests(self, growing: Mapping[str, ShardUsage]) -> None:
+        """Read the manifests that placement has not yet seen, which are all of them just after a start."""
+        placement = self.leader.placement
+        for record in self._records():
+            for vchannel in record.vchannels:
+                state, usage = placement.shards.get(vchannel), growing.get(vchannel)
+                if state is None or (usage is not None and state.manifest.version < usage.manifest_version):
+                    with suppress(ElanusError):  # Placement meets the same error, and reports it as a condition.
+                        await placement.shard(vchannel)
+
+    def _records(self) -> list[Collection]:
+        stored = self.leader.catalog.collections.values()
+        return [one.record for one in stored if one.record.state is CollectionState.CREATED]
+
+    # --- parts of the report ----------------------------------------------------------------------------------------
+    def _node(self, node_id: int, report: ProcessReport | None, loaded: NodeStatus | None) -> NodeSummary:
+        peers = self.leader.peers
+        node = NodeSummary(state="silent") if report is None else report.node
+        record = peers.records.get(node_id)
+        served = {"proxy": peers.proxies, "streaming": peers.streaming, "query": peers.query, "data": peers.data}
+        roles = (record.role,) if record else ("coordinator", *(one for one in served if node_id in served[one]))
+        return replace(
+            node,
+            id=node_id,
+            roles=node.roles or roles,
+            state="leaving" if node_id in peers.draining else node.state,
+            leader=node_id == self.leader.context.node_id,
+            address=node.address or (record.place if record else ""),
+            segments=0 if loaded is None else len(loaded.segments),
+            segment_bytes=0 if loaded is None else loaded.memory_bytes,
+        )
+
+    def _channels(
+        self, records: Sequence[Collection], wals: Mapping[int, WalUsage], counts: NodeCounts
+    ) -> Iterator[ChannelSummary]:
+        leader = self.leader
+        collection_of = {vchannel: record for record in records for vchannel in record.vchannels}
+        shard_counts = Counter(map(pchannel_of, collection_of))
+        pinning = sorted((usage.wal_bytes, one) for one, usage in counts.growing.items() if one in collection_of)
+        pinned_by = {pchannel_of(vchannel): collection_of[vchannel] for size, vchannel in pinning if size}
+        for name in leader.pchannels:
+            owner, record = leader.channels.owners.get(name, 0), pinned_by.get(name)
+            yield ChannelSummary(
+                name=name,
+                owner=owner,
+                term=leader.channels.open_term(name),
+                shards=shard_counts[name],
+                wal_bytes=wals.get(owner, WalUsage()).wal_bytes.get(name, 0),
+                pinned_by=f"{leader.catalog.database_name(record.database_id)}.{record.name}" if record else "",
+            )
+
+    def _imports(self) -> Iterator[JobSummary]:
+        for job in self.leader.imports.replies():
+            if not job.state.is_over:
+                yield JobSummary(
+                    kind="import",
+                    id=str(job.job_id),
+                    database=self.leader.catalog.database_of(job.collection_id) or job.database,
+                    collection=job.collection,
+                    running=1,
+                    progress=job.progress / 100,
+                    detail=f"{job.row_count:,} rows written",
+                )
+
+    def _renamed(self, query: SlowQuery) -> SlowQuery:
+        """Give the query its collection's current name, by which access to it is decided."""
+        catalog = self.leader.catalog
+        stored = catalog.collections.get(int(query.collection_id))
+        if stored is None or stored.record.state is not CollectionState.CREATED:
+            return replace(query, dropped=True)
+        return replace(query, database=catalog.database_name(stored.record.database_id), collection=stored.record.name)
+
+
+def _summed_requests(reports: Sequence[ProcessReport]) -> RequestCounts:
+    methods: dict[str, MethodCounts] = {}
+    for report in reports:
+        for name, counts in report.requests.items():
+            methods[name] = methods[name].plus(counts) if name in methods else counts
+    return RequestCounts(methods=methods)

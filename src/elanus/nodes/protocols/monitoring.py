@@ -1,0 +1,111 @@
+"""The calls behind `elanus status`, the console and the metrics of a whole store.
+
+Every process serves `ProcessMonitoring`. The coordinator asks all of them, adds what it knows about collections and
+jobs, and serves `StoreMonitoring`. A proxy offers that to clients as `Monitoring`.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+import msgspec
+
+from elanus.model.requests import CollectionRequest
+from elanus.model.status import (
+    LogLevel,
+    MethodCounts,
+    NodeSummary,
+    SegmentList,
+    SettingList,
+    SlowQuery,
+    SlowQueryList,
+    StatusReport,
+    StatusWarning,
+)
+from elanus.nodes.protocols.call_traits import reads, repeatable
+
+
+class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
+    """What a process knows about itself. `mode` is `standalone`, `embedded` or `cluster`."""
+
+    node: NodeSummary = NodeSummary()
+    mode: str = ""
+    warnings: tuple[StatusWarning, ...] = ()
+    requests: dict[str, MethodCounts] = {}
+
+
+class ShardUsage(msgspec.Struct, frozen=True, kw_only=True):
+    """What a shard holds above the manifest `manifest_version`. `rows` is by partition and includes `deleted_rows`."""
+
+    manifest_version: int
+    rows: dict[int, int] = {}
+    deleted_rows: int = 0
+    segment_count: int = 0
+    growing_bytes: int = 0
+    wal_bytes: int = 0
+
+
+class WalUsage(msgspec.Struct, frozen=True, kw_only=True):
+    """The retained WAL of a streaming node's own pchannels, and the shards that pin it, by vchannel."""
+
+    wal_bytes: dict[str, int] = {}
+    shards: dict[str, ShardUsage] = {}
+
+
+class WalUsageSource(Protocol):
+    """A streaming node, as monitoring sees it."""
+
+    @reads
+    async def wal_usage(self) -> WalUsage: ...
+
+
+class ProcessMonitoring(Protocol):
+    """The interface that every server process serves in addition to its roles."""
+
+    @reads
+    async def process_report(self) -> ProcessReport: ...
+    @reads
+    async def own_slow_queries(self) -> tuple[SlowQuery, ...]: ...
+    @repeatable
+    async def set_own_log_level(self, level: str) -> None: ...
+
+
+class StoreMonitoring(Protocol):
+    """The state of all processes. A process that does not answer in time is reported as silent."""
+
+    @reads
+    async def status_report(self) -> StatusReport: ...
+    @reads
+    async def segment_list(self, request: CollectionRequest) -> SegmentList: ...
+    @reads
+    async def slow_queries(self) -> tuple[SlowQuery, ...]:
+        """Return the slow queries that the proxies retain, newest first."""
+        ...
+
+    @repeatable
+    async def set_log_level(self, level: str) -> None:
+        """Set the log level of all running processes. Raises UnavailableError if one of them did not answer."""
+        ...
+
+
+class Monitoring(Protocol):
+    """The monitoring calls of a proxy. `wire` removes what the caller may not see."""
+
+    @reads
+    async def status_report(self) -> StatusReport:
+        """Return the report. Without an active coordinator, it describes this process alone."""
+        ...
+
+    @reads
+    async def segment_list(self, request: CollectionRequest) -> SegmentList: ...
+    @reads
+    async def slow_query_list(self, request: CollectionRequest) -> SlowQueryList:
+        """Return the slow queries of the named collection, or of all if none is named."""
+        ...
+
+    @reads
+    async def setting_list(self) -> SettingList: ...
+    @repeatable
+    async def log_level(self, level: str) -> LogLevel:
+        """Set the log level of all processes, unless `level` is empty, and return the current one."""
+        ...

@@ -1,0 +1,82 @@
+"""Serves the status report, slow queries, settings and log level to clients."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from elanus.base.errors import ElanusError
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.events import QUIET
+from elanus.model.requests import CollectionRequest
+from elanus.model.status import (
+    CRITICAL,
+    LogLevel,
+    RequestCounts,
+    SegmentList,
+    SettingList,
+    SlowQueryList,
+    StatusReport,
+    StatusWarning,
+)
+from elanus.nodes.cluster.process_monitor import ProcessMonitor
+from elanus.nodes.protocols.contracts import Coordinator
+from elanus.nodes.proxy.cache import CollectionCache
+from elanus.nodes.proxy.ddl.names import check_collection, located
+
+REPORT_S_MAX: Final = 5.0
+"""How long a status request waits for the coordinator, which is less than a failover may take."""
+
+
+class MonitoringCalls:
+    """Implements `protocols.monitoring.Monitoring`. `process` is the monitor of the proxy's own process."""
+
+    def __init__(self, runtime: Runtime, coordinator: Coordinator, cache: CollectionCache) -> None:
+        self._runtime = runtime
+        self._coordinator = coordinator
+        self._cache = cache
+        self.process = ProcessMonitor(runtime.memory, QUIET)
+
+    async def status_report(self) -> StatusReport:
+        try:
+            report = await self._runtime.tasks.timeout(REPORT_S_MAX, self._coordinator.status_report())
+        except (ElanusError, TimeoutError) as error:
+            report = await self._own_report(str(error) or "it timed out")
+        own = self.process.describe()
+        return replace(report, version=own.node.version, mode=own.mode)
+
+    async def _own_report(self, reason: str) -> StatusReport:
+        own = await self.process.process_report()
+        warning = StatusWarning(
+            severity=CRITICAL,
+            kind="coordinator_silent",
+            message=f"the coordinator does not answer: {reason}",
+            advice="A standby takes over when the leader's lease expires. Check the coordinators and etcd.",
+        )
+        return StatusReport(
+            at_ms=self._runtime.clock.now_ms(),
+            health="unavailable",
+            warnings=(warning, *own.warnings),
+            nodes=(own.node,),
+            requests=RequestCounts(methods=own.requests),
+        )
+
+    async def segment_list(self, request: CollectionRequest) -> SegmentList:
+        check_collection(request)
+        return await self._coordinator.segment_list(located(request))
+
+    async def slow_query_list(self, request: CollectionRequest) -> SlowQueryList:
+        queries = await self._coordinator.slow_queries()
+        if request.collection:
+            wanted = str((await self._cache.get(request)).collection_id)
+            queries = tuple(one for one in queries if one.collection_id == wanted)
+        return SlowQueryList(threshold_s=self.process.slow_query_s, queries=queries)
+
+    async def setting_list(self) -> SettingList:
+        return SettingList(settings=self.process.settings())
+
+    async def log_level(self, level: str) -> LogLevel:
+        if level:
+            await self._coordinator.set_log_level(level)
+        return LogLevel(level=self.process.log_level)

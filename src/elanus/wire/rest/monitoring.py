@@ -1,0 +1,169 @@
+"""REST routes for the status of the server, its slow queries, settings and log level.
+
+Any user may ask for the status and the slow queries, and gets the part that their privileges cover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from elanus.access.authorize import Authorizer
+from elanus.access.policy import ANY
+from elanus.base.telemetry.profile import Stage
+from elanus.model.requests import CollectionRequest
+from elanus.model.schema import DEFAULT_DATABASE
+from elanus.model.status import (
+    LogLevel,
+    RequestCounts,
+    SegmentList,
+    SettingList,
+    SlowQuery,
+    SlowQueryList,
+    SlowQuerySummary,
+    StatusReport,
+    StatusValue,
+)
+from elanus.wire.rest import bodies as b
+from elanus.wire.rest.caller import RestCaller
+from elanus.wire.rest.route import Route
+from elanus.wire.rpc_spec import ANYBODY, RequiredPrivilege, internal_call, needs
+
+MONITOR: Final = "MonitorServer"
+_PUBLIC_WARNINGS: Final = ("coordinator_silent", "writes_refused")
+"""The warnings about the whole server that explain to any user why their requests fail."""
+
+
+class StatusBody(b.Body, frozen=True, kw_only=True):
+    """With `collections` false, the report has their totals but does not list them."""
+
+    collections: bool = True
+
+
+class SlowQueriesBody(b.Body, frozen=True, kw_only=True):
+    """The newest `limit` slow queries, of one collection or of all."""
+
+    collection_name: str = ""
+    limit: Annotated[int, msgspec.Meta(ge=1)] = 100
+
+
+class LogLevelBody(b.Body, frozen=True, kw_only=True):
+    """The new log level. Without one, the level is only read."""
+
+    level: Literal["", "debug", "info", "warning", "error"] = ""
+
+
+class ProfiledQuery(SlowQuerySummary, frozen=True, kw_only=True):
+    """A slow query, with its profile if one was recorded."""
+
+    profile: Stage | None
+
+
+class ProfiledQueryList(StatusValue, frozen=True, kw_only=True):
+    """Recent slow queries, newest first. `threshold_s` is negative if the log is off."""
+
+    threshold_s: float
+    queries: tuple[ProfiledQuery, ...]
+
+
+def visible_status(rights: Authorizer, user: str, report: StatusReport) -> StatusReport:
+    """Return the report without the collections that the user cannot list, and the server's part only for monitors."""
+
+    def sees(database: str, name: str) -> bool:
+        return rights.sees_collection(user, database, name)
+
+    monitors = rights.allows(user, MONITOR, DEFAULT_DATABASE, ANY)
+    channels = (
+        one if sees(*one.pinned_by.partition(".")[::2]) else replace(one, pinned_by="") for one in report.channels
+    )
+    return replace(
+        report,
+        warnings=tuple(
+            one
+            for one in report.warnings
+            if (sees(one.database, one.collection) if one.collection else monitors or one.kind in _PUBLIC_WARNINGS)
+        ),
+        collections=tuple(one for one in report.collections if sees(one.database, one.name)),
+        jobs=tuple(one for one in report.jobs if sees(one.database, one.collection)),
+        monitors=monitors,
+        nodes=report.nodes if monitors else (),
+        channels=tuple(channels) if monitors else (),
+        requests=report.requests if monitors else RequestCounts(),
+    ).summed()
+
+
+def visible_slow_queries(rights: Authorizer, user: str, found: SlowQueryList) -> SlowQueryList:
+    """Return the queries that the user could run. Only monitors learn which other user ran one.
+
+    A dropped collection's name may belong to another collection by now, so only a grant on its database counts.
+    """
+    monitors = rights.allows(user, MONITOR, DEFAULT_DATABASE, ANY)
+    queries = (
+        one if monitors or one.user == user else replace(one, user="")
+        for one in found.queries
+        if rights.allows(
+            user, "Query" if one.method == "Query" else "Search", one.database, ANY if one.dropped else one.collection
+        )
+    )
+    return replace(found, queries=tuple(queries))
+
+
+_STATUS: Final = internal_call("GetStatus", ANYBODY, lambda proxy, _: proxy.status_report(), seen=visible_status)
+_SEGMENTS: Final = internal_call(
+    "ListSegments", needs("GetStatistics", "collection"), lambda proxy, request: proxy.segment_list(request)
+)
+_SLOW_QUERIES: Final = internal_call(
+    "ListSlowQueries",
+    RequiredPrivilege("Search", ("collection",), is_open_otherwise=True),
+    lambda proxy, request: proxy.slow_query_list(request),
+    seen=visible_slow_queries,
+)
+_SETTINGS: Final = internal_call("ListSettings", needs(MONITOR), lambda proxy, _: proxy.setting_list())
+_GET_LEVEL: Final = internal_call("GetLogLevel", needs(MONITOR), lambda proxy, _: proxy.log_level(""))
+_SET_LEVEL: Final = internal_call("SetLogLevel", needs("ConfigureServer"), lambda proxy, level: proxy.log_level(level))
+
+
+async def _status(caller: RestCaller, body: StatusBody) -> StatusReport:
+    report: StatusReport = await caller.make(_STATUS, None)
+    return report if body.collections else replace(report, collections=())
+
+
+async def _segments(caller: RestCaller, body: b.CollectionBody) -> SegmentList:
+    request = CollectionRequest(database=caller.database_of(body), collection=body.collection_name)
+    found: SegmentList = await caller.make(_SEGMENTS, request)
+    return found
+
+
+async def _slow_queries(caller: RestCaller, body: SlowQueriesBody) -> ProfiledQueryList:
+    request = CollectionRequest(database=caller.database_of(body), collection=body.collection_name)
+    found: SlowQueryList = await caller.make(_SLOW_QUERIES, request)
+    newest = found.queries[: body.limit]
+    queries = await caller.converted(sum(len(one.profile) for one in newest), tuple, map(_profiled, newest))
+    return ProfiledQueryList(threshold_s=found.threshold_s, queries=queries)
+
+
+def _profiled(query: SlowQuery) -> ProfiledQuery:
+    profile = msgspec.msgpack.decode(query.profile, type=Stage) if query.profile else None
+    return ProfiledQuery(**{**asdict(query), "profile": profile})
+
+
+async def _settings(caller: RestCaller, body: b.Body) -> SettingList:
+    found: SettingList = await caller.make(_SETTINGS, None)
+    return found
+
+
+async def _log_level(caller: RestCaller, body: LogLevelBody) -> LogLevel:
+    found: LogLevel = await caller.make(_SET_LEVEL if body.level else _GET_LEVEL, body.level)
+    return found
+
+
+MONITORING: Final[Mapping[str, Route]] = {
+    "status": Route(StatusBody, _status, "Report health, collections, jobs, nodes and request counts.", StatusReport),
+    "segments": Route(b.CollectionBody, _segments, "List a collection's growing and sealed segments.", SegmentList),
+    "slow_queries": Route(SlowQueriesBody, _slow_queries, "List recent slow searches and queries.", ProfiledQueryList),
+    "settings": Route(b.Body, _settings, "List the server's settings, without secrets.", SettingList),
+    "log_level": Route(LogLevelBody, _log_level, "Read the log level, or set it until the next restart.", LogLevel),
+}

@@ -1,0 +1,276 @@
+"""Observes the requests that `wire.dispatch` runs.
+
+A request that is neither slow, traced nor logged costs one call of `count`. Profiles cost more, so one is recorded only
+for a traced request, or for a read of a collection that has just had a slow one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from elanus.base.errors import ElanusError, UnforeseenError
+from elanus.base.limits import NAME_LENGTH_MAX
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.events import Events
+from elanus.base.telemetry.profile import Span, Stage, breakdown, record
+from elanus.model.caller import Caller
+from elanus.model.errors import BadParameterError, CallerError
+from elanus.model.requests import NO_COLLECTION, CollectionRequest
+from elanus.model.schema import DEFAULT_DATABASE
+from elanus.model.status import SlowQuery
+from elanus.wire.telemetry.collection_counts import DATA_METHODS, CollectionCounts
+from elanus.wire.telemetry.shape import ReadRequest, query_count, request_shape
+
+T = TypeVar("T")
+
+READ_STAGES: Final = {"Search": "search", "HybridSearch": "hybrid_search", "Query": "query"}
+"""The read methods, and the name of their profile's root."""
+PROFILED_READS: Final = 1000
+"""After a slow read, this many reads of the same method and collection are profiled."""
+PROFILED_COLLECTIONS_MAX: Final = 64
+PROFILE_STAGES_MAX: Final = 300
+"""A slow query's profile is cut to the depth at which it has at most this many stages."""
+RESOLVING_MAX: Final = 64
+"""Slow queries that wait for their collection's id; further ones are only counted."""
+
+Resolve: TypeAlias = Callable[[CollectionRequest], Awaitable[tuple[str, str, int]]]
+"""Returns the database, name and id of the collection that a request names."""
+
+
+class Tracer(Protocol):
+    """Sends profiles to a tracing system."""
+
+    def wants(self, traceparent: str) -> bool:
+        """Decide whether to trace a request with this W3C header, which may be empty or invalid."""
+        ...
+
+    def export(self, traceparent: str, profile: Stage, attributes: Mapping[str, Any], code: int) -> str:
+        """Queue the spans of a request that has just ended with the Milvus `code`, and return the trace's id."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class ObserverOptions:
+    """See the settings of `monitoring`. `keep` receives each slow query."""
+
+    slow_query_s: float
+    profile_all: bool
+    request_log: str
+    keep: Callable[[SlowQuery], None]
+    tracer: Tracer | None = None
+
+
+class Recording(NamedTuple):
+    """The profile of a request in progress."""
+
+    span: Span
+    is_traced: bool
+
+    async def run(self, handling: Awaitable[T]) -> T:
+        """Await the request's handler and record its stages."""
+        with self.span:
+            return await handling
+
+
+class EndedRequest(NamedTuple):
+    """A request that was answered with the Milvus `code`. `request` is None if it was not decoded."""
+
+    method: str
+    caller: Caller
+    user: str
+    request: Any
+    code: int
+    seconds: float
+    recording: Recording | None
+
+
+class RequestObserver:
+    """The dispatcher calls `begin` while `is_alert`, `count` for every request, and `report` if either asks for it."""
+
+    def __init__(
+        self, runtime: Runtime, events: Events, counts: CollectionCounts, resolve: Resolve, options: ObserverOptions
+    ) -> None:
+        self._runtime = runtime
+        self._events = events
+        self._counts = counts
+        self._lookups = counts.lookups
+        self._resolve = resolve
+        self._options = options
+        self._slow_s = options.slow_query_s if options.slow_query_s >= 0 else inf
+        self._logs_all = options.request_log == "all"
+        self._profiles_all = options.slow_query_s == 0 or (options.profile_all and options.slow_query_s > 0)
+        self._is_always_alert = self.is_alert = self._profiles_all or options.tracer is not None
+        self._profiled: dict[tuple[str, str, str], int] = {}
+        """The reads still to profile, by method, database and collection."""
+        self._resolving = 0
+
+    def begin(self, method: str, request: Any, caller: Caller) -> Recording | None:
+        """Return a recording if the request is to be profiled."""
+        tracer = self._options.tracer
+        is_traced = tracer is not None and tracer.wants(caller.traceparent)
+        if is_traced or (method in READ_STAGES and (self._profiles_all or self._is_suspect(method, request))):
+            return Recording(
+                record(READ_STAGES.get(method, method), self._runtime.clock.monotonic_s, "proxy"), is_traced
+            )
+        return None
+
+    def _is_suspect(self, method: str, request: ReadRequest) -> bool:
+        key = method, request.database, request.collection
+        left = self._profiled.get(key, 0)
+        if left > 1:
+            self._profiled[key] = left - 1
+        elif left:
+            del self._profiled[key]
+            self.is_alert = self._is_always_alert or bool(self._profiled)
+        return left > 0
+
+    def count(self, method: str, request: Any, reply: Any, code: int, seconds: float) -> bool:
+        """Count a request, and return whether to `report` it. `reply` is None if it failed or was cancelled."""
+        if method not in DATA_METHODS:
+            return self._logs_all
+        if reply is None or code:
+            tally = self._counts.find(method, request, succeeded=False)
+            if code:
+                tally.errors[code] += 1
+        else:
+            known = self._lookups.get((method, request.database, request.collection))
+            tally = known or self._counts.find(method, request, succeeded=True)
+            tally.rows += (
+                len(reply.counts) if method == "Search" and not reply.buckets else _rows(method, request, reply)
+            )
+        tally.seconds.observe(seconds)
+        if seconds < self._slow_s or method not in READ_STAGES:
+            return self._logs_all
+        tally.slow += 1
+        return True
+
+    def report(self, ended: EndedRequest) -> None:
+        """Trace and log a request. An error in doing so is logged, and does not fail the request."""
+        with suppress(UnforeseenError), isolate_errors(self._runtime.tasks, "request log"):
+            self._report(ended)
+
+    def _report(self, ended: EndedRequest) -> None:
+        recording, tracer = ended.recording, self._options.tracer
+        profile = None if recording is None else recording.span.finished()
+        trace_id = ""
+        if tracer is not None and recording is not None and profile is not None and recording.is_traced:
+            trace_id = tracer.export(ended.caller.traceparent, profile, _attributes(ended), ended.code)
+        if self._logs_all:
+            self._events.always("request", **_log_fields(ended, trace_id))
+        if ended.method in READ_STAGES and ended.seconds >= self._slow_s and ended.request is not None:
+            if self._options.request_log != "none":
+                stages = {} if profile is None else {name: round(ms, 1) for name, ms in breakdown(profile).items()}
+                self._events.always("query.slow", **_log_fields(ended, trace_id), shape=_shape(ended), stages_ms=stages)
+            if ended.code != CallerError.code:
+                self._keep_slow(ended, profile, trace_id)
+
+    def _keep_slow(self, ended: EndedRequest, profile: Stage | None, trace_id: str) -> None:
+        request, at_ms, shape = ended.request, self._runtime.clock.now_ms(), _shape(ended)
+        if len(self._profiled) >= PROFILED_COLLECTIONS_MAX:
+            del self._profiled[next(iter(self._profiled))]
+        self._profiled[ended.method, request.database, request.collection] = PROFILED_READS
+        self.is_alert = True
+        named, ended = request.about_same(CollectionRequest), ended._replace(request=None)
+
+        async def keep() -> None:
+            try:
+                with suppress(ElanusError):  # The coordinator is unreachable, or the name is invalid.
+                    database, name, collection_id = await self._resolve(named)
+                    if collection_id != NO_COLLECTION:
+                        query = SlowQuery(
+                            at_ms=at_ms,
+                            method=ended.method,
+                            database=database,
+                            collection=name,
+                            collection_id=str(collection_id),
+                            user=ended.user,
+                            seconds=ended.seconds,
+                            code=ended.code,
+                            trace_id=trace_id,
+                            shape=shape,
+                            profile=b"" if profile is None else msgspec.msgpack.encode(_shallow(profile)),
+                        )
+                        self._options.keep(query)
+            finally:
+                self._resolving -= 1
+
+        if self._resolving < RESOLVING_MAX:
+            self._resolving += 1
+            self._runtime.tasks.spawn(keep(), name="slow query")
+
+
+def _rows(method: str, request: Any, reply: Any) -> int:
+    """Return the query vectors of a search, or the rows of a write."""
+    match method:
+        case "Search":
+            return query_count(request)
+        case "HybridSearch":
+            return sum(map(query_count, request.requests))
+        case "Insert":
+            return int(reply.insert_count)
+        case "Upsert":
+            return int(reply.upsert_count)
+        case "Delete":
+            return int(reply.delete_count)
+    return 0
+
+
+def _shape(ended: EndedRequest) -> dict[str, Any]:
+    """Return the shape of a read. An invalid one has none, since a malformed filter cannot be masked."""
+    return {} if ended.code in (BadParameterError.code, CallerError.code) else request_shape(ended.request)
+
+
+def _subject(request: Any) -> dict[str, str]:
+    if not isinstance(request, CollectionRequest) or not request.collection:
+        return {}
+    database = request.database or DEFAULT_DATABASE
+    return {"database": database[:NAME_LENGTH_MAX], "collection": request.collection[:NAME_LENGTH_MAX]}
+
+
+def _log_fields(ended: EndedRequest, trace_id: str) -> dict[str, Any]:
+    fields = {
+        "method": ended.method,
+        **_subject(ended.request),
+        "code": ended.code,
+        "ms": round(1000 * ended.seconds, 3),
+    }
+    optional = {"user": ended.user, "client": ended.caller.address, "trace_id": trace_id}
+    return fields | {name: value for name, value in optional.items() if value}
+
+
+def _attributes(ended: EndedRequest) -> dict[str, Any]:
+    """Return the attributes of a request's span, by OpenTelemetry's conventions for databases."""
+    subject = _subject(ended.request)
+    attributes = {
+        "db.system.name": "elanus",
+        "db.operation.name": ended.method,
+        "db.namespace": subject.get("database"),
+        "db.collection.name": subject.get("collection"),
+        "db.query.text": _shape(ended).get("filter") if ended.method in READ_STAGES else None,
+        "db.response.status_code": str(ended.code),
+        "client.address": ended.caller.address,
+        "user.name": ended.user,
+    }
+    return {name: value for name, value in attributes.items() if value}
+
+
+def _shallow(profile: Stage) -> Stage:
+    """Return the profile down to the depth that stays within `PROFILE_STAGES_MAX`."""
+    level, count, depth = [profile], 1, 0
+    while (level := [child for one in level for child in one.children]) and count + len(level) <= PROFILE_STAGES_MAX:
+        count, depth = count + len(level), depth + 1
+
+    def cut(stage: Stage, depth: int) -> Stage:
+        if depth:
+            return replace(stage, children=tuple(cut(child, depth - 1) for child in stage.children))
+        return replace(stage, children=(), details={**stage.details, "truncated": True}) if stage.children else stage
+
+    return cut(profile, depth) if level else profile

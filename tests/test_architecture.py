@@ -22,7 +22,7 @@ SOURCE = ROOT / "src" / "elanus"
 ORDER = (
     *("http", "base", "model", "access", "quotas", "text", "expr", "rows", "index", "objects", "meta", "wal"),
     *("segment", "functions", "search"),
-    *("nodes.protocols", "nodes", "link", "wire", "exchange", "client"),
+    *("nodes.protocols", "nodes", "link", "wire", "exchange", "console", "client"),
     *("app", "testing", "legacy"),
 )
 ROLES = ("proxy", "coordinator", "streaming", "query", "data")
@@ -100,6 +100,7 @@ RUNTIME_EXEMPT = {
     "__main__.py": "handles signals before anything is imported",
     "exchange/": "works in the client's process, synchronously, on the user's own files",
     "client/": "works in the client's process, on blocking sockets",
+    "console/": "runs in worker processes, on scratch files",
     "app/": "the composition root lives at the process's border: signals, sockets, helper processes",
     "testing/": "drives real processes and virtual runtime",
 }

@@ -14,12 +14,22 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 import elanus
-from elanus.app.commands import backup_args, check_args, cluster_args, explain_args, flags, migrate_args, table_args
+from elanus.app.commands import (
+    backup_args,
+    check_args,
+    cluster_args,
+    explain_args,
+    flags,
+    migrate_args,
+    table_args,
+    ui_args,
+)
 from elanus.app.commands.demo import demonstrate
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings
 from elanus.app.prefork.launch import serve_together
 from elanus.app.server.access import is_unauthenticated
+from elanus.app.server.listener import console_line
 from elanus.app.server.serve import (
     ERROR_PREFIX,
     EXIT_FAILED,
@@ -98,6 +108,7 @@ def parser() -> argparse.ArgumentParser:
     check_args.add(commands)
     table_args.add(commands)
     explain_args.add(commands)
+    ui_args.add(commands)
     _add_demo(
         commands.add_parser("demo", help="start a server and run semantic searches on real data", description=DEMO)
     )
@@ -113,7 +124,13 @@ def _add_serve(command: argparse.ArgumentParser) -> None:
 def _add_demo(command: argparse.ArgumentParser) -> None:
     command.add_argument("words", nargs="*", help="your own search query")
     command.add_argument("--data", metavar="DIR", help="keep the demo's data here (default: a temporary directory)")
-    command.set_defaults(action=lambda given: demonstrate(" ".join(given.words), given.data))
+    command.add_argument("--ui", action="store_true", help="end in the web console, and serve until Ctrl-C")
+    ui_args.add_no_browser(command)
+    command.set_defaults(action=_demo)
+
+
+def _demo(given: argparse.Namespace) -> None:
+    demonstrate(" ".join(given.words), given.data, ui=given.ui, opens_browser=not given.no_browser)
 
 
 def _add_settings(command: argparse.ArgumentParser) -> None:
@@ -143,5 +160,5 @@ def _announce(chosen: Settings, running: ServerAddresses) -> None:
     line = f"Elanus {elanus.__version__} serves {SYSTEM.absolute_path(chosen.storage.data)} on {running.address}"
     if running.metrics_port >= 0:
         line += f", metrics on port {running.metrics_port}"
-    sys.stdout.write(line + "\n")
+    sys.stdout.write(f"{line}\n{console_line(chosen.server, running.address)}")
     sys.stdout.flush()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+import signal
 import subprocess
 import sys
 import tempfile
@@ -16,7 +17,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from importlib.resources import as_file, files
 from typing import Any
+from urllib.parse import urlencode
 
+from elanus.app.commands.browser import open_in_browser
 from elanus.app.commands.demo_model import INSTALL, MiniLM, find_model
 from elanus.base.errors import UnavailableError
 from elanus.base.platform import SYSTEM
@@ -53,8 +56,11 @@ class Tools:
     console: Any
 
 
-def demonstrate(words: str, data: str | None) -> None:
-    """Run the demo in the directory `data`, or a temporary one. `words` is the user's own query, if any."""
+def demonstrate(words: str, data: str | None, *, ui: bool = False, opens_browser: bool = True) -> None:
+    """Run the demo in the directory `data`, or a temporary one. `words` is the user's own query, if any.
+
+    With `ui`, it ends in the console, and the server runs until Ctrl-C.
+    """
     with contextlib.ExitStack() as stack:
         folder = data or stack.enter_context(tempfile.TemporaryDirectory(prefix="elanus-demo-"))
         server, address, started_s = stack.enter_context(serving(folder))
@@ -73,8 +79,25 @@ def demonstrate(words: str, data: str | None) -> None:
                 ask(tools, client, (text, vectors[text]), condition)
             ask_by_words_too(tools, client, (BY_WORDS_TOO, vectors[BY_WORDS_TOO]))
         say_how_to_go_on(tools, data, bool(words))
+        if ui:
+            stay_in_console(tools, server, address, words, opens_browser=opens_browser)
         if server.poll() is not None:
             raise UnavailableError(f"the demo's server ended early with code {server.returncode}")
+
+
+def stay_in_console(
+    tools: Tools, server: subprocess.Popen[str], address: str, words: str, *, opens_browser: bool
+) -> None:
+    """Show a search of the demo data in the console, and wait for a stop signal or the server's end."""
+    link = f"http://{address}/ui/#/collections/default/{COLLECTION}/search?{urlencode({'q': words or BY_WORDS_TOO})}"
+    with contextlib.suppress(KeyboardInterrupt):
+        for number in SYSTEM.stop_signals:
+            signal.signal(number, signal.default_int_handler)
+        tools.console.print(f"\nThe console is at {link}\nCtrl-C ends the demo.", soft_wrap=True, markup=False)
+        if opens_browser:
+            open_in_browser(link)
+        while server.poll() is None:
+            time.sleep(0.2)  # On Windows, Ctrl-C does not interrupt `wait`.
 
 
 def load_tools() -> Tools:
@@ -258,6 +281,7 @@ def ask_own_words(tools: Tools, client: Any, words: str) -> None:
 def say_how_to_go_on(tools: Tools, data: str | None, own_words: bool) -> None:
     """Print the next steps, as commands that can be copied."""
     steps = [
+        ("look at it", "elanus demo --ui"),
         ("run a server", "elanus serve    (make serve)"),
         ("use it", 'pymilvus.MilvusClient("http://127.0.0.1:19530")'),
         ("without a server", 'elanus.connect("./my.db") returns a MilvusClient for a directory'),

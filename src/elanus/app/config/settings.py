@@ -106,6 +106,10 @@ class ServerSettings(Section, frozen=True, kw_only=True):
             "REST."
         ),
     ] = "http"
+    console: Annotated[
+        bool,
+        Meta(description="Whether to serve the web console at /ui, and its routes that import, export and map data."),
+    ] = True
     web_origins: Annotated[
         str,
         Meta(

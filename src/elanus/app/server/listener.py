@@ -43,6 +43,8 @@ def client_server(proxy: Proxy, host: Host, settings: ServerSettings, *, token: 
         )
         if token:
             server.require_token(token)
+        if settings.console:
+            server.offer_console()
         if proxy.files is not None:
             server.offer_backups(proxy.files)
     server.observe_with(host.telemetry.observer(proxy.resolve))
@@ -66,6 +68,16 @@ async def listen(wire: ClientServer, settings: ServerSettings, *, shares_port: b
     else:
         ports = await wire.start(wanted)
     return f"{settings.host}:{ports[0]}"
+
+
+def console_line(settings: ServerSettings, address: str) -> str:
+    """Return the start-up line with the console's link, or "" if no browser can reach one at this address."""
+    if not settings.console or settings.transport != "http" or settings.unix_path:
+        return ""
+    host, _, port = address.rpartition(":")
+    host = host.strip("[]")
+    host = "localhost" if host in ("", "0.0.0.0", "::") else f"[{host}]" if ":" in host else host
+    return f"Console: {'https' if settings.tls_certificate else 'http'}://{host}:{port}/ui/\n"
 
 
 async def _look(host: Host, certificates: Certificates) -> None:

@@ -14,12 +14,14 @@ from urllib.parse import parse_qsl, urlsplit
 import msgspec
 
 from elanus.base.errors import ElanusError
+from elanus.base.process.worker_pool import WorkerPool
 from elanus.base.runtime.interfaces import Runtime
 from elanus.http.application import HttpRequest, HttpResponse
 from elanus.http.headers import Headers
 from elanus.model.caller import Caller
 from elanus.model.errors import CallerError, NotAuthenticatedError
 from elanus.quotas.errors import RateLimitError
+from elanus.wire.console import assets
 from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.rest import version1
 from elanus.wire.rest.administration import RestHandler
@@ -43,7 +45,7 @@ _HEADERS: Final = b"authorization, content-type, db-name, request-timeout, accep
 
 
 class RestDispatcher:
-    """Serves the REST API and its documentation pages."""
+    """Serves the REST API and its documentation pages and the console."""
 
     def __init__(self, runtime: Runtime, calls: RpcDispatcher, *, version: str, allowed: frozenset[str]) -> None:
         """Create the dispatcher. `allowed` has the permitted web origins and host names; see `origin_check`."""
@@ -51,6 +53,11 @@ class RestDispatcher:
         self._calls = calls
         self._version = version
         self._allowed = allowed
+        self._workers: WorkerPool | None = None
+
+    def offer_console(self) -> None:
+        """Also serve the web console, and run its jobs."""
+        self._workers = WorkerPool(self._runtime)
 
     async def respond(self, request: HttpRequest) -> HttpResponse:
         headers = dict(request.headers)
@@ -89,6 +96,9 @@ class RestDispatcher:
             found = (version1.POST_PATHS if request.method == "POST" else version1.GET_PATHS).get(name)
             if request.method == "GET":
                 data = msgspec.json.encode(dict(parse_qsl(parts.query)))
+        elif request.method == "GET" and self._workers is not None and assets.is_page(path):
+            config = assets.PageConfig(self._version, "none" if self._calls.gate is None else "password")
+            return await self._runtime.compute.run_io(assets.respond, path, headers, config)
         elif request.method == "GET" and path == "/openapi.json":
             return HttpResponse(200, _JSON, document(self._version))
         elif request.method == "GET" and path == "/docs":
@@ -127,6 +137,7 @@ class RestDispatcher:
             sender.database,
             headers.get(b"accept-type-allow-int64", b"true").lower() not in (b"false", b"f", b"0"),
             partial(self._calls.make, sender),
+            workers=self._workers,
         )
 
         async def answer() -> Any:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from elanus.wire.console.paths import CONSOLE_PATHS
 from elanus.wire.rest.explain import EXPLAIN_PATHS
 from elanus.wire.rest.monitoring import MONITORING
 from elanus.wire.rest.route import Route
 
 ELANUS_PREFIX: Final = "/elanus/"
-ELANUS_PATHS: Final[Mapping[str, Route]] = {**MONITORING, **EXPLAIN_PATHS}
+ELANUS_PATHS: Final[Mapping[str, Route]] = {**MONITORING, **EXPLAIN_PATHS, **CONSOLE_PATHS}

@@ -90,6 +90,10 @@ class HttpServer:
         """Report every call to this observer. Call this before `start`."""
         self._calls.observer = observer
 
+    def offer_console(self) -> None:
+        """Also serve the web console. Call this before `start`."""
+        self._rest.offer_console()
+
     def offer_backups(self, backups: Backups) -> None:
         """Also serve `elanus backup` and `elanus restore`. Call this before `start`."""
         self._backups = BackupDispatcher(self._runtime, self._calls, backups, self._allowed)

@@ -1,0 +1,152 @@
+"""The job that reads an uploaded file, or the demo data, and turns it into write requests."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+
+from elanus.console import demo, worker
+from elanus.exchange import proposal as proposals
+from elanus.exchange.file_readers import TableSource, TextFileOptions, open_source
+from elanus.exchange.importing import BadRowsError, fitted_batches, metric_for
+from elanus.exchange.proposal import EMBEDDED, FAULTS_SHOWN, MODEL, MODEL_DIMENSION, WORDS, FieldProposal, Proposal
+from elanus.exchange.table_detection import RowFault
+from elanus.exchange.writing import write_requests
+from elanus.model.schema import CollectionSchema
+from elanus.model.types import DataType
+from elanus.nodes.protocols.codec import decode
+from elanus.wire.console.protocol import FileBody, FileReview, ImportPlan
+from elanus.wire.rest import bodies as b
+
+
+class ImportJob:
+    """One import. The route calls `read_file` or `read_demo`, then `begin_writes`, then `next_write` until the end."""
+
+    def __init__(self, scratch: Path) -> None:
+        os.chdir(scratch)  # Relative paths keep the server's directories out of error messages.
+        self._batches: Callable[[], Any] = tuple
+        self._requests: Iterator[bytes] = iter(())
+
+    def read_file(self, given: dict[str, Any], schema: bytes | None) -> ImportPlan:
+        """Check every row. `schema` is that of an existing target. Raises ElanusError if the file is unusable."""
+        body = msgspec.convert(given, FileBody)
+        sources = [self._open(body)]
+        found = proposals.survey(sources, lambda _: None)
+        if not found.row_count:
+            raise BadRowsError(f"there are no rows in {body.file_name}")
+        if body.proposal is not None and schema is None:
+            proposal = proposals.convert_proposal(body.proposal)
+        else:
+            name, asked = proposals.collection_name([body.file_name]), [body.decimal, body.dates]
+            proposal = proposals.propose(name, found, sources, asked, proposals.TextColumns())
+        if schema is not None:
+            existing = decode(schema, CollectionSchema)
+            proposal = proposals.adapt_proposal(existing, proposal, keeps_names=not sources[0].is_text)
+        faults = _Faults()
+        row_count = found.row_count
+        if schema is not None or body.proposal is not None or not proposals.has_proved(found, proposal, sources):
+            row_count = sum(batch.num_rows for batch in fitted_batches(sources, proposal, faults.add))
+        self._batches = lambda: fitted_batches(sources, proposal, lambda _: None)
+        review = FileReview(
+            proposal=msgspec.to_builtins(proposal),
+            examples={name: list(values) for name, values in proposals.examples_of(proposal, found).items()},
+            notes=proposals.notes_on(proposal, found, sources, is_there=schema is not None),
+            row_count=row_count,
+            fault_count=faults.count,
+            faults=faults.first,
+        )
+        has_keys = any(field.key and not field.auto for field in proposal.fields.values())
+        return ImportPlan(review, collection_body(proposal) if schema is None else None, has_keys)
+
+    def _open(self, body: FileBody) -> TableSource:
+        """Store the upload under a name of which only the extension, which selects the reader, is the user's."""
+        extension = re.search(r"(\.[A-Za-z0-9]{1,8})?(\.gz)?\Z", body.file_name)
+        name = f"upload{extension[0] if extension else ''}"
+        Path(name).write_bytes(body.content)
+        source = open_source(name, TextFileOptions(body.encoding, body.separator))
+        return source._replace(path=body.file_name.removesuffix(".gz"))
+
+    def read_demo(self) -> ImportPlan:
+        """Plan the import of the demo data."""
+        packages: pa.Table = demo.packages()
+        self._batches = lambda: packages.to_batches()
+        proposal = {"collection": demo.COLLECTION.collection_name}
+        review = FileReview(proposal=proposal, examples={}, notes=[], row_count=len(packages), fault_count=0, faults=[])
+        return ImportPlan(review, demo.COLLECTION, has_keys=True)
+
+    def begin_writes(self, schema: bytes, upsert: bool) -> None:
+        """Start to convert the valid rows for the collection with this schema."""
+        self._requests = write_requests(decode(schema, CollectionSchema), iter(self._batches()), upsert=upsert)
+
+    def next_write(self) -> bytes:
+        """Return the next Insert or Upsert message, or no bytes after the last."""
+        return next(self._requests, b"")
+
+
+class _Faults:
+    """The number of invalid rows, and descriptions of the first ones."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.first: list[str] = []
+
+    def add(self, faults: Sequence[RowFault]) -> None:
+        self.count += len(faults)
+        self.first += map(str, faults[: FAULTS_SHOWN - len(self.first)])
+
+
+def collection_body(proposal: Proposal) -> b.CreateCollectionBody:
+    """Return the REST request for the collection that `exchange.importing.make_collection` creates with a client."""
+    declared = {name: field for name, field in proposal.fields.items() if not field.undeclared}
+    fields = [_field_body(name, field, is_analyzed=name == proposal.words) for name, field in declared.items()]
+    indexes = [
+        b.IndexBody(field_name=name, index_type="AUTOINDEX", metric_type=metric_for(field.data_type))
+        for name, field in declared.items()
+        if field.data_type.is_vector
+    ]
+    functions = []
+    if proposal.words:
+        fields.append(b.FieldBody(field_name=WORDS, data_type="SparseFloatVector"))
+        indexes.append(b.IndexBody(field_name=WORDS, index_type="SPARSE_INVERTED_INDEX", metric_type="BM25"))
+        names = {"input_field_names": [proposal.words], "output_field_names": [WORDS]}
+        functions.append(b.FunctionBody(name="count_words", type="BM25", params={}, description="", **names))
+    if proposal.embed:
+        dimension, model = {"dim": MODEL_DIMENSION}, {"provider": "local", "model_name": MODEL}
+        fields.append(b.FieldBody(field_name=EMBEDDED, data_type="FloatVector", element_type_params=dimension))
+        indexes.append(b.IndexBody(field_name=EMBEDDED, index_type="AUTOINDEX", metric_type="COSINE"))
+        names = {"input_field_names": [proposal.embed], "output_field_names": [EMBEDDED]}
+        functions.append(b.FunctionBody(name="embed", type="TextEmbedding", params=model, description="", **names))
+    schema = b.SchemaBody(fields=fields, functions=functions, enable_dynamic_field=declared != proposal.fields)
+    return b.CreateCollectionBody(collection_name=proposal.collection, schema=schema, index_params=indexes)
+
+
+def _field_body(name: str, field: FieldProposal, *, is_analyzed: bool) -> b.FieldBody:
+    is_array = field.data_type is DataType.ARRAY
+    element = DataType[field.element.upper()] if is_array else DataType.NONE
+    params = {
+        "max_length": DataType.VARCHAR in (field.data_type, element) and field.max_length,
+        "max_capacity": is_array and field.max_capacity,
+        "dim": field.dim,
+        "enable_analyzer": is_analyzed,
+    }
+    return b.FieldBody(
+        field_name=name,
+        data_type=field.data_type.label,
+        element_data_type=element.label if is_array else "",
+        element_type_params={key: value for key, value in params.items() if value},
+        is_primary=field.key,
+        auto_id=field.auto,
+        nullable=field.nullable,
+        element_nullable=field.element_nullable,
+    )
+
+
+def main() -> None:
+    """Run the job in this process."""
+    worker.serve(ImportJob)

@@ -1,0 +1,113 @@
+/** Calls the REST API with the user's credentials. */
+
+import { parse, stringify } from "./json.js";
+
+/** The server's root, which may lie below a reverse proxy's prefix. */
+export const ROOT = new URL("../../", import.meta.url);
+/** The timeout of calls that import, export or project a collection, in seconds. */
+export const LONG_TIMEOUT_S = 3600;
+
+/** @typedef {{signal?: AbortSignal, timeoutS?: number}} CallOptions */
+
+/** A call failed. `status` is the HTTP status, or 0 if the server did not respond. */
+export class ApiError extends Error {
+  /**
+   * @param {string} message
+   * @param {number} status
+   * @param {number} [code] Milvus's error code.
+   */
+  constructor(message, status, code = 0) {
+    super(message);
+    this.status = status;
+    this.code = code;
+  }
+}
+
+/** Dispatches "unauthenticated" when the server rejects the credentials. */
+export const events = new EventTarget();
+
+let authorization = "";
+
+/** @param {string} header The `Authorization` header of all later calls. */
+export function authorize(header) {
+  authorization = header;
+}
+
+/**
+ * Return a route's URL. Routes of Milvus are named without their prefix: `entities/search`, but `elanus/status`.
+ * @param {string} route
+ */
+export function urlOf(route) {
+  return new URL(/^(elanus|ui)\//.test(route) ? route : `v2/vectordb/${route}`, ROOT);
+}
+
+/**
+ * Call a route and return the `data` of its response. Throws an ApiError if it fails.
+ * @param {string} route
+ * @param {object} [body]
+ * @param {CallOptions} [options]
+ * @returns {Promise<any>}
+ */
+export async function call(route, body = {}, options = {}) {
+  return (await envelope(route, body, options)).data;
+}
+
+/**
+ * Like `call`, but return the whole response.
+ * @param {string} route
+ * @param {object} body
+ * @param {CallOptions} options
+ */
+export async function envelope(route, body, options) {
+  return checked(await post(route, body, options));
+}
+
+/**
+ * Call a route that responds with a file.
+ * @param {string} route
+ * @param {object} body
+ */
+export async function fetchFile(route, body) {
+  const response = await post(route, body, { timeoutS: LONG_TIMEOUT_S });
+  if (!response.headers.has("content-disposition")) await checked(response);
+  return response.blob();
+}
+
+/**
+ * @param {string} route
+ * @param {object} body
+ * @param {CallOptions} options
+ */
+async function post(route, body, { signal, timeoutS }) {
+  const headers = new Headers({ "content-type": "application/json" });
+  if (authorization) headers.set("authorization", authorization);
+  if (timeoutS) headers.set("request-timeout", String(timeoutS));
+  try {
+    return await fetch(urlOf(route), { method: "POST", headers, body: stringify(body), signal });
+  } catch (error) {
+    if (signal?.aborted) throw error;
+    throw new ApiError("The server does not respond. Check that it is running, and try again.", 0);
+  }
+}
+
+/** @param {Response} response */
+async function checked(response) {
+  const text = await response.text();
+  if (response.status === 401) events.dispatchEvent(new Event("unauthenticated"));
+  if (!response.headers.get("content-type")?.includes("json")) {
+    throw new ApiError(`HTTP ${response.status}: ${text.slice(0, 300)}`, response.status);
+  }
+  const answer = parse(text);
+  if (answer.code) throw new ApiError(answer.message, response.status, answer.code);
+  return answer;
+}
+
+/** @param {unknown} error */
+export function isAbort(error) {
+  return error instanceof DOMException && error.name === "AbortError";
+}
+
+/** @param {unknown} error */
+export function messageOf(error) {
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,59 @@
+/**
+ * Signing in and out. Credentials travel in a header and never in a cookie, so other origins cannot use them.
+ * A password is kept for the life of the tab. The key of `elanus ui` is shared by its tabs and dies with the command.
+ */
+
+import { authorize, call } from "./api.js";
+
+const STORED = "elanus.authorization";
+
+/** @type {{login: "none" | "password" | "token", version: string, store: string}} */
+export const server = { login: "none", version: "", store: "" };
+
+const storage = () => (server.login === "token" ? localStorage : sessionStorage);
+
+/** Ask the server how to sign in, and return whether calls can be made without asking the user. */
+export async function resume() {
+  Object.assign(server, await (await fetch(new URL("../config.json", import.meta.url))).json());
+  const token = /^#token=([\w-]+)(.*)/.exec(location.hash);
+  if (token) {
+    history.replaceState(null, "", `#${token[2] || "/"}`);
+    // A link that was used before fails, but this browser may still have the key from then.
+    const redeemed = await call("ui/token", { token: token[1] }).catch(() => null);
+    if (redeemed) storage().setItem(STORED, `Bearer ${redeemed.key}`);
+  }
+  const header = storage().getItem(STORED) ?? "";
+  authorize(header);
+  return server.login === "none" || header !== "";
+}
+
+/**
+ * Verify a password and keep it for later calls. Throws an ApiError if it is wrong.
+ * @param {string} user
+ * @param {string} password
+ */
+export async function signIn(user, password) {
+  const header = `Basic ${btoa(String.fromCodePoint(...new TextEncoder().encode(`${user}:${password}`)))}`;
+  authorize(header);
+  await call("elanus/session");
+  storage().setItem(STORED, header);
+}
+
+/** Forget the credentials, and reload the page so that none of the user's data stays in memory. */
+export function signOut() {
+  storage().removeItem(STORED);
+  location.reload();
+}
+
+/** @typedef {{user: string, can: (privilege: string) => boolean}} Rights */
+
+/**
+ * Fetch the user's privileges on a collection, or on a whole database. Views use them to hide what would be refused.
+ * @param {{dbName?: string, collectionName?: string}} scope
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<Rights>}
+ */
+export async function rightsOn(scope, signal) {
+  const { user, privileges } = await call("elanus/session", scope, { signal });
+  return { user, can: (privilege) => privileges.includes(privilege) };
+}

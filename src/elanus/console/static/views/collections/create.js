@@ -1,0 +1,90 @@
+/** The dialog that creates a collection. */
+
+import { button, checkbox, iconButton, input, labelled, select } from "../../components/controls.js";
+import { openForm } from "../../components/dialog.js";
+import { call } from "../../lib/api.js";
+import { h } from "../../lib/dom.js";
+import { collectionHref, navigate } from "../../lib/router.js";
+import { fieldEditor, metricsFor } from "./field_editor.js";
+
+/** @typedef {ReturnType<typeof fieldEditor>} FieldEditor */
+
+export async function openCreateCollection() {
+  const name = input({ required: true });
+  const database = select(await call("databases/list"), "default");
+  const metric = select(metricsFor("FloatVector"));
+  const dynamic = checkbox("Accept fields that are not in the schema", true);
+  /** @type {Set<FieldEditor>} */
+  const editors = new Set();
+  const rows = h("div", "field-rows");
+
+  /** @type {(fieldName: string, type: string, isKey?: boolean) => HTMLElement} */
+  const add = (fieldName, type, isKey = false) => {
+    const editor = fieldEditor(fieldName, type, { isKey, offersSearch: !isKey });
+    const remove = iconButton("close", "Remove this field", () => editors.delete(editor) && row.remove(), {
+      disabled: isKey,
+    });
+    const row = h("div", "", editor.cells, remove);
+    editors.add(editor);
+    rows.append(row);
+    return editor.cells[0];
+  };
+  add("id", "Int64", true);
+  add("vector", "FloatVector");
+
+  const target = () => ({ dbName: database.value || "default", collectionName: name.value.trim() });
+  const addField = button("Add a field", () => add("", "VarChar").focus(), { icon: "plus", kind: "small" });
+  openForm({
+    title: "New collection",
+    kind: "wide",
+    content: [
+      h(
+        "div",
+        "form-row",
+        labelled("Name", name),
+        database.length > 1 && labelled("Database", database),
+        labelled("Metric", metric),
+      ),
+      h("fieldset", "", h("legend", "", "Fields; the first is the primary key"), rows, addField),
+      dynamic.element,
+    ],
+    submit: "Create",
+    async action() {
+      const { fields, functions, indexParams } = definition([...editors], metric.value);
+      const schema = { fields, functions, enableDynamicField: dynamic.control.checked };
+      await call("collections/create", { ...target(), schema, indexParams });
+      return `Created ${name.value}`;
+    },
+    after: () => navigate(collectionHref(target(), "schema")),
+  });
+}
+
+/**
+ * Return the fields, with a BM25 function for each searched text and an index for each vector.
+ * @param {FieldEditor[]} editors
+ * @param {string} metric For dense float vectors.
+ */
+function definition(editors, metric) {
+  const declared = editors.map((editor) => editor.body());
+  const searched = declared.filter((_, index) => editors[index].isSearched()).map((field) => field.fieldName);
+  const vectorIndexes = declared
+    .filter((field) => field.dataType.endsWith("Vector"))
+    .map(({ fieldName, dataType }) => {
+      const metricType = metricsFor(dataType).includes(metric) ? metric : metricsFor(dataType)[0];
+      return { fieldName, indexType: "AUTOINDEX", metricType };
+    });
+  const outputs = searched.map((text) => `${text}_bm25`);
+  return {
+    fields: [...declared, ...outputs.map((fieldName) => ({ fieldName, dataType: "SparseFloatVector" }))],
+    functions: outputs.map((name, index) => ({
+      name,
+      type: "BM25",
+      inputFieldNames: [searched[index]],
+      outputFieldNames: [name],
+    })),
+    indexParams: [
+      ...vectorIndexes,
+      ...outputs.map((fieldName) => ({ fieldName, indexType: "AUTOINDEX", metricType: "BM25" })),
+    ],
+  };
+}

@@ -1,0 +1,152 @@
+/** The page of one collection: its header and actions, and the tab that the URL names. */
+
+/** @import {IconName} from "../../components/icons.js" */
+/** @import {Child} from "../../lib/dom.js" */
+/** @import {Context} from "../../lib/router.js" */
+/** @import {Collection} from "../../lib/schema.js" */
+import { empty, failure, forbidden, loading, stateBadge } from "../../components/blocks.js";
+import { button, menu } from "../../components/controls.js";
+import { confirmDestroy } from "../../components/dialog.js";
+import { icon } from "../../components/icons.js";
+import { reportFailure, toast } from "../../components/toast.js";
+import { call, LONG_TIMEOUT_S } from "../../lib/api.js";
+import { h } from "../../lib/dom.js";
+import { counted } from "../../lib/format.js";
+import { collectionHref, href, navigate, refresh } from "../../lib/router.js";
+import { describe, isVector } from "../../lib/schema.js";
+import { poll } from "../../lib/tasks.js";
+import { openExport } from "./export.js";
+
+/**
+ * A tab. `reads` means that it needs the collection to be loaded.
+ * @typedef {object} Tab
+ * @property {IconName} name
+ * @property {string} title
+ * @property {string} privilege
+ * @property {boolean} [reads]
+ * @property {() => Promise<{render: (context: Context, collection: Collection) => Promise<Child>}>} load
+ */
+
+/** @type {Tab[]} */
+const TABS = [
+  { name: "data", title: "Data", privilege: "Query", reads: true, load: () => import("../data/page.js") },
+  { name: "search", title: "Search", privilege: "Search", reads: true, load: () => import("../search/page.js") },
+  { name: "map", title: "Map", privilege: "Query", reads: true, load: () => import("../map/page.js") },
+  { name: "schema", title: "Schema", privilege: "DescribeCollection", load: () => import("./schema.js") },
+  { name: "segments", title: "Segments", privilege: "GetStatistics", load: () => import("./segments.js") },
+];
+/** @type {Record<string, [string, string]>} */
+const STATES = {
+  LoadStateLoaded: ["Loaded", "good"],
+  LoadStateLoading: ["Loading", "warn"],
+  LoadStateNotLoad: ["Released", ""],
+};
+
+/** @param {Context} context */
+export async function render(context) {
+  const [, dbName, collectionName, name] = context.path;
+  const tab = TABS.find((one) => one.name === name) ?? TABS[0];
+  const [collection] = await Promise.all([describe({ dbName, collectionName }, context.signal), tab.load()]);
+  const links = TABS.map((one) => {
+    const attributes = { href: collectionHref(collection.target, one.name), "aria-current": one === tab && "page" };
+    return h("a", attributes, icon(one.name), one.title);
+  });
+  const body = await content(context, collection, tab).catch(failure);
+  const tabs = h("nav", { class: "tabs", "aria-label": "Collection" }, links);
+  return h("div", `page ${tab.name}-tab`, header(context, collection), tabs, body);
+}
+
+/**
+ * @param {Context} context
+ * @param {Collection} collection
+ * @param {Tab} tab
+ */
+async function content(context, collection, tab) {
+  const { load } = collection.described;
+  if (!context.can(tab.privilege)) return forbidden(tab.privilege);
+  if (load === "LoadStateLoading") {
+    const check = async () => {
+      const { loadState } = await call("collections/get_load_state", collection.target, { signal: context.signal });
+      if (loadState !== load) refresh();
+    };
+    poll(context.signal, 500, check, reportFailure);
+    if (tab.reads) return loading("Loading the collection into memory…");
+  }
+  if (load === "LoadStateNotLoad" && tab.reads) return notLoaded(context, collection);
+  return (await tab.load()).render(context, collection);
+}
+
+/**
+ * @param {Context} context
+ * @param {Collection} collection
+ */
+function notLoaded({ can }, collection) {
+  const title = "This collection is not loaded";
+  if (collection.fields.some(isVector) && !collection.described.indexes.length) {
+    const link = h(
+      "a",
+      { class: "button primary", href: collectionHref(collection.target, "schema") },
+      "Create an index",
+    );
+    return empty("collections", title, "Its vector fields need indexes before it can be loaded.", link);
+  }
+  const load = button("Load it", () => act(collection, "load", "Loading"), { kind: "primary" });
+  const advice = can("Load")
+    ? "Load it to read and search its rows."
+    : "Ask a user with the Load privilege to load it.";
+  return empty("collections", title, advice, can("Load") && load);
+}
+
+/**
+ * @param {Collection} collection
+ * @param {string} route
+ * @param {string} done
+ */
+async function act({ target }, route, done) {
+  await call(`collections/${route}`, target, { timeoutS: LONG_TIMEOUT_S });
+  toast(`${done} ${target.collectionName}`);
+  refresh();
+}
+
+/**
+ * @param {Context} context
+ * @param {Collection} collection
+ */
+function header({ can, query }, collection) {
+  const { target, described, fields } = collection;
+  const isReleased = described.load === "LoadStateNotLoad";
+  const drop = () =>
+    confirmDestroy({
+      title: `Drop ${target.collectionName}`,
+      warning: "This deletes the collection with all its rows and indexes. It cannot be undone.",
+      typed: target.collectionName,
+      submit: "Drop collection",
+      action: () => call("collections/drop", target).then(() => `Dropped ${target.collectionName}`),
+      after: () => navigate("#/collections"),
+    });
+  const importing = href(["import"], { db: target.dbName, into: target.collectionName });
+  const actions = [
+    can("Insert") && h("a", { class: "button", href: importing }, icon("upload"), "Import"),
+    can("Query") &&
+      !isReleased &&
+      button("Export", () => openExport(collection, query.get("filter") ?? ""), { icon: "download" }),
+    menu("More actions", [
+      can("Load") && isReleased && button("Load", () => act(collection, "load", "Loading")),
+      can("Release") && !isReleased && button("Release", () => act(collection, "release", "Released")),
+      can("Flush") && button("Flush", () => act(collection, "flush", "Flushed")),
+      can("Compaction") && button("Compact", () => act(collection, "compact", "Started to compact")),
+      can("DropCollection") && button("Drop…", drop, { kind: "destructive" }),
+    ]),
+  ];
+  const state = STATES[described.load];
+  const summary = [
+    target.dbName !== "default" && `Database ${target.dbName}`,
+    described.description,
+    counted(fields.length, "field"),
+    counted(described.shardsNum, "shard"),
+    `${described.consistencyLevel} consistency`,
+  ];
+  const title = h("div", "row", h("h1", "", target.collectionName), state && stateBadge(...state));
+  const heading = h("div", "", title, h("p", "subtitle", summary.filter(Boolean).join(" · ")));
+  return h("header", "page-header", heading, h("div", "row", actions));
+}

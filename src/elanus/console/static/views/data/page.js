@@ -1,0 +1,143 @@
+/** The Data tab: a filtered, sorted and paged table of rows. */
+
+/** @import {Context} from "../../lib/router.js" */
+/** @import {Collection, Field, Row} from "../../lib/schema.js" */
+import { empty, failure, table } from "../../components/blocks.js";
+import { form, iconButton } from "../../components/controls.js";
+import { filterBox, isFilterError } from "../../components/filter_box.js";
+import { briefValue } from "../../components/values.js";
+import { call, isAbort, messageOf } from "../../lib/api.js";
+import { fill, h } from "../../lib/dom.js";
+import { count, counted } from "../../lib/format.js";
+import { href, remember } from "../../lib/router.js";
+import { fieldsIn, isDense, isNumber, isSortable, scalarOutputs, typeLabel } from "../../lib/schema.js";
+import { latest } from "../../lib/tasks.js";
+import { pageAfter } from "./paging.js";
+import { openRow, rowButton } from "./row.js";
+
+const PAGE_ROWS = 50;
+const COLUMNS_MAX = 80;
+/** Longer vectors are fetched only when their row is opened. */
+const PREVIEW_DIMENSIONS_MAX = 1024;
+
+/**
+ * @param {Context} context
+ * @param {Collection} collection
+ */
+export async function render(context, collection) {
+  const { query } = context;
+  const { target, key, fields } = collection;
+  const previews = fields.filter((field) => isDense(field) && Number(field.params.dim) <= PREVIEW_DIMENSIONS_MAX);
+  const outputFields = [...scalarOutputs(collection), ...previews.slice(0, 2).map((field) => field.name)];
+  const sorted = fields.find((field) => field.name === query.get("sort") && isSortable(field));
+  let order = { field: sorted ?? key, isDescending: query.has("desc") };
+  let filter = query.get("filter") ?? "";
+  /** @type {Row[]} The last row of each earlier page. */
+  let cursors = [];
+  const box = filterBox(collection, filter);
+  const result = h("div", "card grid-card");
+  const nextSignal = latest(context.signal);
+
+  /** @param {string} [focused] A selector for the control that keeps the focus. */
+  async function load(focused) {
+    const signal = nextSignal();
+    const read = { ...target, consistencyLevel: "Strong" };
+    const page = {
+      ...read,
+      ...pageAfter(collection, order, filter, cursors.at(-1)),
+      outputFields,
+      limit: PAGE_ROWS + 1,
+    };
+    result.ariaBusy = "true";
+    try {
+      const [rows, [total]] = await Promise.all([
+        call("entities/query", page, { signal }),
+        call("entities/query", { ...read, filter, outputFields: ["count(*)"] }, { signal }),
+      ]);
+      box.setError("");
+      fill(result, rows.length || cursors.length ? grid(rows, total["count(*)"]) : noRows());
+      if (focused) /** @type {HTMLElement | null} */ (result.querySelector(focused))?.focus();
+    } catch (error) {
+      if (isAbort(error)) return;
+      if (filter && isFilterError(messageOf(error))) box.setError(messageOf(error));
+      else fill(result, failure(error));
+    }
+    result.ariaBusy = null;
+  }
+
+  /** @param {string} [focused] */
+  function restart(focused) {
+    cursors = [];
+    remember({ filter, sort: order.field !== key && order.field.name, desc: order.isDescending });
+    load(focused);
+  }
+
+  /** @param {Field} field */
+  function column(field) {
+    const isCurrent = field === order.field;
+    const toggle = () => {
+      order = { field, isDescending: isCurrent && !order.isDescending };
+      restart("[aria-sort] button");
+    };
+    const direction = !isCurrent ? "" : order.isDescending ? "desc" : "asc";
+    return {
+      title: field.name,
+      note: typeLabel(field),
+      kind: isNumber(field) && field !== key ? "number" : "",
+      sort: isSortable(field) ? { order: direction, toggle } : undefined,
+      cell: (/** @type {Row} */ row) =>
+        field === key ? rowButton(row[key.name], () => open(row)) : briefValue(field, row),
+    };
+  }
+
+  /** @param {Row} row */
+  const open = (row) => openRow(context, collection, row[key.name], load);
+
+  /**
+   * @param {Row[]} found One more than a page, if there is a next one.
+   * @param {number} total
+   */
+  function grid(found, total) {
+    const rows = found.slice(0, PAGE_ROWS);
+    const first = cursors.length * PAGE_ROWS;
+    /** @type {(name: "left" | "right", label: string, to: Row[], isPossible: boolean) => HTMLElement} */
+    const turn = (name, label, to, isPossible) => {
+      const go = () => {
+        cursors = to;
+        return load(`[title="${label}"]`);
+      };
+      return iconButton(name, label, go, { disabled: !isPossible, kind: "small" });
+    };
+    const previous = turn("left", "Previous page", cursors.slice(0, -1), cursors.length > 0);
+    const next = turn("right", "Next page", [...cursors, ...rows.slice(-1)], found.length > PAGE_ROWS);
+    const range = h(
+      "span",
+      { role: "status" },
+      `${count(first + 1)}–${count(first + rows.length)} of ${counted(total, "row")}`,
+    );
+    const columns = fieldsIn(collection, rows).slice(0, COLUMNS_MAX).map(column);
+    return [table("Rows", columns, rows, open), h("footer", "", range, h("div", "row", previous, next))];
+  }
+
+  function noRows() {
+    if (filter) return empty("filter", "No row matches this filter", "Loosen it, or clear it to see all rows.");
+    const link = h(
+      "a",
+      { class: "button", href: href(["import"], { db: target.dbName, into: target.collectionName }) },
+      "Import a file",
+    );
+    return empty(
+      "data",
+      "No rows yet",
+      "Drop a file on this page, or insert rows with any Milvus client.",
+      context.can("Insert") && link,
+    );
+  }
+
+  await load();
+  const apply = () => {
+    filter = box.value();
+    restart();
+  };
+  return [form("toolbar", apply, box.element, h("button", "button", "Apply")), result];
+}

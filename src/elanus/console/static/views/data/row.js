@@ -1,0 +1,88 @@
+/** The side panel that shows one row in full, and edits or deletes it. */
+
+/** @import {Context} from "../../lib/router.js" */
+/** @import {Collection, Field, Key, Row} from "../../lib/schema.js" */
+import { deferred } from "../../components/blocks.js";
+import { button, copyButton } from "../../components/controls.js";
+import { confirmDestroy, openDialog } from "../../components/dialog.js";
+import { icon } from "../../components/icons.js";
+import { fullValue, plainText } from "../../components/values.js";
+import { call } from "../../lib/api.js";
+import { h } from "../../lib/dom.js";
+import { collectionHref } from "../../lib/router.js";
+import { fetchRow, fieldsIn, isVector, typeLabel, valueIn } from "../../lib/schema.js";
+import { openRowEditor } from "./row_editor.js";
+
+/**
+ * A row's key as a button.
+ * @param {Key} key
+ * @param {() => void} onclick
+ */
+export function rowButton(key, onclick) {
+  return h("button", { type: "button", class: "link strong", onclick }, plainText(key) || h("span", "null", "empty"));
+}
+
+/**
+ * @param {Context} context
+ * @param {Collection} collection
+ * @param {Key} key
+ * @param {() => void} onChange Called after the row was edited or deleted.
+ */
+export function openRow({ can, signal }, collection, key, onChange) {
+  const { target } = collection;
+  const after = () => {
+    dialog.close();
+    onChange();
+  };
+  const remove = () =>
+    confirmDestroy({
+      title: "Delete this row",
+      warning: `This deletes the row ${plainText(key)}. It cannot be undone.`,
+      submit: "Delete row",
+      action: () =>
+        call("entities/delete", {
+          ...target,
+          filter: `${collection.key.name} in {keys}`,
+          exprParams: { keys: [key] },
+        }).then(() => "Deleted the row"),
+      after,
+    });
+  const content = fetchRow(collection, key, ["*"], signal).then((row) => {
+    const similar = collectionHref(target, "search", { by: "row", q: String(key) });
+    const actions = h(
+      "div",
+      "row",
+      can("Search") &&
+        collection.fields.some(isVector) &&
+        h("a", { class: "button", href: similar }, icon("search"), "Find similar"),
+      can("Upsert") && button("Edit", () => openRowEditor(collection, row, after), { icon: "edit" }),
+      can("Delete") && button("Delete", remove, { icon: "trash", kind: "destructive" }),
+    );
+    return h(
+      "div",
+      "dialog-body",
+      actions,
+      h(
+        "div",
+        "entries",
+        fieldsIn(collection, [row]).map((field) => entry(field, row)),
+      ),
+    );
+  });
+  const dialog = openDialog(`Row ${plainText(key, 60)}`, "drawer", deferred(content));
+  dialog.addEventListener("click", (event) => event.target === dialog && event.offsetX < 0 && dialog.close());
+}
+
+/**
+ * @param {Field} field
+ * @param {Row} row
+ */
+function entry(field, row) {
+  const copy = copyButton(() => plainText(valueIn(field, row), Infinity));
+  return h(
+    "div",
+    "",
+    h("div", "row", h("h3", "", field.name), h("small", "", typeLabel(field)), copy),
+    fullValue(field, row),
+  );
+}

@@ -1,0 +1,110 @@
+/** The editor of an import's proposed collection. */
+
+import { table } from "../../components/blocks.js";
+import { input, labelled, select } from "../../components/controls.js";
+import { plainText } from "../../components/values.js";
+import { h } from "../../lib/dom.js";
+
+/**
+ * @typedef {{type: string, from?: string, key?: boolean, auto?: boolean, nullable?: boolean, dim?: number, element?: string}} FieldProposal
+ * @typedef {{collection: string, fields: Record<string, FieldProposal>, words: string, embed: string}} Proposal
+ * @typedef {object} Review
+ * @property {Proposal} proposal
+ * @property {Record<string, string[]>} examples
+ * @property {string[]} notes
+ * @property {number} rowCount
+ * @property {number} faultCount
+ * @property {string[]} faults
+ */
+
+const SCALARS = [
+  "VARCHAR",
+  "TEXT",
+  "INT64",
+  "INT32",
+  "INT16",
+  "INT8",
+  "DOUBLE",
+  "FLOAT",
+  "BOOL",
+  "TIMESTAMPTZ",
+  "JSON",
+  "GEOMETRY",
+];
+const DENSE = ["FLOAT_VECTOR", "FLOAT16_VECTOR", "BFLOAT16_VECTOR", "INT8_VECTOR"];
+
+/**
+ * Show a proposal. That for an existing collection follows its schema, so it cannot be edited.
+ * @param {Review} review
+ * @param {boolean} isFixed
+ */
+export function proposalEditor({ proposal, examples }, isFixed) {
+  const name = input({ value: proposal.collection, required: true, disabled: isFixed });
+  const rows = Object.entries(proposal.fields).map(([original, field]) => {
+    const column = field.from || original;
+    /** @type {(label: string, attributes: object) => HTMLInputElement} */
+    const control = (label, attributes) =>
+      input({ "aria-label": `${label} ${column}`, disabled: isFixed, ...attributes });
+    const types = [...new Set([field.type, ...(field.auto ? [] : field.dim ? DENSE : SCALARS)])];
+    return {
+      original,
+      field,
+      column,
+      included: control("Import", { type: "checkbox", checked: true }),
+      name: control("Field name of", { value: original, required: true }),
+      type: select(types, field.type, { "aria-label": `Type of ${column}`, disabled: isFixed }),
+      key: control("Primary key:", { type: "radio", name: "key", checked: field.key }),
+      nullable: control("Nullable:", { type: "checkbox", checked: field.nullable }),
+    };
+  });
+  const texts = rows.filter(({ field }) => ["VARCHAR", "TEXT"].includes(field.type)).map((row) => row.original);
+  const words = select([["", "None"], ...texts], proposal.words);
+  const embed = select([["", "None"], ...texts], proposal.embed);
+  const settings = [
+    labelled("Collection", name),
+    !isFixed && labelled("Full-text search on", words, "Ranked by BM25"),
+    !isFixed && labelled("Semantic search on", embed, "Needs elanus[models] on the server"),
+  ];
+  /** @param {(typeof rows)[number]} row */
+  const sample = ({ original }) =>
+    (Object.hasOwn(examples, original) ? examples[original] : []).map((one) => h("span", "chip", plainText(one, 40)));
+  const fields = table(
+    "Proposed fields",
+    [
+      { title: "Import", cell: (row) => row.included },
+      { title: "Column", cell: (row) => (row.field.auto ? h("span", "null", "generated") : row.column) },
+      { title: "Field", cell: (row) => row.name },
+      { title: "Type", cell: ({ type, field }) => h("span", "inline", type, field.dim ?? field.element) },
+      { title: "Key", cell: (row) => row.key },
+      { title: "Nullable", cell: (row) => row.nullable },
+      { title: "Examples", cell: (row) => h("span", "chips", sample(row)) },
+    ],
+    rows,
+  );
+
+  /** @returns {Proposal} Throws an Error if two fields have one name. */
+  function value() {
+    const kept = rows.filter((row) => row.included.checked && (row.key.checked || !row.field.auto));
+    /** @param {string} original */
+    const renamed = (original) => kept.find((row) => row.original === original)?.name.value.trim() ?? "";
+    const entries = kept.map(({ original, field, column, type, key, nullable }) => {
+      const from = field.auto || renamed(original) === column ? "" : column;
+      const isRequired = key.checked || [words.value, embed.value].includes(original);
+      return [
+        renamed(original),
+        { ...field, from, type: type.value, key: key.checked, nullable: nullable.checked && !isRequired },
+      ];
+    });
+    const edited = Object.fromEntries(entries);
+    if (Object.keys(edited).length < entries.length) throw new Error("Two fields have the same name.");
+    return {
+      ...proposal,
+      collection: name.value.trim(),
+      fields: edited,
+      words: renamed(words.value),
+      embed: renamed(embed.value),
+    };
+  }
+
+  return { element: h("div", "card", h("div", "card-body form-row", settings), fields), value };
+}

@@ -1,0 +1,103 @@
+/** The Map tab: chooses a sample, and has the server project it. */
+
+/** @import {Context} from "../../lib/router.js" */
+/** @import {Collection, Field} from "../../lib/schema.js" */
+/** @import {VectorMap} from "./explorer.js" */
+import { empty, failure, loading } from "../../components/blocks.js";
+import { form, iconButton, select } from "../../components/controls.js";
+import { filterBox, isFilterError } from "../../components/filter_box.js";
+import { call, isAbort, LONG_TIMEOUT_S, messageOf } from "../../lib/api.js";
+import { fill, h } from "../../lib/dom.js";
+import { count } from "../../lib/format.js";
+import { stringify } from "../../lib/json.js";
+import { current, remember } from "../../lib/router.js";
+import { isNumber } from "../../lib/schema.js";
+import { latest } from "../../lib/tasks.js";
+import { fieldsFor, readSearch, searchable } from "../search/request.js";
+import { explorer } from "./explorer.js";
+
+const SIZES = ["2000", "10000", "25000", "50000"];
+
+/** @type {{request: string, map: VectorMap} | undefined} The last map, kept for going back and forth from searches. */
+let cached;
+
+/** @param {Field} field Return whether it is likely a label or a measure, rather than a long text. */
+const isColourable = (field) => !field.primaryKey && (isNumber(field) || ["Bool", "VarChar"].includes(field.type));
+
+/**
+ * @param {Context} context
+ * @param {Collection} collection
+ */
+export async function render(context, collection) {
+  const { query } = context;
+  const source = await searchable(collection);
+  const vectors = fieldsFor(source, "row").map((one) => one.name);
+  if (!vectors.length) return empty("map", "Nothing to map here", "The map needs a field that has one vector per row.");
+  const labels = collection.fields.filter((one) => isColourable(one) && !one.params.enable_analyzer);
+  const field = select(vectors, query.get("field") ?? "", { onchange: () => load() });
+  const size = select(
+    SIZES.map((one) => [one, count(Number(one))]),
+    query.get("size") ?? SIZES[1],
+    { onchange: () => load() },
+  );
+  const names = labels.map((one) => one.name);
+  const colour = select([["-", "Nothing"], ...names], query.get("colour") ?? names[0], { onchange: () => recolour() });
+  const filter = filterBox(collection, query.get("only") ?? "");
+  const content = h("div", "card map");
+  const nextSignal = latest(context.signal);
+  /** @type {ReturnType<typeof explorer> | undefined} */
+  let shown;
+
+  function record() {
+    const own = { field: field.value, size: size.value, colour: colour.value, only: filter.value() };
+    if (content.isConnected) remember({ ...Object.fromEntries(current().query), ...own }, "replaceState");
+  }
+
+  function recolour() {
+    record();
+    shown?.colourBy(colour.value === "-" ? "" : colour.value);
+  }
+
+  async function load(isFresh = false) {
+    const signal = nextSignal();
+    const body = { ...collection.target, field: field.value, limit: Number(size.value), filter: filter.value() };
+    const request = stringify([body, collection.described.collectionID]);
+    record();
+    shown = undefined;
+    filter.setError("");
+    fill(content, loading("Sampling the rows, and placing similar ones together…"));
+    try {
+      const known = !isFresh && cached?.request === request && cached.map;
+      /** @type {VectorMap} */
+      const map = known || {
+        field: body.field,
+        ...(await call("elanus/map", body, { signal, timeoutS: LONG_TIMEOUT_S })),
+      };
+      if (!map.ids.length) return fill(content, empty("map", "No rows to map", "Insert some, or loosen the filter."));
+      cached = { request, map };
+      shown = explorer({ ...context, signal }, source, map, readSearch(source, current().query));
+      fill(content, shown.elements);
+      recolour();
+    } catch (error) {
+      if (isAbort(error)) return;
+      const isInFilter = body.filter && isFilterError(messageOf(error));
+      if (isInFilter) filter.setError(messageOf(error));
+      fill(
+        content,
+        isInFilter ? empty("filter", "The filter has an error", "Correct it, and press Enter.") : failure(error),
+      );
+    }
+  }
+
+  load();
+  const toolbar = form(
+    "toolbar",
+    () => load(),
+    filter.element,
+    vectors.length > 1 && h("label", "inline", "Field", field),
+    h("label", "inline", "Sample", size),
+    h("label", "inline", "Colour by", colour),
+    iconButton("again", "Draw a new sample", () => load(true), { kind: "" }),
+  );
+  return [toolbar, content];
+}

@@ -1,0 +1,147 @@
+/** The overview: health, traffic, memory, disk and jobs. */
+
+/** @import {Context} from "../../lib/router.js" */
+/** @import {Status} from "../../lib/status.js" */
+import { card, notice, padded, pageHeader, progress, stateBadge, tile } from "../../components/blocks.js";
+import { colour, lineChart, stackedBar } from "../../components/charts.js";
+import { messageOf } from "../../lib/api.js";
+import { fill, h } from "../../lib/dom.js";
+import { bytes, compact, count, counted, duration, percent, sentenceCase, sum } from "../../lib/format.js";
+import { server } from "../../lib/session.js";
+import { fetchStatus, traffic } from "../../lib/status.js";
+import { poll } from "../../lib/tasks.js";
+import { welcome } from "../collections/welcome.js";
+import { clusterDiagram } from "./cluster.js";
+
+const POLL_MS = 2000;
+const JOBS_SHOWN = 8;
+/** @type {Record<string, [string, string]>} */
+const HEALTH = { ok: ["Healthy", "good"], degraded: ["Degraded", "warn"], unavailable: ["Unavailable", "bad"] };
+/** @type {Record<string, string>} */
+const MODES = { embedded: "Embedded store", standalone: "Standalone server", cluster: "Cluster" };
+
+/** @param {Context} context */
+export async function render(context) {
+  const first = await fetchStatus(false, context.signal);
+  const health = h("div", { role: "status" });
+  const problem = h("div");
+  const start = welcome(context);
+  const live = h("div", "stack");
+  /** @param {Status} status */
+  const show = (status) => {
+    const [text, tone] = HEALTH[status.health];
+    if (health.textContent !== text) fill(health, stateBadge(text, tone));
+    start.hidden = status.totals.collections > 0;
+    fill(problem);
+    fill(live, sections(status));
+  };
+  show(first);
+  /** @param {unknown} error */
+  const onError = (error) => {
+    fill(health, stateBadge("No connection", "bad"));
+    fill(problem, notice("bad", h("strong", "", "These figures are out of date"), h("p", "", messageOf(error))));
+  };
+  poll(context.signal, POLL_MS, async () => show(await fetchStatus(false, context.signal)), onError);
+  const subtitle = `${MODES[first.mode]} · Elanus ${server.version}`;
+  return h("div", "page", pageHeader("Overview", subtitle, health), problem, start, live);
+}
+
+/** @param {Status} status */
+function sections(status) {
+  const warnings = status.warnings.map(({ severity, message, advice }) =>
+    notice(severity === "critical" ? "bad" : "warn", h("strong", "", message), h("p", "", advice)),
+  );
+  if (!status.monitors) {
+    const hint = notice("info", "Traffic, memory and nodes are shown to users with the MonitorServer privilege.");
+    return [...warnings, totals(status), jobs(status), hint];
+  }
+  const resources = h("div", "columns", memory(status), disk(status));
+  return [
+    ...warnings,
+    totals(status),
+    status.mode === "cluster" && clusterDiagram(status),
+    charts(),
+    resources,
+    jobs(status),
+  ];
+}
+
+/** @param {Status} status */
+function totals({ totals, nodes, monitors }) {
+  const upS = Math.max(0, ...nodes.map((node) => node.upS));
+  return h(
+    "div",
+    "card tiles",
+    tile("Collections", count(totals.collections), h("a", { href: "#/collections" }, "Show all")),
+    tile("Rows", count(totals.rows), `in ${counted(totals.segments, "segment")}`),
+    tile("Stored", bytes(totals.diskBytes), "segments and indexes"),
+    monitors && tile("Uptime", duration(1000 * upS), counted(nodes.length, "process", "processes")),
+  );
+}
+
+function charts() {
+  const times = traffic.map((sample) => sample.atMs);
+  /** @type {(name: string, key: "reads" | "writes" | "errors" | "p50" | "p99", colour: string) => any} */
+  const series = (name, key, colour) => ({ name, colour, values: traffic.map((sample) => sample[key]) });
+  const rates = lineChart({
+    label: "Requests per second",
+    times,
+    series: [
+      series("Reads", "reads", colour(0)),
+      series("Writes", "writes", colour(1)),
+      series("Errors", "errors", "var(--bad)"),
+    ],
+    format: compact,
+    idle: "Measuring…",
+  });
+  const latencies = lineChart({
+    label: "Latency of searches and queries",
+    times,
+    series: [series("Median", "p50", colour(0)), series("99th percentile", "p99", colour(2))],
+    format: duration,
+    idle: "No searches or queries since this page was opened",
+  });
+  return h(
+    "div",
+    "columns",
+    card("Requests", "per second", padded(rates)),
+    card("Read latency", null, padded(latencies)),
+  );
+}
+
+/** @param {Status} status */
+function memory({ nodes }) {
+  const names = [...new Set(nodes.flatMap((node) => Object.keys(node.memory.consumers)))];
+  /** @type {[string, number][]} */
+  const parts = names.map((name) => [sentenceCase(name), sum(nodes.map((node) => node.memory.consumers[name] ?? 0))]);
+  const [used, limit] = [sum(parts.map(([, size]) => size)), sum(nodes.map((node) => node.memory.limitBytes))];
+  return card("Memory", limit ? `${bytes(used)} of ${bytes(limit)}` : bytes(used), padded(stackedBar(parts, bytes)));
+}
+
+/** @param {Status} status */
+function disk({ nodes, channels, totals, mode }) {
+  const volumes = nodes.map((node) => node.disk).filter((volume) => volume !== null);
+  const fullest = volumes.sort((a, b) => a.freeBytes - b.freeBytes)[0];
+  /** @type {[string, number][]} */
+  const parts = [
+    ["Segments and indexes", totals.diskBytes],
+    ["Write-ahead log", sum(channels.map((channel) => channel.walBytes))],
+  ];
+  const where = mode === "cluster" ? " on the fullest node" : "";
+  const free = fullest && `${bytes(fullest.freeBytes)} of ${bytes(fullest.totalBytes)} free${where}`;
+  const isEmpty = parts.every(([, size]) => !size);
+  return card("Disk", free, padded(isEmpty ? h("p", "muted", "Nothing is stored yet.") : stackedBar(parts, bytes)));
+}
+
+/** @param {Status} status */
+function jobs({ jobs }) {
+  const rows = jobs.slice(0, JOBS_SHOWN).map((job) => {
+    const name = `${sentenceCase(job.kind)} ${job.collection && `of ${job.collection}`}`;
+    const state = job.progress === null ? job.waiting > 0 && `${count(job.waiting)} waiting` : percent(job.progress);
+    const label = h("div", "", h("strong", "", name), h("small", "", job.detail));
+    return h("li", "", label, progress(name, job.progress), h("span", "muted", state));
+  });
+  const idle = h("p", "muted", "No index builds, compactions, imports or loads are running.");
+  const aside = jobs.length > JOBS_SHOWN && `${JOBS_SHOWN} of ${count(jobs.length)}`;
+  return card("Jobs", aside, padded(rows.length ? h("ul", "jobs", rows) : idle));
+}

@@ -1,0 +1,175 @@
+/** Turns what the user entered into a search request. The Search and Map tabs share it. */
+
+/** @import {Collection, Field, Key} from "../../lib/schema.js" */
+import { call } from "../../lib/api.js";
+import { parse } from "../../lib/json.js";
+import { parseParams } from "../../lib/params.js";
+import { fetchRow, isVector, parseKey, scalarOutputs, valueIn } from "../../lib/schema.js";
+
+/**
+ * How to rank: by one field, or by fusing several. Without `weights` the fusion is by reciprocal rank.
+ * @typedef {{fields: string[], weights: number[], params: string}} Setting
+ */
+/**
+ * A search, as the URL stores it. It has two settings when they are compared.
+ * @typedef {{by: string, q: string, filter: string, limit: number, settings: Setting[]}} Search
+ */
+/** @typedef {{route: "search" | "hybrid_search", body: Record<string, any>}} Request */
+/** @typedef {{collection: Collection, questions: Map<string, number[]>}} Searchable `questions` have known embeddings. */
+
+export const LIMIT_MAX = 200;
+/** Highlights are delimited by private-use characters, which cannot be mistaken for markup in the text. */
+export const [MARK_START, MARK_END] = ["\uE000", "\uE001"];
+/** Each search of a hybrid search returns this many times the limit, so that their hits can overlap. */
+const CANDIDATE_FACTOR = 5;
+const DEMO_FIELDS = "package,section,installed_size_kb,depends,tags,description,words,embedding";
+
+/** @type {Promise<{text: string, vector: number[]}[]> | undefined} */
+let demoQuestions;
+
+/**
+ * The demo collection has no embedding function, but it comes with questions whose embeddings are known.
+ * @param {Collection} collection
+ * @returns {Promise<Searchable>}
+ */
+export async function searchable(collection) {
+  const isDemo = collection.fields.map((field) => field.name).join() === DEMO_FIELDS;
+  if (isDemo) demoQuestions ??= call("elanus/demo/queries");
+  const known = (isDemo && (await demoQuestions)) || [];
+  return { collection, questions: new Map(known.map(({ text, vector }) => [text, vector])) };
+}
+
+/**
+ * Return the vector fields that can be searched by text, vector or row.
+ * @param {Searchable} source
+ * @param {string} by
+ */
+export function fieldsFor({ collection, questions }, by) {
+  const fields = collection.fields.filter((field) => isVector(field) && field.type !== "ArrayOfVector");
+  const usable = fields.filter((field) => {
+    if (by === "text") return field.source || questions.size > 0;
+    return by === "row" || field.source?.kind !== "BM25";
+  });
+  return usable.sort((a, b) => Number(a.source?.kind === "BM25") - Number(b.source?.kind === "BM25"));
+}
+
+/**
+ * Read a search from a URL, with defaults for what is missing or no longer valid.
+ * @param {Searchable} source
+ * @param {URLSearchParams} query
+ * @returns {Search}
+ */
+export function readSearch(source, query) {
+  const modes = ["text", "vector", "row"].filter((mode) => fieldsFor(source, mode).length);
+  const by = modes.find((mode) => mode === query.get("by")) ?? (modes[0] === "text" ? "text" : "row");
+  const usable = fieldsFor(source, by).map((field) => field.name);
+  const settings = (query.has("in2") ? ["", "2"] : [""]).map((suffix) => {
+    const named = (query.get(`in${suffix}`) ?? "").split(",").filter((name) => usable.includes(name));
+    const fields = named.length ? named : usable.slice(0, by === "text" ? undefined : 1);
+    const weights = (query.get(`weights${suffix}`) ?? "").split(",").filter(Boolean).map(Number);
+    return {
+      fields,
+      weights: weights.length === fields.length ? weights : [],
+      params: query.get(`params${suffix}`) ?? "",
+    };
+  });
+  const limit = Math.min(LIMIT_MAX, Math.max(1, Math.floor(Number(query.get("limit"))) || 10));
+  return { by, q: query.get("q") ?? "", filter: query.get("filter") ?? "", limit, settings };
+}
+
+/**
+ * Return the query of the URL that `readSearch` reads.
+ * @param {Search} search
+ */
+export function writeSearch({ by, q, filter, limit, settings }) {
+  const entries = settings.flatMap(({ fields, weights, params }, index) =>
+    Object.entries({ in: fields.join(), weights: weights.join(), params }).map(([name, value]) => [
+      name + (index ? "2" : ""),
+      value,
+    ]),
+  );
+  return { by, q, filter, limit: limit !== 10 && limit, ...Object.fromEntries(entries) };
+}
+
+/**
+ * Build the request for one setting. Throws an Error that says what to correct.
+ * @param {Searchable} source
+ * @param {Search} search
+ * @param {Setting} setting
+ * @returns {Promise<Request>}
+ */
+export async function buildRequest(source, search, setting) {
+  const { collection } = source;
+  const chosen = setting.fields.map(
+    (name) => /** @type {Field} */ (collection.fields.find((one) => one.name === name)),
+  );
+  const fields = chosen.filter((field) => search.by !== "text" || field.source || source.questions.has(search.q));
+  if (!fields.length) {
+    throw new Error(
+      chosen.length ? "No model embeds text for this field. Pick a suggested question." : "Choose a field to search.",
+    );
+  }
+  const params = parseParams(setting.params);
+  const searches = await Promise.all(
+    fields.map(async (field) => ({
+      annsField: field.name,
+      data: [await queryFor(source, search, field)],
+      filter: search.filter || undefined,
+      searchParams:
+        Object.keys(params).length && (fields.length === 1 || field.source?.kind !== "BM25") ? { params } : undefined,
+    })),
+  );
+  const tags = {
+    highlight_search_text: true,
+    pre_tags: [MARK_START],
+    post_tags: [MARK_END],
+    fragment_size: 240,
+    fragment_offset: 80,
+  };
+  const highlighter = fields.some((field) => field.source?.kind === "BM25")
+    ? { type: "Lexical", params: tags }
+    : undefined;
+  const shared = { limit: search.limit, outputFields: scalarOutputs(collection), highlighter };
+  if (searches.length === 1) return { route: "search", body: { ...collection.target, ...searches[0], ...shared } };
+  const weights = fields.map((field) => setting.weights[chosen.indexOf(field)]);
+  const rerank = setting.weights.length
+    ? { strategy: "weighted", params: { weights } }
+    : { strategy: "rrf", params: { k: 60 } };
+  const each = searches.map((one) => ({ ...one, limit: CANDIDATE_FACTOR * search.limit }));
+  return { route: "hybrid_search", body: { ...collection.target, search: each, rerank, ...shared } };
+}
+
+/**
+ * @param {Searchable} source
+ * @param {Search} search
+ * @param {Field} field
+ */
+async function queryFor({ collection, questions }, { by, q }, field) {
+  if (by === "text") return field.source ? q : questions.get(q);
+  if (by === "row") return storedQuery(collection, parseKey(collection, q), field);
+  try {
+    return parse(
+      /^\s*[[{]/.test(q)
+        ? q
+        : `[${q
+            .trim()
+            .split(/[\s,]+/)
+            .join()}]`,
+    );
+  } catch {
+    throw new Error('Write a vector as [0.1, 0.2, …], or a sparse one as {"7": 0.5, …}.');
+  }
+}
+
+/**
+ * Return what finds the rows that are similar to a stored one: its vector or, for BM25, its text.
+ * @param {Collection} collection
+ * @param {Key} key
+ * @param {Field} field
+ */
+async function storedQuery(collection, key, field) {
+  const name = field.source?.kind === "BM25" ? field.source.input : field.name;
+  const row = await fetchRow(collection, key, [name]);
+  if (row[name] === null) throw new Error(`This row has no ${name}.`);
+  return name === field.name ? valueIn(field, row) : row[name];
+}

@@ -1,0 +1,148 @@
+"""The routes that import a file or the demo data, and export a collection.
+
+An import is one request, which continues if its client disconnects. Its progress is the collection's row count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from functools import partial
+from importlib import import_module
+from typing import Any, Final
+
+import msgspec
+
+from elanus.base.errors import ElanusError
+from elanus.base.limits import MIB
+from elanus.http.application import HttpResponse
+from elanus.model.errors import RequestError
+from elanus.model.requests import CollectionRequest, QueryRequest, Request
+from elanus.nodes.protocols.codec import encode
+from elanus.wire.console.jobs import Job, pages, size_bytes, started
+from elanus.wire.console.protocol import FileBody, FileExportBody, FileReview, ImportPlan, ImportSummary
+from elanus.wire.rest import bodies as b
+from elanus.wire.rest.caller import RestCaller
+from elanus.wire.rest.ddl import create_collection, flush
+from elanus.wire.rpc_spec import internal_call, needs
+from elanus.wire.rpc_table import CALLS
+
+EXPORT_BYTES_MAX: Final = 128 * MIB
+"""The size of an export's columns. The file is one response, so it must fit in memory."""
+_DEMO: Final = "elanus.console.demo"
+_CONTENT_TYPES: Final = {
+    "parquet": b"application/vnd.apache.parquet",
+    "jsonl": b"application/jsonl",
+    "csv": b"text/csv; charset=utf-8",
+}
+
+
+async def propose(caller: RestCaller, body: FileBody) -> FileReview:
+    """Read a file and return how it would be imported."""
+
+    async def run(job: Job) -> FileReview:
+        return (await _read(caller, job, body)).review
+
+    review: FileReview = await _as_importer(caller, body, body.collection_name, run, mutates=False)
+    return review
+
+
+async def import_file(caller: RestCaller, body: FileBody) -> Any:
+    """Import a file. Raises RequestError before writing if a row is invalid and `skip_bad` is not set."""
+
+    async def run(job: Job) -> ImportSummary:
+        plan = await _read(caller, job, body)
+        if plan.review.fault_count and not body.skip_bad:
+            raise RequestError(
+                f"{plan.review.fault_count:,} rows cannot be imported, so nothing was written. Fix them, change the "
+                "types, or skip invalid rows:\n" + "\n".join(plan.review.faults)
+            )
+        return await _write(caller, job, plan, caller.database_of(body))
+
+    return await _as_importer(caller, body, body.collection_name, run, mutates=True)
+
+
+async def load_demo(caller: RestCaller, body: b.Body) -> Any:
+    """Create the demo collection and fill it."""
+
+    async def run(job: Job) -> ImportSummary:
+        database = caller.database_of(body)
+        summary = await _write(caller, job, msgspec.convert(await job.call("read_demo"), ImportPlan), database)
+        await flush(caller, b.CollectionBody(db_name=database, collection_name=summary.collection_name))
+        return summary
+
+    return await _as_importer(caller, body, "", run, mutates=True)
+
+
+async def demo_queries(caller: RestCaller, body: b.Body) -> Any:
+    """Return the demo's questions with their embeddings."""
+    return await caller.compute.run_io(lambda: import_module(_DEMO).queries())
+
+
+async def _as_importer(
+    caller: RestCaller, body: b.Body, collection: str, run: Callable[[Job], Awaitable[Any]], *, mutates: bool
+) -> Any:
+    """Run an import job if the caller may write to the collection or, if none is named, create one."""
+
+    async def handle(*_: Any) -> Any:
+        async with started(caller, "the import", "import_job") as job:
+            return await run(job)
+
+    database = caller.database_of(body)
+    need = needs("Insert", "collection") if collection else needs("CreateCollection")
+    request = CollectionRequest(database=database, collection=collection) if collection else Request(database=database)
+    call = internal_call("ImportFile" if mutates else "ProposeImport", need, handle, mutates=mutates)
+    return await caller.make(call, request)
+
+
+async def _read(caller: RestCaller, job: Job, body: FileBody) -> ImportPlan:
+    schema = encode((await caller.describe(body)).schema) if body.collection_name else None
+    return msgspec.convert(await job.call("read_file", body, schema), ImportPlan)
+
+
+async def _write(caller: RestCaller, job: Job, plan: ImportPlan, database: str) -> ImportSummary:
+    name = plan.review.proposal["collection"]
+    if plan.collection is not None:
+        if await caller.perform("HasCollection", CollectionRequest(database=database, collection=name)):
+            raise RequestError(f"the collection {name} exists already: choose another name, or import into it")
+        await create_collection(caller, msgspec.structs.replace(plan.collection, db_name=database))
+    described = await caller.describe(b.CollectionBody(db_name=database, collection_name=name))
+    method = "Upsert" if plan.collection is None and plan.has_keys else "Insert"
+    await job.call("begin_writes", encode(described.schema), method == "Upsert")
+    written = 0
+    try:
+        while data := await job.call("next_write"):
+            request = await caller.compute.run(partial(CALLS[method].decode, data, database))
+            await caller.perform(method, request)
+            written += request.row_count
+    except ElanusError as error:
+        if not written:
+            raise
+        raise ElanusError(f"the import stopped after {written:,} rows were written: {error.message}") from error
+    return ImportSummary(collection_name=name, row_count=written, skipped_count=plan.review.fault_count)
+
+
+async def export_file(caller: RestCaller, body: FileExportBody) -> HttpResponse:
+    """Return the matching rows as a file. Raises RequestError if they exceed `EXPORT_BYTES_MAX`."""
+    schema = (await caller.describe(body)).schema
+    query = QueryRequest(database=caller.database_of(body), collection=body.collection_name, filter=body.filter)
+    async with started(caller, "the export", "export_job") as job:
+        names = await job.call("begin", encode(schema), body.output_fields)
+        query = msgspec.structs.replace(query, output_fields=tuple(names))
+        total_bytes = 0
+        async with aclosing(pages(caller, query, schema.primary.name)) as found:
+            async for page in found:
+                total_bytes += size_bytes(page)
+                if total_bytes > EXPORT_BYTES_MAX:
+                    raise RequestError(
+                        f"these rows have more than {EXPORT_BYTES_MAX // MIB} MiB: export fewer rows or fields, or "
+                        "use the command `elanus export`, which has no limit"
+                    )
+                await job.add_page(page)
+        content = await job.call("finish", body.format)
+    headers = (
+        (b"content-type", _CONTENT_TYPES[body.format]),
+        (b"content-disposition", f'attachment; filename="{schema.name}.{body.format}"'.encode()),
+        (b"x-content-type-options", b"nosniff"),
+    )
+    return HttpResponse(200, headers, content)

@@ -1,0 +1,99 @@
+"""Drives the console in headless Chromium, for the tests, the screenshots and the scale benchmark."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
+
+AXE = Path(__file__).resolve().parents[2] / "tools" / "console" / "node_modules" / "axe-core" / "axe.min.js"
+WAIT_MS_MAX = 120_000
+_FLAGS = ("--disable-gpu", "--disable-quic", "--font-render-hinting=none")
+_BROWSERS = ("chromium", "chromium-browser", "google-chrome")
+
+
+@contextmanager
+def chromium() -> Iterator[Browser]:
+    """Start the browser that $CHROMIUM names, or that is on the PATH."""
+    path = os.environ.get("CHROMIUM") or next(filter(None, map(shutil.which, _BROWSERS)), None)
+    assert path, "install Chromium, or name it in $CHROMIUM"
+    expect.set_options(timeout=WAIT_MS_MAX)
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=path, args=_FLAGS)
+        try:
+            yield browser
+        finally:
+            browser.close()
+
+
+class Tab:
+    """One browser tab with a profile of its own. `errors` collects what the browser's console shows as an error."""
+
+    def __init__(self, browser: Browser, uri: str, **options: Any) -> None:
+        self.uri = uri
+        self.errors: list[str] = []
+        self.page: Page = browser.new_context(**{"viewport": {"width": 1360, "height": 860}, **options}).new_page()
+        self.page.set_default_timeout(WAIT_MS_MAX)
+        self.page.on("console", lambda message: self.errors.append(message.text) if message.type == "error" else None)
+        self.page.on("pageerror", lambda error: self.errors.append(str(error.stack)))
+
+    def open(self, view: str) -> None:
+        """Go to a view, such as `/collections`, and wait until it has its data."""
+        if self.page.url.startswith(f"{self.uri}/ui/"):
+            self.page.evaluate("view => import('./lib/router.js').then(router => router.navigate('#' + view))", view)
+            self.page.evaluate("new Promise(resolve => setTimeout(resolve))")  # The event follows in a later task.
+        else:
+            self.page.goto(f"{self.uri}/ui/#{view}")
+        self.settle()
+
+    def settle(self) -> None:
+        """Wait until nothing on the page is loading."""
+        self.page.locator("body:has(h1):not(:has([aria-busy], .loading))").wait_for(state="attached")
+
+    def button(self, name: str) -> Locator:
+        """Return the button with this name, in the topmost dialog if one is open."""
+        return self._scope().get_by_role("button", name=name, exact=True)
+
+    def field(self, label: str) -> Locator:
+        """Return the control with this label, in the topmost dialog if one is open."""
+        return self._scope().get_by_label(label, exact=True)
+
+    def _scope(self) -> Locator:
+        return self.page.locator("body, dialog[open]").last
+
+    def shows(self, text: str) -> None:
+        """Wait until the page shows this text."""
+        expect(self.page.locator("body")).to_contain_text(text)
+
+    def sign_in(self, user: str, password: str) -> None:
+        self.field("User").fill(user)
+        self.field("Password").fill(password)
+        self.button("Sign in").click()
+
+    def check_accessible(self) -> None:
+        """Assert that axe-core finds no violation of WCAG 2.1 AA or of its best practices."""
+        assert AXE.exists(), "run `npm install --prefix tools/console`"
+        self.settle()
+        if not self.page.evaluate("'axe' in window"):
+            self.page.evaluate(AXE.read_text(encoding="utf-8"))
+        found = self.page.evaluate("axe.run({preload: false, resultTypes: ['violations']}).then(all => all.violations)")
+        problems = [f"{one['id']}: {node['html']} {node['failureSummary']}" for one in found for node in one["nodes"]]
+        assert not problems, f"{self.page.url}\n" + "\n".join(problems[:10])
+
+
+def rest(uri: str, route: str, body: Any = None, token: str = "") -> Any:
+    """Call a REST route, named as the console names it, and return its `data`."""
+    path = route if route.startswith("elanus/") else f"v2/vectordb/{route}"
+    headers = {"Request-Timeout": "600"} | ({"Authorization": f"Bearer {token}"} if token else {})
+    request = urllib.request.Request(f"{uri}/{path}", json.dumps(body or {}).encode(), headers)
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
+        answer = json.load(response)
+    assert answer["code"] == 0, answer
+    return answer.get("data")

@@ -92,6 +92,8 @@ class PosixObjectStore:
         self._is_sole_writer = False
         self._failure: str | None = None
         self._on_failure = on_failure
+        self.may_prune: Callable[[], bool] = lambda: True
+        """Whether every writer copes with a removed directory, which earlier releases do not."""
         self.headroom_bytes = 0
         """Free space that large objects must leave. A compaction that filled the disk could not write the manifest that
         releases its inputs."""
@@ -243,7 +245,7 @@ class PosixObjectStore:
 
     def _prune(self, folder: str) -> None:
         """Remove a directory under `collection/` if it is empty, and then each parent that becomes empty."""
-        while folder.startswith(self._pruned_below):
+        while folder.startswith(self._pruned_below) and self.may_prune():
             self._removing.append(folder)
             try:
                 if not self._files.remove_directory(folder):

@@ -31,8 +31,10 @@ from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, compact_history_periodically, unsafe_version_message
 from elanus.meta.store import MetaStore
+from elanus.nodes.cluster.protocol_version import PRUNES_DIRECTORIES
 from elanus.nodes.protocols.contracts import Coordinator, Process, ProcessStatus
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
+from elanus.objects.posix import PosixObjectStore
 from elanus.objects.store import ObjectStore
 from elanus.wire.serving.certificates import ends_ms
 
@@ -104,6 +106,8 @@ class Node:
             monitor=host.telemetry.monitor,
             while_leading=self._keep_history if is_etcd(cluster.meta) and cluster.meta_history_s else None,
         )
+        if isinstance(objects, PosixObjectStore):
+            objects.may_prune = lambda: context.protocol.active >= PRUNES_DIRECTORIES
         transport = StreamTransport(
             link_of(cluster, cluster_id, settings.server.stop_grace_s),
             host.runtime,

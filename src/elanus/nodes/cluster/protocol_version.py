@@ -35,6 +35,9 @@ OLDEST_VERSION: Final = 0
 NEWEST_VERSION: Final = 1
 """Raise it in a release that adds a call or format for which the previous release has no fallback."""
 
+PRUNES_DIRECTORIES: Final = 1
+"""From this version, empty directories of a `file://` object store are removed."""
+
 
 class IncompatibleReleaseError(ElanusError):
     """This process's release cannot run together with the cluster. It has not joined."""

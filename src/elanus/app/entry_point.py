@@ -12,6 +12,8 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 
+from elanus.base.platform import SYSTEM
+
 SERVER_COMMANDS = ("serve", "run", "up")
 EXIT_BY_SIGNAL = 128
 """Plus the signal's number: the exit code that shells report for a process that a signal ended."""
@@ -27,7 +29,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 def _exit_on_stop_signals(command: str) -> None:
     """Exit on a stop signal. A server replaces these handlers before it opens anything, so its exit here is clean."""
     if command in SERVER_COMMANDS:
-        for number in (signal.SIGTERM, signal.SIGINT):
+        for number in SYSTEM.stop_signals:
             signal.signal(number, lambda *_: os._exit(0))
     elif os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(EXIT_BY_SIGNAL + number))

@@ -154,3 +154,17 @@ def test_server_is_live_but_not_ready_while_it_starts() -> None:
 
     run(start, settings, Companion(lambda _: None, probe))
     assert seen == [(200, b"OK"), (503, b"starting"), (200, b"OK"), (200, b"OK")]
+
+
+def test_server_is_unready_but_still_serves_while_it_drains(monkeypatch: pytest.MonkeyPatch) -> None:
+    settings = Settings(server=ServerSettings(metrics_port=0, drain_s=123.0))
+    server, told, seen, sleep = MemoryServer(settings), list[ServerAddresses](), list[object](), asyncio.sleep
+
+    async def probe_instead(seconds: float) -> None:
+        if seconds != settings.server.drain_s:
+            return await sleep(seconds)
+        seen.extend([await asyncio.to_thread(get, told[0].metrics_port, "/healthz"), len(server.stopped_with)])
+
+    monkeypatch.setattr(asyncio, "sleep", probe_instead)
+    play(server, settings, Companion(told.append, at_once))
+    assert seen == [(503, b"stopping"), 0] and len(server.stopped_with) == 1

@@ -1,0 +1,142 @@
+"""A cluster of real processes is rolled from one release to the next under load, as Kubernetes does it.
+
+Each role's new process starts before its old one gets SIGTERM. No call fails and no row is lost.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from elanus.app.server.serve import EXIT_WRONG_SETTINGS
+from elanus.nodes.cluster.protocol_version import NEWEST_VERSION
+from tests.cluster.balancers import TcpBalancer
+from tests.cluster.clusters import FAULT_MARKS, READY_S_MAX, RoleProcess, wait_serving
+from tests.cluster.strict_load import DIMENSION, StrictLoad, rows
+from tests.support.releases import PACKAGE, next_release, previous_release
+from tests.support.services import start_etcd
+
+pytestmark = [pytest.mark.extended, pytest.mark.alone]
+
+CALLERS_FIRST = ("proxy", "coordinator", "streaming", "query", "data")
+CALLEES_FIRST = CALLERS_FIRST[::-1]
+FLAGS = (
+    *("--port=0", "--processes=1", "--metrics-port=-1", "--log-level=info", "--lease=60"),
+    *("--set=log.pchannel_count=2", "--set=server.stop_grace_s=25", "--set=segment.flush_idle_s=1"),
+    *("--set=compute.serving_threads=1", "--set=index.build_threads=1"),
+)
+
+
+class RollingCluster:
+    """One process per role, with the proxy behind a TCP load balancer."""
+
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        etcd = start_etcd(folder, "--unsafe-no-fsync")
+        stack.callback(etcd.kill)
+        self.balancer = TcpBalancer([])
+        stack.callback(self.balancer.close)
+        self.current: dict[str, RoleProcess] = {}
+        self.started: list[RoleProcess] = []
+        self._folder = folder
+        self._stack = stack
+        self._stores = (f"--meta=etcd://127.0.0.1:{etcd.port}/rolling", f"--store=file://{folder}/objects")
+
+    def start(self, role: str, package: Path, *flags: str) -> RoleProcess:
+        """Start a process of the release in `package`, without waiting for it."""
+        name = f"{role}-{len(self.started)}"
+        command = [sys.executable, "-m", "elanus", "run", role, *self._stores, *FLAGS, *flags]
+        environment = {"PYTHONPATH": str(package.parent), "PYTHONDONTWRITEBYTECODE": ""}
+        process = RoleProcess(
+            name, [*command, f"--cache={self._folder}/{name}"], environment, self._folder / f"{name}.log"
+        )
+        self._stack.callback(process.kill)
+        self.started.append(process)
+        process.start()
+        return process
+
+    def _adopt(self, process: RoleProcess) -> None:
+        process.wait_ready()
+        self.current[process.role] = process
+        if process.role == "proxy":
+            self.balancer.ports = [int(process.address.rpartition(":")[2])]
+
+    def begin(self, package: Path) -> StrictLoad:
+        """Start every role, and return a workload whose collection exists."""
+        self._adopt(self.start("coordinator", package))  # alone, so that only one process compiles the modules
+        for process in [self.start(role, package) for role in CALLERS_FIRST if role != "coordinator"]:
+            self._adopt(process)
+        uri = f"http://127.0.0.1:{self.balancer.port}"
+        wait_serving(uri)
+        load = StrictLoad(uri)
+        self._stack.callback(load.client.close)
+        load.create()
+        return load
+
+    def roll(self, load: StrictLoad, roles: Sequence[str], package: Path, *flags: str) -> None:
+        """Replace each role's process. The workload and DDL run on every mix of releases."""
+        for role in roles:
+            old = self.current[role]
+            self._adopt(self.start(role, package, *flags))
+            load.wait_turns()
+            assert old.stop() == 0, old.said()[-2000:]
+            assert "node.drain_cut" not in old.said(), "it handed over all its work"
+            load.wait_turns(4)
+            load.client.create_collection(role, DIMENSION)
+            load.client.insert(role, rows(range(3)))
+            assert len(load.client.get(role, [0, 1, 2], consistency_level="Strong")) == 3
+            load.client.drop_collection(role)
+
+    def faults(self) -> list[str]:
+        """Return the unexpected failures that any process has logged."""
+        lines = [f"{one.name}: {line}" for one in self.started for line in one.said().splitlines()]
+        return [line for line in lines if any(mark in line for mark in FAULT_MARKS)]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[RollingCluster]:
+    with ExitStack() as stack:
+        yield RollingCluster(tmp_path, stack)
+
+
+@pytest.mark.parametrize(
+    "order",
+    [pytest.param(CALLERS_FIRST, id="callers"), pytest.param(CALLEES_FIRST, id="callees", marks=pytest.mark.soak)],
+)
+def test_roll_from_the_previous_release(cluster: RollingCluster, order: Sequence[str], tmp_path: Path) -> None:
+    load = cluster.begin(previous_release(tmp_path / "previous"))
+    with load.running():
+        cluster.roll(load, order, PACKAGE)
+    assert all(f"protocol.behind active={NEWEST_VERSION - 1}" in one.said() for one in cluster.current.values())
+    assert not cluster.faults()
+
+
+@pytest.mark.soak
+def test_roll_back_to_the_previous_release(cluster: RollingCluster, tmp_path: Path) -> None:
+    load = cluster.begin(previous := previous_release(tmp_path / "previous"))
+    with load.running():
+        cluster.roll(load, CALLEES_FIRST, PACKAGE)
+        cluster.roll(load, CALLEES_FIRST, previous)
+    assert not cluster.faults()
+
+
+def test_roll_to_the_next_release_then_refuse_this_one(cluster: RollingCluster, tmp_path: Path) -> None:
+    package, raised = next_release(tmp_path / "next"), f"protocol.raised active={NEWEST_VERSION + 1}"
+    flags = ("--set=cluster.rollback_window_s=0", "--lease=20")
+    load = cluster.begin(PACKAGE)
+    with load.running():
+        cluster.roll(load, CALLEES_FIRST[:-1], package, *flags)
+        assert not any(raised in one.said() for one in cluster.started)
+        cluster.roll(load, CALLEES_FIRST[-1:], package, *flags)
+    end_s = time.monotonic() + READY_S_MAX
+    while not any(raised in one.said() for one in cluster.current.values()):
+        assert time.monotonic() < end_s, "the protocol version has not risen"
+        time.sleep(0.1)
+    late = cluster.start("data", PACKAGE)
+    assert late.process is not None and late.process.wait(READY_S_MAX) == EXIT_WRONG_SETTINGS
+    assert f"the cluster has moved to protocol version {NEWEST_VERSION + 1}" in late.said()
+    assert not cluster.faults()

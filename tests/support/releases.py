@@ -1,0 +1,38 @@
+"""The source of neighbouring releases, for tests of upgrades. They run with this environment's dependencies."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from elanus.nodes.cluster.protocol_version import NEWEST_VERSION
+
+ROOT = Path(__file__).resolve().parents[2]
+PACKAGE = ROOT / "src/elanus"
+PREVIOUS_COMMIT = "8e3d3cd1"
+
+
+def previous_release(folder: Path) -> Path:
+    """Return the package directory of the previous release, or skip the test if the clone lacks its commit."""
+    done = subprocess.run(["git", "-C", ROOT, "archive", f"{PREVIOUS_COMMIT}:src"], capture_output=True)
+    if done.returncode:
+        pytest.skip(f"needs the commit {PREVIOUS_COMMIT}: git fetch --unshallow")
+    folder.mkdir()
+    subprocess.run(["tar", "-xC", folder], input=done.stdout, check=True)
+    return folder / "elanus"
+
+
+def next_release(folder: Path) -> Path:
+    """Return the package directory of a copy of this release whose protocol versions are one higher."""
+    package = Path(shutil.copytree(PACKAGE, folder / "elanus"))
+    module = package / "nodes/cluster/protocol_version.py"
+    text = module.read_text()
+    for name, version in (("OLDEST", NEWEST_VERSION), ("NEWEST", NEWEST_VERSION + 1)):
+        text, count = re.subn(rf"^({name}_VERSION: Final =) \d+$", rf"\1 {version}", text, flags=re.M)
+        assert count == 1
+    module.write_text(text)
+    return package

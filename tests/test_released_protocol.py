@@ -1,0 +1,38 @@
+"""The calls between roles and the stored records stay readable for the previous release, and its own for this one."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tools.list_protocol import breaks, listing
+
+GATED: tuple[str, ...] = ()
+"""Prefixes of the changes that occur only under a newer protocol version, such as a new member of an enum or union."""
+
+
+@pytest.mark.slow
+def test_protocol_is_compatible_with_the_previous_release() -> None:
+    released = json.loads(Path(__file__).with_name("released_protocol.json").read_text())
+    found = [change for change in breaks(released, listing()) if not change.startswith(GATED)]
+    assert not found, "\n".join(["these break a rolling upgrade; see Compatibility in CONTRIBUTING.md", *found])
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_compatible"),
+    [
+        ({"a": [["tuple", "int"], True], "b": ["str", False]}, True),
+        ({"a": [["tuple", "int"], True], "b": ["str", True]}, False),
+        ({"a": [["tuple", "int"], False]}, False),
+        ({"a": [["tuple", "int", "int"], True]}, False),
+        ({"a": [["tuple", "str"], True]}, False),
+        ({}, False),
+    ],
+)
+def test_only_a_new_field_with_a_default_is_compatible(fields: dict[str, Any], is_compatible: bool) -> None:
+    old = {"roots": {"call": ["struct", "Old"]}, "structs": {"Old": {"a": [["tuple", "int"], True]}}}
+    new = {"roots": {"call": ["struct", "Renamed"], "another": "int"}, "structs": {"Renamed": fields}}
+    assert (not breaks(old, new)) == is_compatible

@@ -17,6 +17,7 @@ WORDS ?=
 ARGS ?=
 SEED ?= 1
 SHAPE ?= cluster
+GUEST ?= .services/kubernetes
 # How workers share the tests: `pytest_collection_modifyitems` in tests/conftest.py.
 WORKERS := -n auto --dist loadgroup --no-loadscope-reorder
 SEEDS := tests/testing/sim/test_seeds.py
@@ -27,7 +28,7 @@ TIER := extended and not soak
 
 .PHONY: help setup lock demo serve lint types check test properties ci test-long test-extended test-drills test-timed \
 	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest \
-	test-older-client test-versions test-integrations test-cluster test-brokers docs docs-reference bench sim sim-hunt clean
+	test-older-client test-versions test-integrations test-cluster test-brokers test-kubernetes docs docs-reference bench sim sim-hunt clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -75,6 +76,7 @@ test-long: $(READY_DEV) ## Every extended test with all its cases, the soak test
 	@$(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare
 	@CI=1 $(PY) tools/test_brokers.py --clusters
 	@$(PY) tools/check_wheel.py --all
+	@if tests/kubernetes/build_guest.sh --check; then $(MAKE) test-kubernetes; fi
 
 test-extended: $(READY_DEV)
 	@CI=1 $(PY) -m pytest $(WORKERS) --durations=20 -m "$(TIER) and not alone and not timed" --ignore $(SEEDS)
@@ -124,6 +126,11 @@ test-cluster: $(READY_DEV) ## Kill, pause and partition a real cluster on this m
 test-brokers: $(READY_DEV) ## The WAL's tests on a real Kafka and a real Pulsar; needs Java 17 and Maven
 	@sh tools/cluster_services.sh
 	@CI=1 $(PY) tools/test_brokers.py
+
+test-kubernetes: $(READY_DEV) ## The Helm chart in a real Kubernetes in QEMU; ARGS="-k NAME" chooses tests; needs root on Debian 12 and an idle machine
+	@tests/kubernetes/build_guest.sh "$(GUEST)"
+	@sh tools/cluster_services.sh
+	@CI=1 KUBERNETES_GUEST="$(abspath $(GUEST))" $(PY) -m pytest -vv -rP -o faulthandler_timeout=0 tests/kubernetes $(ARGS)
 
 docs: $(READY_DEV) ## Build the manual into build/site; fails on a broken link
 	@NO_MKDOCS_2_WARNING=1 $(PY) -m mkdocs build

@@ -62,6 +62,7 @@ nav:
           - guides/sizing.md
           - guides/quotas.md
           - guides/deployment.md
+          - guides/kubernetes.md
           - guides/wal.md
           - guides/monitoring.md
           - guides/recovery.md

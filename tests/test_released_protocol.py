@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
 from tools.list_protocol import breaks, listing
 
 GATED: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""The services of deploy/compose/cluster.yaml as plain processes, with only their addresses and directories replaced."""
+"""The services of deploy/compose/cluster.yaml as plain processes, with local addresses and directories."""
 
 from __future__ import annotations
 

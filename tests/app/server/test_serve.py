@@ -161,9 +161,10 @@ def test_server_is_unready_but_still_serves_while_it_drains(monkeypatch: pytest.
     server, told, seen, sleep = MemoryServer(settings), list[ServerAddresses](), list[object](), asyncio.sleep
 
     async def probe_instead(seconds: float) -> None:
-        if seconds != settings.server.drain_s:
-            return await sleep(seconds)
-        seen.extend([await asyncio.to_thread(get, told[0].metrics_port, "/healthz"), len(server.stopped_with)])
+        if seconds == settings.server.drain_s:
+            seen.extend([await asyncio.to_thread(get, told[0].metrics_port, "/healthz"), len(server.stopped_with)])
+        else:
+            await sleep(seconds)
 
     monkeypatch.setattr(asyncio, "sleep", probe_instead)
     play(server, settings, Companion(told.append, at_once))

@@ -90,7 +90,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     apart = {item for item in items if "apart" in marks[item]}
     items.sort(key=lambda item: 0 if item.path in long else 2 if item in apart else 1)
     for item in items:
-        if item not in apart:
+        if item not in apart and config.pluginmanager.hasplugin("xdist"):
             item.add_marker(pytest.mark.xdist_group(str(item.path)))
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 import psutil
 
 from elanus.app import embedded_link
+from elanus.base.platform import SYSTEM
 from tests.support import forked
 
 ANNOUNCE_S_MAX = 60.0
@@ -61,9 +62,9 @@ class LocalServer:
                 [*prefix, sys.executable, "-m", "elanus", *words],
                 stdout=subprocess.PIPE,
                 stderr=self.said,
-                text=True,
-                start_new_session=True,
+                encoding="utf-8",
                 env=environment,
+                **SYSTEM.own_process_group,
             )
         self.announcement = ""
         self.address = ""
@@ -101,8 +102,8 @@ class LocalServer:
             self.process.stdout.close()
 
     def stop(self) -> int:
-        """Send SIGTERM and return the exit code."""
-        self.process.terminate()
+        """Send a stop signal and return the exit code."""
+        SYSTEM.ask_to_stop(self.process)
         try:
             return self.process.wait(STOP_S_MAX)
         finally:

@@ -16,10 +16,12 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
+from functools import partial
 from typing import Final, TypeVar
 
 from elanus.base.errors import DiskFullError, FileBusyError, StorageError
-from elanus.base.runtime.interfaces import AppendFile, Files, ReadFile
+from elanus.base.runtime.interfaces import AppendFile, Files, ReadFile, Runtime
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 
 T = TypeVar("T")
 
@@ -36,7 +38,7 @@ _Names = list[str]
 
 
 class DeferredRemovalFiles:
-    """`interfaces.Files` over files that raise FileBusyError. Call `retry_removals` every `RETRY_INTERVAL_S`."""
+    """`interfaces.Files` over files that raise FileBusyError. A server also calls `keep_removing`."""
 
     def __init__(self, files: Files, token: Callable[[], str], pause: Callable[[float], None]) -> None:
         """`token` returns a unique name, and `pause` blocks for some seconds."""
@@ -163,11 +165,11 @@ class DeferredRemovalFiles:
 
     def list(self, path: str) -> _Names:
         hidden = set(self._hidden)  # Copied first: a name may be freed during the listing.
-        names = []
+        names, prefix = [], f"{path.rstrip('/')}/"
         for name in self._when_free(lambda: self._files.list(path)):
             if name.startswith(TOMBSTONE_PREFIX):
-                self._delete_tombstone(f"{path}/{name}")
-            elif f"{path}/{name}" not in hidden:
+                self._delete_tombstone(prefix + name)
+            elif prefix + name not in hidden:
                 names.append(name)
         return names
 
@@ -176,3 +178,10 @@ class DeferredRemovalFiles:
 
     def free_bytes(self, path: str) -> int:
         return self._files.free_bytes(path)
+
+
+def keep_removing(runtime: Runtime) -> None:
+    """Retry the runtime's deferred removals in the background, if its files defer any."""
+    if isinstance(runtime.files, DeferredRemovalFiles):
+        retry = partial(runtime.compute.run_io, runtime.files.retry_removals)
+        Loop(runtime, "deferred removals", retry, LoopSchedule(RETRY_INTERVAL_S)).start()

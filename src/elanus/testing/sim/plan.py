@@ -64,6 +64,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     `controls_access` makes a cluster's proxies track users and privileges, although the run's clients need none.
     `log_on_broker` puts a cluster's log on a message broker instead of the object store. `mirrors` is the number of
     read workers of a standalone server. `installs` changes the release of a cluster's hosts.
+    `on_windows` gives a standalone server's disk the rules of Windows.
     """
 
     seed: int
@@ -79,6 +80,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     controls_access: bool = False
     log_on_broker: bool = False
     mirrors: int = 0
+    on_windows: bool = False
     installs: tuple[Install, ...] = ()
 
 
@@ -112,6 +114,11 @@ def plan_with_read_workers(seed: int) -> Plan:
     """Plan a standalone run with two read workers on the same machine."""
     faults = draw(random.Random(f"{seed} mirrors"), READ_WORKER_KINDS, FAULT_COUNT, LASTS_S)
     return msgspec.structs.replace(plan_standalone(seed), shape="mirrored", mirrors=2, faults=faults)
+
+
+def plan_on_windows(seed: int) -> Plan:
+    """Plan a standalone run on a disk that cannot remove open files, and on which a virus scanner holds others."""
+    return msgspec.structs.replace(plan_standalone(seed), on_windows=True)
 
 
 def plan_cluster(seed: int) -> Plan:
@@ -223,6 +230,7 @@ _SHAPES: Final[Mapping[str, Shape]] = {
 }
 SHAPES: Final[Mapping[str, Shape]] = {
     **_SHAPES,
+    "windows": msgspec.structs.replace(_SHAPES["standalone"], draw=plan_on_windows),
     "rivals": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_rivals),
     "damaged": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_damaged),
     "upgraded": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_upgraded),

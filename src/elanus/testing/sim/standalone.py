@@ -16,12 +16,14 @@ from typing import Any, Final
 from elanus.app.prefork.read_worker import ReadWorkerRoles
 from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import Action, ElanusError, UnavailableError
+from elanus.base.runtime.deferred_removal import keep_removing
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events, Level, discard
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.nodes.read_workers.protocol import Origin
 from elanus.nodes.read_workers.worker import PrimaryLog, PrimaryMeta
 from elanus.objects.posix import open_posix
+from elanus.testing.fakes.windows_disk import as_on_windows
 from elanus.testing.harness.options import Options
 from elanus.testing.harness.standalone import VirtualBackend, World
 from elanus.testing.history import LogHistory, ObjectHistory
@@ -42,13 +44,18 @@ _EXPECTED: Final = (Action.RETRY, Action.ELSEWHERE, Action.FENCED, Action.UNKNOW
 class _HostBackend(VirtualBackend):
     """Adapts the server's host as the backend of a `World`."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, on_windows: bool) -> None:
         super().__init__(disk=host.disk)
+        self._on_windows = on_windows
         self._host = host
 
     def doors(self, on_failure: Callable[[str, BaseException], None]) -> Runtime:
         self._host.disk.make_directory(self.folder)
-        return self._host.runtime(lambda _, task, error: on_failure(task, error))
+        runtime = self._host.runtime(lambda _, task, error: on_failure(task, error))
+        if self._on_windows:
+            runtime = replace(runtime, files=as_on_windows(self._host.disk, runtime.random.token()))
+            keep_removing(runtime)
+        return runtime
 
 
 class Standalone:
@@ -70,7 +77,7 @@ class Standalone:
         self.broken: list[BaseException] = []
         self.exits = 0
         self._chance = random.Random(f"{plan.seed} shape")
-        self._backend = _HostBackend(self.host)
+        self._backend = _HostBackend(self.host, plan.on_windows)
         self._options = Options(
             pchannel_count=plan.pchannel_count,
             growing_bytes_max=plan.growing_bytes_max,

@@ -1,0 +1,24 @@
+"""Fixtures for tests that run on every operating system."""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections.abc import Iterator
+
+import pytest
+
+from elanus.app import embedded_link
+
+
+@pytest.fixture
+def on_loopback(no_settings_from_outside: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Give embedded servers a runtime directory of their own, and have them listen as on Windows."""
+    folder = tempfile.mkdtemp(prefix="elanus-")
+    monkeypatch.setenv("ELANUS_RUNTIME_DIR", f"{folder}/run")
+    monkeypatch.setenv("ELANUS_EMBEDDED_LOOPBACK", "true")
+    monkeypatch.setenv("ELANUS_EMBEDDED_IDLE_EXIT_S", "5")
+    yield
+    while embedded_link._addressed:
+        embedded_link._addressed.popitem()[1].close()  # Otherwise it would keep restarting the server.
+    shutil.rmtree(folder, ignore_errors=True)

@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from pymilvus import DataType, Function, FunctionType, MilvusClient
 
 from elanus.app.server.serve import EXIT_WRONG_SETTINGS
 from elanus.nodes.cluster.protocol_version import NEWEST_VERSION
@@ -25,11 +26,39 @@ pytestmark = [pytest.mark.extended, pytest.mark.alone]
 
 CALLERS_FIRST = ("proxy", "coordinator", "streaming", "query", "data")
 CALLEES_FIRST = CALLERS_FIRST[::-1]
+TEXT_ROWS = 1100
+"""Enough for index files."""
 FLAGS = (
     *("--port=0", "--processes=1", "--metrics-port=-1", "--log-level=info", "--lease=60"),
     *("--set=log.pchannel_count=2", "--set=server.stop_grace_s=25", "--set=segment.flush_idle_s=1"),
     *("--set=compute.serving_threads=1", "--set=index.build_threads=1"),
 )
+
+
+def create_texts(client: MilvusClient) -> None:
+    """Create a collection with more kinds of files than the workload's: string keys, BM25 and JSON."""
+    schema = client.create_schema(enable_dynamic_field=True)
+    schema.add_field("id", DataType.VARCHAR, max_length=20, is_primary=True)
+    schema.add_field("text", DataType.VARCHAR, max_length=50, enable_analyzer=True, enable_match=True)
+    schema.add_field("terms", DataType.SPARSE_FLOAT_VECTOR)
+    schema.add_function(Function("bm25", FunctionType.BM25, ["text"], ["terms"]))
+    indexes = client.prepare_index_params("terms", index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
+    client.create_collection("texts", schema=schema, index_params=indexes, consistency_level="Strong")
+    extend_texts(client)
+
+
+def extend_texts(client: MilvusClient) -> None:
+    """Add a field and a segment, and read what every earlier mix of releases has written."""
+    step = sum(field["name"].startswith("added") for field in client.describe_collection("texts")["fields"])
+    client.add_collection_field("texts", f"added{step}", DataType.INT64, nullable=True)
+    fields = {"text": f"some word{step}", f"added{step}": step, "dynamic": step}
+    client.upsert("texts", [{"id": f"{step} {number}", **fields} for number in range(TEXT_ROWS)])
+    client.delete("texts", [f"{step} 0"])
+    client.flush("texts")
+    for one in range(step + 1):
+        chosen = f"added{one} == {one} and dynamic == {one} and text_match(text, 'word{one}')"
+        assert client.query("texts", chosen, ["count(*)"])[0]["count(*)"] == TEXT_ROWS - 1
+        assert client.search("texts", [f"word{one}"], limit=1)[0][0]["id"].startswith(f"{one} ")
 
 
 class RollingCluster:
@@ -75,6 +104,7 @@ class RollingCluster:
         load = StrictLoad(uri)
         self._stack.callback(load.client.close)
         load.create()
+        create_texts(load.client)
         return load
 
     def roll(self, load: StrictLoad, roles: Sequence[str], package: Path, *flags: str) -> None:
@@ -90,6 +120,7 @@ class RollingCluster:
             load.client.insert(role, rows(range(3)))
             assert len(load.client.get(role, [0, 1, 2], consistency_level="Strong")) == 3
             load.client.drop_collection(role)
+            extend_texts(load.client)
 
     def faults(self) -> list[str]:
         """Return the unexpected failures that any process has logged."""

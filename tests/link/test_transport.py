@@ -19,6 +19,7 @@ import pytest
 from elanus.base.errors import Action, InvariantError, ReplyLostError, UnavailableError
 from elanus.base.runtime.system import RealRuntime, real_runtime
 from elanus.link.transport import FORMAT, Hello, Link, StreamTransport, mismatch
+from elanus.nodes.protocols.call_traits import Effect, call
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.transport import (
@@ -76,6 +77,24 @@ def test_case_over_a_unix_socket(tmp_path: Path) -> None:
         address = await member.serve({Postman: desk})
         assert await network.join().connect(address, Postman).add(1) == 2
         await member.close()
+
+    play(scenario)
+
+
+class Builder(Protocol):
+    @call(Effect.SAME, lasts=True)
+    async def wait(self, seconds: float) -> int: ...
+
+
+def test_long_running_call_keeps_a_node_busy_but_does_not_delay_its_close() -> None:
+    async def scenario(network: Loopback) -> None:
+        desk, member = Desk(), network.join(replace(network.link, grace_s=3600.0))
+        builder = network.join().connect(await member.serve({Builder: desk}), Builder)
+        assert await builder.wait(0.0) == 1 and not member.is_busy()
+        running = asyncio.ensure_future(raised(builder.wait(3600.0)))
+        await until(member.is_busy)
+        await asyncio.wait_for(member.close(), 60.0)
+        assert isinstance(await running, ReplyLostError)
 
     play(scenario)
 

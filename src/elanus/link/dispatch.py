@@ -1,7 +1,7 @@
 """The server side of internal RPC, independent of the transport: from request bytes to reply bytes.
 
 A call that `refusal` admits runs inside `with answers:`, which counts it as in flight. The count is bounded, and
-shutdown waits for it to reach zero.
+shutdown waits for all but the long-running calls, during which the node would have to reject every other.
 """
 
 from __future__ import annotations
@@ -36,6 +36,8 @@ class CallDispatcher:
         self._observe = observe
         self._leaving = False
         self._running = 0
+        self.lasting = 0
+        """How many of the calls in flight are long-running."""
         self._idle = asyncio.Event()
         self._idle.set()
 
@@ -63,11 +65,14 @@ class CallDispatcher:
 
     def __exit__(self, *_: object) -> None:
         self._running -= 1
-        if not self._running:
+        self._check_idle()
+
+    def _check_idle(self) -> None:
+        if self._running <= self.lasting:
             self._idle.set()
 
     async def leave(self, grace_s: float) -> None:
-        """Reject new calls and wait up to `grace_s` for those in flight."""
+        """Reject new calls and wait up to `grace_s` for those in flight, except long-running ones."""
         self._leaving = True
         with contextlib.suppress(TimeoutError):
             await self._runtime.tasks.timeout(grace_s, self._idle.wait())
@@ -79,6 +84,9 @@ class CallDispatcher:
         failure for a bug of its own.
         """
         code, started = 0, self._runtime.clock.monotonic_s()
+        if method.traits.lasts:
+            self.lasting += 1
+            self._check_idle()
         try:
             reply = method.encode_result(await call(**method.decode_call(data)))
             if len(reply) > INTERNAL_MESSAGE_BYTES_MAX:
@@ -96,6 +104,7 @@ class CallDispatcher:
             self._report(error)
             return encode_error_reply(ReplyLostError(f"{name} failed at the peer"))
         finally:
+            self.lasting -= method.traits.lasts
             self._observe(name, code, self._runtime.clock.monotonic_s() - started)
 
 

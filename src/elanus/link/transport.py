@@ -106,8 +106,7 @@ class StreamTransport:
     def __init__(self, link: Link, runtime: Runtime, *, report: Report, observe: Observe) -> None:
         self._link = link
         self._runtime = runtime
-        self._report = report
-        self._observe = observe
+        self._answers = CallDispatcher(runtime, report, observe)
         self._server: _Server | None = None
         self._also: dict[type, object] = {}
         self._peers: weakref.WeakValueDictionary[str, _Peer] = weakref.WeakValueDictionary()
@@ -118,8 +117,7 @@ class StreamTransport:
 
     async def serve(self, offered: Mapping[type, object]) -> str:
         """Start serving these roles and return the address for peers. Raises InUseError if it cannot listen."""
-        answers = CallDispatcher(self._runtime, self._report, self._observe)
-        self._server = _Server(self._link, self._runtime, answers, {**offered, **self._also})
+        self._server = _Server(self._link, self._runtime, self._answers, {**offered, **self._also})
         return await self._server.start()
 
     def connect(self, address: str, protocol: type[T]) -> T:
@@ -128,6 +126,10 @@ class StreamTransport:
         if peer is None:
             peer = self._peers[address] = _Peer(address, self._link, self._runtime)
         return cast("T", _Client(peer, protocol))
+
+    def is_busy(self) -> bool:
+        """Return whether this process is serving a long-running call, which `close` would not wait for."""
+        return self._answers.lasting > 0
 
     async def close(self) -> None:
         """Reject new calls, wait out the grace period for those in flight, and close all connections."""

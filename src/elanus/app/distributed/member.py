@@ -9,6 +9,8 @@ noticed when its lease expires.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from elanus.app.config.settings import SettingsError
@@ -159,26 +161,35 @@ class ClusterProcess:
         )
 
     # --- shutdown ---------------------------------------------------------------------------------------------------
-    async def drain(self, patience_s: float) -> bool:
-        """Mark this node as draining and wait until it holds nothing. Return whether that happened in time."""
-        clock = self._context.runtime.clock
+    async def drain(self, patience_s: float, is_busy: Callable[[], bool] = bool) -> bool:
+        """Mark this node as draining and wait until it holds nothing. Return whether that happened in time.
+
+        `is_busy` tells whether it serves a long-running call, which a data node or a coordinator finishes first.
+        """
+        runtime, clock = self._context.runtime, self._context.runtime.clock
+        end_s = clock.monotonic_s() + patience_s
+        if self.streaming is not None and self._has_other(self.membership.peers.streaming):
+            with suppress(TimeoutError):
+                await runtime.tasks.timeout(patience_s / 2, self.streaming.prepare_handover())
         if self._registration is not None:
             await self._registration.drain()
-        end_s = clock.monotonic_s() + patience_s
-        while await self._holds():
+        while await self._holds(is_busy):
             if clock.monotonic_s() >= end_s:
                 return False
             await clock.sleep(DRAIN_POLL_S)
         return True
 
-    async def _holds(self) -> bool:
-        """Return whether this node holds work that another node is available to take over."""
+    def _has_other(self, nodes: Mapping[int, object]) -> bool:
+        return any(one != self.node_id for one in self.membership.peers.non_draining(nodes))
+
+    async def _holds(self, is_busy: Callable[[], bool]) -> bool:
+        """Return whether this node has work to finish, or work that another node is available to take over."""
         peers = self.membership.peers
         if self.streaming is not None:
-            return bool(self.streaming.owned) and bool(peers.non_draining(peers.streaming))
+            return bool(self.streaming.owned) and self._has_other(peers.streaming)
         if self.query is not None:
-            return bool((await self.query.status()).segments) and bool(peers.non_draining(peers.query))
-        return False
+            return bool((await self.query.status()).segments) and self._has_other(peers.query)
+        return is_busy()
 
     async def stop(self) -> None:
         """Finish in-flight work, release everything and leave, without a handover; see `drain`."""

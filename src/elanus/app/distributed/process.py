@@ -108,7 +108,7 @@ class Node:
         )
         if isinstance(objects, PosixObjectStore):
             objects.may_prune = lambda: context.protocol.active >= PRUNES_DIRECTORIES
-        transport = StreamTransport(
+        self._transport = transport = StreamTransport(
             link_of(cluster, cluster_id, settings.server.stop_grace_s),
             host.runtime,
             report=host.on_unexpected,
@@ -233,7 +233,7 @@ class Node:
         self._leaving = True
         if self._wire is not None:
             await self._wire.stop(grace_s)
-        elif not await self.process.drain(grace_s):
+        elif not await self.process.drain(grace_s, self._transport.is_busy):
             self._host.events.warning("node.drain_cut", role=self.role_name, grace_s=grace_s)
         await self.process.stop()
         await self._host.runtime.stop_tasks()

@@ -6,8 +6,9 @@
 - WAL size: the shard pins too much of its channel's WAL, however little of that is its own.
 - Memory: growing rows exceed their share of the budget, or the server is short of memory. The largest segments of any
   collection go first, as with RocksDB's write buffer manager.
+- Handover: the node is about to leave, and the next owner would take long to replay the WAL.
 
-Compaction merges the small segments that the last three rules produce.
+Compaction merges the small segments that the last four rules produce.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.nodes.streaming.flush_scheduler import FlushScheduler
 from elanus.nodes.streaming.limits import GROWING_SHARE_FLUSH, StreamingLimits
@@ -26,6 +28,9 @@ GROWING_SHARE_AFTER_FLUSH: Final = 0.15
 """Flushing for memory continues down to this share, so that the shards are not ranked again at every write."""
 RECLAIMED_SHARE_MIN: Final = 1 / 32
 """Growing rows below this share of the budget are left alone: if others hold the memory, tiny flushes do not help."""
+HANDOVER_BYTES_MAX: Final = 8 * MIB
+"""The WAL that a shard may leave for its next owner to replay."""
+FLUSHED_POLL_S: Final = 0.1
 WAL_CHECKS: Final = 8
 """A channel's shards are checked this many times while its WAL grows by the smaller of its limits."""
 
@@ -102,6 +107,18 @@ class FlushPolicy:
                 flushed = shard.manifest.flushed_through
                 self._scheduler.unpin(shard, shard.last_position if meter.bytes_after(flushed) > allowed else flushed)
         self._truncator.start(owned)  # DDL records may be all that pins the WAL
+
+    async def shorten_replay(self) -> None:
+        """Flush the shards that pin more than `HANDOVER_BYTES_MAX` of their WAL, and wait for that."""
+        flushed = []
+        for channel in [one.channel for one in self._channels.values() if one.following is None]:
+            for shard in channel.shards.values():
+                is_long = shard.pins_log and channel.log_meter.bytes_after(shard.replay_after) > HANDOVER_BYTES_MAX
+                if is_long and not shard.quarantine:
+                    self._scheduler.unpin(shard, shard.last_position)
+                    flushed.append(shard.vchannel)
+        while any(map(self._scheduler.is_flushing, flushed)):
+            await self._runtime.clock.sleep(FLUSHED_POLL_S)
 
     # --- memory -----------------------------------------------------------------------------------------------------
     def _bound_memory(self) -> None:

@@ -303,6 +303,10 @@ class StreamingNode:
             await owned.channel.close()
             self._policy.forget(owned.channel.shards.values())
 
+    async def prepare_handover(self) -> None:
+        """Flush what would take the next owner long to replay, since a channel serves nobody during its replay."""
+        await self._policy.shorten_replay()
+
     async def close(self) -> None:
         """Finish the pending appends and close every WAL."""
         for pchannel in sorted(self._channels):

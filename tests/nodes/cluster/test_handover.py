@@ -1,0 +1,70 @@
+"""Nodes that leave hand over their work, so that no call fails."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+from typing import Any, cast
+
+import pytest
+
+from elanus.nodes.streaming import flush_policy
+from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
+from elanus.testing.invariants import check_all
+from tests.nodes.node_calls import Client, rows
+
+pytestmark = pytest.mark.slow
+
+ROLES = ("coordinator", "streaming", "query", "data")
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=[pytest.mark.extended, pytest.mark.soak]) for n in range(1, 40))]
+)
+def test_all_roles_are_replaced_at_once_without_a_failed_call(seed: int) -> None:
+    """As in `helm upgrade`, each role rolls independently of the others. The client retries nothing."""
+    chance = random.Random(seed)
+
+    async def scenario(world: ClusterWorld) -> None:
+        client = Client(cast("Any", world), "c")
+        await client.create(shard_count=2, replicas=1 + seed % 2)
+
+        async def roll(role: str) -> None:
+            for name in [one for one in world.members if one.startswith(role)]:
+                await world.sleep(chance.random())
+                await world.join(role)
+                await world.sleep(chance.random() / 4)
+                await world.leave(name, patience_s=20.0)
+
+        rolling = asyncio.gather(*map(roll, ROLES))
+        for turn in itertools.count():
+            await client.insert(rows(range(2 * turn, 2 * turn + 2)))
+            if turn % 8 == 0:
+                await client.flush()
+            assert await client.ids() == list(range(2 * turn + 2))
+            if rolling.done():
+                break
+            await world.sleep(0.1)
+        await rolling
+
+    play_cluster(scenario, ClusterOptions(coordinators=2, pchannel_count=2), seed=seed, check=check_all)
+
+
+@pytest.mark.parametrize(("bytes_max", "is_flushed"), [(100, True), (flush_policy.HANDOVER_BYTES_MAX, False)])
+def test_owner_flushes_a_long_wal_before_it_leaves(
+    monkeypatch: pytest.MonkeyPatch, bytes_max: int, is_flushed: bool
+) -> None:
+    monkeypatch.setattr(flush_policy, "HANDOVER_BYTES_MAX", bytes_max)
+
+    async def scenario(world: ClusterWorld) -> None:
+        client = Client(cast("Any", world), "c")
+        await client.create()
+        await client.insert(rows(range(50)))
+        await world.leave(world.owner("elanus-dml_0"))
+        successor = world.members[world.owner("elanus-dml_0")].process.streaming
+        assert successor is not None
+        assert bool((await successor.wal_usage()).shards) != is_flushed
+        assert await client.ids() == list(range(50))
+
+    play_cluster(scenario, ClusterOptions(pchannel_count=1), check=check_all)

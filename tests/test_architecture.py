@@ -29,7 +29,7 @@ ROLES = ("proxy", "coordinator", "streaming", "query", "data")
 
 PARAMETERS_MAX = 6
 # Their methods have the signatures of pymilvus's.
-PYMILVUS_SUBCLASSES = ("client/sync_client.py", "client/async_client.py")
+PYMILVUS_SIGNATURES = ("client/fast_path.py",)
 
 # Third-party libraries that only some modules may import: library → path prefixes under src/elanus.
 WRAPPERS = {
@@ -381,7 +381,7 @@ def test_functions_have_few_parameters() -> None:
         for function in functions(module):
             a = function.args
             names = [p.arg for p in (*a.posonlyargs, *a.args, *a.kwonlyargs) if p.arg not in ("self", "cls")]
-            if len(names) > PARAMETERS_MAX and not is_command(function) and module.path not in PYMILVUS_SUBCLASSES:
+            if len(names) > PARAMETERS_MAX and not is_command(function) and module.path not in PYMILVUS_SIGNATURES:
                 wrong.append(f"{module.path}:{function.lineno}: {function.name} has {len(names)} parameters")
     faults(*wrong)
 

@@ -6,8 +6,8 @@ A helper process (`app.server.embedded_server`) serves the directory to this use
 further clients from any process join it, and it exits ten seconds after the last one. This module is the client
 side and runs in the user's process: it is synchronous, imports `pymilvus` on first use, and never imports the server.
 
-Each client has an `embedded_link.HelperLink`. `Reviver` checks it before every call, so the next call restarts a helper
-that was killed.
+Each client has an `embedded_link.HelperLink`, so that its next call restarts a helper that was killed. Direct
+connections check the link when they are opened (`client.connector`), and `Reviver` does before every gRPC call.
 
 Retries:
 
@@ -30,8 +30,10 @@ from typing import TYPE_CHECKING, Any
 
 from elanus.app.embedded_link import HelperLink, keep_serving, link_to
 from elanus.base.errors import ElanusError, OutcomeUnknownError, UnavailableError
+from elanus.client.idempotence import is_repeatable, unknown_outcome_text
 
 if TYPE_CHECKING:
+    from elanus.client.async_client import AsyncElanusClient
     from elanus.client.sync_client import ElanusClient
 
 REPEAT_S_MAX = 30.0  # retry deadline of one call
@@ -42,12 +44,6 @@ NEVER_SENT = "failed to connect to all addresses"
 
 _SERVER_URL = re.compile(r"(?:https?|tcp)://|unix:/")
 
-# Read-only and idempotent calls.
-REPEATABLE_PREFIXES = ("Search", "HybridSearch", "Query", "Get", "Describe", "Show", "Has", "List", "Check", "Flush")
-REPEATABLE = frozenset(
-    {"Connect", "AllocTimestamp", "LoadCollection", "LoadPartitions", "ReleaseCollection", "ReleasePartitions"}
-)
-
 
 def connect(path: str | os.PathLike[str], **options: Any) -> ElanusClient:
     """Return a `pymilvus.MilvusClient` for the directory `path`, which is created if missing, or for a server's URL.
@@ -57,7 +53,7 @@ def connect(path: str | os.PathLike[str], **options: Any) -> ElanusClient:
 
     Raises InUseError if a server other than a helper holds the directory, or StorageError if it is unusable.
     """
-    if isinstance(path, str) and _SERVER_URL.match(path):
+    if _is_url(path):
         return _client_class()(path, **options)
     link = link_to(path)
     link.begin()
@@ -80,13 +76,37 @@ def connect(path: str | os.PathLike[str], **options: Any) -> ElanusClient:
     )
     reviver = Reviver(link, pymilvus.MilvusException, grpc.StatusCode.UNAVAILABLE)
     channel = LinkedChannel(grpc.intercept_channel(raw, reviver), link)
-    # Without a database name, pymilvus 2.6.7 to 2.6.9 mistake the socket's directory for one.
-    options["db_name"] = options.get("db_name") or "default"
-    if link.endpoint.token:
-        options |= {"token": link.endpoint.token, "user": "", "password": ""}
-    client = _client_class()(uri=link.address, dedicated=True, channel=channel, embedded=link, **options)
+    client = _client_class()(channel=channel, **_embedded_options(link, options))
     weakref.finalize(client, link.drop)
     return client
+
+
+async def connect_async(path: str | os.PathLike[str], **options: Any) -> AsyncElanusClient:
+    """Like `connect`, but return a connected `pymilvus.AsyncMilvusClient` for the running event loop."""
+    in_thread = import_module("asyncio").to_thread
+    link = None if _is_url(path) else link_to(path)
+    if link is not None:
+        await in_thread(link.begin)
+    kind: type[AsyncElanusClient] = (await in_thread(import_module, "elanus.client.async_client")).AsyncElanusClient
+    if link is None:
+        client = kind(path, **options)
+    else:
+        await in_thread(link.ensure)
+        client = kind(**_embedded_options(link, {"grpc_options": {"grpc.enable_http_proxy": 0}} | options))
+        weakref.finalize(client, link.drop)
+    await client.connect()
+    return client
+
+
+def _is_url(path: str | os.PathLike[str]) -> bool:
+    return isinstance(path, str) and _SERVER_URL.match(path) is not None
+
+
+def _embedded_options(link: HelperLink, options: dict[str, Any]) -> dict[str, Any]:
+    # Without a database name, pymilvus 2.6.7 to 2.6.9 mistake the socket's directory for one.
+    own = {"uri": link.address, "dedicated": True, "embedded": link, "db_name": options.get("db_name") or "default"}
+    secret = {"token": link.endpoint.token, "user": "", "password": ""} if link.endpoint.token else {}
+    return options | own | secret
 
 
 def _client_class() -> type[ElanusClient]:
@@ -126,11 +146,7 @@ class Reviver:
                 return outcome
             said = outcome.details() or ""
             if NEVER_SENT not in said and not is_repeatable(method):
-                raise self._error_type(
-                    code=OutcomeUnknownError.code,
-                    message=f"the outcome of {method} is unknown: the server went away before it answered ({said}). "
-                    "It may have been done or not; read before writing again",
-                )
+                raise self._error_type(code=OutcomeUnknownError.code, message=unknown_outcome_text(method, said))
             if time.monotonic() > deadline:
                 raise self._error_type(code=UnavailableError.code, message=f"{method}: no server answers ({said})")
             time.sleep(REPEAT_PAUSE_S)
@@ -140,11 +156,6 @@ class Reviver:
             self._link.ensure()
         except ElanusError as error:
             raise self._error_type(code=error.code, message=error.message) from error
-
-
-def is_repeatable(method: str) -> bool:
-    """Return whether the call is safe to resend."""
-    return method in REPEATABLE or method.startswith(REPEATABLE_PREFIXES)
 
 
 class LinkedChannel:

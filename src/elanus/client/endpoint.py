@@ -15,18 +15,19 @@ from urllib.parse import SplitResult, unquote, urlsplit
 _UNIX: Final = "unix:"
 _PROXY_VARIABLES: Final = ("grpc_proxy", "https_proxy", "http_proxy")
 """In gRPC's order. It reads only the lower-case names."""
+_KEEPALIVE: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3, "TCP_USER_TIMEOUT": 20_000}
+"""Detects a dead host during a call in about the time of pymilvus's keepalive pings."""
 
 
 class EmbeddedServer(Protocol):
     """The server process of an embedded store, which its clients restart."""
 
-    @property
-    def target(self) -> str:
-        """`unix:/path` or `host:port`; valid after `ensure`."""
-        ...
-
     def ensure(self) -> None:
         """Wait until the server is running. Raises ElanusError if it cannot be started."""
+        ...
+
+    def close(self) -> None:
+        """Stop counting as a client of the server."""
         ...
 
 
@@ -70,9 +71,19 @@ class Endpoint:
         return f"Endpoint({self.address!r})"
 
     @property
+    def host(self) -> str:
+        """The value of the `Host` header."""
+        return "localhost" if self.address.startswith(_UNIX) else self.address
+
+    @property
+    def server_name(self) -> str | None:
+        """The name to expect in the server's certificate, or None without TLS."""
+        return None if self.tls is None else self.tls.server_name or self.address.rpartition(":")[0].strip("[]")
+
+    @property
     def headers(self) -> dict[str, str]:
         """The headers of every HTTP request."""
-        headers = {"Host": "localhost" if self.address.startswith(_UNIX) else self.address}
+        headers = {"Host": self.host}
         if self.database:
             headers["DB-Name"] = self.database
         if self.authorization:
@@ -81,6 +92,12 @@ class Endpoint:
 
     def open(self, timeout_s: float | None) -> socket.socket:
         """Return a connected socket with this timeout. Raises OSError on failure."""
+        if self.tls is None:
+            return self.open_plain(timeout_s)
+        return self.tls.context.wrap_socket(self.open_plain(timeout_s), server_hostname=self.server_name)
+
+    def open_plain(self, timeout_s: float | None) -> socket.socket:
+        """Like `open`, but leave the TLS handshake to the caller."""
         if self.address.startswith(_UNIX):
             return _open_unix(self.address.removeprefix(_UNIX), timeout_s)
         host, _, port = self.address.rpartition(":")
@@ -91,14 +108,15 @@ class Endpoint:
         try:
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for name, value in _KEEPALIVE.items():
+                if hasattr(socket, name):
+                    opened.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
             if proxy is not None:
                 _tunnel(opened, self.address, proxy)
-            if self.tls is None:
-                return opened
-            return self.tls.context.wrap_socket(opened, server_hostname=self.tls.server_name or host)
         except BaseException:
             opened.close()
             raise
+        return opened
 
 
 def _open_unix(path: str, timeout_s: float | None) -> socket.socket:
@@ -133,12 +151,17 @@ def _tunnel(opened: socket.socket, address: str, proxy: SplitResult) -> None:
         raise ConnectionError(f"the HTTP proxy refused to connect to {address}: {response.status} {response.reason}")
 
 
+def request_head(request: str, headers: dict[str, str]) -> bytes:
+    """Encode an HTTP/1.1 request up to its body. Raises OSError if a header cannot be sent."""
+    lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+    if lines.count("\n") != len(headers):
+        raise ConnectionError("a header contains a line break")
+    return f"{request} HTTP/1.1\r\n{lines}\r\n".encode()
+
+
 def exchange(opened: socket.socket, request: str, headers: dict[str, str], body: bytes = b"") -> HTTPResponse:
     """Send an HTTP/1.1 `request` (method and target) and read the response's head. Raises OSError on failure."""
-    head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-    if head.count("\n") != len(headers):
-        raise ConnectionError("a header contains a line break")
-    opened.sendall(f"{request} HTTP/1.1\r\n{head}\r\n".encode() + body)
+    opened.sendall(request_head(request, headers) + body)
     response = HTTPResponse(opened)
     try:
         response.begin()

@@ -1,33 +1,76 @@
-"""Reads the private state of a pymilvus client, which the releases since 2.6.6 keep in different places."""
+"""All uses of the private state of pymilvus's clients, which the releases since 2.6.6 keep in different places."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+from importlib import import_module
 from operator import attrgetter, methodcaller
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, Final
+
+from pymilvus import MilvusClient
+from pymilvus.client import ts_utils
+from pymilvus.client.async_grpc_handler import AsyncGrpcHandler
+from pymilvus.client.grpc_handler import GrpcHandler
 
 from elanus.client.endpoint import Endpoint, TlsSettings
 
-handler_of = methodcaller("_get_connection")
+_HAS_CONTEXTS: Final = hasattr(MilvusClient, "_generate_call_context")
+"""Whether the client knows its database, and the caches are global. Before, the handler had both."""
 _context_of = methodcaller("_generate_call_context")
+_tls_files_of = attrgetter("_server_pem_path", "_ca_pem_path", "_client_pem_path", "_client_key_path", "_server_name")
+
+keys_filter: Callable[[Any, list[Any]], str] = attrgetter("_pack_pks_expr")(object.__new__(MilvusClient))
+"""Returns the filter for a list of primary keys, given the schema."""
 
 
-def endpoint_of(client: Any) -> Endpoint:
-    """Return the endpoint that the client's gRPC calls use now."""
-    state = vars(handler_of(client))
-    sent = _headers_of(state.get("_db_interceptor")) | _headers_of(state.get("_authorization_interceptor"))
-    if hasattr(client, "_generate_call_context"):
-        sent["dbname"] = _context_of(client).get_db_name()
+def _stub_property(name: str) -> property:
+    """Return a property that reads a view's own stub, and lets pymilvus replace its gRPC stub."""
+    return property(attrgetter("direct_stub"), lambda view, stub: vars(view).update({name: stub}))
+
+
+class _HandlerView(GrpcHandler):
+    __slots__ = ("direct_stub",)
+    _stub = _stub_property("_stub")
+
+
+class _AsyncHandlerView(AsyncGrpcHandler):
+    __slots__ = ("direct_stub",)
+    _async_stub = _stub_property("_async_stub")
+
+
+def stub_name(handler: Any) -> str:
+    """Return the name of the attribute that holds the handler's gRPC stub."""
+    return "_async_stub" if isinstance(handler, AsyncGrpcHandler) else "_stub"
+
+
+def view_of(handler: Any, stub: Any) -> Any:
+    """Return a handler that calls `stub` and shares all other state with `handler`, which other clients may use."""
+    view: Any = object.__new__(_AsyncHandlerView if isinstance(handler, AsyncGrpcHandler) else _HandlerView)
+    view.__dict__ = vars(handler)
+    view.direct_stub = stub
+    return view
+
+
+def database_of(client: Any) -> str:
+    """Return the database that the client names in each call, or "" if its handler does that."""
+    return str(_context_of(client).get_db_name()) if _HAS_CONTEXTS else ""
+
+
+def endpoint_of(handler: Any) -> Endpoint:
+    """Return the endpoint of the handler's gRPC calls."""
+    state = vars(handler)
+    sent = {"dbname": state.get("_db_name") or ""}
+    for name in ("_db_interceptor", "_authorization_interceptor", "_async_authorization_interceptor"):
+        sent |= _headers_of(state.get(name))
     return Endpoint(
         state["_address"],
-        sent.get("dbname", ""),
+        sent["dbname"],
         sent.get("authorization", ""),
-        _tls_of(*_tls_state(handler_of(client))) if state["_secure"] else None,
+        _tls_of(*_tls_files_of(handler)) if state["_secure"] else None,
         bool((state.get("_grpc_options") or {}).get("grpc.enable_http_proxy", True)),
     )
-
-
-_tls_state = attrgetter("_server_pem_path", "_ca_pem_path", "_client_pem_path", "_client_key_path", "_server_name")
 
 
 def _tls_of(server: str, authority: str, certificate: str, key: str, server_name: str) -> TlsSettings:
@@ -41,6 +84,26 @@ def _headers_of(interceptor: Any) -> dict[str, str]:
     """Return the headers that one of pymilvus's interceptors adds to a call."""
     if interceptor is None:
         return {}
-    details = SimpleNamespace(method="", timeout=None, metadata=None, credentials=None)
-    added = interceptor.intercept_unary_unary(lambda changed, _: changed.metadata, details, None)
+    details = SimpleNamespace(method="", timeout=None, metadata=None, credentials=None, wait_for_ready=None)
+    added = vars(interceptor)["_fn"](details, None)[0].metadata
     return {name: value.decode() if isinstance(value, bytes) else value for name, value in added}
+
+
+class SharedCaches:
+    """pymilvus's caches for one server and database, so that fast and inherited calls see each other's entries."""
+
+    last_write: Callable[[str], int]
+    """Returns the timestamp of this process's last write to a collection, or 0."""
+    remember_write: Callable[[str, int], None]
+    schema: Callable[[str], Any]
+    """Returns a collection's description, or None if it is not cached."""
+
+    def __init__(self, handler: Any, database: str) -> None:
+        if _HAS_CONTEXTS:
+            caches = import_module("pymilvus.client.cache").GlobalCache
+            self.last_write = partial(caches.collection_ts.get, handler.server_address, database)
+            self.remember_write = partial(caches.collection_ts.set, handler.server_address, database)
+            self.schema = partial(caches.schema.get, handler.server_address, database)
+        else:
+            self.last_write, self.remember_write = ts_utils.get_collection_ts, ts_utils.update_collection_ts
+            self.schema = lambda collection: handler.schema_cache.get(collection, {}).get("schema")

@@ -9,6 +9,8 @@ from typing import Any
 import h11
 
 from elanus.http.application import HttpRequest, HttpResponse, Peer
+from elanus.http.direct import DirectConnection
+from elanus.http.direct_frames import PROTOCOL, TARGET
 from elanus.http.idle_timeout import StallTimeout
 from elanus.http.server_state import ServerState
 
@@ -106,7 +108,7 @@ class Http1Connection(asyncio.Protocol):
             self._host.usage.buffered_bytes += len(event.data)
             self._check_size(self._body_bytes)
         elif isinstance(event, h11.EndOfMessage) and self._request is not None:
-            self._begin(self._request)
+            (self._upgrade if _asks_for_direct(self._request) and not self._is_ending else self._begin)(self._request)
         elif isinstance(event, h11.ConnectionClosed):
             self._transport.close()
 
@@ -115,6 +117,19 @@ class Http1Connection(asyncio.Protocol):
             self._refuse(413, self._limits.too_large(size) + "\n")
         elif self._host.usage.buffered_bytes > self._limits.buffered_bytes_max:
             self._refuse(503, "too many requests are being received at once: try again\n")
+
+    def _upgrade(self, request: h11.Request) -> None:
+        """Hand the transport over to a `DirectConnection`."""
+        self._free()
+        headers = [(b"connection", b"upgrade"), (b"upgrade", PROTOCOL.encode())]
+        self._send(h11.InformationalResponse(status_code=101, headers=headers))
+        self._idle_timeout.end()
+        self._host.ended(self)
+        connection = DirectConnection(self._host, self._transport, self._peer)
+        self._host.began(connection)
+        self._transport.set_protocol(connection)
+        if early := self._protocol.trailing_data[0]:
+            connection.data_received(early)
 
     def _begin(self, request: h11.Request) -> None:
         body = b"".join(self._body)
@@ -178,6 +193,10 @@ class Http1Connection(asyncio.Protocol):
         self._host.usage.buffered_bytes -= self._body_bytes
         self._body_bytes = 0
         self._body = []
+
+
+def _asks_for_direct(request: h11.Request) -> bool:
+    return request.target == TARGET.encode() and (b"upgrade", PROTOCOL.encode()) in request.headers
 
 
 async def _answer(response: Any) -> HttpResponse:

@@ -1,0 +1,107 @@
+"""`AsyncElanusClient`, the subclass of `pymilvus.AsyncMilvusClient` that `elanus.connect_async` returns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import wraps
+from inspect import iscoroutinefunction
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+from pymilvus import AsyncMilvusClient
+
+from elanus.client.async_transport import AsyncConnectionPool
+from elanus.client.binding import Binding
+from elanus.client.endpoint import EmbeddedServer
+from elanus.client.fast_path import HANDED_OVER, FastPath
+from elanus.client.internals import view_of
+from elanus.client.stubs import AsyncDirectStub
+
+_CONNECTS_LAZILY: Final = iscoroutinefunction(AsyncMilvusClient._get_connection)
+"""Whether the first call connects. In older releases of pymilvus, the constructor does."""
+
+
+class _Connections(Binding):
+    """A binding with its direct connections, and the view of the handler that uses them."""
+
+    def __init__(self, handler: Any, embedded: EmbeddedServer | None) -> None:
+        super().__init__(handler, embedded)
+        self.pool = AsyncConnectionPool(self.connector)
+        self.view = view_of(handler, AsyncDirectStub(self.pool.call, self.route, self.grpc_stub))
+
+
+def _fast(name: str) -> Callable[..., Any]:
+    """Return a method that tries the fast path, and hands everything else over to the inherited method."""
+    planner = getattr(FastPath, name)
+
+    @wraps(getattr(AsyncMilvusClient, name))
+    async def method(self: AsyncElanusClient, *args: Any, **kwargs: Any) -> Any:
+        connections = await self._connected()
+        call = connections.plan(self, planner, args, kwargs)
+        if call is not None and call.request:
+            call.outcome = outcome = await connections.pool.call(call.route, call.request, call.timeout_s)
+            if type(outcome) is bytes and (result := call.decode(outcome)) is not None:
+                return result
+        token = HANDED_OVER.set(call)
+        try:
+            return await getattr(super(AsyncElanusClient, self), name)(*args, **kwargs)
+        finally:
+            HANDED_OVER.reset(token)
+
+    return method
+
+
+class AsyncElanusClient(AsyncMilvusClient):
+    """An `AsyncMilvusClient` for any Milvus server, which is faster with an Elanus server. Use it on one event loop."""
+
+    def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:
+        """Connect as `AsyncMilvusClient` does. `embedded` is as for `ElanusClient`, and is closed with the client."""
+        self._embedded = embedded
+        self._has_own_channel = options.get("channel") is not None
+        self._connections: _Connections | None = None
+        super().__init__(*args, **options)
+
+    if not TYPE_CHECKING:  # type checkers and editors see the inherited signatures
+        search = _fast("search")
+        query = _fast("query")
+        get = _fast("get")
+        insert = _fast("insert")
+        upsert = _fast("upsert")
+        delete = _fast("delete")
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether calls bypass gRPC. It is False before the first call."""
+        return self._connections is not None and self._connections.connector.is_accepted
+
+    async def connect(self) -> None:
+        """Connect now, and not with the first call. Raises MilvusException on failure."""
+        await self._connected()
+
+    async def close(self) -> None:
+        """Close the client's connections."""
+        if self._connections is not None:
+            self._connections.pool.close()
+        await super().close()
+        if self._embedded is not None:
+            self._embedded.close()
+
+    async def _connected(self) -> _Connections:
+        handler = AsyncMilvusClient._get_connection(self)
+        return self._bind(await handler if _CONNECTS_LAZILY else handler)
+
+    def _bind(self, handler: Any) -> _Connections:
+        connections = self._connections
+        if connections is None or not connections.is_for(handler):
+            if connections is not None:
+                connections.pool.close()
+            self._connections = connections = _Connections(handler, self._embedded)
+            if self._has_own_channel:
+                connections.connector.next_probe_s = inf
+        return connections
+
+    def _get_connection(self) -> Any:
+        return self._view() if _CONNECTS_LAZILY else self._bind(AsyncMilvusClient._get_connection(self)).view
+
+    async def _view(self) -> Any:
+        return (await self._connected()).view

@@ -1,0 +1,135 @@
+"""The client's end of the direct protocol (`http.direct_frames`), on an asyncio event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from time import monotonic
+from typing import Final
+
+from elanus.client.connector import ATTEMPTS_MAX, Connector, NotSentError
+from elanus.client.endpoint import request_head
+from elanus.client.routes import Outcome, Route, deadline_error, status_error
+from elanus.http.direct_frames import CLOSING, RESPONSE
+
+CONNECTIONS_MAX: Final = 64
+"""Further concurrent calls wait for a connection."""
+_BUFFER_BYTES: Final = 1024 * 1024
+_ACCEPTED: Final = b"HTTP/1.1 101 "
+
+
+class _Connection:
+    """An upgraded stream."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader = reader
+        self._writer = writer
+
+    async def upgrade(self, request: bytes) -> bool:
+        """Return whether the server accepts the upgrade. Raises OSError if it does not respond."""
+        self._writer.write(request)
+        try:
+            if await self._reader.readexactly(len(_ACCEPTED)) != _ACCEPTED:
+                return False
+            await self._reader.readuntil(b"\r\n\r\n")
+        except (asyncio.IncompleteReadError, asyncio.LimitOverrunError) as error:
+            raise ConnectionResetError("the server does not speak HTTP/1.1") from error
+        return True
+
+    async def exchange(self, frame: bytes, *, is_repeatable: bool) -> tuple[int, bytes]:
+        """Send a request and return the response's status and body. Raises OSError."""
+        if not is_repeatable:
+            # Let the loop poll the socket and then run its callback, in case the server has gone meanwhile.
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)
+        is_open = not self._reader.at_eof() and not self._writer.is_closing()
+        if is_open:
+            self._writer.write(frame)
+        if not is_open or self._writer.is_closing():
+            raise NotSentError("the server has closed the connection")
+        try:
+            size, status = RESPONSE.unpack(await self._reader.readexactly(RESPONSE.size))
+            if status == CLOSING:
+                raise NotSentError("the server is closing the connection")
+            return status, await self._reader.readexactly(size)
+        except asyncio.IncompleteReadError as error:
+            raise ConnectionResetError("the server closed the connection") from error
+
+    def close(self) -> None:
+        """End the connection, so that the server cancels its call."""
+        self._writer.transport.abort()
+
+
+class AsyncConnectionPool:
+    """The direct connections of one client, on one event loop."""
+
+    def __init__(self, connector: Connector) -> None:
+        self._connector = connector
+        self._idle: list[_Connection] = []
+        self._slots = asyncio.Semaphore(CONNECTIONS_MAX)
+
+    async def call(self, route: Route, message: bytes, timeout_s: float | None) -> Outcome:
+        """Make a call. If its connection breaks, resend it unless it is a write that the server may have run."""
+        if timeout_s is None:
+            return await self._call(route, route.frame(message, None), None)
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self._call(route, route.frame(message, timeout_s), monotonic() + timeout_s)
+        except TimeoutError:
+            return deadline_error()
+
+    async def _call(self, route: Route, frame: bytes, deadline_s: float | None) -> Outcome:
+        async with self._slots:
+            for _ in range(ATTEMPTS_MAX):
+                connection = self._idle.pop() if self._idle else await self._open(deadline_s)
+                if not isinstance(connection, _Connection):
+                    return connection
+                try:
+                    status, body = await connection.exchange(frame, is_repeatable=route.is_repeatable)
+                except BaseException as error:
+                    connection.close()
+                    if not isinstance(error, OSError):
+                        raise
+                    if failure := self._connector.final_error(route, error):
+                        return failure
+                    self.close()  # the other connections are most likely broken too
+                    continue
+                self._idle.append(connection)
+                return status_error(status, body) if status else body
+        return None
+
+    async def _open(self, deadline_s: float | None) -> _Connection | Exception | None:
+        """Return a new connection, or else the call's outcome."""
+        connector = self._connector
+        if connector.is_declined():
+            return None
+        if failure := await asyncio.to_thread(connector.ensure_server):
+            return failure
+        timeout_s = connector.upgrade_timeout_s(deadline_s)
+        try:
+            async with asyncio.timeout(timeout_s):
+                connection = await self._upgrade(timeout_s)
+        except OSError as error:
+            connector.record_failure(error)
+            return None
+        connector.record(is_accepted=connection is not None)
+        return connection
+
+    async def _upgrade(self, timeout_s: float) -> _Connection | None:
+        endpoint = self._connector.endpoint
+        context = None if endpoint.tls is None else endpoint.tls.context
+        opened = await asyncio.to_thread(endpoint.open_plain, timeout_s)
+        streams = await asyncio.open_connection(
+            sock=opened, ssl=context, server_hostname=endpoint.server_name, limit=_BUFFER_BYTES
+        )
+        connection, is_accepted = _Connection(*streams), False
+        try:
+            is_accepted = await connection.upgrade(request_head(*self._connector.upgrade_request))
+        finally:
+            if not is_accepted:
+                connection.close()
+        return connection if is_accepted else None
+
+    def close(self) -> None:
+        """Close the idle connections. A later call opens a new one."""
+        while self._idle:
+            self._idle.pop().close()

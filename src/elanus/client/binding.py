@@ -1,0 +1,89 @@
+"""What a client derives from pymilvus's handler: the endpoint, the routes and the fast paths."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from pymilvus import MilvusException
+
+from elanus.client.connector import Connector
+from elanus.client.endpoint import EmbeddedServer
+from elanus.client.fast_path import FastCall, FastPath
+from elanus.client.internals import SharedCaches, database_of, endpoint_of, stub_name
+from elanus.client.routes import Route
+from elanus.client.stubs import Metadata, is_timeout
+from elanus.client.vectors import BAD_VALUE
+
+DATABASES_MAX: Final = 64
+HEADER_CHARACTERS_MAX: Final = 16 * 1024
+_UNSENT: Final = "client-request-unixmsec"
+"""The server ignores it, and caches heads that do not change."""
+
+
+class Binding:
+    """Valid while the handler keeps its address and login."""
+
+    def __init__(self, handler: Any, embedded: EmbeddedServer | None) -> None:
+        self._handler = handler
+        self._state: dict[str, Any] = vars(handler)
+        self._stub_name = stub_name(handler)
+        self._checked_stub = self.grpc_stub()
+        self._fast_paths: dict[str, FastPath] = {}
+        self._endpoint = endpoint = endpoint_of(handler)
+        self.connector = Connector(endpoint if embedded is None else replace(endpoint, uses_proxy=False), embedded)
+
+    def is_for(self, handler: Any) -> bool:
+        """Return whether this binding is still valid for the client's handler."""
+        if handler is not self._handler:
+            return False
+        stub = self._state[self._stub_name]
+        if stub is not self._checked_stub:  # pymilvus replaces its stub with every such change
+            if endpoint_of(handler) != self._endpoint:
+                return False
+            self._checked_stub = stub
+        return True
+
+    def grpc_stub(self) -> Any:
+        """Return the handler's own stub."""
+        return self._state[self._stub_name]
+
+    def route(self, method: str, metadata: Metadata) -> Route | None:
+        """Return the route for a call with this gRPC metadata, or None if the call is left to gRPC."""
+        return None if self.connector.is_declined() else self._route(method, metadata)
+
+    def _route(self, method: str, metadata: Metadata) -> Route | None:
+        endpoint = self.connector.endpoint
+        headers = {"dbname": endpoint.database, "authorization": endpoint.authorization}
+        headers.update(pair for pair in metadata or () if pair[1] and pair[0] != _UNSENT)
+        if not all(type(value) is str and value.isascii() and value.isprintable() for value in headers.values()):
+            return None
+        if sum(map(len, headers.values())) > HEADER_CHARACTERS_MAX:
+            return None
+        return Route(method, [pair for pair in headers.items() if pair[1]])
+
+    def plan(
+        self, client: Any, planner: Callable[..., FastCall | None], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> FastCall | None:
+        """Return the fast call that a method of `FastPath` makes of these arguments, or None."""
+        if self.connector.next_probe_s and self.connector.is_declined():
+            return None
+        database = database_of(client)
+        try:
+            call = planner(self._fast_paths.get(database) or self._fast_path(database), *args, **kwargs)
+        except (*BAD_VALUE, MilvusException):
+            return None
+        return call if call is None or call.timeout_s is None or is_timeout(call.timeout_s) else None
+
+    def _fast_path(self, database: str) -> FastPath:
+        def route_of(method: str) -> Route:
+            route = self._route(method, [("dbname", database)])
+            if route is None:
+                raise ValueError("gRPC is left to reject the database name")
+            return route
+
+        if len(self._fast_paths) >= DATABASES_MAX:
+            self._fast_paths.clear()
+        self._fast_paths[database] = path = FastPath(SharedCaches(self._handler, database), route_of)
+        return path

@@ -1,0 +1,86 @@
+"""When to use the direct protocol, and what a broken connection means. Both transports follow these rules."""
+
+from __future__ import annotations
+
+from math import inf
+from time import monotonic
+from typing import Final
+
+import grpc
+from pymilvus import MilvusException
+
+from elanus.base.errors import ElanusError, OutcomeUnknownError
+from elanus.client.endpoint import EmbeddedServer, Endpoint
+from elanus.client.idempotence import unknown_outcome_text
+from elanus.client.routes import DirectRpcError, Route, deadline_error
+from elanus.http.direct_frames import PROTOCOL, TARGET
+
+ATTEMPTS_MAX: Final = 3
+"""Connections that one call tries before it is left to gRPC."""
+PROBE_S_MAX: Final = 5.0
+UPGRADE_S_MAX: Final = 20.0
+"""gRPC's limit for making a connection."""
+PROBE_INTERVAL_S: Final = 60.0
+"""How long calls go through gRPC after a server or proxy has declined the upgrade."""
+
+
+class NotSentError(ConnectionError):
+    """The connection broke, and the server has certainly not run the request."""
+
+
+class Connector:
+    """A server's endpoint, and whether it speaks the direct protocol."""
+
+    def __init__(self, endpoint: Endpoint, embedded: EmbeddedServer | None) -> None:
+        self.endpoint = endpoint
+        self.upgrade_request = f"GET {TARGET}", {"Host": endpoint.host, "Connection": "Upgrade", "Upgrade": PROTOCOL}
+        self.is_accepted = False
+        self.next_probe_s = 0.0
+        """The monotonic time until which calls go through gRPC, or 0."""
+        self._embedded = embedded
+
+    def is_declined(self) -> bool:
+        """Return whether calls go through gRPC for now."""
+        return monotonic() < self.next_probe_s
+
+    def ensure_server(self) -> Exception | None:
+        """Restart an embedded server that has gone. Return the error to raise if it cannot be started."""
+        try:
+            if self._embedded is not None:
+                self._embedded.ensure()
+        except ElanusError as error:
+            failure: Exception = MilvusException(error.code, error.message)
+            failure.__cause__ = error
+            return failure
+        return None
+
+    def upgrade_timeout_s(self, deadline_s: float | None) -> float:
+        """Return how long an upgrade may take. Probing a server leaves half of the call's time to gRPC."""
+        left_s = inf if deadline_s is None else max(deadline_s - monotonic(), 1e-3)
+        if self.is_accepted or self._embedded is not None:
+            return min(UPGRADE_S_MAX, left_s)
+        return min(PROBE_S_MAX, left_s / 2)
+
+    def record(self, *, is_accepted: bool) -> None:
+        """Record the response to an upgrade."""
+        self.is_accepted = is_accepted
+        self.next_probe_s = 0.0 if is_accepted else monotonic() + PROBE_INTERVAL_S
+
+    def record_failure(self, error: OSError) -> None:
+        """Record an upgrade without a response. A server that is only down or busy is tried again by the next call."""
+        if not (self.is_accepted or self._embedded is not None or isinstance(error, ConnectionRefusedError)):
+            self.record(is_accepted=False)
+
+    def final_error(self, route: Route, error: OSError) -> Exception | None:
+        """Return the error to raise for a call whose connection failed, or None if the call can be resent.
+
+        pymilvus retries a write that was lost on the way to a server. An embedded store never repeats one.
+        """
+        if isinstance(error, TimeoutError) and error.errno is None:
+            return deadline_error()
+        if route.is_repeatable or isinstance(error, NotSentError):
+            return None
+        if self._embedded is None:
+            return DirectRpcError(grpc.StatusCode.UNAVAILABLE, str(error))
+        unknown: Exception = MilvusException(OutcomeUnknownError.code, unknown_outcome_text(route.method, str(error)))
+        return unknown

@@ -28,7 +28,7 @@ TIER := extended and not soak
 
 .PHONY: help setup lock demo serve lint types check test properties ci test-long test-extended test-drills test-timed \
 	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest \
-	test-older-client test-versions test-integrations test-cluster test-brokers test-kubernetes docs docs-reference bench sim sim-hunt clean
+	test-older-client test-versions test-integrations test-cluster test-brokers test-windows test-kubernetes docs docs-reference bench sim sim-hunt clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -118,6 +118,9 @@ test-versions: $(READY_DEV) ## Smoke-test every feature with the lowest and the 
 
 test-integrations: $(READY_DEV) ## Run the examples for LangChain, LlamaIndex, Haystack and mem0 with their newest versions; part of `make ci`
 	@$(PY) tools/check_environments.py integrations
+
+test-windows: $(READY_DEV) ## The portable tests on Windows's Python under Wine, from the wheel; needs Wine, ld and micromamba
+	@$(PY) tools/test_platform.py --wine $(ARGS)
 
 test-cluster: $(READY_DEV) ## Kill, pause and partition a real cluster on this machine; LOG=kafka or LOG=pulsar puts its WAL there
 	@sh tools/cluster_services.sh

@@ -87,6 +87,7 @@ nav:
       - reference/metrics.md
       - reference/errors.md
       - reference/limits.md
+      - reference/platforms.md
       - reference/formats.md
       - reference/benchmarks.md
   - Concepts:

@@ -34,10 +34,27 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: make test PYTHON=python
 
+  portable:
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [windows-2022, macos-14]
+        python: ["3.11", "3.14"]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: python -m pip install --constraint requirements-dev.lock . pytest hypothesis psutil
+      - run: python tools/test_platform.py
+
   # The cluster tests need root: they install etcd and Ceph and create network namespaces.
   extended:
     runs-on: ubuntu-24.04
     timeout-minutes: 95
     steps:
       - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2 # Fetches the Windows Python for `make test-windows`.
       - run: sudo --preserve-env env "PATH=$PATH" bash .ci/run

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
+import signal
 import subprocess
 import sys
 import time
@@ -22,7 +24,6 @@ import elanus
 from elanus.app import cli
 from elanus.base.platform import SYSTEM
 from tests.portability.travelling_store import check, create, kill_server, row
-from tests.support.servers import LocalServer
 
 pytestmark = [pytest.mark.extended, pytest.mark.soak, pytest.mark.apart, pytest.mark.usefixtures("on_loopback")]
 
@@ -54,7 +55,11 @@ kernel.FreeConsole()
 assert kernel.AttachConsole(int(sys.argv[1])) and kernel.SetConsoleCtrlHandler(None, True)
 assert kernel.GenerateConsoleCtrlEvent(0, 0)
 """
-WITH_CTRL_C = "import ctypes, elanus.__main__; ctypes.WinDLL('kernel32').SetConsoleCtrlHandler(None, False); "
+WITH_CTRL_C = """
+import ctypes, elanus.__main__
+ctypes.WinDLL("kernel32").SetConsoleCtrlHandler(None, False)  # The test runner may have turned Ctrl-C off.
+elanus.__main__.main()
+"""
 
 
 def python(*words: str, cwd: Path | None = None) -> str:
@@ -62,6 +67,11 @@ def python(*words: str, cwd: Path | None = None) -> str:
     done = subprocess.run([sys.executable, *words], input="", capture_output=True, encoding="utf-8", cwd=cwd)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
+
+
+def fetch(url: str, body: bytes | None = None) -> str:
+    with build_opener(ProxyHandler({})).open(url, body) as response:
+        return str(response.read().decode())
 
 
 def wait_until(condition: Callable[[], object]) -> None:
@@ -162,26 +172,32 @@ def test_import_export_backup_restore_and_check(folder: str, tmp_path: Path) -> 
     cli.main(["check", folder])
 
 
-def test_server_answers_on_its_routes_and_stops_cleanly(serve: Callable[..., LocalServer], tmp_path: Path) -> None:
-    server = serve("--metrics-port", "0", folder=tmp_path / "日本")
-    with closing(MilvusClient(server.uri)) as client:
-        client.create_collection("notes", dimension=2)
-    fetch = build_opener(ProxyHandler({})).open
-    metrics = fetch(f"http://127.0.0.1:{server.announcement.rpartition(' ')[2]}/metrics").read().decode()
-    (resident,) = (line for line in metrics.splitlines() if line.startswith("elanus_resident_bytes"))
-    assert 1 << 24 < float(resident.split()[1]) < 1 << 32
-    assert "日本" in server.announcement
-    assert server.stop() == 0, server.errors()
+def press_ctrl_c(server: subprocess.Popen[bytes]) -> None:
+    if sys.platform == "win32":
+        python("-c", PRESS_CTRL_C, str(server.pid))
+    else:
+        server.send_signal(signal.SIGINT)
 
 
-@pytest.mark.skipif(sys.platform != "win32", reason="needs a Windows console")
-def test_ctrl_c_stops_a_server_cleanly(tmp_path: Path) -> None:
-    flags = ["serve", "--data", str(tmp_path), "--port", "0", "--metrics-port", "-1"]
-    command = [sys.executable, "-c", f"{WITH_CTRL_C}elanus.__main__.main()", *flags]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, creationflags=subprocess.CREATE_NO_WINDOW) as server:
+def test_server_answers_on_its_routes_and_stops_cleanly_on_ctrl_c(tmp_path: Path) -> None:
+    words = ["serve", "--data", str(tmp_path / "日本"), "--port", "0", "--metrics-port", "0", "--processes", "1"]
+    start = ["-c", WITH_CTRL_C] if sys.platform == "win32" else ["-m", "elanus"]
+    own_console = getattr(subprocess, "CREATE_NO_WINDOW", 0)
+    with subprocess.Popen(
+        [sys.executable, *start, *words], stdout=subprocess.PIPE, creationflags=own_console
+    ) as server:
         try:
-            assert server.stdout is not None and b" serves " in server.stdout.readline()
-            python("-c", PRESS_CTRL_C, str(server.pid))
+            assert server.stdout is not None
+            announced = re.search(r"日本 on (\S+), metrics on port (\d+)", server.stdout.readline().decode())
+            assert announced
+            with closing(elanus.connect(f"http://{announced[1]}")) as client:
+                client.create_collection("notes", dimension=2, consistency_level="Strong")
+                client.insert("notes", [{"id": 1, "vector": [1.0, 2.0]}])
+                assert client.search("notes", [[1.0, 2.0]])[0][0]["id"] == 1
+            metrics = fetch(f"http://127.0.0.1:{announced[2]}/metrics")
+            (resident,) = re.findall(r"^elanus_resident_bytes (\S+)", metrics, re.MULTILINE)
+            assert 1 << 24 < float(resident) < 1 << 32
+            press_ctrl_c(server)
             assert server.wait(WAIT_S_MAX) == 0
         finally:
             server.kill()

@@ -20,7 +20,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 import pyarrow.ipc
 
 from elanus.base.errors import ElanusError
@@ -257,7 +256,7 @@ def plain_column(array: pa.Array) -> pa.Array:
         return values if first_rounded(texts, values) is None else texts
     if pa.types.is_date(kind) or pa.types.is_timestamp(kind):
         times = array.cast(pa.timestamp("us", getattr(kind, "tz", None)), safe=False)
-        return times if times.type.tz else pc.assume_timezone(times, "UTC")
+        return times if times.type.tz else times.cast(pa.timestamp(times.type.unit, "UTC"))
     if (
         pa.types.is_string(kind)
         or pa.types.is_string_view(kind)

@@ -15,6 +15,7 @@ import msgspec
 from elanus.app.server.data_directory import META_NAME
 from elanus.app.server.store_marks import TORN_REASON, StoreMarks, torn_batches
 from elanus.base.errors import CorruptedError
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import decode_backup_manifest
 from elanus.meta.catalog import decode_snapshot, fetch, fetch_all, fetch_channel
@@ -102,7 +103,8 @@ class StoppedStore:
 @asynccontextmanager
 async def inspected(runtime: Runtime, objects: ObjectStore, folder: str) -> AsyncIterator[StoppedStore]:
     """Open a data directory with a temporary copy of its metadata store, because sqlite writes to what it opens."""
-    with tempfile.TemporaryDirectory() as scratch:
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
+        scratch = SYSTEM.absolute_path(directory)
         meta, fault = None, f"{folder}/{META_NAME} is missing"
         if await runtime.compute.run_io(_copy_metadata, folder, scratch):
             try:
@@ -117,7 +119,7 @@ async def inspected(runtime: Runtime, objects: ObjectStore, folder: str) -> Asyn
 
 
 def _copy_metadata(folder: str, target: str) -> bool:
-    for path in Path(folder).glob(f"{META_NAME}*"):
+    for path in Path(SYSTEM.native_path(folder)).glob(f"{META_NAME}*"):
         shutil.copyfile(path, Path(target, path.name))
     return Path(target, META_NAME).exists()
 

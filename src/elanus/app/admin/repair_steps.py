@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from elanus.app.server.data_directory import META_NAME
+from elanus.base.errors import FileBusyError
+from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.sqlite import open_sqlite
 from elanus.meta.store import MetaStore
@@ -67,11 +69,18 @@ class Workspace:
         """Move a file of the data directory into `saved`, if it exists."""
         with suppress(FileNotFoundError):
             await self.runtime.compute.run_io(self._link, path, str(path.relative_to(self.folder)))
-            await self.runtime.compute.run_io(path.unlink)
-            await self.runtime.compute.run_io(self.runtime.files.sync_directory, str(path.parent))
+            await self.runtime.compute.run_io(self._remove, path)
+
+    def _remove(self, path: Path) -> None:
+        """Remove a file durably. Raises FileBusyError if the removal is deferred, since this process will not stay."""
+        self.runtime.files.remove(path.as_posix())
+        if _native(path).exists():
+            raise FileBusyError(f"{path} is in use by another program: close that, and repair again")
+        self.runtime.files.sync_directory(path.parent.as_posix())
 
     def _link(self, source: Path, name: str) -> None:
         """Save a file without using space where the file system allows that. The first version saved is kept."""
+        source = _native(source)
         source.stat()
         target = self._target(name)
         try:
@@ -80,11 +89,15 @@ class Workspace:
             return
         except OSError:
             shutil.copyfile(source, target)
-        self.runtime.files.sync_directory(str(target.parent))
+        self.runtime.files.sync_directory(SYSTEM.absolute_path(target.parent))
 
     def _target(self, name: str) -> Path:
-        self.runtime.files.make_directory(str((self.saved / name).parent))
-        return self.saved / name
+        self.runtime.files.make_directory((self.saved / name).parent.as_posix())
+        return _native(self.saved / name)
+
+
+def _native(path: Path) -> Path:
+    return Path(SYSTEM.native_path(str(path)))
 
 
 @dataclass(frozen=True)

@@ -38,7 +38,7 @@ def is_in_bucket(path: str) -> bool:
 @contextmanager
 def downloaded(paths: Sequence[str]) -> Iterator[Mapping[str, str]]:
     """Yield each file's local path, downloading those in buckets for the duration of the block. Raises ElanusError."""
-    with TemporaryDirectory(prefix="elanus-") as folder:
+    with TemporaryDirectory(prefix="elanus-", ignore_cleanup_errors=True) as folder:
         found = {path: path for path in paths}
         for number, path in enumerate(filter(is_in_bucket, found)):
             file = _BucketFile(path)

@@ -62,7 +62,9 @@ def demonstrate(words: str, data: str | None, *, ui: bool = False, opens_browser
     With `ui`, it ends in the console, and the server runs until Ctrl-C.
     """
     with contextlib.ExitStack() as stack:
-        folder = data or stack.enter_context(tempfile.TemporaryDirectory(prefix="elanus-demo-"))
+        folder = data or stack.enter_context(
+            tempfile.TemporaryDirectory(prefix="elanus-demo-", ignore_cleanup_errors=True)
+        )
         server, address, started_s = stack.enter_context(serving(folder))
         tools = load_tools()
         tools.console.print(f"A server answers on [bold]{address}[/] after {started_s:.2f} s.")

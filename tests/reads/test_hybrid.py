@@ -255,7 +255,7 @@ def test_invalid_model_rerankers_are_rejected(client: MilvusClient, rows: Rows) 
 
     refused("unknown rerank model provider:nobody", provider="nobody")
     refused("is not a valid http/https link", endpoint="ftp://x")
-    refused("rerank function lost params endpoint", endpoint=None)
+    refused(r"rerank function lost params endpoint: \[\] is not a valid http/https link", endpoint=None)
     refused("rerank function lost params queries", queries=None)
     refused("nq must equal to queries size, but got nq \\[2\\], queries size \\[1\\]", queries=["a"])
     refused("may not be called: the setting models.addresses of the server does not list http://localhost:1")

@@ -89,7 +89,7 @@ def _tei(wanted: ProviderConfig) -> RankingForm:
 def _hosted(wanted: ProviderConfig, target: str) -> Endpoint:
     """Return the endpoint of a self-hosted server, which must be configured."""
     if not wanted.named_address:
-        raise RequestError("rerank function lost params endpoint")
+        raise RequestError("rerank function lost params endpoint: [] is not a valid http/https link")
     return wanted.endpoint(wanted.address_named(target), _batch(wanted, 32), wanted.optional_key())
 
 

@@ -97,8 +97,9 @@ class Standalone:
         for condition in self.roles.streaming.host_conditions():
             self.events.warning("wal.torn_write", note=condition.reason)
         self._lead = await roles.lead_alone(NODE_ID, self.roles.coordinator)
-        await self.runtime.compute.run_io(partial((await self._marks()).record, is_synced=False))
-        await self._refill_reserve()
+        # These block on purpose: if they yielded, collections would start to load and delay the first request.
+        (await self._marks()).record(is_synced=False)
+        self._reserve.refill()
         Loop(self.runtime, "disk reserve", self._refill_reserve, LoopSchedule(REFILL_S)).start()
         await self._listen()
 

@@ -22,6 +22,7 @@ from elanus.app.commands import (
     flags,
     migrate_args,
     table_args,
+    tune_args,
     ui_args,
 )
 from elanus.app.commands.demo import demonstrate
@@ -108,6 +109,7 @@ def parser() -> argparse.ArgumentParser:
     check_args.add(commands)
     table_args.add(commands)
     explain_args.add(commands)
+    tune_args.add(commands)
     ui_args.add(commands)
     _add_demo(
         commands.add_parser("demo", help="start a server and run semantic searches on real data", description=DEMO)

@@ -18,12 +18,14 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     """What a read returned and what it ran. It prints as a tree, and shows as a timeline in a notebook.
 
     `results` has the hits of all queries, or a query's rows, in the form of the REST API; `topks` has each query's
-    number of hits. `breakdown` has the milliseconds by stage name, which add up to `profile.duration_ms`.
+    number of hits, and `recalls` its recall if the search set `enable_recall_calculation`. `breakdown` has the
+    milliseconds by stage name, which add up to `profile.duration_ms`.
     """
 
     operation: str
     results: Any
     topks: list[int]
+    recalls: list[float]
     profile: Stage
     breakdown: dict[str, float]
     advice: tuple[Advice, ...]

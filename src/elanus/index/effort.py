@@ -1,16 +1,55 @@
-"""The search parameter with which each index type trades time for recall."""
+"""The search parameters with which index types trade time for recall, and one scale for all of them."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from elanus.index.registry import find_index_type
+from elanus.index.columns.whole_query_scan import ScoredVectors
+from elanus.index.contract import CompleteIndex, IndexType, RowMask, SearchParams, VectorIndex
+from elanus.index.planner import EXACT, VectorSearch, VectorSearchPlan, plan_vector_search
+from elanus.index.scan.refine import CANDIDATES
+from elanus.index.vectors import Vectors
 
-_EFFORTS: Final = ("ef", "nprobe", "search_list")
+EFFORT: Final = "effort"
+"""An internal search parameter: the multiple of each segment's calibrated parameters to search with."""
+BACKGROUND: Final = "background"
+"""An internal search parameter that marks a measurement, for which no client waits."""
+_WIDENING: Final = ("ef", "nprobe", "search_list")
 _RESCORING: Final = ("refine_k", "reorder_k")
+_APPROXIMATING: Final = frozenset((*_WIDENING, *_RESCORING, "search_list_size", "drop_ratio_search"))
 
 
-def effort_parameters(index_type: str) -> list[str]:
+def effort_parameters(kind: IndexType) -> list[str]:
     """Return the names of the type's parameters that widen the search, and then those that rescore more candidates."""
-    known = {one.name for one in find_index_type(index_type).search_parameters}
-    return [name for name in (*_EFFORTS, *_RESCORING) if name in known]
+    known = {one.name for one in kind.search_parameters}
+    return [name for name in (*_WIDENING, *_RESCORING) if name in known]
+
+
+def chosen_efforts(params: SearchParams) -> list[str]:
+    """Return the names of the given parameters that decide a search's recall."""
+    return sorted(_APPROXIMATING & params.keys())
+
+
+def plan_search(
+    index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
+) -> VectorSearchPlan:
+    """Plan like `planner.plan_vector_search`, for a search that may have the parameters `EFFORT` and `BACKGROUND`."""
+    params = request.params
+    if BACKGROUND in params and params.get(EXACT) and not isinstance(index, CompleteIndex):
+        index = None  # A scan of the index's codes would load a compiler, which a measurement is not worth.
+    if index is None or EFFORT not in params:
+        return plan_vector_search(index, vectors, request, mask)
+    params = scaled_params(index, request.k, params)
+    plan = plan_vector_search(index, vectors, VectorSearch(request.queries, request.k, request.metric, params), mask)
+    return VectorSearchPlan(plan.cost_us, lambda one: plan.run(VectorSearch(one.queries, one.k, one.metric, params)))
+
+
+def scaled_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:
+    """Replace `EFFORT` by the index's own parameters: those calibrated for k, multiplied by it."""
+    factor = params[EFFORT]
+    assert isinstance(factor, float)
+    calibrated = index.params_for(k, k, {})
+    scaled = {name: max(1, round(factor * value)) for name, value in calibrated.items() if type(value) is int}
+    if CANDIDATES in scaled:
+        scaled["reorder_k"] = scaled[CANDIDATES]  # A filtered search sets its own candidates, but honours this one.
+    return {name: value for name, value in {**params, **calibrated, **scaled}.items() if name != EFFORT}

@@ -536,6 +536,8 @@ class SearchReply(msgspec.Struct, frozen=True, kw_only=True):
     iterator_last_bound: float = 0.0
     highlights: tuple[FieldHighlights, ...] = ()
     buckets: tuple[BucketsReply, ...] = ()
+    recalls: np.ndarray | None = None
+    """Each query's recall, float32 (n,), if the search set `enable_recall_calculation`."""
 
 
 class QueryReply(msgspec.Struct, frozen=True, kw_only=True):

@@ -26,8 +26,10 @@ from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, RowMask
-from elanus.index.planner import VectorSearch, plan_vector_search, search_planned
+from elanus.index.effort import BACKGROUND, plan_search
+from elanus.index.planner import VectorSearch, VectorSearchPlan
 from elanus.index.profiling import POSTINGS
+from elanus.index.scan.faiss_kernels import threads_set
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import ELEMENT_PLACES_ID, Hits, QueryResult, ShardRead, TermStatisticsRequest, VectorQuery
@@ -354,15 +356,17 @@ class SegmentExecutor:
         request = VectorSearch(vector.queries, k, one.metric, params)
         if index is not None and index.metric is not one.metric:
             index = None
-        search = plan_vector_search(index, vectors, request, mask)
+        search = plan_search(index, vectors, request, mask)
         if one.loop_time.covers(search.cost_us + HIT_US * k * len(vector.queries)):
             return search.run(request)
+        if params.get(BACKGROUND):
+            return await self._compute.run_background(_on_one_core, search, request)
         count = len(vector.queries)
         if self._threads < 2 or count < PARALLEL_QUERIES_MIN:
             return await self._compute.run(carried(search.run), request)
         blocks = [VectorSearch(block, k, one.metric, params) for block in np.array_split(vector.queries, self._threads)]
         found = await asyncio.gather(
-            *(self._compute.run(carried(search_planned), index, vectors, block, mask) for block in blocks)
+            *(self._compute.run(carried(plan_search(index, vectors, block, mask).run), block) for block in blocks)
         )
         return BestRows(np.concatenate([part.scores for part in found]), np.concatenate([part.rows for part in found]))
 
@@ -456,6 +460,12 @@ class SegmentExecutor:
             each = list(zip(readers, masks, strict=True))
             parts = await self._lanes.each(each, lambda one: count_segment_terms(self._compute, one[0], asked, one[1]))
         return QueryResult(row_count=0, terms=sum_statistics(parts, asked), read_timestamp=visibility.timestamp)
+
+
+def _on_one_core(search: VectorSearchPlan, request: VectorSearch) -> BestRows:
+    """Run a search on a background thread, which would otherwise use all cores."""
+    with threads_set(1):
+        return search.run(request)
 
 
 def _owners_of(one: SegmentSearch, nearest: BestRows, read: ShardRead, is_last: bool) -> Hits:

@@ -10,7 +10,7 @@ from elanus.app.config.sections import Section
 
 
 class MonitoringSettings(Section, frozen=True, kw_only=True):
-    """Metrics, the slow-query log and traces. See docs/guides/monitoring.md."""
+    """Metrics, the slow-query log, traces and recall. See docs/guides/monitoring.md."""
 
     collection_names: Annotated[
         Literal["auto", "always", "never"],
@@ -50,6 +50,21 @@ class MonitoringSettings(Section, frozen=True, kw_only=True):
         float,
         Meta(ge=0.0, le=1.0, description="Share of the requests without a `traceparent` header that are traced."),
     ] = 0.01
+    recall_sample_ratio: Annotated[
+        float,
+        Meta(
+            ge=0.0,
+            le=1.0,
+            description="Share of the searches that are repeated exactly in the background, to measure their recall. "
+            "0: none, and `target_recall` relies on the indexes' calibration alone.",
+        ),
+    ] = 0.01
+    recall_time_share: Annotated[
+        float,
+        Meta(
+            gt=0.0, le=1.0, description="Share of the time that a proxy may spend on those samples; it skips the rest."
+        ),
+    ] = 0.005
 
     def shows_names(self, controls_access: bool) -> bool:
         """Return whether the metrics port names collections."""

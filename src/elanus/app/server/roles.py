@@ -37,6 +37,7 @@ from elanus.nodes.protocols.contracts import Coordinator, Data, ProxyCache, Quer
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.spill import Spills
 from elanus.nodes.proxy.proxy import Proxy
+from elanus.nodes.proxy.recall.monitor import RecallSampling
 from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.flush import Storage
@@ -184,6 +185,9 @@ class Roles:
         # The constructor binds the methods that look abstract to services.
         proxy = Proxy(self.context.runtime, coordinator, streaming, patience_s, limits, self.services)  # type: ignore[abstract]
         proxy.monitoring.process = self.monitor
+        monitoring = self.context.settings.monitoring
+        proxy.recall.sampling = RecallSampling(monitoring.recall_sample_ratio, monitoring.recall_time_share)
+        self.monitor.recall = proxy.recall.measurements
         return proxy
 
     def spills(self) -> Spills:

@@ -10,6 +10,7 @@ from collections import Counter
 from typing import Final
 
 from elanus.base.telemetry.metrics import Registry
+from elanus.model.recall import RecallReport
 from elanus.model.status import CRITICAL, WARNING, CollectionSummary, StatusReport
 from elanus.wire.telemetry.collection_counts import OTHER, Labels
 
@@ -31,6 +32,26 @@ def store_metrics(report: StatusReport, collections_max: int, *, shows_names: bo
     _add_state(registry, report)
     _add_work(registry, report)
     _add_milvus_state(registry, report, shows_names)
+    return registry.render()
+
+
+def recall_metrics(report: RecallReport, indexes_max: int, *, shows_names: bool) -> str:
+    """Return Prometheus text for the `indexes_max` indexes with the lowest recall."""
+    registry = Registry()
+    recall = registry.gauge(
+        "elanus_recall",
+        "Recall of sampled searches: the `mean`, the `low` and `high` end of its 95% interval, and any `target`.",
+        ("database", "collection", "field", "index", "value"),
+    )
+    samples = registry.gauge(
+        "elanus_recall_sample_size", "Searches behind `elanus_recall`.", ("database", "collection", "field", "index")
+    )
+    for one in sorted(report.estimates, key=lambda one: one.high)[:indexes_max]:
+        named = (one.database, one.collection, one.field) if shows_names else ("", one.collection_id, str(one.field_id))
+        samples.of(*named, one.index).set(one.samples)
+        for name, value in (("mean", one.recall), ("low", one.low), ("high", one.high), ("target", one.target)):
+            if value is not None:
+                recall.of(*named, one.index, name).set(value)
     return registry.render()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -11,12 +12,13 @@ from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.server.metrics import ServerMetrics, cpu_seconds, resident_bytes
 from elanus.app.server.process_report import disk_use, process_warnings, setting_values
 from elanus.app.server.request_metrics import RequestMetrics
-from elanus.app.server.store_metrics import store_metrics
+from elanus.app.server.store_metrics import recall_metrics, store_metrics
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.base.telemetry.metrics import Registry
-from elanus.model.status import NodeSummary
+from elanus.model.recall import RecallReport
+from elanus.model.status import NodeSummary, StatusReport
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
 from elanus.nodes.protocols.monitoring import ProcessReport, StoreMonitoring
 from elanus.wire.telemetry.collection_counts import CollectionCounts
@@ -44,6 +46,10 @@ class Place(NamedTuple):
     directory: str = ""
     client_address: str = ""
     is_open: bool = False
+
+
+async def _reports(coordinator: StoreMonitoring) -> tuple[StatusReport, RecallReport]:
+    return await asyncio.gather(coordinator.status_report(), coordinator.recall_report())
 
 
 class Telemetry:
@@ -105,12 +111,13 @@ class Telemetry:
     async def collect_store(self, coordinator: StoreMonitoring) -> None:
         """Prepare the metrics of the whole store for the next `page`, which lacks them if the coordinator fails."""
         try:
-            report = await self._runtime.tasks.timeout(STORE_REPORT_S_MAX, coordinator.status_report())
+            report, recall = await self._runtime.tasks.timeout(STORE_REPORT_S_MAX, _reports(coordinator))
         except (ElanusError, TimeoutError) as error:
             self._events.info("metrics.store_skipped", error=str(error))
             return
         collections_max = self._settings.monitoring.collections_max
         self._store_page = store_metrics(report, collections_max, shows_names=self.shows_names)
+        self._store_page += recall_metrics(recall, collections_max, shows_names=self.shows_names)
 
     def page(self) -> bytes:
         """Return all metrics of the process as Prometheus text."""

@@ -189,6 +189,11 @@ def note(**details: Any) -> None:
         span.note(**details)
 
 
+def leave_profile() -> None:
+    """Keep the current task, which a profiled request has started for other work, out of that profile."""
+    _OPEN.set(None)
+
+
 def carried(function: Callable[..., T]) -> Callable[..., T]:
     """Return `function` bound to the open stage, for one call on another thread."""
     return function if _OPEN.get() is None else partial(copy_context().run, function)

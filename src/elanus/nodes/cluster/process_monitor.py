@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from elanus.base.limits import MIB
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, MemoryBudget
 from elanus.base.telemetry.events import Events, Level
+from elanus.model.recall import IndexRecall
 from elanus.model.status import MemoryUse, MethodCounts, SettingValue, SlowQuery, StatusWarning
 from elanus.nodes.protocols.monitoring import ProcessReport
 
@@ -19,7 +20,7 @@ SLOW_QUERIES_MAX: Final = 200
 
 
 class ProcessMonitor:
-    """Implements `ProcessMonitoring`. A server sets the three callbacks to add what only it knows."""
+    """Implements `ProcessMonitoring`. A server sets the callbacks to add what only it knows."""
 
     def __init__(self, memory: MemoryBudget, events: Events, slow_query_s: float = -1.0) -> None:
         self._memory = memory
@@ -28,6 +29,7 @@ class ProcessMonitor:
         self.slow_queries: deque[SlowQuery] = deque(maxlen=SLOW_QUERIES_MAX)
         self.describe: Callable[[], ProcessReport] = ProcessReport
         self.requests: Callable[[], dict[str, MethodCounts]] = dict
+        self.recall: Callable[[], tuple[IndexRecall, ...]] = tuple
         self.settings: Callable[[], tuple[SettingValue, ...]] = tuple
 
     @property
@@ -48,6 +50,9 @@ class ProcessMonitor:
 
     async def own_slow_queries(self) -> tuple[SlowQuery, ...]:
         return tuple(self.slow_queries)
+
+    async def own_recall(self) -> tuple[IndexRecall, ...]:
+        return self.recall()
 
     async def set_own_log_level(self, level: str) -> None:
         self._events.level = Level[level.upper()]

@@ -94,8 +94,11 @@ class PreparedReads:
             raise
         except ElanusError:
             return None
+        if hits is None:
+            return None
+        self._reader.recall.offer(entry, prepared.read, queries)
         # A search cheap enough for the event loop has a result small enough to convert there too.
-        return None if hits is None else page_reply(entry, plan, hits)
+        return page_reply(entry, plan, hits)
 
     async def query(self, request: QueryRequest) -> QueryReply | None:
         """Serve a query that has a pattern, or return None if it must take the general path."""
@@ -127,6 +130,8 @@ class PreparedReads:
         if not self._is_local(entry) or not _needs_only_hits(request):
             return None
         plan = search_plan(entry, request)
+        if plan.calculates_recall:
+            return None
         read = await self._reader.search_read(entry, request, plan, freshness(request.consistency, entry))
         return self._prepared(entry, plan, read, entry.shards)
 

@@ -19,7 +19,8 @@ from elanus.base.runtime.offload import BYTE_US, HIT_US, LoopBudget
 from elanus.expr import named_values, parse_filter
 from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.contract import RowMask, VectorIndex
-from elanus.index.planner import VectorSearch, VectorSearchPlan, plan_vector_search
+from elanus.index.effort import plan_search
+from elanus.index.planner import VectorSearch, VectorSearchPlan
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType, Metric
@@ -188,7 +189,7 @@ class PreparedSegmentSearch(PreparedSegmentRead):
 
     def _plan(self, one: SegmentSearch, index: VectorIndex | None, k: int, queries: np.ndarray) -> SegmentPlan:
         usable = index if index is not None and index.metric is self._metric else None
-        search = plan_vector_search(usable, one.vectors, VectorSearch(queries, k, self._metric, self._params), one.mask)
+        search = plan_search(usable, one.vectors, VectorSearch(queries, k, self._metric, self._params), one.mask)
         hit_us = 2 * HIT_US + BYTE_US * row_bytes(one.reader, self._read.output_field_ids)
         return SegmentPlan(one, index, k, search, search.cost_us + hit_us * k * len(queries))
 

@@ -10,6 +10,7 @@ from typing import Protocol
 
 import msgspec
 
+from elanus.model.recall import IndexRecall, RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.status import (
     LogLevel,
@@ -66,6 +67,8 @@ class ProcessMonitoring(Protocol):
     async def process_report(self) -> ProcessReport: ...
     @reads
     async def own_slow_queries(self) -> tuple[SlowQuery, ...]: ...
+    @reads
+    async def own_recall(self) -> tuple[IndexRecall, ...]: ...
     @repeatable
     async def set_own_log_level(self, level: str) -> None: ...
 
@@ -80,6 +83,11 @@ class StoreMonitoring(Protocol):
     @reads
     async def slow_queries(self) -> tuple[SlowQuery, ...]:
         """Return the slow queries that the proxies retain, newest first."""
+        ...
+
+    @reads
+    async def recall_report(self) -> RecallReport:
+        """Return the recall of each index, from the samples of all proxies."""
         ...
 
     @repeatable
@@ -101,6 +109,11 @@ class Monitoring(Protocol):
     @reads
     async def slow_query_list(self, request: CollectionRequest) -> SlowQueryList:
         """Return the slow queries of the named collection, or of all if none is named."""
+        ...
+
+    @reads
+    async def recall_of(self, request: CollectionRequest) -> RecallReport:
+        """Return the recall of the named collection's indexes, or of all if none is named."""
         ...
 
     @reads

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET
+from elanus.model.recall import RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.status import (
     CRITICAL,
@@ -72,6 +73,13 @@ class MonitoringCalls:
             wanted = str((await self._cache.get(request)).collection_id)
             queries = tuple(one for one in queries if one.collection_id == wanted)
         return SlowQueryList(threshold_s=self.process.slow_query_s, queries=queries)
+
+    async def recall_of(self, request: CollectionRequest) -> RecallReport:
+        report = await self._coordinator.recall_report()
+        if not request.collection:
+            return report
+        wanted = str((await self._cache.get(request)).collection_id)
+        return RecallReport(estimates=tuple(one for one in report.estimates if one.collection_id == wanted))
 
     async def setting_list(self) -> SettingList:
         return SettingList(settings=self.process.settings())

@@ -77,6 +77,7 @@ class Proxy(Frontend, ProxyCache):
         self._admission = CallAdmission(runtime.clock, cache, limits)
         routes = ShardRouter(runtime.clock, cache, streaming_nodes, patience_s)
         ids, reader = IdSource(coordinator), Reader(runtime, routes)
+        self.recall = reader.recall
         flusher = Flusher(runtime.clock, coordinator, routes)
         self._writer = Writer(runtime, routes, ids, reader)
         self._file_resources = FileResources(runtime, services.events)

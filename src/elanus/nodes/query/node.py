@@ -25,13 +25,14 @@ from weakref import WeakSet, WeakValueDictionary
 from msgspec.structs import replace
 
 from elanus.base.chunked_numpy import copy_to_heap
-from elanus.base.errors import CorruptedError, UnavailableError, UnforeseenError, suppress_transient
+from elanus.base.errors import CorruptedError, OverloadedError, UnavailableError, UnforeseenError, suppress_transient
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import HIT_US, LoopBudget, run_or_offload
 from elanus.base.telemetry.profile import Span, record_apart
 from elanus.index.contract import VectorIndex
+from elanus.index.effort import BACKGROUND
 from elanus.index.registry import is_readable, is_scalar, lives_on_disk, load_scalar
 from elanus.index.registry import load as load_index
 from elanus.index.scalars.contract import ScalarIndex
@@ -79,6 +80,8 @@ MISSES_MIN: Final = 2
 IMPROVE_S: Final = 1.0
 DECODED_SHARE: Final = 4
 """Decoded columns may use the process's memory divided by this."""
+RAW_VECTORS_SHARE: Final = 3
+"""Recall is measured while the raw vectors take at most the process's memory divided by this."""
 IN_MEMORY_SHARE: Final = 2
 """Files read into memory may use the process's memory divided by this; further ones are memory-mapped anyway."""
 
@@ -379,6 +382,8 @@ class QueryNode:
             return await self.search(replace(read, read=known))
         vector = read.read.vector
         assert vector is not None
+        if vector.params.get(BACKGROUND) and not self._can_hold_vectors(read):
+            raise OverloadedError("measuring recall would evict data from memory or the cache")
         if not self._may_need_fetch(read):
             return (await self._answers(read, self._execution.search))[0]
         # A node-level function chain must run once, on the merged hits of all segments.
@@ -473,6 +478,14 @@ class QueryNode:
         """Return whether the read may have to fetch a file first: any file with a cache limit, otherwise text files."""
         held = (self._segments.get(segment_id) for segment_id in read.segment_ids)
         return self._file_cache.is_limited or any(segment is not None and segment.entry.texts for segment in held)
+
+    def _can_hold_vectors(self, read: SegmentRead) -> bool:
+        """Return whether an exact search can read the raw vectors without displacing what other reads use."""
+        raw_bytes = sum(file.size_bytes for one in self._segments.values() for file in one.entry.vectors.values())
+        held = (self._files[one] for one in read.segment_ids if one in self._files)
+        missing_bytes = sum(file.size_bytes for files in held for file in files.all if file.value is None)
+        fits_cache = self._file_cache.resident_bytes + missing_bytes <= self._file_cache.bytes_max
+        return fits_cache and not 0 < self._process_bytes_max < RAW_VECTORS_SHARE * raw_bytes
 
     def _note_decoded(self, segment: SealedSegment) -> None:
         """Account for a segment's decoded columns after a read, unless it was released meanwhile."""

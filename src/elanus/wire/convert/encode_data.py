@@ -58,6 +58,8 @@ def search(reply: SearchReply) -> bytes:
     if reply.iterator_token:
         bound = b"\x15" + struct.pack("<f", reply.iterator_last_bound)
         inner.append(writer.chunk(11, writer.text(1, reply.iterator_token) + bound))
+    if reply.recalls is not None:
+        inner.append(writer.chunk(12, reply.recalls.astype("<f4").tobytes()))
     inner.append(_names(13, (reply.primary_field,)))
     for found in reply.highlights:
         inner.append(writer.chunk(14, _highlights(found)))

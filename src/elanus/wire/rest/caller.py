@@ -129,5 +129,6 @@ class RestAnswer(msgspec.Struct, kw_only=True):
     data: Any = msgspec.UNSET
     cost: int | msgspec.UnsetType = msgspec.UNSET
     topks: list[int] | msgspec.UnsetType = msgspec.UNSET
+    recalls: list[float] | msgspec.UnsetType = msgspec.UNSET
     agg_topks: list[int] | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="aggTopks")
     message: str | msgspec.UnsetType = msgspec.UNSET

@@ -329,10 +329,11 @@ def _are_lists(data: list[Any]) -> bool:
 
 async def _answer(caller: RestCaller, reply: SearchReply) -> RestAnswer:
     """Return the hits of all queries in one list. `topks` has each query's hit count."""
+    recalls = msgspec.UNSET if reply.recalls is None else shortest(reply.recalls)
     if not len(reply.scores):
-        return RestAnswer(data=[], cost=0)
+        return RestAnswer(data=[], cost=0, recalls=recalls)
     hits = await caller.converted(_size_bytes(reply), _hits, caller, reply)
-    return RestAnswer(data=hits, cost=0, topks=reply.counts.tolist())
+    return RestAnswer(data=hits, cost=0, topks=reply.counts.tolist(), recalls=recalls)
 
 
 def _hits(caller: RestCaller, reply: SearchReply) -> msgspec.Raw:

@@ -34,7 +34,7 @@ class WhyNotBody(bodies.SearchBody, frozen=True, kw_only=True):
 class Explanation(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     """A read's results with the stages that produced them.
 
-    `results` and `topks` are the plain route's `data` and `topks`. `breakdown` has the milliseconds by stage name,
+    `results`, `topks` and `recalls` are those of the plain route. `breakdown` has the milliseconds by stage name,
     which add up to the profile's duration. `text` is the profile and the advice for a terminal.
     """
 
@@ -42,6 +42,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     collection_name: str
     results: Any
     topks: list[int]
+    recalls: list[float]
     profile: Stage
     breakdown: dict[str, float]
     advice: tuple[Advice, ...]
@@ -74,6 +75,7 @@ def _explanation(explained: ExplainReply, answer: RestAnswer) -> Explanation:
         collection_name=explained.reply.collection,
         results=answer.data,
         topks=answer.topks or [],
+        recalls=answer.recalls or [],
         profile=profile,
         breakdown=breakdown(profile),
         advice=explained.advice,

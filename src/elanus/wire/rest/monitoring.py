@@ -14,6 +14,7 @@ from msgspec.structs import asdict, replace
 from elanus.access.authorize import Authorizer
 from elanus.access.policy import ANY
 from elanus.base.telemetry.profile import Stage
+from elanus.model.recall import RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.status import (
@@ -48,6 +49,12 @@ class SlowQueriesBody(b.Body, frozen=True, kw_only=True):
 
     collection_name: str = ""
     limit: Annotated[int, msgspec.Meta(ge=1)] = 100
+
+
+class RecallBody(b.Body, frozen=True, kw_only=True):
+    """The recall of one collection, or of all."""
+
+    collection_name: str = ""
 
 
 class LogLevelBody(b.Body, frozen=True, kw_only=True):
@@ -111,6 +118,12 @@ def visible_slow_queries(rights: Authorizer, user: str, found: SlowQueryList) ->
     return replace(found, queries=tuple(queries))
 
 
+def visible_recall(rights: Authorizer, user: str, report: RecallReport) -> RecallReport:
+    """Return the estimates of the collections that the user may search."""
+    allowed = (one for one in report.estimates if rights.allows(user, "Search", one.database, one.collection))
+    return RecallReport(estimates=tuple(allowed))
+
+
 _STATUS: Final = internal_call("GetStatus", ANYBODY, lambda proxy, _: proxy.status_report(), seen=visible_status)
 _SEGMENTS: Final = internal_call(
     "ListSegments", needs("GetStatistics", "collection"), lambda proxy, request: proxy.segment_list(request)
@@ -120,6 +133,12 @@ _SLOW_QUERIES: Final = internal_call(
     RequiredPrivilege("Search", ("collection",), is_open_otherwise=True),
     lambda proxy, request: proxy.slow_query_list(request),
     seen=visible_slow_queries,
+)
+_RECALL: Final = internal_call(
+    "GetRecall",
+    RequiredPrivilege("Search", ("collection",), is_open_otherwise=True),
+    lambda proxy, request: proxy.recall_of(request),
+    seen=visible_recall,
 )
 _SETTINGS: Final = internal_call("ListSettings", needs(MONITOR), lambda proxy, _: proxy.setting_list())
 _GET_LEVEL: Final = internal_call("GetLogLevel", needs(MONITOR), lambda proxy, _: proxy.log_level(""))
@@ -150,6 +169,12 @@ def _profiled(query: SlowQuery) -> ProfiledQuery:
     return ProfiledQuery(**{**asdict(query), "profile": profile})
 
 
+async def _recall(caller: RestCaller, body: RecallBody) -> RecallReport:
+    request = CollectionRequest(database=caller.database_of(body), collection=body.collection_name)
+    found: RecallReport = await caller.make(_RECALL, request)
+    return found
+
+
 async def _settings(caller: RestCaller, body: b.Body) -> SettingList:
     found: SettingList = await caller.make(_SETTINGS, None)
     return found
@@ -164,6 +189,7 @@ MONITORING: Final[Mapping[str, Route]] = {
     "status": Route(StatusBody, _status, "Report health, collections, jobs, nodes and request counts.", StatusReport),
     "segments": Route(b.CollectionBody, _segments, "List a collection's growing and sealed segments.", SegmentList),
     "slow_queries": Route(SlowQueriesBody, _slow_queries, "List recent slow searches and queries.", ProfiledQueryList),
+    "recall": Route(RecallBody, _recall, "Report the measured recall of each index, now and over time.", RecallReport),
     "settings": Route(b.Body, _settings, "List the server's settings, without secrets.", SettingList),
     "log_level": Route(LogLevelBody, _log_level, "Read the log level, or set it until the next restart.", LogLevel),
 }

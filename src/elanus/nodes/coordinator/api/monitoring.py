@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.meta.records import Collection, CollectionState
 from elanus.model.channel import pchannel_of
+from elanus.model.recall import RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.status import (
     CRITICAL,
@@ -29,6 +30,7 @@ from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
 from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums
+from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
 from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage, WalUsage
 from elanus.nodes.protocols.transport import NotOfferedError
@@ -91,6 +93,11 @@ class StoreMonitor(Service):
         answers = await self._ask(self.leader.peers.monitors, lambda node: node.own_slow_queries(), ())
         found = sorted((one for answer in answers.values() for one in reversed(answer)), key=lambda one: -one.at_ms)
         return tuple(map(self._renamed, found[:SLOW_QUERIES_MAX]))
+
+    async def recall_report(self) -> RecallReport:
+        answers = await self._ask(self.leader.peers.monitors, lambda node: node.own_recall(), ())
+        measured = [one for answer in answers.values() for one in answer]
+        return recall_report(self._records() if measured else (), self.leader.catalog.database_name, measured)
 
     async def set_log_level(self, level: str) -> None:
         monitors = dict(self.leader.peers.monitors)

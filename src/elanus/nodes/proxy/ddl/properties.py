@@ -13,6 +13,7 @@ from elanus.base.limits import ARRAY_CAPACITY_MAX, VARCHAR_BYTES_MAX
 from elanus.base.parse_int import parse_int64
 from elanus.model.errors import BadParameterError, CollectionLoadedError, UnsupportedError
 from elanus.model.index import WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
+from elanus.model.recall import TARGET_RECALL, parse_target
 from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.schema import CONSISTENCY_PROPERTY, DYNAMIC_FIELD_PROPERTY, CollectionSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY, ttl_ms
@@ -49,6 +50,8 @@ def check_collection_properties(properties: Mapping[str, str]) -> None:
     check_any_properties(properties)
     if TTL_PROPERTY in properties:
         _check_ttl(properties[TTL_PROPERTY])
+    if TARGET_RECALL in properties:
+        parse_target(properties[TARGET_RECALL])
     for key in _BOOLEAN_KEYS:
         _check_boolean(key, properties)
     for key in WARMUP_DEFAULTS:

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from elanus.base.limits import TOP_K_MAX
 from elanus.base.parse_int import parse_int64
 from elanus.functions.score_parameters import ranker_of
-from elanus.index.effort import effort_parameters
+from elanus.index.effort import EFFORT, effort_parameters
+from elanus.index.registry import find_index_type
 from elanus.model.errors import BadParameterError, UnsupportedError
 from elanus.model.explain import Cause, Clause, WhyNot
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
@@ -171,7 +172,7 @@ class _Diagnosis:
     async def _partition(self) -> str:
         """Return the name of the row's partition, by bisecting the loaded ones."""
         names = {partition_id: name for name, partition_id in self._entry.partitions.items()}
-        left = tuple(self._entry.readable_partition_ids or names)
+        left: tuple[int, ...] = tuple(self._entry.readable_partition_ids or names)
         while len(left) > 1:
             half = left[: len(left) // 2]
             left = half if (await self._lookup(partition_ids=half)).row_count else left[len(half) :]
@@ -238,7 +239,7 @@ class _Diagnosis:
 
     async def _sufficient_params(self) -> dict[str, int] | None:
         """Return the least `ef` or its kin that finds the row, with more rescoring if that is needed too."""
-        names = effort_parameters(self._entry.indexes[self._vector.field_id].index_type)
+        names = effort_parameters(find_index_type(self._entry.indexes[self._vector.field_id].index_type))
         for count in range(1, len(names) + 1):
             if (found := await self._least_effort(names[:count])) is not None:
                 return found
@@ -253,7 +254,10 @@ class _Diagnosis:
             return {name: value if name in ("nprobe", "refine_k") else max(value, k) for name in names}
 
         async def finds(value: int) -> bool:
-            return self._place(await self._search(with_params(self._read, **params_at(value)))) is not None
+            return (
+                self._place(await self._search(with_params(self._read, **{EFFORT: None}, **params_at(value))))
+                is not None
+            )
 
         given = self._vector.params.get(names[0], 0)
         low = math.ceil(given) if len(names) == 1 else 0
@@ -270,7 +274,7 @@ class _Diagnosis:
 
 def _remedy(found_with: dict[str, int] | None) -> str:
     if found_with is None:
-        return "No search parameter of this index finds it."
+        return "No parameter of this index finds it; `target_recall` 1 searches exactly."
     return "It is found from " + " and ".join(f"`{name}` {value}" for name, value in found_with.items()) + "."
 
 

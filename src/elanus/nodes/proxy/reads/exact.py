@@ -7,17 +7,20 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
+from elanus.index.effort import EFFORT
 from elanus.index.planner import EXACT
 from elanus.model.columns import Column
 from elanus.model.reads import ShardRead
+from elanus.model.recall import TARGET_RECALL
 
 
 def with_params(read: ShardRead, **params: Any) -> ShardRead:
-    """Return the search with these index parameters added, and with only the output fields that ranking needs."""
+    """Return the search with these index parameters (None removes one), and only the fields that ranking needs."""
     vector = read.vector
     assert vector is not None
     fields = () if vector.is_plain else read.output_field_ids
-    return replace(read, vector=replace(vector, params=vector.params | params, refusal=""), output_field_ids=fields)
+    params = {name: value for name, value in (vector.params | params).items() if value is not None}
+    return replace(read, vector=replace(vector, params=params, refusal=""), output_field_ids=fields)
 
 
 def exact(read: ShardRead) -> ShardRead:
@@ -25,10 +28,7 @@ def exact(read: ShardRead) -> ShardRead:
 
     To compare the two at one timestamp, pass both to `Reader.searched`, or pin them with `at_timestamp`.
     """
-    read = with_params(read, **{EXACT: True})
-    assert read.vector is not None
-    params = {name: value for name, value in read.vector.params.items() if name != "drop_ratio_search"}
-    return replace(read, vector=replace(read.vector, params=params))
+    return with_params(read, **{EXACT: True, EFFORT: None, TARGET_RECALL: None}, drop_ratio_search=None)
 
 
 def listed(column: Column) -> list[Any]:

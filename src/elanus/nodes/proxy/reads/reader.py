@@ -30,6 +30,7 @@ from elanus.nodes.protocols.contracts import ShardPlace
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.isolation import check_pinned
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
+from elanus.nodes.proxy.reads.exact import exact
 from elanus.nodes.proxy.reads.filters import (
     check_searched_elements,
     checked_filter,
@@ -49,6 +50,7 @@ from elanus.nodes.proxy.reads.search_by_ids import no_hits, query_source_field, 
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, iterates, search_plan
 from elanus.nodes.proxy.reads.shards import ShardFanOut
 from elanus.nodes.proxy.reads.strict_groups import FurtherRead, filled, further_reads, needs_filling
+from elanus.nodes.proxy.recall.monitor import RecallMonitor
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.rows.defaults import fixed_bytes
 from elanus.rows.routing import shards_of
@@ -57,6 +59,7 @@ from elanus.search.grouping.collapse import BEST, collapse_elements
 from elanus.search.merging.order_by import ordered_hits
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
+from elanus.search.recall import recalls_of
 from elanus.search.sizing import HIT_BYTES, SMALL_ROWS
 
 ANSWER_COPIES: Final = 4
@@ -73,6 +76,7 @@ class Reader:
         self.compute = runtime.compute
         self._routes = routes
         self._shards = ShardFanOut(routes)
+        self.recall = RecallMonitor(runtime, self._searched)
 
     async def search(self, request: SearchRequest) -> SearchReply:
         """Return the best hits of each query vector."""
@@ -93,7 +97,8 @@ class Reader:
             raise BadParameterError("order_by and function rerank cannot be used together: both order the hits")
         chain = checked_chains(entry, plan, request).get(Stage.WHOLE)
         further = () if ranker is None else (ranker.input_field_id,)
-        hits = await self.hits(entry, request, plan, further if chain is None else tuple(chain.field_ids.values()))
+        further_ids = further if chain is None else tuple(chain.field_ids.values())
+        hits, recalls = await self._hits(entry, request, plan, further_ids, plan.calculates_recall)
         if ranker is not None:
             order = None if plan.grouping is None else GroupOrder(plan.grouping.size, MAX)
             hits = collapse_elements(hits, BEST, larger_is_better=plan.larger_is_better)
@@ -102,21 +107,40 @@ class Reader:
             with stage("rerank", ranker="function chain"):
                 hits = await chained_hits(entry, self.compute, hits, chain)
         with stage("reply"):
-            return await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
+            reply = await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
+        return reply if recalls is None else msgspec.structs.replace(reply, recalls=recalls)
 
     async def hits(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, further_ids: Sequence[int]
     ) -> Hits:
         """Return each query's hits, including the fields in `further_ids`."""
+        return (await self._hits(entry, request, plan, further_ids, with_recalls=False))[0]
+
+    async def _hits(
+        self,
+        entry: CollectionEntry,
+        request: SearchRequest,
+        plan: SearchPlan,
+        further_ids: Sequence[int],
+        with_recalls: bool,
+    ) -> tuple[Hits, np.ndarray | None]:
+        """Return `hits`, and `with_recalls` each query's recall against an exact search at the same timestamp."""
         query_count, places, is_page = query_count_of(request), None, iterates(request.params)
         fresh = freshness(request.consistency, entry, is_iterator=is_page)
+        recalls = np.ones(query_count, np.float32) if with_recalls else None
         if request.ids is not None:
             request, places = await self.with_stored_vectors(entry, request, plan, fresh)
             if not len(places):
-                return no_hits(entry, query_count)
+                return no_hits(entry, query_count), recalls
         read = with_fields(entry, await self.search_read(entry, request, plan, fresh), further_ids)
-        hits = (await self.searched(entry, [read], one_timestamp=is_page))[0]
-        return hits if places is None else spread(hits, places, query_count)
+        reads = [read] if recalls is None else [read, exact(read)]
+        hits, *truth = found = await self.searched(entry, reads, one_timestamp=is_page)
+        if recalls is not None:
+            assert read.vector is not None
+            recalls[slice(None) if places is None else places] = await run_or_offload(
+                self.compute, merging_us(found), recalls_of, hits, truth[0], read.vector.larger_is_better
+            )
+        return hits if places is None else spread(hits, places, query_count), recalls
 
     async def search_read(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, fresh: Freshness
@@ -154,7 +178,7 @@ class Reader:
             expiry=entry.expiry(self._runtime.clock.now_ms()),
         )
         named = [field_id for chain in (on_segments, on_nodes) if chain for field_id in chain.field_ids.values()]
-        return with_fields(entry, read, named)
+        return self.recall.with_effort(entry, with_fields(entry, read, named))
 
     async def _queries(self, entry: CollectionEntry, plan: SearchPlan, request: SearchRequest) -> np.ndarray:
         """Return the queries in the searched field's format. Text queries go through the field's function."""
@@ -202,9 +226,14 @@ class Reader:
         """
         size_bytes = sum([working_bytes(entry, read) for read in reads])
         if not size_bytes:
-            return await self._searched(entry, reads, one_timestamp)
-        async with self._runtime.memory.reserve(min(size_bytes, self._runtime.memory.request_bytes_max)):
-            return await self._searched(entry, reads, one_timestamp)
+            found = await self._searched(entry, reads, one_timestamp)
+        else:
+            async with self._runtime.memory.reserve(min(size_bytes, self._runtime.memory.request_bytes_max)):
+                found = await self._searched(entry, reads, one_timestamp)
+        for read in reads:
+            assert read.vector is not None
+            self.recall.offer(entry, read, read.vector.queries)
+        return found
 
     async def _searched(self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool) -> list[Hits]:
         corpus = Corpus(entry.readable_partition_ids)

@@ -20,6 +20,7 @@ from elanus.base.parse_int import parse_int64
 from elanus.functions.rankers import AVERAGE, SUM
 from elanus.index.columns import minhash
 from elanus.index.columns.sparse import pack_sparse_queries
+from elanus.index.effort import chosen_efforts
 from elanus.index.inverted_index.bm25 import SATURATION_DEFAULTS
 from elanus.index.parameters import FLOAT32_MAX
 from elanus.index.planner import EXACT
@@ -28,6 +29,7 @@ from elanus.model.columns import Column, as_stored
 from elanus.model.elements import vector_bytes
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.reads import Grouping, OrderKey, ShardRead, VectorQuery
+from elanus.model.recall import ENABLE_RECALL_CALCULATION, TARGET_RECALL, collection_target, parse_target
 from elanus.model.requests import SearchRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
@@ -39,7 +41,7 @@ from elanus.rows.time_and_geometry import TimeForm, time_form_of
 from elanus.rows.validate_column import check_finite, check_finite_vectors, validate_column_values
 from elanus.search.grouping.collapse import BEST, Collapse
 
-_OTHER_ENGINE_KEYS: Final = frozenset(["element_scope", "enable_recall_calculation", "target_recall"])
+_OTHER_ENGINE_KEYS: Final = frozenset(["element_scope", ENABLE_RECALL_CALCULATION, TARGET_RECALL])
 """Search parameters that the proxy reads, and no index."""
 _CONTROL_KEYS: Final = frozenset(
     [
@@ -103,6 +105,7 @@ class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
     iterator: IteratorPage | None
     order: tuple[OrderKey, ...] = ()
     collapse: Collapse | None = None
+    calculates_recall: bool = False
 
     @property
     def metric(self) -> str:
@@ -197,6 +200,7 @@ def _new_plan(entry: CollectionEntry, request: SearchRequest) -> SearchPlan:
         iterator=iterator,
         order=keys,
         collapse=_collapse(engine.get("element_scope"), field, Metric(vector.metric)),
+        calculates_recall=boolean(params, engine, ENABLE_RECALL_CALCULATION, f"invalid {ENABLE_RECALL_CALCULATION}"),
     )
 
 
@@ -214,8 +218,12 @@ def _vector_query(
     refusal = search_refusal(index.index_type, checked, k)
     if field.data_type is DataType.ARRAY_OF_VECTOR:
         _check_vector_list(request, checked, metric)
-    if iterates(params):
-        checked[EXACT] = True  # A row that an approximate index misses in one batch would never be returned.
+    target = _target_recall(entry, engine, checked)
+    # A row that an approximate index misses in one batch of an iterator would never be returned.
+    if iterates(params) or target == 1:
+        checked[EXACT] = True
+    elif target is not None and field.dimension:  # Sparse searches are exact.
+        checked[TARGET_RECALL] = target
     if metric is Metric.BM25:
         checked |= {key: float(index.params.get(key, default)) for key, default in SATURATION_DEFAULTS.items()}
     if metric is Metric.MHJACCARD:
@@ -237,6 +245,16 @@ def _vector_query(
         grouping=grouping,
         refusal=refusal,
     )
+
+
+def _target_recall(entry: CollectionEntry, engine: Mapping[str, Any], checked: Mapping[str, object]) -> float | None:
+    """Return the search's target, or else the collection's unless the search sets `ef` or its kin."""
+    chosen = chosen_efforts(checked)
+    if engine.get(TARGET_RECALL) is None:
+        return None if chosen else collection_target(entry.view.description.properties)
+    if chosen:
+        raise BadParameterError(f"{TARGET_RECALL} chooses {' and '.join(chosen)} itself: pass one or the other")
+    return parse_target(engine[TARGET_RECALL])
 
 
 def _read_ids(outputs: Outputs, order: Sequence[OrderKey], grouping: Grouping | None) -> tuple[int, ...]:

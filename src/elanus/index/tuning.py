@@ -1,0 +1,191 @@
+"""Compares index types on a sample of a collection, and chooses one for a recall, latency or memory target.
+
+Each candidate is built and searched with the server's own code. Its figures are then scaled from the sample to the
+whole collection: memory with the rows, and latency with their logarithm for a graph, their square root for IVF, and
+their number for a scan.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from elanus.index import registry
+from elanus.index.contract import BestRows, Floats, SearchParams, VectorIndex
+from elanus.index.effort import EFFORT, scaled_params
+from elanus.index.planner import VectorSearch, nearest, search_planned
+from elanus.index.scan.faiss_kernels import threads_set
+from elanus.index.vectors import Vectors
+from elanus.model.schema import FieldSchema
+from elanus.model.types import Metric
+
+FLAT: Final = "FLAT"
+CANDIDATES: Final = ("HNSW", "HNSW_SQ", "IVF_FLAT", "IVF_SQ8", "SCANN", "IVF_RABITQ", FLAT)
+EFFORTS: Final = tuple(2 ** (step / 2) for step in range(-6, 9))
+"""The multiples of the calibrated search parameters that are measured."""
+RECALL_MAX: Final = 0.998
+"""Higher efforts are not measured once this is reached."""
+TIE_TOLERANCE: Final = 1e-6
+WARM_UP_QUERIES: Final = 8
+_GRAPH_PARAMS: Final = {"M": 16, "efConstruction": 200}
+_FURTHER_PARAMS: Final[dict[str, dict[str, int | bool]]] = {"HNSW_SQ": {"refine": True}, "IVF_RABITQ": {"refine": True}}
+
+
+class Point(msgspec.Struct, frozen=True, kw_only=True):
+    """The mean recall on the sample at one search effort, and the estimated latency of one query on all rows."""
+
+    recall: float
+    latency_ms: float
+
+
+class Trial(msgspec.Struct, frozen=True, kw_only=True):
+    """A candidate's build parameters and estimated memory for all rows, and its points by rising effort.
+
+    `build_s` is the CPU time of the build on the sample.
+    """
+
+    index_type: str
+    params: dict[str, int | bool]
+    memory_bytes: int
+    build_s: float
+    points: tuple[Point, ...]
+
+    def at_recall(self, recall: float) -> Point | None:
+        """Return the fastest point that reaches the recall, interpolated from the point before it."""
+        for before, point in zip((None, *self.points), self.points, strict=False):
+            if point.recall < recall:
+                continue
+            if before is None:
+                return point
+            share = (recall - before.recall) / (point.recall - before.recall)
+            return Point(recall=recall, latency_ms=before.latency_ms + share * (point.latency_ms - before.latency_ms))
+        return None
+
+
+class Goal(msgspec.Struct, frozen=True, kw_only=True):
+    """The limits that a recommendation must keep. With a latency, `recall` may be None: then as high as possible."""
+
+    recall: float | None
+    latency_ms: float | None = None
+    memory_bytes: int | None = None
+
+    def point_of(self, trial: Trial) -> Point | None:
+        """Return where the candidate meets the recall, or else its best point within the latency."""
+        if self.recall is not None:
+            return trial.at_recall(self.recall)
+        within = [point for point in trial.points if point.latency_ms <= (self.latency_ms or math.inf)]
+        return max(within, key=lambda point: point.recall, default=None)
+
+    def best(self, trials: Sequence[Trial]) -> tuple[Trial, Point] | None:
+        """Return the candidate within all limits that is best in what they leave open: recall, speed, or else size."""
+        fitting = [
+            (trial, point)
+            for trial in trials
+            if (point := self.point_of(trial)) is not None
+            and point.latency_ms <= (self.latency_ms or math.inf)
+            and trial.memory_bytes <= (self.memory_bytes or math.inf)
+        ]
+
+        def badness(pair: tuple[Trial, Point]) -> tuple[float, float]:
+            trial, point = pair
+            if self.recall is None:
+                return -min(point.recall, RECALL_MAX), point.latency_ms
+            return (0 if self.latency_ms is None else trial.memory_bytes), point.latency_ms
+
+        return min(fitting, key=badness, default=None)
+
+
+@dataclass(frozen=True)
+class Sample:
+    """Vectors (n, dim) out of `row_count` rows of a field, and queries (q, dim) that are not among them."""
+
+    field: FieldSchema
+    metric: Metric
+    vectors: Floats
+    queries: Floats
+    row_count: int
+    k: int
+
+
+def build_params(index_type: str, row_count: int) -> dict[str, int | bool]:
+    """Return a candidate's build parameters for this many rows."""
+    if index_type == FLAT:
+        return {}
+    lists = {"nlist": min(65536, 1 << round(math.log2(2 * math.sqrt(row_count))))}
+    return {**(_GRAPH_PARAMS if _is_graph(index_type) else lists), **_FURTHER_PARAMS.get(index_type, {})}
+
+
+def _is_graph(index_type: str) -> bool:
+    return index_type.startswith("HNSW")
+
+
+class Tuner:
+    """Measures candidates on one sample. `cpu_s` returns the CPU time of the process, `threads` build an index."""
+
+    def __init__(self, sample: Sample, cpu_s: Callable[[], float], threads: int) -> None:
+        self._sample = sample
+        self._cpu_s = cpu_s
+        self._threads = threads
+        self._column = Vectors(sample.vectors)
+        self._truth = search_planned(None, self._column, VectorSearch(sample.queries, sample.k, sample.metric))
+        self._growth = max(1.0, sample.row_count / len(sample.vectors))
+
+    def trial(self, index_type: str) -> Trial:
+        """Build and measure one of `CANDIDATES`. Raises IndexParameterError if it does not suit the field."""
+        sample, count = self._sample, len(self._sample.vectors)
+        params = build_params(index_type, sample.row_count)
+        if index_type == FLAT:
+            point = self._point(lambda one: search_planned(None, self._column, one), self._growth)
+            size_bytes = round(sample.vectors.nbytes * self._growth)
+            return Trial(index_type=FLAT, params=params, memory_bytes=size_bytes, build_s=0.0, points=(point,))
+        given = {"index_type": index_type, "metric_type": sample.metric, **build_params(index_type, count)}
+        definition = registry.validate_definition({name: str(value) for name, value in given.items()}, sample.field)
+        started_s = self._cpu_s()
+        parts = registry.build(registry.resolve(definition, sample.field), sample.vectors, self._threads)
+        build_s = self._cpu_s() - started_s
+        index = registry.load(memoryview(b"".join(parts)), in_memory=True)
+        slowdown = math.log(count * self._growth, count) if _is_graph(index_type) else math.sqrt(self._growth)
+        return Trial(
+            index_type=index_type,
+            params=params,
+            memory_bytes=round(index.size_bytes * self._growth),
+            build_s=build_s,
+            points=self._points(index, slowdown),
+        )
+
+    def _points(self, index: VectorIndex, slowdown: float) -> tuple[Point, ...]:
+        k = self._sample.k
+        points: list[Point] = []
+        before: SearchParams = {}
+        for effort in EFFORTS:
+            params = scaled_params(index, k, {EFFORT: effort})
+            if params != before:
+                # Not through the planner, which would scan a sample that is small enough.
+                point = self._point(lambda one, asked=params: nearest(index, self._column, one, k, asked), slowdown)
+                if not points or point.recall > points[-1].recall:
+                    points.append(point)
+                if point.recall >= RECALL_MAX:
+                    break
+            before = params
+        return tuple(points)
+
+    def _point(self, search: Callable[..., BestRows], slowdown: float) -> Point:
+        """Search one query at a time on one core, as a server does."""
+        sample, truth = self._sample, self._truth
+        requests = [VectorSearch(query[None], sample.k, sample.metric) for query in sample.queries]
+        with threads_set(1):
+            for request in requests[:WARM_UP_QUERIES]:
+                search(request)
+            started_s = self._cpu_s()
+            found = [search(request) for request in requests]
+            latency_ms = 1000 * (self._cpu_s() - started_s) / len(requests)
+        rows, scores = np.concatenate([one.rows for one in found]), np.concatenate([one.scores for one in found])
+        last = truth.scores[:, -1:]
+        ahead = scores - last if sample.metric.larger_is_better else last - scores
+        is_true = (rows[:, :, None] == truth.rows[:, None, :]).any(axis=2) | (ahead >= -TIE_TOLERANCE * np.abs(last))
+        return Point(recall=float((is_true & (rows >= 0)).mean()), latency_ms=latency_ms * slowdown)

@@ -1,0 +1,210 @@
+"""Measures the recall of a proxy's searches in the background, and applies `target_recall`.
+
+A sampled query is searched again with its own filter and parameters, and then exactly at the same timestamp. Nodes run
+the exact search on their low-priority threads. One sample runs at a time, and the pause after it keeps sampling within
+a share of the time, however large the collection is.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple, TypeAlias, TypeVar
+
+import numpy as np
+from msgspec.structs import replace
+
+from elanus.base.errors import ElanusError
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.metrics import METRICS
+from elanus.base.telemetry.profile import leave_profile
+from elanus.index.effort import BACKGROUND, EFFORT
+from elanus.index.planner import EXACT
+from elanus.model.reads import Hits, ShardRead
+from elanus.model.recall import TARGET_RECALL, IndexRecall, RecallSums
+from elanus.model.types import ConsistencyLevel
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.reads.exact import exact, with_params
+from elanus.nodes.proxy.recall.curve import SAMPLES_MAX, RecallCurve, calibrated_effort, trace
+from elanus.search.recall import recalls_of
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+PERIOD_MS: Final = 5 * 60 * 1000
+PERIODS_MAX: Final = 288
+"""One day."""
+INDEXES_MAX: Final = 256
+CURVES_MAX: Final = 32
+"""The least recently sampled indexes and curves are forgotten."""
+LEARNING_TIME_SHARE: Final = 0.1
+"""The share of the time for sampling searches with a target, until their curve is full."""
+SAMPLE_S_MAX: Final = 60.0
+FAILURE_PAUSE_S: Final = 1.0
+_GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
+_EXHAUSTIVE: Final = ("FLAT", "BIN_FLAT")
+
+_SAMPLES: Final = METRICS.counter(
+    "elanus_recall_samples_total",
+    "Searches sampled for their recall: measured, or skipped because they failed, had no hits or would evict data.",
+    ("outcome",),
+)
+_MEASURED: Final = _SAMPLES.of("measured")
+_SKIPPED: Final = _SAMPLES.of("skipped")
+
+
+class RecallSampling(NamedTuple):
+    """Sampling takes at most `ratio` of the searches (0: none) and `time_share` of the time."""
+
+    ratio: float = 0.0
+    time_share: float = 1.0
+
+
+Searcher: TypeAlias = Callable[[CollectionEntry, Sequence[ShardRead], bool], Awaitable[list[Hits]]]
+"""Like `Reader.searched`, but without offering the searches for sampling. The last argument is `one_timestamp`."""
+
+
+class _Workload(NamedTuple):
+    """The searches that share a curve: those of one index with a similar limit, all with a filter or all without."""
+
+    collection_id: int
+    index_id: int
+    limit_bits: int
+    is_filtered: bool
+
+    @classmethod
+    def of(cls, entry: CollectionEntry, read: ShardRead) -> _Workload:
+        assert read.vector is not None
+        index_id = entry.indexes[read.vector.field_id].index_id
+        return cls(entry.collection_id, index_id, read.vector.k.bit_length(), bool(read.filter))
+
+
+class RecallMonitor:
+    """Samples the searches that are offered to it. A server sets `sampling` from its settings."""
+
+    def __init__(self, runtime: Runtime, search: Searcher) -> None:
+        self.sampling = RecallSampling()
+        self._runtime = runtime
+        self._search = search
+        self._periods: dict[tuple[int, int], deque[RecallSums]] = {}
+        self._curves: dict[_Workload, RecallCurve] = {}
+        self._countdown = 0
+        self._turn = 0
+        self._paused_until_s = -math.inf
+        """Infinite while a sample runs."""
+
+    def with_effort(self, entry: CollectionEntry, read: ShardRead) -> ShardRead:
+        """Return the search with the effort that its `target_recall` needs, if it has one."""
+        vector = read.vector
+        assert vector is not None
+        target = vector.params.get(TARGET_RECALL)
+        if target is None:
+            return read
+        curve = self._curves.get(_Workload.of(entry, read))
+        effort = calibrated_effort(target) if curve is None else curve.effort(target)
+        chosen = {EXACT: True} if effort == math.inf else {EFFORT: effort}
+        return replace(read, vector=replace(vector, params=vector.params | chosen))
+
+    def offer(self, entry: CollectionEntry, read: ShardRead, queries: np.ndarray) -> None:
+        """Consider sampling a search that was just served with these queries. Most calls only count."""
+        self._countdown -= 1
+        assert read.vector is not None
+        if self._countdown < 0 or TARGET_RECALL in read.vector.params:
+            self._consider(entry, read, queries)
+
+    def measurements(self) -> tuple[IndexRecall, ...]:
+        """Return the measurements of the last day."""
+        oldest_ms = self._runtime.clock.now_ms() - PERIODS_MAX * PERIOD_MS
+        recent = {key: tuple(one for one in kept if one.at_ms > oldest_ms) for key, kept in self._periods.items()}
+        return tuple(
+            IndexRecall(collection_id=collection_id, index_id=index_id, periods=periods)
+            for (collection_id, index_id), periods in recent.items()
+            if periods
+        )
+
+    def _consider(self, entry: CollectionEntry, read: ShardRead, queries: np.ndarray) -> None:
+        ratio, time_share = self.sampling
+        if not ratio:
+            return
+        assert read.vector is not None
+        is_due = self._countdown < 0
+        if is_due:
+            # Gaps of irregular length, so that a workload that cycles through its queries is sampled evenly.
+            is_due, self._turn = bool(self._turn) or ratio == 1, self._turn + 1
+            self._countdown = round(2 * (1 / ratio - 1) * (self._turn * _GOLDEN_RATIO % 1))
+        if self._runtime.clock.monotonic_s() < self._paused_until_s or not _is_measurable(entry, read):
+            return
+        if TARGET_RECALL in read.vector.params:
+            curve = self._curves.get(_Workload.of(entry, read))
+            if curve is None or curve.count < SAMPLES_MAX:
+                is_due, time_share = True, max(time_share, LEARNING_TIME_SHARE)
+        if is_due:
+            self._paused_until_s = math.inf
+            query = queries[[int(len(queries) * (self._turn * _GOLDEN_RATIO % 1))]]
+            sample = replace(read, vector=replace(read.vector, queries=query))
+            self._runtime.tasks.spawn(self._sample(entry, sample, time_share), name="recall sample")
+
+    async def _sample(self, entry: CollectionEntry, read: ShardRead, time_share: float) -> None:
+        leave_profile()
+        clock, tasks = self._runtime.clock, self._runtime.tasks
+        started_s, outcome = clock.monotonic_s(), _SKIPPED
+        # A sample is expendable: its collection may have been released, or a node may have moved or refused.
+        with suppress(ElanusError), isolate_errors(tasks, "recall sample"), suppress(TimeoutError):
+            if await tasks.timeout(SAMPLE_S_MAX, self._measure(entry, read)):
+                outcome = _MEASURED
+        outcome.inc()
+        pause_s = (clock.monotonic_s() - started_s) * (1 / time_share - 1)
+        self._paused_until_s = clock.monotonic_s() + max(pause_s, FAILURE_PAUSE_S * (outcome is _SKIPPED))
+
+    async def _measure(self, entry: CollectionEntry, read: ShardRead) -> bool:
+        """Record the recall of a search of one query, and its curve if it has a target. Return False without hits."""
+        read = with_params(
+            replace(read, level=ConsistencyLevel.EVENTUALLY, guarantee_timestamp=0), **{BACKGROUND: True}
+        )
+        (found,) = await self._search(entry, [read], True)
+        read = replace(read, level=ConsistencyLevel.CUSTOMIZED, at_timestamp=found.read_timestamp)
+        (truth,) = await self._search(entry, [exact(read)], False)
+        if not len(truth.scores):
+            return False
+        assert read.vector is not None
+        workload, larger_is_better = _Workload.of(entry, read), read.vector.larger_is_better
+
+        async def recall_at(effort: float) -> float:
+            (hits,) = await self._search(entry, [with_params(read, **{EFFORT: effort, EXACT: None})], False)
+            return float(recalls_of(hits, truth, larger_is_better)[0])
+
+        if TARGET_RECALL in read.vector.params:
+            recalls = await trace(recall_at)
+            curve = _touched(self._curves, workload, RecallCurve, CURVES_MAX)
+            curve.effort(read.vector.params[TARGET_RECALL])
+            if curve.add(recalls):
+                entry.plans.clear()
+        self._record(workload, float(recalls_of(found, truth, larger_is_better)[0]))
+        return True
+
+    def _record(self, workload: _Workload, recall: float) -> None:
+        periods = _touched(self._periods, workload[:2], lambda: deque(maxlen=PERIODS_MAX), INDEXES_MAX)
+        sums = RecallSums(self._runtime.clock.now_ms() // PERIOD_MS * PERIOD_MS, 1, recall, recall * recall)
+        periods.append(periods.pop() + sums if periods and periods[-1].at_ms >= sums.at_ms else sums)
+
+
+def _is_measurable(entry: CollectionEntry, read: ShardRead) -> bool:
+    """Return whether a client's search may be approximate, and gives the same hits when it is repeated."""
+    vector = read.vector
+    assert vector is not None
+    field = entry.schema.field_by_id(vector.field_id)
+    is_exact = entry.indexes[vector.field_id].index_type in _EXHAUSTIVE or field is None or not field.dimension
+    is_exact |= bool(vector.params.get(EXACT)) and TARGET_RECALL not in vector.params
+    is_rescored = vector.boosting or vector.segment_chain or vector.node_chain
+    return not (is_exact or is_rescored or read.at_timestamp or "random_sample" in read.filter.lower())
+
+
+def _touched(recent: dict[K, V], key: K, make: Callable[[], V], count_max: int) -> V:
+    """Return the value for `key`, created if need be, as the most recently used of at most `count_max`."""
+    recent[key] = value = recent.pop(key) if key in recent else make()
+    if len(recent) > count_max:
+        del recent[next(iter(recent))]
+    return value

@@ -28,6 +28,8 @@ class System(ABC):
     """Whether there are Unix sockets, and with them clusters."""
     shares_ports = False
     """Whether the kernel spreads the connections of one port over several processes."""
+    code_triple = "unknown-linux-gnu"
+    """The end of an LLVM target triple for ELF objects that follow this system's calling convention."""
     removes_open_files: bool
     """Whether a file can be removed or replaced while it is open or mapped."""
     stop_signals: tuple[Signals, ...]
@@ -186,6 +188,10 @@ class System(ABC):
     @abstractmethod
     def anonymous_bytes(self, pid: int) -> int:
         """Return the memory of a process that no file backs; 0 if it has ended or the system does not report it."""
+
+    @abstractmethod
+    def map_code(self, code: bytes) -> int:
+        """Copy machine code to executable, read-only pages that are never freed, and return their address."""
 
     def limit_heap(self, arenas: int, large_bytes: int) -> None:
         """Limit malloc's arenas, and have it return each block of `large_bytes` to the system when it is freed."""

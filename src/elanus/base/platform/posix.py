@@ -201,6 +201,16 @@ class Posix(System):
         return time.clock_gettime(time.CLOCK_MONOTONIC)  # Unlike `time.monotonic`, it includes suspension on macOS.
 
     # --- memory and scheduling --------------------------------------------------------------------------------------
+    def map_code(self, code: bytes) -> int:
+        flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
+        start = libc().mmap(None, len(code), mmap.PROT_READ | mmap.PROT_WRITE, flags, -1, 0)
+        if start == ctypes.c_void_p(-1).value:
+            raise last_error()
+        ctypes.memmove(start, code, len(code))
+        if libc().mprotect(ctypes.c_void_p(start), ctypes.c_size_t(len(code)), mmap.PROT_READ | mmap.PROT_EXEC):
+            raise last_error()
+        return int(start)
+
     def physical_memory_bytes(self) -> int:
         return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 

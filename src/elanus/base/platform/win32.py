@@ -28,6 +28,9 @@ SE_FILE_OBJECT: Final = 1
 SDDL_REVISION: Final = 1
 THREAD_PRIORITY_BELOW_NORMAL: Final = -1
 THREAD_PRIORITY_LOWEST: Final = -2
+MEM_COMMIT_AND_RESERVE: Final = 0x3000
+PAGE_READWRITE: Final = 0x04
+PAGE_EXECUTE_READ: Final = 0x20
 
 ERROR_INVALID_FUNCTION: Final = 1
 ERROR_ACCESS_DENIED: Final = 5
@@ -104,6 +107,7 @@ CloseHandle: Final = _bind(_kernel.CloseHandle, HANDLE)
 CreateDirectory: Final = _bind(_kernel.CreateDirectoryW, LPCWSTR, POINTER(SecurityAttributes))
 CreateFile: Final = _bind(_kernel.CreateFileW, LPCWSTR, DWORD, DWORD, c_void_p, DWORD, DWORD, HANDLE, returns=HANDLE)
 FlushFileBuffers: Final = _bind(_kernel.FlushFileBuffers, HANDLE)
+FlushInstructionCache: Final = _bind(_kernel.FlushInstructionCache, HANDLE, c_void_p, c_size_t)
 GetCurrentProcess: Final = _bind(_kernel.GetCurrentProcess, returns=HANDLE, check=None)
 GetCurrentThread: Final = _bind(_kernel.GetCurrentThread, returns=HANDLE, check=None)
 GetDiskFreeSpace: Final = _bind(_kernel.GetDiskFreeSpaceExW, LPCWSTR, _OUT, _OUT, _OUT)
@@ -117,6 +121,8 @@ ReadFile: Final = _bind(_kernel.ReadFile, HANDLE, c_void_p, DWORD, _OUT, _OVERLA
 SetPriorityClass: Final = _bind(_kernel.SetPriorityClass, HANDLE, DWORD)
 SetThreadPriority: Final = _bind(_kernel.SetThreadPriority, HANDLE, c_int)
 UnlockFile: Final = _bind(_kernel.UnlockFileEx, HANDLE, DWORD, DWORD, DWORD, _OVERLAPPED)
+VirtualAlloc: Final = _bind(_kernel.VirtualAlloc, c_void_p, c_size_t, DWORD, DWORD, returns=c_void_p)
+VirtualProtect: Final = _bind(_kernel.VirtualProtect, c_void_p, c_size_t, DWORD, _OUT)
 
 DescriptorFromText: Final = _bind(
     _security.ConvertStringSecurityDescriptorToSecurityDescriptorW, LPCWSTR, DWORD, _OUT, _OUT

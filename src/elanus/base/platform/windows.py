@@ -81,6 +81,7 @@ class Windows(System):
     """Windows 10 and later."""
 
     has_unix_sockets = False
+    code_triple = "pc-windows-msvc-elf"
     removes_open_files = False
     stop_signals = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
     own_process_group = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
@@ -268,6 +269,13 @@ class Windows(System):
         return time.perf_counter()  # Before Python 3.13, `time.monotonic` moves in steps of 15.6 ms.
 
     # --- memory and scheduling --------------------------------------------------------------------------------------
+    def map_code(self, code: bytes) -> int:
+        start = win32.VirtualAlloc(None, len(code), win32.MEM_COMMIT_AND_RESERVE, win32.PAGE_READWRITE)
+        ctypes.memmove(start, code, len(code))
+        win32.VirtualProtect(start, len(code), win32.PAGE_EXECUTE_READ, byref(DWORD()))
+        win32.FlushInstructionCache(win32.GetCurrentProcess(), start, len(code))
+        return int(start)
+
     def physical_memory_bytes(self) -> int:
         status = win32.MemoryStatus(ctypes.sizeof(win32.MemoryStatus))
         win32.GlobalMemoryStatus(status)

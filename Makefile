@@ -11,6 +11,8 @@ READY_DEV := .venv/.ready-dev
 # The same environment once more, with pymilvus 2.6.
 READY_OLDER := .venv/.ready-older
 OLDER := .venv/older/bin/python
+# The npm packages that check the console. Elanus itself needs no Node.js.
+READY_NODE := tools/console/node_modules/.ready
 # Compiled modules are kept whatever the caller's habits: without them every start compiles everything again.
 unexport PYTHONDONTWRITEBYTECODE
 WORDS ?=
@@ -26,7 +28,7 @@ QUICK := tests/test_architecture.py tests/base tests/expr tests/quotas tests/row
 # Which extended tests run; `make test-long` lifts the restriction.
 TIER := extended and not soak
 
-.PHONY: help setup lock demo serve lint types check test properties ci test-long test-extended test-drills test-timed \
+.PHONY: help setup lock demo serve lint types check check-console test-console screenshots test properties ci test-long test-extended test-drills test-timed \
 	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest \
 	test-older-client test-versions test-integrations test-cluster test-brokers test-windows test-kubernetes docs docs-reference bench sim sim-hunt clean
 
@@ -48,6 +50,10 @@ $(READY_OLDER): $(READY_DEV) tools/older_client.py
 	@$(PY) tools/older_client.py
 	@touch $@
 
+$(READY_NODE): tools/console/package.json
+	@npm install --silent --no-audit --no-fund --no-package-lock --prefix tools/console
+	@touch $@
+
 demo: $(READY) ## Start a server, load real data, search it, show the answers
 	@$(PY) -m elanus demo $(if $(WORDS),"$(WORDS)")
 
@@ -64,13 +70,16 @@ types: $(READY_DEV)
 check: lint types ## Format, lint, strict types, import order and quick unit tests
 	@$(PY) -m pytest -n 2 --dist loadgroup -m "not slow and not extended" $(QUICK)
 
+check-console: $(READY_NODE) ## Types, lint and format of the console's scripts and styles; needs Node.js 20
+	@npm run --silent --prefix tools/console check
+
 test: $(READY_DEV) ## All tests that need neither root nor system packages
 	@$(PY) -m pytest $(WORKERS) --durations=10 -m "not extended"
 
 properties: $(READY_DEV) ## Search for new examples that break a property; other runs always use the same ones
 	@HYPOTHESIS_PROFILE=hunt $(PY) -m pytest -n auto -m "hypothesis and not extended" $(ARGS)
 
-ci: lint types docs test-extended test-timed test-concurrent test-older-client test-versions test-integrations ## What CI runs after `make test`: extended tests, a cluster, brokers, the wheel
+ci: lint types check-console docs test-extended test-timed test-concurrent test-older-client test-versions test-integrations ## What CI runs after `make test`: extended tests, a cluster, brokers, the wheel
 
 test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, and an install on a bare system: hours
 	@$(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare
@@ -78,7 +87,7 @@ test-long: $(READY_DEV) ## Every extended test with all its cases, the soak test
 	@$(PY) tools/check_wheel.py --all
 	@if tests/kubernetes/build_guest.sh --check; then $(MAKE) test-kubernetes; fi
 
-test-extended: $(READY_DEV)
+test-extended: $(READY_DEV) $(READY_NODE)
 	@CI=1 $(PY) -m pytest $(WORKERS) --durations=20 -m "$(TIER) and not alone and not timed" --ignore $(SEEDS)
 
 test-timed: $(READY_DEV)
@@ -122,6 +131,10 @@ test-integrations: $(READY_DEV) ## Run the examples for LangChain, LlamaIndex, H
 test-windows: $(READY_DEV) ## The portable tests on Windows's Python under Wine, from the wheel; needs Wine, ld and micromamba
 	@$(PY) tools/test_platform.py --wine $(ARGS)
 
+test-console: $(READY_DEV) $(READY_NODE) ## The console's tests; needs Chromium and Node.js 20
+	@sh tools/cluster_services.sh
+	@$(PY) -m pytest tests/console
+
 test-cluster: $(READY_DEV) ## Kill, pause and partition a real cluster on this machine; LOG=kafka or LOG=pulsar puts its WAL there
 	@sh tools/cluster_services.sh
 	@CI=1 TEST_LOG=$(LOG) $(PY) -m pytest -s tests/cluster$(if $(LOG),/test_faults.py)
@@ -140,6 +153,9 @@ docs: $(READY_DEV) ## Build the manual into build/site; fails on a broken link
 
 docs-reference: $(READY) ## Regenerate docs/reference after changing a setting, command, route, call, metric or error
 	@$(PY) tools/docs_reference.py
+
+screenshots: $(READY_DEV) ## Renew the console's pictures in docs/images; ARGS="--all DIR" saves every view instead
+	@$(PY) -m tools.console.screenshots $(ARGS)
 
 bench: $(READY_DEV) ## Compare speed, recall and memory with Milvus, PostgreSQL, Weaviate and others
 	@$(PY) -m bench$(if $(PART),.parts.$(PART)) $(ARGS)

@@ -44,6 +44,7 @@ nav:
       - get-started/migration.md
       - get-started/frameworks.md
   - Guides:
+      - guides/console.md
       - Data:
           - guides/schemas.md
           - guides/writes.md

@@ -54,7 +54,7 @@ def build(folder: str) -> Path:
         raise SystemExit(f"{wheel.name} is not a pure-Python wheel")
     if wheel.stat().st_size > WHEEL_BYTES_MAX:
         raise SystemExit(f"{wheel.name} has {wheel.stat().st_size} bytes")
-    for needed in ("elanus/app/sample/packages.parquet", "elanus/py.typed"):
+    for needed in ("elanus/app/sample/packages.parquet", "elanus/console/static/index.html", "elanus/py.typed"):
         if needed not in names:
             raise SystemExit(f"{wheel.name} lacks {needed}")
     if strays := [name for name in names if not name.startswith(("elanus/", "elanus-"))]:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
-import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -86,14 +84,3 @@ class Tab:
         found = self.page.evaluate("axe.run({preload: false, resultTypes: ['violations']}).then(all => all.violations)")
         problems = [f"{one['id']}: {node['html']} {node['failureSummary']}" for one in found for node in one["nodes"]]
         assert not problems, f"{self.page.url}\n" + "\n".join(problems[:10])
-
-
-def rest(uri: str, route: str, body: Any = None, token: str = "") -> Any:
-    """Call a REST route, named as the console names it, and return its `data`."""
-    path = route if route.startswith("elanus/") else f"v2/vectordb/{route}"
-    headers = {"Request-Timeout": "600"} | ({"Authorization": f"Bearer {token}"} if token else {})
-    request = urllib.request.Request(f"{uri}/{path}", json.dumps(body or {}).encode(), headers)
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
-        answer = json.load(response)
-    assert answer["code"] == 0, answer
-    return answer.get("data")

@@ -29,7 +29,8 @@ QUEUED_MAX: Final = 8
 MEMORY_BYTES_MIN: Final = 512 * MIB
 MEMORY_BYTES_MAX: Final = 4 * GIB
 """A worker may use a quarter of the server's memory budget, within these bounds."""
-_NICENESS: Final = 10
+_NICENESS: Final = 5
+"""Low enough to yield to searches, and high enough for a job to finish on a saturated server."""
 _MEMORY_CHECK_S: Final = 0.05
 _LAUNCH: Final = "import sys; sys.path.append(sys.argv.pop()); from {module} import main; main()"
 

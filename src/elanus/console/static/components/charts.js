@@ -92,10 +92,15 @@ function roundUp(value) {
  * Draw parts of a whole as one bar with a legend.
  * @param {[name: string, value: number][]} parts
  * @param {(value: number) => string} format
- * @param {number} [whole] By default, the sum of the parts.
+ * @param {number} capacity What a full bar stands for; zero for the sum of the parts.
  */
-export function stackedBar(parts, format, whole = sum(parts.map(([, value]) => value))) {
-  const shown = parts.map(([name, value], index) => ({ name, value, background: colour(index) }));
+export function stackedBar(parts, format, capacity) {
+  const whole = capacity || sum(parts.map(([, value]) => value));
+  const shown = parts.map(([name, value], index) => ({
+    name,
+    value,
+    background: name === "Other" ? "var(--muted)" : colour(index),
+  }));
   const used = shown.filter(({ value }) => value > 0);
   const pieces = used.map(({ value, background }) =>
     h("i", { style: { width: `${(100 * value) / whole}%`, background } }),

@@ -9,7 +9,7 @@ import { isDense, valueIn } from "../lib/schema.js";
 
 const CELL_CHARACTERS = 200;
 const FULL_CHARACTERS = 100_000;
-const CELL_ELEMENTS = 3;
+const CELL_ELEMENT_CHARACTERS = 30;
 
 /**
  * Return any value as one line of text.
@@ -31,7 +31,7 @@ export function briefValue(field, row) {
   if (value === null) return h("span", "null", "null");
   if (isDense(field)) return vectorBars(value, 32);
   if (field.type === "SparseFloatVector") return h("span", "muted", counted(Object.keys(value).length, "term"));
-  if (Array.isArray(value) && value.every((one) => typeof one !== "object")) return chips(value, CELL_ELEMENTS);
+  if (Array.isArray(value) && value.every((one) => typeof one !== "object")) return chips(value, fitting(value));
   return typeof value === "object" || field.type === "Geometry" ? h("code", "", plainText(value)) : plainText(value);
 }
 
@@ -64,6 +64,16 @@ function chips(values, shown) {
   if (!values.length) return h("span", "null", "empty");
   const first = values.slice(0, shown).map((value) => h("span", "chip", plainText(value)));
   return h("span", "chips", first, values.length > shown && h("span", "muted", `+${count(values.length - shown)}`));
+}
+
+/** @param {unknown[]} values Return how many of an array's elements fit in a cell; at least one. */
+function fitting(values) {
+  let room = CELL_ELEMENT_CHARACTERS;
+  const first = values.findIndex((value) => {
+    room -= String(value).length + 2;
+    return room < 0;
+  });
+  return first < 0 ? values.length : Math.max(1, first);
 }
 
 /**

@@ -74,11 +74,12 @@ function indexTable({ target }, indexes, canDrop) {
       }),
     );
   /** @param {Index} index */
-  const params = (index) =>
-    Object.entries(fromPairs(index.indexParams))
-      .filter(([name]) => !["index_type", "metric_type"].includes(name))
+  const params = (index) => {
+    const { index_type, metric_type, params: nested = "{}", ...flat } = fromPairs(index.indexParams);
+    return Object.entries({ ...parseParams(nested), ...flat })
       .map((pair) => pair.join(" "))
       .join(" · ");
+  };
   /** @param {Index} index */
   const state = (index) => {
     if (isBuilding(index)) return progress(`Building ${index.indexName}`, index.indexedRows / (index.totalRows || 1));

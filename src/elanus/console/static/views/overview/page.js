@@ -72,7 +72,7 @@ function totals({ totals, nodes, monitors }) {
   return h(
     "div",
     "card tiles",
-    tile("Collections", count(totals.collections), h("a", { href: "#/collections" }, "Show all")),
+    tile("Collections", count(totals.collections), "in all databases"),
     tile("Rows", count(totals.rows), `in ${counted(totals.segments, "segment")}`),
     tile("Stored", bytes(totals.diskBytes), "segments and indexes"),
     monitors && tile("Uptime", duration(1000 * upS), counted(nodes.length, "process", "processes")),
@@ -115,7 +115,11 @@ function memory({ nodes }) {
   /** @type {[string, number][]} */
   const parts = names.map((name) => [sentenceCase(name), sum(nodes.map((node) => node.memory.consumers[name] ?? 0))]);
   const [used, limit] = [sum(parts.map(([, size]) => size)), sum(nodes.map((node) => node.memory.limitBytes))];
-  return card("Memory", limit ? `${bytes(used)} of ${bytes(limit)}` : bytes(used), padded(stackedBar(parts, bytes)));
+  return card(
+    "Memory",
+    limit ? `${bytes(used)} of ${bytes(limit)}` : bytes(used),
+    padded(stackedBar(parts, bytes, limit)),
+  );
 }
 
 /** @param {Status} status */
@@ -129,8 +133,13 @@ function disk({ nodes, channels, totals, mode }) {
   ];
   const where = mode === "cluster" ? " on the fullest node" : "";
   const free = fullest && `${bytes(fullest.freeBytes)} of ${bytes(fullest.totalBytes)} free${where}`;
+  const capacity = fullest && mode !== "cluster" ? fullest.freeBytes + sum(parts.map(([, size]) => size)) : 0;
   const isEmpty = parts.every(([, size]) => !size);
-  return card("Disk", free, padded(isEmpty ? h("p", "muted", "Nothing is stored yet.") : stackedBar(parts, bytes)));
+  return card(
+    "Disk",
+    free,
+    padded(isEmpty ? h("p", "muted", "Nothing is stored yet.") : stackedBar(parts, bytes, capacity)),
+  );
 }
 
 /** @param {Status} status */

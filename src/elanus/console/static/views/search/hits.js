@@ -59,7 +59,7 @@ function marked(fragment) {
  * @param {Collection} collection
  * @param {Row[]} hits
  * @param {((key: Key) => void) | null} onOpen Null if the user may not read rows.
- * @param {Row[]} [others] The hits of the other setting in a comparison.
+ * @param {Row[]} [others] The hits of the other setting in a comparison, against which ranks rise or fall.
  */
 export function hitList(collection, hits, onOpen, others) {
   const { name } = collection.key;
@@ -71,7 +71,9 @@ export function hitList(collection, hits, onOpen, others) {
     const title = onOpen ? rowButton(hit[name], () => onOpen(hit[name])) : h("strong", "", plainText(hit[name]));
     const otherRank = others?.findIndex((other) => other[name] === hit[name]) ?? index;
     const shift =
-      otherRank < 0 ? badge("Only here", "accent") : otherRank !== index && badge(`${otherRank + 1} in the other`);
+      otherRank < 0
+        ? badge("Only here", "accent")
+        : otherRank !== index && badge(`${otherRank > index ? "↑" : "↓"} ${Math.abs(otherRank - index)}`);
     const summary = rowSummary(
       fields,
       rows[index],

@@ -133,7 +133,7 @@ export async function buildRequest(source, search, setting) {
   if (searches.length === 1) return { route: "search", body: { ...collection.target, ...searches[0], ...shared } };
   const weights = fields.map((field) => setting.weights[chosen.indexOf(field)]);
   const rerank = setting.weights.length
-    ? { strategy: "weighted", params: { weights } }
+    ? { strategy: "weighted", params: { weights, norm_score: true } }
     : { strategy: "rrf", params: { k: 60 } };
   const each = searches.map((one) => ({ ...one, limit: CANDIDATE_FACTOR * search.limit }));
   return { route: "hybrid_search", body: { ...collection.target, search: each, rerank, ...shared } };

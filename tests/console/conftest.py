@@ -1,0 +1,42 @@
+"""Servers for the console's tests."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.console.requests import READER, ROOT, rest
+from tests.support.servers import LocalServer
+
+
+@pytest.fixture(scope="module")
+def uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """A server without access control that logs every search and query as slow."""
+    server = LocalServer(tmp_path_factory.mktemp("console") / "data", "--set", "monitoring.slow_query_s=0.000001")
+    try:
+        yield server.wait_ready().uri
+        assert "Traceback" not in server.errors()
+    finally:
+        server.kill()
+
+
+@pytest.fixture(scope="module")
+def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """A server with the collections `shared` and `secret`. The user `reader` may only search and query `shared`."""
+    server = LocalServer(tmp_path_factory.mktemp("console") / "data", "--access")
+    try:
+        uri = server.wait_ready().uri
+        for name in ("shared", "secret"):
+            rest(uri, "collections/create", {"collectionName": name, "dimension": 2}, ROOT)
+            rows = [{"id": key, "vector": [1, key], "note": f"{name} row {key}"} for key in range(5)]
+            rest(uri, "entities/insert", {"collectionName": name, "data": rows}, ROOT)
+        rest(uri, "users/create", {"userName": "reader", "password": READER.partition(":")[2]}, ROOT)
+        rest(uri, "roles/create", {"roleName": "readers"}, ROOT)
+        rest(uri, "users/grant_role", {"userName": "reader", "roleName": "readers"}, ROOT)
+        for privilege in ("Search", "Query"):
+            grant = {"roleName": "readers", "privilege": privilege, "dbName": "default", "collectionName": "shared"}
+            rest(uri, "roles/grant_privilege_v2", grant, ROOT)
+        yield uri
+    finally:
+        server.kill()

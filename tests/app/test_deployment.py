@@ -345,6 +345,15 @@ def test_optional_resources_are_valid_and_refer_to_each_other() -> None:
     assert (given.place, given.server, given.keep) == ("s3://backups/e", "http://e:19530", 3)
 
 
+@pytest.mark.slow
+def test_chart_ships_the_dashboard_and_the_alerts_unchanged() -> None:
+    yaml = pytest.importorskip("yaml", reason="needs pyyaml, which kubernetes-validate brings")
+    documents = render({"monitoring": {"alerts": {"enabled": True}, "dashboard": {"enabled": True}}})
+    (rule,), (dashboard,) = of_kind(documents, "PrometheusRule"), of_kind(documents, "ConfigMap")
+    assert rule["spec"] == yaml.safe_load((CHART / "files/alerts.yaml").read_text(encoding="utf-8"))
+    assert dashboard["data"] == {"elanus.json": (CHART / "files/dashboard.json").read_text(encoding="utf-8")}
+
+
 # --- Compose --------------------------------------------------------------------------------------------------------
 def compose_services(name: str) -> dict[str, dict[str, Any]]:
     yaml = pytest.importorskip("yaml", reason="needs pyyaml, which kubernetes-validate brings")

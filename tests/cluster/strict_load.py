@@ -38,7 +38,7 @@ class StrictLoad:
     so it notices a port that closes too early. `authority` is the CA of an `https` URI.
     """
 
-    def __init__(self, uri: str, pause_s: float = 0.1, authority: Path | None = None) -> None:
+    def __init__(self, uri: str, pause_s: float = 0.2, authority: Path | None = None) -> None:
         tls = {} if authority is None else {"server_pem_path": str(authority), "server_name": "localhost"}
         self.client = MilvusClient(uri, timeout=CALL_S_MAX, dedicated=True, **tls)
         self.name = f"load_{uuid.uuid4().hex}"

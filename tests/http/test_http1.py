@@ -8,6 +8,7 @@ import socket
 
 import pytest
 
+from elanus.http import http1
 from elanus.http.limits import HttpLimits
 from tests.http.sites import serving
 
@@ -89,3 +90,25 @@ def test_fuzzed_requests_do_not_affect_server() -> None:
         served.until(lambda: not served.server._host.connections)
         assert served.usage.buffered_bytes == 0
     assert served.reports == []
+
+
+@pytest.mark.parametrize("linger_s", [0.0, 3600.0])
+def test_retired_connection_in_use_announces_its_close(monkeypatch: pytest.MonkeyPatch, linger_s: float) -> None:
+    monkeypatch.setattr(http1, "LINGER_S", linger_s)
+    with serving() as served, socket.create_connection(("127.0.0.1", served.port), timeout=30) as client:
+
+        def closes() -> bool:
+            client.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+            with http.client.HTTPResponse(client) as response:
+                response.begin()
+                response.read()
+                return response.will_close
+
+        async def retire() -> None:
+            next(iter(served.server._host.connections)).retire()
+
+        assert not closes()
+        served.run(retire())
+        if linger_s:
+            assert closes()
+        assert client.recv(1) == b""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import h11
 
@@ -13,6 +13,10 @@ from elanus.http.direct import DirectConnection
 from elanus.http.direct_frames import PROTOCOL, TARGET
 from elanus.http.idle_timeout import StallTimeout
 from elanus.http.server_state import ServerState
+
+LINGER_S: Final = 0.25
+"""For this long after a response, a retired connection stays open. HTTP/1.1 can announce a close only in a response,
+and the next request of a busy client may be in transit."""
 
 
 class Http1Connection(asyncio.Protocol):
@@ -32,6 +36,7 @@ class Http1Connection(asyncio.Protocol):
         self._is_ending = False
         self._moved = 0
         self._answered = 0
+        self._answered_s = -LINGER_S
         self._idle_timeout = StallTimeout(host.loop, host.limits, self._waits, self._progress, transport.abort)
 
     # --- the transport ----------------------------------------------------------------------------------------------
@@ -65,8 +70,15 @@ class Http1Connection(asyncio.Protocol):
             self._next()
 
     def retire(self) -> None:
-        """Close after the request in flight."""
+        """Close after the request in flight, or after the next one if the connection is in active use."""
         self._is_ending = True
+        linger_s = self._answered_s + LINGER_S - self._host.loop.time()
+        if linger_s > 0:
+            self._host.loop.call_later(linger_s, self._close_if_idle)
+        else:
+            self._close_if_idle()
+
+    def _close_if_idle(self) -> None:
         if self._task is None and self._request is None:
             self._transport.close()
 
@@ -144,6 +156,7 @@ class Http1Connection(asyncio.Protocol):
     def _done(self, request: h11.Request, task: asyncio.Task[HttpResponse]) -> None:
         self._task = None
         self._answered += 1
+        self._answered_s = self._host.loop.time()
         if task.cancelled() or self._transport.is_closing():
             return
         error = task.exception()

@@ -99,8 +99,8 @@ class Experiment:
         held = sum(low <= recalls.mean() <= high for low, high in bounds)
         return (
             f"{params}: true {recalls.mean():.4f}, reported {live.recall:.4f} of {live.samples} samples "
-            f"(their true mean {recalls[draws[0]].mean():.4f}), at most ±{max(high - low for low, high in bounds) / 2:.4f}, "
-            f"holds the truth in {held} of {RUNS} runs"
+            f"(their true mean {recalls[draws[0]].mean():.4f}), "
+            f"at most ±{max(high - low for low, high in bounds) / 2:.4f}, holds the truth in {held} of {RUNS} runs"
         )
 
     async def targets(self, knob: str, learning: np.ndarray) -> list[str]:

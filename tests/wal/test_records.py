@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -9,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from elanus.model.columns import Batch, Column
+from elanus.model.columns import BINARY, NUMPY_DTYPES, STRING, Batch, Column, FewStrings, to_arrow
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.model.wal_records import (
@@ -21,6 +22,7 @@ from elanus.model.wal_records import (
     ShardChange,
     WriteRecord,
 )
+from elanus.wal import records
 from elanus.wal.records import RECORD_VERSION, decode_record, encode_record
 
 STORED = Path(__file__).parent / "records"
@@ -67,3 +69,38 @@ def test_older_reader_sees_ddl_record_as_empty_write() -> None:
         assert not list(reader)
     assert (head.version, head.row_count, head.delete_count, head.change) == (1, -1, -1, None)
     assert head.vchannel != SHARD
+
+
+def random_column(chance: np.random.Generator, count: int) -> Column:
+    """Return a column of any type that `short_stream` writes."""
+    valid = chance.random(count) < 0.7 if chance.random() < 0.4 else None
+    if chance.random() < 0.3:
+        items = [("é" * int(size)).encode() for size in chance.integers(0, 6, count)]
+        return FewStrings(items, STRING if chance.random() < 0.5 else BINARY, valid)
+    dtype = str(chance.choice(sorted(set(NUMPY_DTYPES.values()))))
+    shape = (count, int(chance.integers(1, 5))) if dtype != "?" and chance.random() < 0.4 else (count,)
+    return Column(chance.integers(0, 3, shape).astype(dtype), valid)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_short_record_reads_like_one_written_by_arrow(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    chance = np.random.default_rng(seed)
+    count = int(chance.integers(1, 20))
+    batch = Batch(count, {100 + place: random_column(chance, count) for place in range(chance.integers(1, 9))})
+    keys = (None, Column(np.arange(3)), FewStrings([b"a", b""], STRING))[seed % 3]
+    rows = (batch, np.arange(count)) if seed % 5 else (None, None)
+    record = WriteRecord(SHARD, 1 << 60, 2, *rows, keys, 7)
+    with monkeypatch.context() as patched:
+        patched.setattr(pa.ipc, "new_stream", None)
+        short = encode_record(record)
+    monkeypatch.setattr(records, "short_stream", lambda *_: None)
+    usual = encode_record(record)
+    table = pa.ipc.open_stream(short).read_all()
+    table.validate(full=True)
+    assert table.equals(pa.ipc.open_stream(usual).read_all())
+    ours = decode_record(short)
+    assert isinstance(ours, WriteRecord)
+    assert replace(ours, batch=None, partition_ids=None, delete_keys=None) == WriteRecord(
+        SHARD, 1 << 60, 2, None, None, None, 7
+    )
+    assert keys is None or (ours.delete_keys is not None and to_arrow(ours.delete_keys) == to_arrow(keys))

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from operator import attrgetter
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -29,6 +30,7 @@ FEW_ROWS: Final = 64
 """Up to this many strings, a Python list is cheaper than Arrow's kernels, each call of which costs 10 to 50 µs."""
 IPC_OPTIONS: Final = pa.ipc.IpcWriteOptions()
 """Arrow's default IPC options, created once so that each write does not consult the environment."""
+_NBYTES: Final = attrgetter("nbytes")
 Mask: TypeAlias = npt.NDArray[np.bool_]
 Rows: TypeAlias = npt.NDArray[np.int64]
 
@@ -164,6 +166,13 @@ def _strings_at(values: pa.Array, rows: list[int]) -> list[bytes]:
     return [data[offsets[row] : offsets[row + 1]].tobytes() for row in rows]
 
 
+def repeated(value: int, count: int, dtype: type[np.generic]) -> npt.NDArray[Any]:
+    """Return `np.full(count, value, dtype)`, in a third of its time if the count is small."""
+    values = np.empty(count, dtype)
+    values[:] = value
+    return values
+
+
 def concatenate(columns: Sequence[Column]) -> Column:
     """Concatenate one or more columns."""
     if len(columns) == 1:
@@ -229,7 +238,7 @@ class Batch:
     @property
     def nbytes(self) -> int:
         """Approximate size in memory."""
-        return sum(column.nbytes for column in self.columns.values())
+        return sum(map(_NBYTES, self.columns.values()))
 
 
 def concatenate_batches(batches: Sequence[Batch]) -> Batch:

@@ -22,6 +22,8 @@ def shards_of(keys: Column, shard_count: int) -> Shards:
 
 def rows_by_shard(shards: Shards, shard_count: int) -> list[tuple[int, Rows]]:
     """Return (shard, ascending row numbers) for every shard that has rows."""
+    if len(shards) == 1:
+        return [(shards.item(), np.zeros(1, np.int64))]
     order = np.argsort(shards, kind="stable")
     ends = np.cumsum(np.bincount(shards, minlength=shard_count)).tolist()
     return [

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -12,15 +12,29 @@ ALLOW_INSERT_AUTO_ID_PROPERTY: Final = "allow_insert_auto_id"
 
 
 class RowRules:
-    """Immutable validation rules, built once per schema. `timezone` applies to timestamps without an offset."""
+    """Validation rules, built once per schema. `timezone` applies to timestamps without an offset."""
 
-    __slots__ = ("allows_given_ids", "dynamic", "fields", "partition_key", "primary", "schema", "timezone")
+    __slots__ = (
+        "allows_given_ids",
+        "dynamic",
+        "fields",
+        "fillable",
+        "layouts",
+        "partition_key",
+        "primary",
+        "schema",
+        "timezone",
+    )
 
     def __init__(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
         self.schema = schema
         self.fields: Mapping[str, FieldSchema] = {field.name: field for field in schema.fields}
+        self.fillable = tuple(field for field in schema.fields if field.nullable or field.default is not None)
+        """The fields that get a null or their default where a write has no value."""
         self.primary = schema.primary
         self.dynamic = schema.dynamic
         self.partition_key = schema.partition_key
         self.timezone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
         self.allows_given_ids = properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false").lower() == "true"
+        self.layouts: dict[object, Sequence[FieldSchema]] = {}
+        """Cache of `validate_request`: the fields of the column names that writes have sent."""

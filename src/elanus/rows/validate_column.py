@@ -6,7 +6,8 @@ There is no Python loop over rows: Arrow and NumPy check whole columns, and one 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import isfinite
 from operator import methodcaller
 from typing import Any, Final, NoReturn
 
@@ -17,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX
-from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Values, arrow_type
+from elanus.model.columns import BINARY, FEW_ROWS, NUMPY_DTYPES, STRING, Column, FewStrings, Mask, Values, arrow_type
 from elanus.model.elements import element_vectors, is_nan, non_null_mask, vector_bytes, with_nulls
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.nesting import first_too_deep
@@ -33,6 +34,13 @@ _HALF_CHARACTER: Final = re.compile(rb"\\u[dD][89aAbB]..(?!\\u[dD][c-fC-F])")
 _JSON_OBJECT: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _SPARSE_ENTRY: Final = np.dtype([("index", "<u4"), ("value", "<f4")])
 _SPARSE_INDEX_END: Final = (1 << 32) - 1
+_PLAIN_DTYPES: Final = {
+    kind: np.dtype(dtype)
+    for kind, dtype in NUMPY_DTYPES.items()
+    if kind.is_number or kind in (DataType.BOOL, DataType.FLOAT_VECTOR)
+}
+_DOT_VALUES_MAX: Final = 8192
+"""BLAS computes a longer dot product on several threads."""
 _ARRAY_WORDS: Final[Mapping[DataType, str]] = {
     DataType.BOOL: "bool",
     DataType.INT8: "int",
@@ -64,6 +72,8 @@ def validate_column_values(field: FieldSchema, column: Column, zone: str = DEFAU
     The placeholders of null rows are not checked. `zone` applies to timestamps without an offset.
     """
     kind = field.data_type
+    if len(column) <= FEW_ROWS and _is_storable(field, column):
+        return column
     if kind in (DataType.TIMESTAMPTZ, DataType.GEOMETRY):
         return Column(_converted(field, column, zone), column.valid)
     if kind.is_string:
@@ -79,6 +89,37 @@ def validate_column_values(field: FieldSchema, column: Column, zone: str = DEFAU
     if kind.is_vector:
         return Column(_dense(field, column.values), column.valid)
     return Column(_numbers(field, column), column.valid)
+
+
+def _is_storable(field: FieldSchema, column: Column) -> bool:
+    """Return whether a short column is plainly valid and in its storage form, without the cost of Arrow's kernels.
+
+    False says nothing: the full validation decides, and words the error.
+    """
+    kind = field.data_type
+    if isinstance(column, FewStrings):
+        longest = max(map(len, column.items), default=0)
+        if kind.is_string:
+            return column.kind is STRING and longest <= field.max_length
+        return kind is DataType.JSON and column.kind is BINARY and longest <= JSON_BYTES_MAX and _are_json(column.items)
+    values, dtype = column.values, _PLAIN_DTYPES.get(kind)
+    if dtype is None or not isinstance(values, np.ndarray) or values.dtype != dtype:
+        return False
+    if values.shape[1:] != ((field.dimension,) if kind.is_vector else ()):
+        return False
+    return dtype.kind != "f" or (values.size <= _DOT_VALUES_MAX and isfinite(np.vdot(values, values)))
+
+
+def _are_json(rows: Sequence[bytes]) -> bool:
+    """Return whether each row is one JSON value in UTF-8 with too few brackets to be nested too deeply."""
+    try:
+        for row in rows:
+            if row.count(b"[") + row.count(b"{") >= JSON_DEPTH_MAX:
+                return False
+            _ANY_JSON.decode(row.decode())
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return False
+    return True
 
 
 def _converted(field: FieldSchema, column: Column, zone: str) -> Values:
@@ -243,8 +284,10 @@ def _json_fault(rows: Sequence[bytes]) -> str:
     return ""
 
 
-def json_rows(values: pa.Array) -> list[bytes]:
+def json_rows(values: pa.Array | list[bytes]) -> list[bytes]:
     """Return the rows as bytes with newlines replaced by spaces; JSON allows raw newlines only between tokens."""
+    if isinstance(values, list):
+        return [row.replace(b"\n", b" ") for row in values]
     data = values.buffers()[2]
     if data is not None and b"\n" in data.to_pybytes():
         return list(map(methodcaller("replace", b"\n", b" "), values.to_pylist()))
@@ -252,7 +295,7 @@ def json_rows(values: pa.Array) -> list[bytes]:
     return rows
 
 
-def json_objects(values: pa.Array) -> list[dict[str, msgspec.Raw]]:
+def json_objects(values: pa.Array | list[bytes]) -> list[dict[str, msgspec.Raw]]:
     """Decode valid JSON rows as objects with raw values. Raises BadParameterError if a row is not an object."""
     try:
         return _JSON_OBJECT.decode_lines(b"\n".join(json_rows(values)))
@@ -260,12 +303,12 @@ def json_objects(values: pa.Array) -> list[dict[str, msgspec.Raw]]:
         raise BadParameterError("the dynamic field must hold JSON objects") from None
 
 
-def check_dynamic_keys(values: pa.Array, static_names: frozenset[str]) -> None:
+def check_dynamic_keys(values: pa.Array | list[bytes], static_names: Iterable[str]) -> None:
     """Reject dynamic keys that have the name of a declared field or of the dynamic field itself."""
     keys: set[str] = set().union(*json_objects(values))
     if DYNAMIC_FIELD_NAME in keys:
         raise BadParameterError(f"cannot set json key to: {DYNAMIC_FIELD_NAME}")
-    clashing = keys & static_names
+    clashing = keys.intersection(static_names)
     if clashing:
         raise BadParameterError(f"dynamic field name cannot include the static field name: {min(clashing)}")
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from operator import attrgetter
+from typing import Final
 
-from elanus.model.columns import Column
+from elanus.model.columns import Column, FewStrings
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.requests import IncomingField, InsertRequest
 from elanus.model.schema import FieldSchema
@@ -14,6 +16,10 @@ from elanus.rows.rules import RowRules
 from elanus.rows.structs import check_lengths
 from elanus.rows.validate_column import check_dynamic_keys, type_mismatch, validate_column_values
 
+LAYOUTS_MAX: Final = 64
+"""Sets of column names cached for one schema."""
+_IDENTITY: Final = attrgetter("name", "is_dynamic")
+
 
 def validate_request_columns(rules: RowRules, request: InsertRequest, *, is_upsert: bool) -> dict[str, Column]:
     """Validate the request's columns and return them by field name. Omitted fields are absent.
@@ -22,26 +28,42 @@ def validate_request_columns(rules: RowRules, request: InsertRequest, *, is_upse
     """
     if request.row_count <= 0:
         raise BadParameterError("num_rows should be greater than 0", expected="> 0", actual=request.row_count)
+    columns: dict[str, Column] = {}
+    for field, incoming in zip(_fields_of(rules, request, is_upsert), request.fields, strict=True):
+        columns[field.name] = _checked(field, incoming, request.row_count, rules.timezone)
+    if rules.schema.structs:
+        check_lengths(rules.fields, columns, [struct.name for struct in rules.schema.structs])
+    if rules.dynamic is not None and (dynamic := columns.get(rules.dynamic.name)) is not None:
+        check_dynamic_keys(dynamic.items if isinstance(dynamic, FewStrings) else dynamic.values, rules.fields)
+    return columns
+
+
+def _fields_of(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Sequence[FieldSchema]:
+    """Return the field of each column, checking once for each set of names that a write may send them."""
+    key = (is_upsert, *map(_IDENTITY, request.fields))
+    fields = rules.layouts.get(key)
+    if fields is None:
+        fields = _checked_fields(rules, request, is_upsert)
+        if len(rules.layouts) >= LAYOUTS_MAX:
+            rules.layouts.clear()
+        rules.layouts[key] = fields
+    return fields
+
+
+def _checked_fields(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Sequence[FieldSchema]:
     sent = _by_name(rules, request)
     if not is_upsert:
         _check_surplus(rules, sent)
     _check_primary(rules, sent, is_upsert=is_upsert)
-    columns: dict[str, Column] = {}
     accepted = sum(1 for field in rules.schema.fields if not field.is_function_output)
     if len(sent) > accepted:
         raise BadParameterError("more fieldData has pass in", expected=accepted, actual=len(sent))
-    for name, incoming in sent.items():
-        field = rules.fields.get(name)
-        if field is None:
+    for name in sent:
+        if name not in rules.fields:
             raise RequestError(f"fieldName {name} not exist in collection schema")
-        if field.is_function_output:
+        if rules.fields[name].is_function_output:
             raise BadParameterError(f"field {name} is filled by a function: leave it out")
-        columns[name] = _checked(field, incoming, request.row_count, rules.timezone)
-    check_lengths(rules.fields, columns, [struct.name for struct in rules.schema.structs])
-    if rules.dynamic is not None and rules.dynamic.name in columns:
-        dynamic = columns[rules.dynamic.name]
-        check_dynamic_keys(dynamic.values, frozenset(rules.fields))
-    return columns
+    return [rules.fields[name] for name in sent]
 
 
 def _by_name(rules: RowRules, request: InsertRequest) -> dict[str, IncomingField]:
@@ -78,9 +100,9 @@ def _check_primary(rules: RowRules, sent: Mapping[str, IncomingField], *, is_ups
 
 def _checked(field: FieldSchema, incoming: IncomingField, row_count: int, zone: str) -> Column:
     column = incoming.column
-    if not len(column) and field.data_type.is_vector:
-        type_mismatch(field)
     if len(column) != row_count:
+        if not len(column) and field.data_type.is_vector:
+            type_mismatch(field)
         raise BadParameterError(
             f"the num_rows ({len(column)}) of field ({field.name}) is not equal to passed num_rows ({row_count})",
             expected=row_count,
@@ -88,7 +110,8 @@ def _checked(field: FieldSchema, incoming: IncomingField, row_count: int, zone: 
         )
     if incoming.data_type is not field.data_type:
         type_mismatch(field)
-    if field.data_type is DataType.ARRAY_OF_VECTOR and incoming.element_type not in (DataType.NONE, field.vector_type):
+    element_type = incoming.element_type
+    if element_type and field.data_type is DataType.ARRAY_OF_VECTOR and element_type is not field.vector_type:
         type_mismatch(field)
     valid = column.valid
     if valid is not None and field.is_dynamic:
@@ -100,6 +123,6 @@ def _checked(field: FieldSchema, incoming: IncomingField, row_count: int, zone: 
     checked = validate_column_values(field, column, zone)
     if checked.valid is None:
         return checked
-    if field.default is not None:
-        return fill_nulls(field, checked, field.default)
-    return Column(checked.values) if checked.valid.all() else checked
+    if checked.valid.all():
+        return FewStrings(checked.items, checked.kind) if isinstance(checked, FewStrings) else Column(checked.values)
+    return checked if field.default is None else fill_nulls(field, checked, field.default)

@@ -48,6 +48,7 @@ class GrowingSegment:
     def __init__(self, segment_id: int, schema: CollectionSchema) -> None:
         self.segment_id = segment_id
         self.schema = schema
+        self.primary_id = schema.primary.field_id
         self.row_count = 0
         self.size_bytes = 0
         self.timestamp_min = TIMESTAMP_MAX
@@ -101,12 +102,14 @@ class GrowingSegment:
             self.first_position = position
         count = batch.row_count
         for field in self.schema.fields:
-            column = batch.columns.get(field.field_id) or backfill_column(self.schema, field, count, batch.columns.get)
+            column = batch.columns.get(field.field_id)
+            if column is None:
+                column = backfill_column(self.schema, field, count, batch.columns.get)
             self._add_column(field, column, self.row_count)
-        self._timestamps.extend(np.full(count, timestamp, np.uint64))
-        self._deleted_at.extend(np.full(count, TIMESTAMP_MAX, np.uint64))
+        self._timestamps.repeat(timestamp, count)
+        self._deleted_at.repeat(TIMESTAMP_MAX, count)
         self._partitions.extend(partition_ids)
-        self._keys.add(batch.columns[self.schema.primary.field_id].values, self.row_count)
+        self._keys.add(batch.columns[self.primary_id].values, self.row_count)
         self.row_count += count
         self.size_bytes += batch.nbytes
         self.timestamp_min = min(self.timestamp_min, timestamp)
@@ -148,8 +151,8 @@ class GrowingSegment:
                     self._add_column(field, column, 0)
 
     def _add_column(self, field: FieldSchema, column: Column, rows_before: int) -> None:
-        self._fields.setdefault(field.field_id, field)
         if field.field_id not in self._columns:
+            self._fields.setdefault(field.field_id, field)
             if isinstance(column, VirtualColumn):
                 self._virtual[field.field_id] = VirtualColumn(column.one, rows_before + len(column))
                 return
@@ -191,6 +194,11 @@ class GrowingSegment:
         if virtual is None:
             return self._columns[field_id].view(row_count)
         return virtual if len(virtual) == row_count else VirtualColumn(virtual.one, row_count)
+
+    def value_bytes(self, field_id: int, row_count: int) -> float:
+        """Return the mean size of the field's first `row_count` values."""
+        virtual = self._virtual.get(field_id)
+        return self._columns[field_id].value_bytes(row_count) if virtual is None else virtual.one.nbytes
 
     def is_virtual(self, field_id: int) -> bool:
         """Return whether no row has brought a value for the field."""
@@ -314,7 +322,7 @@ class GrowingReader:
 
     @property
     def keys(self) -> Values:
-        return self.column(self._segment.schema.primary.field_id).values
+        return self.column(self._segment.primary_id).values
 
     @property
     def timestamps(self) -> Timestamps:
@@ -329,7 +337,7 @@ class GrowingReader:
         return self._segment.column(field_id, self._row_count) if held is None else held
 
     def value_bytes(self, field_id: int) -> float:
-        return self.column(field_id).nbytes / max(self._row_count, 1)
+        return self._segment.value_bytes(field_id, self._row_count)
 
     def whole_column(self, field_id: int) -> Column:
         """Return the same as `column`, since this reader starts at row 0."""
@@ -348,6 +356,8 @@ class GrowingReader:
 
     def find(self, keys: Values) -> tuple[Rows, Rows]:
         probes, rows = self._segment.find(keys)
+        if not len(rows):
+            return probes, rows
         inside = rows < self._row_count
         return probes[inside], rows[inside]
 

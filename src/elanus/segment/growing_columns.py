@@ -7,6 +7,7 @@ Values are copied, so a buffer never pins the request or the WAL file that they 
 
 from __future__ import annotations
 
+from itertools import accumulate
 from typing import Any, Final, Generic, TypeVar
 
 import numpy as np
@@ -15,7 +16,7 @@ import pyarrow as pa
 
 from elanus.base.errors import check
 from elanus.base.limits import MIB
-from elanus.model.columns import Column
+from elanus.model.columns import Column, FewStrings
 
 V = TypeVar("V")
 
@@ -72,6 +73,14 @@ class GrowingArray(_Buffer[npt.NDArray[Any]]):
     def view(self, count: int) -> npt.NDArray[Any]:
         return self._data[:count]
 
+    def repeat(self, value: int, count: int) -> None:
+        """Append a value `count` times."""
+        if self._count + count > len(self._data):
+            self.extend(np.full(count, value, self._data.dtype))
+        else:
+            self._data[self._count : self._count + count] = value
+            self._count, self._staged = self._count + count, None
+
 
 class GrowingArrowArray(_Buffer[pa.Array]):
     """An Arrow array that grows at the end: large strings, binaries or lists, numbers or booleans."""
@@ -110,6 +119,15 @@ class GrowingArrowArray(_Buffer[pa.Array]):
         self._offsets.write(start + 1, offsets[1:] + (end - first))
         return start + count
 
+    def extend_strings(self, items: list[bytes]) -> None:
+        """Append these values to an array of strings or binaries."""
+        assert self._offsets is not None
+        start, self._staged = self._count, None
+        end = self._offsets.view(start + 1).item(start)
+        self._data.write(end, np.frombuffer(b"".join(items), np.uint8))
+        self._offsets.write(start, np.array([*accumulate(map(len, items), initial=end)]))
+        self._count = start + len(items)
+
     def _write_validity(self, start: int, values: pa.Array) -> None:
         """Track nulls from the first one on; only the elements of lists have any."""
         if values.null_count and self._valid is None:
@@ -144,6 +162,8 @@ class GrowingColumn:
             GrowingArray(like.values) if isinstance(like.values, np.ndarray) else GrowingArrowArray(like.values.type)
         )
         self._valid: GrowingArray | None = None
+        self._viewed: tuple[int, Column, float] | None = None
+        """The last view, with its row count and the mean size of its values."""
 
     def stage(self, column: Column) -> None:
         """Copy the values ahead of `extend`. May run on any thread."""
@@ -151,7 +171,11 @@ class GrowingColumn:
 
     def extend(self, column: Column, rows_before: int) -> None:
         """Append the column to the `rows_before` rows that are here."""
-        self._values.extend(column.values)
+        self._viewed = None
+        if isinstance(column, FewStrings) and isinstance(self._values, GrowingArrowArray):
+            self._values.extend_strings(column.items)
+        else:
+            self._values.extend(column.values)
         if column.valid is not None and self._valid is None:
             self._valid = GrowingArray(column.valid)
             self._valid.extend(np.ones(rows_before, np.bool_))
@@ -160,4 +184,18 @@ class GrowingColumn:
 
     def view(self, count: int) -> Column:
         """Return the first `count` rows."""
-        return Column(self._values.view(count), None if self._valid is None else self._valid.view(count))
+        viewed = self._viewed
+        return (viewed if viewed is not None and viewed[0] == count else self._new_view(count))[1]
+
+    def value_bytes(self, count: int) -> float:
+        """Return the mean size of the first `count` values."""
+        viewed = self._viewed
+        return (viewed if viewed is not None and viewed[0] == count else self._new_view(count))[2]
+
+    def _new_view(self, count: int) -> tuple[int, Column, float]:
+        column = Column(self._values.view(count), None if self._valid is None else self._valid.view(count))
+        values = column.values
+        # The buffers of a view end with its last row, and this is 15 times as fast as Arrow's `nbytes`.
+        size_bytes = values.nbytes if isinstance(values, np.ndarray) else values.get_total_buffer_size()
+        viewed = self._viewed = (count, column, size_bytes / max(count, 1) + (column.valid is not None))
+        return viewed

@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -19,9 +19,11 @@ import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.sorted_search import search_sorted
-from elanus.model.columns import Rows, Values
+from elanus.model.columns import STRING, Rows, Values
 
 _SHORT_ROWS: Final = 256
+_FEW_KEYS: Final = 16
+"""Up to this many new keys go to a dictionary, which costs less than merging them into a run."""
 _NOTHING: Final = (np.empty(0, np.int64), np.empty(0, np.int64))
 
 
@@ -117,34 +119,69 @@ def _position(sorted_keys: Values, key: Key, *, after_equal: bool) -> int:
     return bisect(range(len(sorted_keys)), key, key=partial(_key_at, sorted_keys))
 
 
+_Run: TypeAlias = tuple[Values, Rows]
+"""Sorted keys, and the row of each."""
+
+
 class KeyRuns:
-    """Primary key index of a growing segment, stored as sorted runs."""
+    """Primary key index of a growing segment: sorted runs, and a dictionary of the latest keys of small writes.
+
+    One thread adds keys while others may look them up, so runs and dictionary are replaced in one assignment.
+    """
 
     def __init__(self) -> None:
-        self._runs: list[tuple[Values, Rows]] = []
+        self._state: tuple[Sequence[_Run], dict[Key, tuple[int, ...]]] = ((), {})
+        self._recent_count = 0
 
     def add(self, keys: Values, first_row: int) -> None:
         """Index `keys` as rows first_row, first_row + 1, ..."""
-        if len(keys) == 0:
+        runs, recent = self._state
+        if len(keys) > _FEW_KEYS:
+            order = sort_order(keys)
+            self._state = _merged([*runs, (take_values(keys, order), order + first_row)]), recent
             return
-        order = sort_order(keys)
-        self._runs.append((take_values(keys, order), order + first_row))
-        while len(self._runs) > 1 and len(self._runs[-2][1]) < max(2 * len(self._runs[-1][1]), _SHORT_ROWS):
-            (old_keys, old_rows), (new_keys, new_rows) = self._runs[-2:]
-            merged = concatenate_values(old_keys, new_keys)
-            order = sort_order(merged)
-            self._runs[-2:] = [(take_values(merged, order), np.concatenate([old_rows, new_rows])[order])]
+        for row, key in enumerate(keys.tolist(), first_row):
+            recent[key] = (*recent.get(key, ()), row)
+        self._recent_count += len(keys)
+        if self._recent_count >= _SHORT_ROWS:
+            self._state, self._recent_count = (_merged([*runs, _run_of(recent)]), {}), 0
 
     def find(self, probes: Values) -> tuple[Rows, Rows]:
         """Return all pairs (index in `probes`, row) with equal keys."""
-        runs = tuple(self._runs)  # another thread may add rows concurrently
-        pairs = [(found[0], rows[found[1]]) for keys, rows in runs for found in [find_rows(keys, probes)]]
+        runs, recent = self._state
+        pairs = []
+        if recent and len(probes) > _SHORT_ROWS:
+            runs = (*runs, _run_of(recent))
+        elif recent and (found := [(at, row) for at, key in enumerate(probes.tolist()) for row in recent.get(key, ())]):
+            table = np.array(found)
+            pairs.append((table[:, 0], table[:, 1]))
+        for keys, rows in runs:
+            probe_rows, places = find_rows(keys, probes)
+            if len(places):
+                pairs.append((probe_rows, rows[places]))
         if len(pairs) < 2:
             return pairs[0] if pairs else _NOTHING
         return np.concatenate([pair[0] for pair in pairs]), np.concatenate([pair[1] for pair in pairs])
 
     def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
         """See `SegmentReader.rows_by_key`."""
-        runs = tuple(self._runs)
+        runs, recent = self._state
+        runs = (*runs, _run_of(recent)) if recent else runs
         ranges, last = next_ranges([keys for keys, _ in runs], start, count)
         return np.concatenate([_NOTHING[1], *(rows[part] for (_, rows), part in zip(runs, ranges, strict=True))]), last
+
+
+def _merged(runs: list[_Run]) -> Sequence[_Run]:
+    """Merge the last run into those before it while they are of similar size."""
+    while len(runs) > 1 and len(runs[-2][1]) < max(2 * len(runs[-1][1]), _SHORT_ROWS):
+        (old_keys, old_rows), (new_keys, new_rows) = runs[-2:]
+        merged = concatenate_values(old_keys, new_keys)
+        order = sort_order(merged)
+        runs[-2:] = [(take_values(merged, order), np.concatenate([old_rows, new_rows])[order])]
+    return runs
+
+
+def _run_of(recent: dict[Key, tuple[int, ...]]) -> _Run:
+    """Return the sorted run of a dictionary that is not empty. Python orders strings like their UTF-8 bytes."""
+    keys, rows = zip(*sorted((key, row) for key, rows in recent.copy().items() for row in rows), strict=True)
+    return pa.array(keys, STRING) if isinstance(keys[0], str) else np.array(keys, np.int64), np.array(rows, np.int64)

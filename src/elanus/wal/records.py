@@ -17,10 +17,13 @@ import pyarrow as pa
 from elanus.base.errors import CorruptedError, InvariantError
 from elanus.model.columns import IPC_OPTIONS, Batch, Column, decode_batch, encode_batch, from_arrow, to_arrow
 from elanus.model.wal_records import ChangeRecord, Definition, DefinitionRecord, Record, ShardChange, WriteRecord
+from elanus.wal.short_stream import short_stream
 
 RECORD_VERSION: Final = 1
 _HEAD_KEY: Final = b"elanus.record"
 _PARTITION: Final = "partition"
+_SHORT_HEAD_BYTES_MAX: Final = 1024
+"""Longer heads differ too much in length for `short_stream` to cache their schema messages."""
 
 
 class _Head(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -45,13 +48,13 @@ def encode_record(record: Record) -> pa.Buffer:
         return _stream(_Head(RECORD_VERSION, record.vchannel, record.timestamp, change=record.change), {})
     if isinstance(record, DefinitionRecord):
         return _stream(_Head(RECORD_VERSION, record.vchannel, record.timestamp, definition=record.definition), {})
-    columns: dict[str, pa.Array] = {}
+    columns: dict[str, Column] = {}
     if record.batch is not None:
-        columns = {str(field_id): to_arrow(column) for field_id, column in record.batch.columns.items()}
-        columns[_PARTITION] = pa.array(record.partition_ids)
+        columns = dict(zip(map(str, record.batch.columns), record.batch.columns.values(), strict=True))
+        columns[_PARTITION] = Column(record.partition_ids)
     deletes = b""
-    if record.delete_keys is not None:
-        deletes = encode_batch(Batch(len(record.delete_keys), {0: record.delete_keys})).to_pybytes()
+    if (keys := record.delete_keys) is not None:
+        deletes = short_stream({"0": keys}, len(keys)) or encode_batch(Batch(len(keys), {0: keys})).to_pybytes()
     head = _Head(
         RECORD_VERSION,
         record.vchannel,
@@ -65,9 +68,12 @@ def encode_record(record: Record) -> pa.Buffer:
     return _stream(head, columns)
 
 
-def _stream(head: _Head, columns: dict[str, pa.Array]) -> pa.Buffer:
-    batch = pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
-    batch = batch.replace_schema_metadata({_HEAD_KEY: _ENCODER.encode(head)})
+def _stream(head: _Head, columns: dict[str, Column]) -> pa.Buffer:
+    encoded = _ENCODER.encode(head)
+    if len(encoded) <= _SHORT_HEAD_BYTES_MAX and (short := short_stream(columns, head.row_count, _HEAD_KEY, encoded)):
+        return pa.py_buffer(short)
+    batch = pa.RecordBatch.from_arrays(list(map(to_arrow, columns.values())), names=list(columns))
+    batch = batch.replace_schema_metadata({_HEAD_KEY: encoded})
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, batch.schema, options=IPC_OPTIONS) as writer:
         if columns:

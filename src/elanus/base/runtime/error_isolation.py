@@ -7,21 +7,34 @@ operations continue.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 
 from elanus.base.errors import ElanusError, InvariantError, UnforeseenError
 from elanus.base.runtime.interfaces import Tasks
 
 
-@contextmanager
-def isolate_errors(tasks: Tasks, name: str) -> Iterator[None]:
+def isolate_errors(tasks: Tasks, name: str) -> AbstractContextManager[None, None]:
     """Report untyped exceptions and InvariantError raised in the block, and re-raise them as UnforeseenError."""
-    try:
-        yield
-    except Exception as error:
-        if isinstance(error, ElanusError) and not isinstance(error, InvariantError):
-            raise
-        tasks.report(name, error)
+    return _Isolation(tasks, name)
+
+
+class _Isolation:
+    """A class, because every write enters three of these and a generator costs four times as much."""
+
+    __slots__ = ("_name", "_tasks")
+
+    def __init__(self, tasks: Tasks, name: str) -> None:
+        self._tasks = tasks
+        self._name = name
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        is_typed = isinstance(error, ElanusError) and not isinstance(error, InvariantError)
+        if is_typed or not isinstance(error, Exception):
+            return
+        name = self._name
+        self._tasks.report(name, error)
         what = error.message if isinstance(error, ElanusError) else f"{type(error).__name__}: {error}"
         raise UnforeseenError(f"{name} failed with an internal server error (see the server log): {what}") from error

@@ -7,7 +7,7 @@ from typing import Final
 
 from elanus.base.errors import DiskFullError, ElanusError, OverloadedError
 from elanus.base.limits import MIB
-from elanus.base.process.memory_budget import AdmissionQueue
+from elanus.base.process.memory_budget import RECLAIM_SHARE, AdmissionQueue
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.limits import GROWING_SHARE_STALL, StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannels
@@ -35,6 +35,9 @@ class Backpressure:
             await self._queue.wait_until(self._make_room)
 
     def _make_room(self) -> bool:
+        # The growing rows are part of the memory in use, so below all these shares there is nothing to check.
+        if self._budget.used_share() <= min(RECLAIM_SHARE, GROWING_SHARE_STALL, self._limits.memory_share_max):
+            return True
         self._budget.relieve()
         is_stalled = sum(self._channels.owned_bytes()) > GROWING_SHARE_STALL * self._budget.limit_bytes
         return not is_stalled and not self._is_memory_full()

@@ -36,18 +36,17 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
-import numpy as np
-
+from elanus.base.chunked_numpy import distinct
 from elanus.base.errors import (
     TRANSIENT_ACTIONS,
     DiskFullError,
     ElanusError,
     FencedError,
+    InvariantError,
     OutcomeUnknownError,
     OverloadedError,
     UnavailableError,
     UnforeseenError,
-    check,
 )
 from elanus.base.limits import (
     LOG_BATCH_BYTES_MAX,
@@ -60,6 +59,7 @@ from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX, run_or_offload
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.channel import ORIGIN, Position
+from elanus.model.columns import FEW_ROWS
 from elanus.model.errors import (
     ChannelNotAvailableError,
     PartitionNotFoundError,
@@ -309,7 +309,7 @@ class Channel:
         self._queued_bytes += size_bytes
         self._wake.set()
         try:
-            return await asyncio.shield(reply)
+            return await reply
         finally:
             del reply  # An error's traceback holds this frame, and with it the rows: avoid the reference cycle.
 
@@ -397,7 +397,8 @@ class Channel:
             self._queued_bytes -= pending.size_bytes
             size += pending.size_bytes
             batch.append(pending)
-            touched.add(write)
+            if self._queue:
+                touched.add(write)
         return batch
 
     def _admit(self, pending: _Pending) -> bool:
@@ -424,9 +425,9 @@ class Channel:
         if write.schema_version < shard.schema.version and is_planned:
             raise SchemaChangedError(shard.schema.name)
         if write.partition_ids is not None:
-            unknown = set(np.unique(write.partition_ids).tolist()) - shard.partition_ids
-            if unknown:
-                raise PartitionNotFoundError(sorted(unknown)[0])
+            named = write.partition_ids if len(write.partition_ids) <= FEW_ROWS else distinct(write.partition_ids)
+            if unknown := set(named.tolist()) - shard.partition_ids:
+                raise PartitionNotFoundError(min(unknown))
         guard, victims = write.guard_timestamp, write.delete_keys
         if guard is not None and victims is not None and shard.written_since(victims, guard):
             raise WriteConflictError("a row of a partial upsert was written since it was read")
@@ -472,7 +473,7 @@ class Channel:
     def _apply_batch(self, batch: list[_Pending], records: list[Record], sizes: list[int], first: Position) -> None:
         touched = set()
         for offset, (pending, record) in enumerate(zip(batch, records, strict=True)):
-            position = first._replace(offset=offset)
+            position = Position(first.term, first.sequence, offset)
             self.apply(record, position, sizes[offset])
             touched.add(record.vchannel)
             shard = self.shards.get(record.vchannel)
@@ -485,7 +486,8 @@ class Channel:
 
     def apply(self, record: Record, position: Position, size_bytes: int) -> None:
         """Apply one durable record, whether freshly appended or replayed."""
-        check(position > self.applied, f"{self.pchannel}: position {position} after {self.applied}")
+        if position <= self.applied:
+            raise InvariantError(f"{self.pchannel}: position {position} after {self.applied}")
         before, self.applied = self.applied, position
         self.log_meter.add(position, size_bytes)
         self.stamps.raise_floor(record.timestamp)

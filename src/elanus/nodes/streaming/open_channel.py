@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from operator import attrgetter
+from typing import Final
 
 from elanus.base.errors import UnavailableError
 from elanus.meta.catalog import StoredRecord, owns
@@ -13,6 +15,8 @@ from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.delegator import Delegator, TermCheck
 from elanus.nodes.streaming.follower import ChannelFollower
+
+_GROWING_BYTES: Final = attrgetter("channel.usage.total_bytes")
 
 
 class OpenChannel:
@@ -53,9 +57,13 @@ class OpenChannels(dict[str, OpenChannel]):
 
     def growing_bytes(self) -> int:
         """Return the memory of all growing data, followed channels included."""
-        return sum(one.channel.usage.total_bytes for one in self.values())
+        return sum(map(_GROWING_BYTES, self.values()))
 
     def owned_bytes(self) -> tuple[int, int]:
         """Return the memory of the growing data that this node flushes: the active part and the frozen part."""
-        owned = [one.channel.usage for one in self.values() if one.following is None]
-        return sum(usage.active_bytes for usage in owned), sum(usage.frozen_bytes for usage in owned)
+        total_bytes = frozen_bytes = 0
+        for one in self.values():
+            if one.following is None:
+                total_bytes += one.channel.usage.total_bytes
+                frozen_bytes += one.channel.usage.frozen_bytes
+        return total_bytes - frozen_bytes, frozen_bytes

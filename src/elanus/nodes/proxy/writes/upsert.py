@@ -63,7 +63,7 @@ class Upserter:
         check_schema_timestamp(entry, request)
         check_filled_size(entry, request, self._memory)
         partition_id = partition_to_write(entry, request.partition)
-        changes = validate_updates(entry, request)
+        changes = validate_updates(entry, request) if request.updates else {}
         sent = await run_or_offload(self._reader.compute, checking_us(request), _checked, entry, request)
         shards = shards_of(sent[entry.primary.name], len(entry.shards))
         if request.is_partial:
@@ -112,6 +112,8 @@ def _checked(entry: CollectionEntry, request: InsertRequest) -> dict[str, Column
 
 def has_repeats(keys: Column) -> bool:
     """Return whether the column contains a duplicate key."""
+    if len(keys) < 2:
+        return False
     if isinstance(keys.values, np.ndarray):
         return len(distinct(keys.values)) < len(keys)
     return int(pc.count_distinct(keys.values).as_py()) < len(keys)

@@ -15,7 +15,7 @@ from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, HIT_US, run_or_offload
 from elanus.expr.binding.bound_tree import is_exact
-from elanus.model.columns import Batch, Column, concatenate
+from elanus.model.columns import Batch, Column, concatenate, repeated
 from elanus.model.errors import (
     BadParameterError,
     PartitionNotFoundError,
@@ -70,9 +70,8 @@ class Writer:
             columns[primary.field_id] = await self._ids.draw_keys(primary, request.row_count)
         keys = columns[primary.field_id]
         batch = await entry.functions.completed(Batch(request.row_count, columns))
-        writes = await run_or_offload(
-            self._runtime.compute, BYTE_US * batch.nbytes, _routed, entry, batch, partition_id
-        )
+        cost_us = 0.0 if len(entry.shards) == 1 and entry.partition_key is None else BYTE_US * batch.nbytes
+        writes = await run_or_offload(self._runtime.compute, cost_us, _routed, entry, batch, partition_id)
         replies = await self._routes.write_all(request, entry, writes)
         return MutationReply(keys=keys, insert_count=request.row_count, timestamp=newest(replies))
 
@@ -143,13 +142,10 @@ def _routed(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[Sha
 
 def check_filled_size(entry: CollectionEntry, request: InsertRequest, memory: MemoryBudget) -> None:
     """Raise BadParameterError if the rows would be too large once their nulls and defaults are filled in."""
+    if not entry.fillable:
+        return
     whole = {field.name for field in request.fields if field.column.valid is None}
-    filled = [
-        field
-        for field in entry.schema.fields
-        if field.name not in whole and (field.nullable or field.default is not None)
-    ]
-    if filled:
+    if filled := [field for field in entry.fillable if field.name not in whole]:
         check_filled(filled, request.row_count, min(FILLED_BYTES_MAX, memory.request_bytes_max // WRITE_COPIES))
 
 
@@ -187,7 +183,7 @@ def delete_scope(entry: CollectionEntry, name: str) -> int:
 def row_partitions(entry: CollectionEntry, batch: Batch, partition_id: int) -> Shards:
     """Return each row's partition id, int64 of shape (rows,)."""
     if entry.partition_key is None:
-        return np.full(batch.row_count, partition_id, np.int64)
+        return repeated(partition_id, batch.row_count, np.int64)
     keys = batch.columns[entry.partition_key.field_id]
     return hashed_partitions(keys, numbered_partitions(entry.partitions))
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -32,10 +32,14 @@ _SERVICE: Final = "/milvus.proto.milvus.MilvusService/"
 
 @dataclass(frozen=True)
 class Call:
-    """A gRPC method and its serialized request. `MARK` in it is replaced by another number at each send."""
+    """A gRPC method and its serialized request. `MARK` in it is replaced by another number at each send.
+
+    With `variants`, that number picks one of them to send instead.
+    """
 
     method: str
     request: bytes
+    variants: tuple[bytes, ...] = ()
 
 
 def sender(port: int, call: Call) -> tuple[grpc.Channel, Callable[[int], bytes]]:
@@ -48,6 +52,7 @@ def sender(port: int, call: Call) -> tuple[grpc.Channel, Callable[[int], bytes]]
 
     def send(number: int) -> bytes:
         request = call.request.replace(MARK, b"%d" % (10 ** (len(MARK) - 1) + number)) if marked else call.request
+        request = call.variants[number % len(call.variants)] if call.variants else request
         return bytes(method(request, timeout=120, metadata=AS_ROOT))
 
     return channel, send
@@ -98,3 +103,20 @@ def search_call(vectors: np.ndarray, limit: int, **more: Any) -> Call:
     param = {"metric_type": "COSINE", "params": {}}
     request = Prepare.search_requests_with_expr(NAME, "vector", param, limit, data=list(vectors), **more)
     return Call("Search", request.SerializeToString())
+
+
+def varied(calls: Sequence[Call]) -> Call:
+    """Return a call that sends these requests in turn."""
+    return Call(calls[0].method, calls[0].request, tuple(call.request for call in calls))
+
+
+def query_call(filter_text: str, fields: Sequence[str], **more: Any) -> Call:
+    """Return a query call."""
+    return Call("Query", Prepare.query_request(NAME, filter_text, list(fields), [], **more).SerializeToString())
+
+
+def insert_call(port: int, rows: list[dict[str, Any]]) -> Call:
+    """Return a call that inserts these rows into the collection that `fill` left empty."""
+    with closing(MilvusClient(f"http://127.0.0.1:{port}", token=TOKEN)) as client:
+        fields = client.describe_collection(INSERTED)["fields"]
+    return Call("Insert", Prepare.row_insert_param(INSERTED, rows, "", fields).SerializeToString())

@@ -52,3 +52,15 @@ def test_lists_of_clients_are_recognized() -> None:
 def test_keyword_is_no_key() -> None:
     with pytest.raises(FilterError):
         parse_filter("like in [1]", schema_of(DataType.INT64, "like"))
+
+
+@pytest.mark.parametrize("kind", [DataType.INT64, DataType.VARCHAR])
+@pytest.mark.parametrize("text", ["id in {x}", "id == {x}", "id in {y}"])
+def test_templates_match_parser(kind: DataType, text: str) -> None:
+    schema, recognized = schema_of(kind), 0
+    for value in 3, True, 2.0, "a", [3, 1, 3], [1, 2.5], [True], ["b", "a"], ["\ud800"], [], [1 << 63], [[1]]:
+        if (keys := parse_key_list(text, schema.primary, {"x": value})) is not None:
+            parsed = named_values(parse_filter(text, schema, {"x": value}), 100, exact=True)
+            assert parsed is not None and keys.tolist() == parsed.tolist()
+            recognized += 1
+    assert recognized == ("x" in text)

@@ -66,7 +66,7 @@ class ShredCache:
     @property
     def nbytes(self) -> int:
         """Size in memory of all entries."""
-        return sum(int(entry.nbytes) for entry in list(self._entries.values()))
+        return sum(int(entry.nbytes) for entry in list(self._entries.values())) if self._entries else 0
 
 
 @runtime_checkable

@@ -471,7 +471,10 @@ class HybridSearchRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class QueryRequest(CollectionRequest, frozen=True, kw_only=True):
-    """A scalar query. `params` is query_params as sent, and `pattern` is as in `SearchRequest`."""
+    """A scalar query. `params` is query_params as sent.
+
+    `pattern` is as in `SearchRequest`, except that the `templates` may differ too.
+    """
 
     partitions: tuple[str, ...] = ()
     filter: str = ""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from operator import attrgetter
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from google.protobuf.message import DecodeError
@@ -39,6 +40,7 @@ Observe: TypeAlias = Callable[[str, int, float], None]
 """Called for every completed call with its name, its Milvus code (0: success) and its duration in seconds."""
 ANALYZED_BYTE_COST: Final = 500
 """Cost of tokenizing one byte of text, relative to encoding one byte."""
+_FIELD_BYTES: Final = attrgetter("column.nbytes")
 _DECODED_BYTE_US: Final = 0.004
 """Cost of decoding one byte of a request. Most bytes are copied; strings become objects."""
 
@@ -95,7 +97,8 @@ class RpcDispatcher:
         started_s = self._runtime.clock.monotonic_s()
         try:
             compute = self._runtime.compute
-            user = await self.identify(caller)
+            if self.gate is not None:
+                user = await self.gate.identify(caller)
             request = await run_or_offload(compute, _DECODED_BYTE_US * len(data), call.decode, data, caller.database)
             if observer is not None and observer.is_alert:
                 recording = observer.begin(name, request, caller)
@@ -219,9 +222,9 @@ def _column_bytes(reply: Any) -> int:
     """Estimate the encoding cost of a reply as a number of column bytes."""
     match reply:
         case SearchReply():
-            return reply.keys.nbytes + reply.scores.nbytes + sum(field.column.nbytes for field in reply.fields)
+            return reply.keys.nbytes + reply.scores.nbytes + sum(map(_FIELD_BYTES, reply.fields))
         case QueryReply():
-            return sum(field.column.nbytes for field in reply.fields)
+            return sum(map(_FIELD_BYTES, reply.fields))
         case MutationReply() if reply.keys is not None:
             return reply.keys.nbytes
         case Analysis():

@@ -18,12 +18,13 @@ import numpy as np
 from elanus.base.errors import ElanusError, InvariantError
 from elanus.base.process.memory_budget import SMALL_REQUEST_BYTES
 from elanus.base.runtime.offload import LoopBudget
+from elanus.expr.filters import template_key
 from elanus.expr.key_lists import parse_key_list
 from elanus.model.columns import Column
 from elanus.model.reads import ShardRead
 from elanus.model.requests import QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.prepared_search.contract import PreparedShardRead, Refusal, ShardSearchPreparer
+from elanus.nodes.prepared_search.contract import PreparedShardRead, Refusal, ShardSearchPreparer, prepares_reads
 from elanus.nodes.prepared_search.segments import ReadRun, all_hits, is_repeatable
 from elanus.nodes.protocols.contracts import ShardPlace, Streaming
 from elanus.nodes.proxy.cache import CollectionCache
@@ -105,8 +106,12 @@ class PreparedReads:
         entry = self._cache.peek(request)
         if entry is None or len(request.filter) > FILTER_CHARACTERS_MAX:
             return None
-        keys = parse_key_list(request.filter, entry.primary)
-        key = (request.pattern, request.filter if keys is None else None)
+        key: tuple[object, ...] = (request.pattern,)
+        if (keys := parse_key_list(request.filter, entry.primary, request.templates)) is None:
+            values = template_key(request.templates)
+            if len(values) > FILTER_CHARACTERS_MAX:
+                return None
+            key = (request.pattern, request.filter, values)
         try:
             prepared = entry.plans.get(key)
             if prepared is None:
@@ -148,14 +153,11 @@ class PreparedReads:
             return self._prepared(entry, plan, read, owners_of(entry, listed_keys(entry, bound, exact=False)))
         if listed_keys(entry, bound, exact=True) is None:
             return None
-        return self._prepared(entry, plan, msgspec.structs.replace(read, filter=""), entry.shards)
+        return self._prepared(entry, plan, msgspec.structs.replace(read, filter="", templates={}), entry.shards)
 
     def _is_local(self, entry: CollectionEntry) -> bool:
         """Return whether each shard has a single delegator, which is in this process."""
-        return all(
-            not shard.followers and isinstance(self._nodes.get(shard.node_id), ShardSearchPreparer)
-            for shard in entry.shards
-        )
+        return all(not shard.followers and prepares_reads(self._nodes.get(shard.node_id)) for shard in entry.shards)
 
     def _prepared(
         self, entry: CollectionEntry, plan: Any, read: ShardRead, places: Sequence[ShardPlace]
@@ -167,7 +169,7 @@ class PreparedReads:
         shards: list[_Shard] = []
         for place in places:
             node = self._nodes.get(place.node_id)
-            if not isinstance(node, ShardSearchPreparer):
+            if not prepares_reads(node):
                 return None
             shards.append(_Shard(msgspec.structs.replace(read, vchannel=place.vchannel), node))
         return _Prepared(plan, read, shards)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import NamedTuple, Protocol, TypeAlias, runtime_checkable
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeGuard, runtime_checkable
 
 from elanus.model.channel import Position
 from elanus.model.reads import ShardRead
@@ -73,3 +73,8 @@ class SegmentSearchPreparer(Protocol):
     def repeat(self, read: SegmentRead) -> SealedSearchPlanner | None:
         """Prepare a read of sealed segments, or return None if that is not possible now."""
         ...
+
+
+def prepares_reads(node: object) -> TypeGuard[Any]:
+    """Return whether a streaming or query node is one of these. `isinstance` takes 50 µs before Python 3.12."""
+    return hasattr(node, "repeat")

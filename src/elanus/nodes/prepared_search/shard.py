@@ -17,7 +17,13 @@ from elanus.model.channel import ORIGIN, pchannel_of
 from elanus.model.reads import ShardRead
 from elanus.model.segment import SegmentEntry
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, SealedSearchPlanner, SegmentSearchPreparer
+from elanus.nodes.prepared_search.contract import (
+    RecentDeletes,
+    Refusal,
+    SealedSearchPlanner,
+    SegmentSearchPreparer,
+    prepares_reads,
+)
 from elanus.nodes.prepared_search.segments import ReadRun, prepare_segment_read
 from elanus.nodes.protocols.contracts import Query, SegmentRead
 from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S, count_segments, is_seen, visibility_of
@@ -138,9 +144,10 @@ def _prepare_sealed(
     places = {view.locations[entry.segment_id] for entry in entries}
     node_id, *others = places.pop()
     node = nodes.get(node_id)
-    if places or others or not isinstance(node, SegmentSearchPreparer):
+    if places or others or not prepares_reads(node):
         return None
     segment_ids = tuple(entry.segment_id for entry in entries)
-    return node.repeat(
+    preparer: SegmentSearchPreparer = node
+    return preparer.repeat(
         SegmentRead(segment_ids=segment_ids, deletes_through=ORIGIN, read=read, schema_version=read.schema_version)
     )

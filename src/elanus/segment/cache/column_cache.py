@@ -36,7 +36,7 @@ class DecodedMemory:
         held = used.decoded_bytes
         self.total_bytes += held - self._held.pop(used, 0)
         self._held[used] = held
-        if self._bytes_max:
+        if 0 < self._bytes_max < self.total_bytes:
             self.evict(self.total_bytes - self._bytes_max)
 
     def evict(self, wanted_bytes: int) -> int:

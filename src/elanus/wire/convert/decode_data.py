@@ -79,8 +79,9 @@ def _insert(request_name: str, data: bytes, database: str) -> InsertRequest:
         fields=tuple(chain.from_iterable(fields)),
         row_count=message.num_rows,
         schema_timestamp=message.schema_timestamp,
-        partial_update=is_upsert and message.partial_update,
-        updates=_updates(message.field_ops) if is_upsert else (),
+        # The message definitions of older pymilvus releases lack these two.
+        partial_update=is_upsert and getattr(message, "partial_update", False),
+        updates=_updates(getattr(message, "field_ops", ())) if is_upsert else (),
         condition=_condition(message.write_condition) if is_upsert and message.HasField("write_condition") else None,
     )
 

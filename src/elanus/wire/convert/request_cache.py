@@ -1,9 +1,9 @@
 """Cache of decoded searches and queries, by their shape.
 
-A request's *shape* is all of it except what clients vary from call to call: the filter text, the guarantee timestamp
-and a search's query vector. Protobuf takes those out, and the remaining bytes are the cache key. Requests of one shape
-share all other values, which must therefore not be modified, and carry the same `pattern`, under which the proxy caches
-their plan. A search with several vectors, with texts or by primary keys is always decoded in full.
+A request's *shape* is all of it except what clients vary from call to call: the filter text, the guarantee timestamp,
+a search's query vector and a query's template values. Protobuf takes those out, and the remaining bytes are the cache
+key. Requests of one shape share all other values, which must therefore not be modified, and carry the same `pattern`,
+under which the proxy caches their plan. A search with several vectors, with texts or by primary keys has no pattern.
 """
 
 from __future__ import annotations
@@ -72,6 +72,8 @@ def query(data: bytes, database: str) -> QueryRequest:
     message = messages().QueryRequest.FromString(data)
     text, guarantee = message.expr, message.guarantee_timestamp
     message.expr, message.guarantee_timestamp = "", 0
+    if has_templates := bool(message.expr_template_values):
+        message.ClearField("expr_template_values")
     rest = message.SerializeToString()
     if len(rest) > CACHED_REQUEST_BYTES_MAX:
         return decode_data.query(data, database)
@@ -79,8 +81,10 @@ def query(data: bytes, database: str) -> QueryRequest:
     known: QueryRequest | None = shape.request
     if known is None:
         request = decode_data.query(data, database)
-        shape.request = replace(request, filter="", pattern=next(_PATTERNS))
+        shape.request = replace(request, filter="", templates={}, pattern=next(_PATTERNS))
         return request
+    if has_templates:
+        return replace(decode_data.query(data, database), pattern=known.pattern)
     consistency = Consistency(known.consistency.level, guarantee, known.consistency.use_default)
     return replace(known, filter=text, consistency=consistency)
 

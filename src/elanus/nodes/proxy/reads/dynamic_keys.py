@@ -7,7 +7,7 @@ from typing import Final, cast
 import msgspec
 import pyarrow as pa
 
-from elanus.model.columns import Column
+from elanus.model.columns import Column, FewStrings
 
 _OBJECTS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _encode: Final = msgspec.json.Encoder().encode
@@ -15,6 +15,8 @@ _encode: Final = msgspec.json.Encoder().encode
 
 def with_keys(column: Column, keys: tuple[str, ...]) -> Column:
     """Reduce each JSON object to those of `keys` that it has, copying their values verbatim."""
+    if isinstance(column, FewStrings):
+        return FewStrings([_chosen(keys, one) for one in column.items], column.kind, column.valid)
     documents = cast(pa.Array, column.values).to_pylist()
     return Column(pa.array([_chosen(keys, one) for one in documents], pa.large_binary()), column.valid)
 

@@ -103,14 +103,16 @@ def outgoing(
     outputs: Outputs, columns: dict[int, Column], row_count: int, time_form: TimeForm
 ) -> tuple[OutgoingField, ...]:
     """Build the reply's columns. `columns` may be empty if there are no rows."""
-
-    def column_of(field: FieldSchema) -> Column:
+    fields = []
+    for field in outputs.fields:
         if row_count == 0:
-            return columns.get(field.field_id) or empty_column(field)
-        column = columns[field.field_id]
-        return with_keys(column, outputs.keys) if outputs.keys and field.is_dynamic else column
-
-    return tuple(to_output_field(field, column_of(field), time_form) for field in outputs.fields)
+            column = columns.get(field.field_id) or empty_column(field)
+        elif outputs.keys and field.is_dynamic:
+            column = with_keys(columns[field.field_id], outputs.keys)
+        else:
+            column = columns[field.field_id]
+        fields.append(to_output_field(field, column, time_form))
+    return tuple(fields)
 
 
 def empty_column(field: FieldSchema) -> Column:

@@ -10,7 +10,7 @@ Columns are immutable: an array must not be modified once it is passed to a `Col
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from operator import attrgetter
@@ -30,7 +30,7 @@ FEW_ROWS: Final = 64
 """Up to this many strings, a Python list is cheaper than Arrow's kernels, each call of which costs 10 to 50 µs."""
 IPC_OPTIONS: Final = pa.ipc.IpcWriteOptions()
 """Arrow's default IPC options, created once so that each write does not consult the environment."""
-_NBYTES: Final = attrgetter("nbytes")
+_NBYTES: Final[Callable[[Column], int]] = attrgetter("nbytes")
 Mask: TypeAlias = npt.NDArray[np.bool_]
 Rows: TypeAlias = npt.NDArray[np.int64]
 

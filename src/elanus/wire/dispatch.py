@@ -23,7 +23,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, run_or_offload
 from elanus.model.caller import Caller
 from elanus.model.errors import BadParameterError, CallerError, ReadTimeoutError, RequestError
-from elanus.model.requests import MutationReply, QueryReply, SearchReply
+from elanus.model.requests import MutationReply, OutgoingField, QueryReply, SearchReply
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
 from elanus.wire.convert.run_analyzer import Analysis
@@ -40,7 +40,7 @@ Observe: TypeAlias = Callable[[str, int, float], None]
 """Called for every completed call with its name, its Milvus code (0: success) and its duration in seconds."""
 ANALYZED_BYTE_COST: Final = 500
 """Cost of tokenizing one byte of text, relative to encoding one byte."""
-_FIELD_BYTES: Final = attrgetter("column.nbytes")
+_FIELD_BYTES: Final[Callable[[OutgoingField], int]] = attrgetter("column.nbytes")
 _DECODED_BYTE_US: Final = 0.004
 """Cost of decoding one byte of a request. Most bytes are copied; strings become objects."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from operator import attrgetter
 from typing import Final
 
@@ -16,7 +17,7 @@ from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.delegator import Delegator, TermCheck
 from elanus.nodes.streaming.follower import ChannelFollower
 
-_GROWING_BYTES: Final = attrgetter("channel.usage.total_bytes")
+_GROWING_BYTES: Final[Callable[[OpenChannel], int]] = attrgetter("channel.usage.total_bytes")
 
 
 class OpenChannel:

@@ -66,6 +66,7 @@ nav:
           - guides/kubernetes.md
           - guides/wal.md
           - guides/monitoring.md
+          - guides/logs.md
           - guides/recovery.md
           - guides/upgrades.md
           - guides/troubleshooting.md

@@ -15,6 +15,7 @@ from elanus.testing.harness.standalone import World, play
 from elanus.wire.telemetry.collection_counts import IDLE_S, OTHER, CollectionCounts
 from elanus.wire.telemetry.observer import (
     PROFILE_STAGES_MAX,
+    PROFILED_PER_S_MAX,
     PROFILED_READS,
     EndedRequest,
     ObserverOptions,
@@ -73,8 +74,11 @@ def test_slow_read_turns_profiling_on_for_its_collection_for_a_while() -> None:
         query = observed(world, kept)
         assert [await query("a", 0.1), await query("a", 2.0), await query("b", 0.1)] == [False] * 3
         assert await query("a", 3.0) and await query("a", 4.0, PROFILE_STAGES_MAX)
-        assert sum([await query("a", 0.1) for _ in range(PROFILED_READS + 5)]) == PROFILED_READS
-        await world.sleep(0.1)
+        by_second = []
+        for _ in range(PROFILED_READS // PROFILED_PER_S_MAX + 2):
+            await world.sleep(1)
+            by_second.append(sum([await query("a", 0.1) for _ in range(PROFILED_PER_S_MAX + 5)]))
+        assert (max(by_second), sum(by_second)) == (PROFILED_PER_S_MAX, PROFILED_READS)
         profiles = [msgspec.msgpack.decode(one.profile, type=Stage) for one in kept if one.profile]
         assert [[part.name for part in one.walk()] for one in profiles] == [
             ["query", "shard", "segment"],

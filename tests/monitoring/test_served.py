@@ -100,6 +100,9 @@ def test_slow_queries_have_shape_and_profile_and_follow_their_collection(guarded
 
     client = MilvusClient(uri, token=ROOT)
     fill(client, "old")
+    for _ in range(3):
+        client.search("old", [VECTOR], consistency_level="Eventually")
+    assert '"vector_search"' in json.dumps(post(uri, "slow_queries", ROOT, limit=1)), "a prepared search has no stages"
     client.drop_collection("old")
     client.create_collection("old", 4)
     client.grant_privilege_v2("reader", "Search", "old", db_name="default")
@@ -118,6 +121,9 @@ def test_access_log_and_log_level(guarded: LocalServer) -> None:
     assert post(guarded.uri, "segments", READER, collectionName="hidden") == 403
     expected = {"method": "ListSegments", "user": "reader", "collection": "hidden", "code": 65535}
     assert events("request")[-1].items() >= expected.items()
+    assert post(guarded.uri, "status", "reader:guess") == 401
+    assert events("request")[-1].items() >= {"method": "/elanus/status", "code": 1800}.items()
+    assert "guess" not in guarded.errors()
     assert events("query.slow")[0]["stages_ms"]
     client = MilvusClient(guarded.uri, token=ROOT)
     client.flush("mine")

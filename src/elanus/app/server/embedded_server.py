@@ -90,7 +90,11 @@ def _run(data: str, socket_dir: str) -> None:
         flags |= {"server.host": LOOPBACK, "server.port": port}
     chosen = settings.load(environment=os.environ, flags=flags)
     presence = Presence(chosen, socket_dir, token)
-    run(partial(Standalone.start, token=token), chosen, Companion(presence.announce, presence.until_idle))
+    run(
+        partial(Standalone.start, token=token, mode="embedded"),
+        chosen,
+        Companion(presence.announce, presence.until_idle),
+    )
 
 
 def _port_and_token(socket_dir: str) -> tuple[int, str]:

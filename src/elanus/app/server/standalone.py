@@ -44,6 +44,7 @@ class Standalone:
         self._hosted: HostedReadWorkers | None = None
         self._lock = lock
         self._token = ""
+        self._mode = "standalone"
         self._host = Host(settings)
         self._host.fault = self.fault
         self.runtime = self._host.runtime
@@ -51,10 +52,12 @@ class Standalone:
         self.address = ""
 
     @classmethod
-    async def start(cls, settings: Settings, hosting: ReadWorkerConfig | None = None, token: str = "") -> Standalone:
+    async def start(
+        cls, settings: Settings, hosting: ReadWorkerConfig | None = None, token: str = "", mode: str = "standalone"
+    ) -> Standalone:
         """Open the data directory, recover and serve. `hosting` enables read workers.
 
-        If `token` is set, every request must carry it.
+        If `token` is set, every request must carry it. `mode` appears in the status report.
         Raises InUseError, DiskFullError, or CorruptedError naming the file.
         """
         folder = SYSTEM.absolute_path(settings.storage.data)
@@ -62,7 +65,7 @@ class Standalone:
         lock = take_folder(folder)
         try:
             server = cls(settings, lock, hosting)
-            server._token = token
+            server._token, server._mode = token, mode
             await server._host.unless_failed(server._open(folder))
         except BaseException as error:
             lock.release()
@@ -148,9 +151,8 @@ class Standalone:
             await self._wire.start((self.address,))
         else:
             self.address = await listen(self._wire, server, shares_port=self._hosted is not None)
-        mode = "embedded" if server.unix_path else "standalone"
         self._host.telemetry.place = Place(
-            mode, NODE_ID, (), self._folder, self.address, is_unauthenticated(self._settings)
+            self._mode, NODE_ID, (), self._folder, self.address, is_unauthenticated(self._settings)
         )
         if self._hosted is not None:
             await self._hosted.open(self.roles)

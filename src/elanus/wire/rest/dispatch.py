@@ -106,8 +106,11 @@ class RestDispatcher:
             return HttpResponse(200, (kind, (b"content-security-policy", POLICY)), PAGE)
         if found is None:
             return HttpResponse(404, ((b"content-type", b"text/plain"),), b"404 page not found")
-        answer = await self._answer(found, data, self._sender(request, headers), headers)
+        sender = self._sender(request, headers)
+        answer = await self._answer(found, data, sender, headers)
         if isinstance(answer, HttpResponse):
+            if answer.status == 401 and self._calls.observer is not None:
+                self._calls.observer.report_unauthenticated(path, sender)
             return answer
         if path.startswith(_VERSION_1):
             return HttpResponse(200, _JSON, version1.answer_of(answer))

@@ -22,7 +22,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.base.telemetry.profile import Span, Stage, breakdown, record
 from elanus.model.caller import Caller
-from elanus.model.errors import BadParameterError, CallerError
+from elanus.model.errors import BadParameterError, CallerError, NotAuthenticatedError
 from elanus.model.requests import NO_COLLECTION, CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.status import SlowQuery
@@ -35,6 +35,8 @@ READ_STAGES: Final = {"Search": "search", "HybridSearch": "hybrid_search", "Quer
 """The read methods, and the name of their profile's root."""
 PROFILED_READS: Final = 1000
 """After a slow read, this many reads of the same method and collection are profiled."""
+PROFILED_PER_S_MAX: Final = 50
+"""Limits their rate, so that profiling adds little load to a server that is slow because it is overloaded."""
 PROFILED_COLLECTIONS_MAX: Final = 64
 PROFILE_STAGES_MAX: Final = 300
 """A slow query's profile is cut to the depth at which it has at most this many stages."""
@@ -110,6 +112,7 @@ class RequestObserver:
         self._is_always_alert = self.is_alert = self._profiles_all or options.tracer is not None
         self._profiled: dict[tuple[str, str, str], int] = {}
         """The reads still to profile, by method, database and collection."""
+        self._second, self._profiled_in_second = 0, 0
         self._resolving = 0
 
     def begin(self, method: str, request: Any, caller: Caller) -> Recording | None:
@@ -124,13 +127,18 @@ class RequestObserver:
 
     def _is_suspect(self, method: str, request: ReadRequest) -> bool:
         key = method, request.database, request.collection
-        left = self._profiled.get(key, 0)
-        if left > 1:
-            self._profiled[key] = left - 1
-        elif left:
+        if key not in self._profiled:
+            return False
+        if (second := int(self._runtime.clock.monotonic_s())) != self._second:
+            self._second, self._profiled_in_second = second, 0
+        if self._profiled_in_second >= PROFILED_PER_S_MAX:
+            return False
+        self._profiled_in_second += 1
+        self._profiled[key] -= 1
+        if not self._profiled[key]:
             del self._profiled[key]
             self.is_alert = self._is_always_alert or bool(self._profiled)
-        return left > 0
+        return True
 
     def count(self, method: str, request: Any, reply: Any, code: int, seconds: float) -> bool:
         """Count a request, and return whether to `report` it. `reply` is None if it failed or was cancelled."""
@@ -156,6 +164,10 @@ class RequestObserver:
         """Trace and log a request. An error in doing so is logged, and does not fail the request."""
         with suppress(UnforeseenError), isolate_errors(self._runtime.tasks, "request log"):
             self._report(ended)
+
+    def report_unauthenticated(self, route: str, caller: Caller) -> None:
+        """Log a REST request that was rejected before it made any call."""
+        self.report(EndedRequest(route, caller, "", None, NotAuthenticatedError.code, 0.0, None))
 
     def _report(self, ended: EndedRequest) -> None:
         recording, tracer = ended.recording, self._options.tracer

@@ -15,7 +15,7 @@ _ADVICE: Final = {
     ConditionKind.LOADING: "Reads of it wait. If it makes no progress, check the memory of the query nodes.",
     ConditionKind.QUARANTINED: "Run `elanus check` to list the damaged files, and then `elanus repair`.",
     ConditionKind.WRITES_REFUSED: "Free disk space or memory; clients may retry their writes.",
-    ConditionKind.TORN_WRITE: "Run `elanus check`. A write that was never acknowledged was discarded after a crash.",
+    ConditionKind.TORN_WRITE: "Repeat the writes that are missing. Deleting the named file ends this warning.",
 }
 _FAILING: Final = (ConditionKind.QUARANTINED, ConditionKind.WRITES_REFUSED)
 _NEEDED_FOR: Final = {

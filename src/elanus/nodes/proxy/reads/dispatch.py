@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.profile import is_recording
 from elanus.model.requests import (
     HybridSearchRequest,
     QueryReply,
@@ -29,7 +30,7 @@ from elanus.nodes.proxy.shard_router import ShardRouter
 
 
 class ReadDispatcher:
-    """The entry point of all reads."""
+    """The entry point of all reads. A profiled one is never prepared, because only the general path records stages."""
 
     def __init__(
         self,
@@ -49,7 +50,7 @@ class ReadDispatcher:
         self._range_pages = LegacyIteratorReader(reader, routes)
 
     async def search(self, request: SearchRequest) -> SearchReply:
-        reply = await self._prepared.search(request) if request.pattern else None
+        reply = await self._prepared.search(request) if request.pattern and not is_recording() else None
         if reply is not None:
             return reply
         check_known_name(request)
@@ -60,7 +61,7 @@ class ReadDispatcher:
         return await self._marked(request, self._hybrid.search)
 
     async def query(self, request: QueryRequest) -> QueryReply:
-        reply = await self._prepared.query(request) if request.pattern else None
+        reply = await self._prepared.query(request) if request.pattern and not is_recording() else None
         if reply is not None:
             return reply
         check_collection(request)

@@ -162,8 +162,9 @@ class GrowingColumn:
             GrowingArray(like.values) if isinstance(like.values, np.ndarray) else GrowingArrowArray(like.values.type)
         )
         self._valid: GrowingArray | None = None
-        self._viewed: tuple[int, Column, float] | None = None
-        """The last view, with its row count and the mean size of its values."""
+        self._viewed: tuple[int, Column] | None = None
+        """The last view and its row count."""
+        self._sized = 0, 0.0
 
     def stage(self, column: Column) -> None:
         """Copy the values ahead of `extend`. May run on any thread."""
@@ -185,17 +186,14 @@ class GrowingColumn:
     def view(self, count: int) -> Column:
         """Return the first `count` rows."""
         viewed = self._viewed
-        return (viewed if viewed is not None and viewed[0] == count else self._new_view(count))[1]
+        if viewed is None or viewed[0] != count:
+            valid = None if self._valid is None else self._valid.view(count)
+            viewed = self._viewed = count, Column(self._values.view(count), valid)
+        return viewed[1]
 
     def value_bytes(self, count: int) -> float:
-        """Return the mean size of the first `count` values."""
-        viewed = self._viewed
-        return (viewed if viewed is not None and viewed[0] == count else self._new_view(count))[2]
-
-    def _new_view(self, count: int) -> tuple[int, Column, float]:
-        column = Column(self._values.view(count), None if self._valid is None else self._valid.view(count))
-        values = column.values
-        # The buffers of a view end with its last row, and this is 15 times as fast as Arrow's `nbytes`.
-        size_bytes = values.nbytes if isinstance(values, np.ndarray) else values.get_total_buffer_size()
-        viewed = self._viewed = (count, column, size_bytes / max(count, 1) + (column.valid is not None))
-        return viewed
+        """Return the mean size of the first `count` values, cached because Arrow's `nbytes` is slow."""
+        sized = self._sized
+        if sized[0] != count:
+            sized = self._sized = count, self.view(count).nbytes / max(count, 1)
+        return sized[1]

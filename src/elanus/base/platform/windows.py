@@ -98,7 +98,11 @@ class Windows(System):
         return _VERBATIM_SHARE + full[2:] if full.startswith("\\\\") else _VERBATIM + full
 
     def canonical_path(self, path: str) -> str:
-        return self.absolute_path(os.path.realpath(self.native_path(path)))
+        try:
+            return self.absolute_path(os.path.realpath(self.native_path(path)))
+        except OSError:  # Some drivers cannot report a final path, nor can Wine a long one.
+            parent, name = os.path.split(self.absolute_path(path))
+            return f"{self.canonical_path(parent).rstrip('/')}/{name}" if name else parent
 
     def cache_home(self, environment: Mapping[str, str]) -> str:
         return environment.get("LOCALAPPDATA", "")

@@ -117,6 +117,10 @@ class SegmentSearch(NamedTuple):
         """
         if not self.reader.may_repeat_keys or k >= self.passing:
             return 0
+        if len(hits.counts) == 1 and len(hits.scores):  # The same test on scalars, in a tenth of the time.
+            is_tied = self._orders_ties and nearest.scores.item(-1) == hits.scores.item(-1)
+            is_open = (is_tied or len(hits.scores) < self.vector.k) and nearest.rows.item(-1) >= 0
+            return min(GROWTH * k, self.passing) if is_open else 0
         wanting = hits.counts < self.vector.k
         if self._orders_ties:
             wanting |= nearest.scores[:, -1] == _last_scores(hits)
@@ -514,8 +518,6 @@ def with_range(vector: VectorQuery) -> dict[str, Any]:
 
 def _last_scores(hits: Hits) -> np.ndarray:
     """Return the score of each query's last hit, or NaN for a query without hits."""
-    if len(hits.counts) == 1 and len(hits.scores):
-        return hits.scores[-1:]
     return np.append(hits.scores, np.nan)[np.where(hits.counts > 0, np.cumsum(hits.counts) - 1, -1)]
 
 

@@ -21,6 +21,7 @@ from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import AddFieldRequest, Consistency, SearchReply
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
+from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.prepared_search import collection, segments
 from elanus.nodes.prepared_search.contract import PreparedShardRead
@@ -28,7 +29,7 @@ from elanus.nodes.protocols.reads import ReadAnswer, ShardReads
 from elanus.nodes.query import node as query_node
 from elanus.testing.harness.standalone import Options, World
 from elanus.wire.convert import encode_data
-from tests.nodes.node_calls import Client, rows, run
+from tests.nodes.node_calls import FIELDS, Client, python_values, row, rows, run
 
 BOUNDED = Consistency(level=ConsistencyLevel.BOUNDED)
 STRONG = Consistency(level=ConsistencyLevel.STRONG)
@@ -248,6 +249,33 @@ def test_gets_share_one_plan_at_every_level(shard_count: int, monkeypatch: pytes
     run(scenario)
 
 
+@pytest.mark.parametrize("by_field", [False, True])
+def test_rows_expire_under_a_cached_plan(by_field: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Row 0 is sealed and row 1 is growing. They are written 10 s apart, and each lives for 20 s."""
+
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(*FIELDS, FieldSchema(0, "until", DataType.TIMESTAMPTZ)))
+        await client.create(properties={TTL_FIELD_PROPERTY: "until"} if by_field else {TTL_PROPERTY: "20"})
+        clock = world.process.runtime.clock
+
+        async def write(number: int) -> None:
+            await client.insert([row(number, until=1000 * clock.now_ms() + 20_000_000)])
+
+        await write(0)
+        await client.flush()
+        await world.settle(10.0)
+        await write(1)
+        calls = Calls(world, monkeypatch)
+        for pause_s, expected in (0.0, [0, 1]), (13.0, [1]), (10.0, []):
+            await clock.sleep(pause_s)
+            hits = await client.search_reply([0, 0], pattern=1)
+            found = await client.rows("id in [0, 1]", ("id",), pattern=2)
+            assert python_values(hits.keys) == [one["id"] for one in found] == expected
+        assert calls.reads == 0
+
+    run(scenario)
+
+
 def test_strong_prepared_read_needs_the_term(monkeypatch: pytest.MonkeyPatch) -> None:
     async def superseded(_: object) -> int:
         return 1 << 40
@@ -287,7 +315,7 @@ def test_plan_of_filtered_search_is_evicted_with_its_mask(monkeypatch: pytest.Mo
         node._execution.masks.evict(1 << 30)
         assert mask() is None
 
-    monkeypatch.setattr(segments, "plan_vector_search", noted)
+    monkeypatch.setattr(segments, "plan_search", noted)
     run(scenario)
 
 
@@ -350,7 +378,7 @@ def test_search_over_inline_budget_is_not_started(shard_count: int, monkeypatch:
         assert not searched
         assert (calls.reads, calls.repeats) == (1, 0), "the repeats stay good"
 
-    monkeypatch.setattr(segments, "plan_vector_search", noted)
+    monkeypatch.setattr(segments, "plan_search", noted)
     run(scenario, Options(segment_bytes_max=3500))
 
 

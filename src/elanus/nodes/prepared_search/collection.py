@@ -88,16 +88,17 @@ class PreparedReads:
             plan, queries = prepared.plan, request.queries
             if plan.field.data_type is not _FLOAT_VECTOR or not isfinite(np.vdot(queries, queries)):
                 queries = checked_queries(plan, request)
-            run = await _planned(prepared.shards, queries, freshness(request.consistency, entry))
-            assert prepared.read.vector is not None
-            hits = None if run is None else all_hits(run, prepared.read.vector)
+            read = self._reader.with_ttl_now(entry, prepared.read) if entry.has_ttl else prepared.read
+            run = await _planned(prepared.shards, read, queries, freshness(request.consistency, entry))
+            assert read.vector is not None
+            hits = None if run is None else all_hits(run, read.vector)
         except InvariantError:
             raise
         except ElanusError:
             return None
         if hits is None:
             return None
-        self._reader.recall.offer(entry, prepared.read, queries)
+        self._reader.recall.offer(entry, read, queries)
         # A search cheap enough for the event loop has a result small enough to convert there too.
         return page_reply(entry, plan, hits)
 
@@ -123,13 +124,14 @@ class PreparedReads:
             if keys is not None and len(shards) > 1:
                 owners = {owner.vchannel for owner in owners_of(entry, Column(keys))}
                 shards = [shard for shard in shards if shard.read.vchannel in owners]
-            run = await _planned(shards, keys, freshness(request.consistency, entry))
+            read = self._reader.with_ttl_now(entry, prepared.read) if entry.has_ttl else prepared.read
+            run = await _planned(shards, read, keys, freshness(request.consistency, entry))
             parts = None if run is None else run.results()
         except InvariantError:
             raise
         except ElanusError:
             return None
-        return None if parts is None else query_reply(entry, prepared.plan, prepared.read, parts)
+        return None if parts is None else query_reply(entry, prepared.plan, read, parts)
 
     async def _prepare_search(self, entry: CollectionEntry, request: SearchRequest) -> _Prepared | None:
         if not self._is_local(entry) or not _needs_only_hits(request):
@@ -162,20 +164,20 @@ class PreparedReads:
     def _prepared(
         self, entry: CollectionEntry, plan: Any, read: ShardRead, places: Sequence[ShardPlace]
     ) -> _Prepared | None:
-        """Return the prepared read, or None if it has a TTL or must reserve memory, or a node has gone."""
-        has_ttl = entry.ttl_ms or entry.ttl_field_id
-        if has_ttl or not is_repeatable(read, entry.schema) or working_bytes(entry, read) > SMALL_REQUEST_BYTES:
+        """Return the prepared read, or None if it is not plain or must reserve memory, or a node has gone."""
+        if not is_repeatable(read, entry.schema) or working_bytes(entry, read) > SMALL_REQUEST_BYTES:
             return None
         shards: list[_Shard] = []
         for place in places:
             node = self._nodes.get(place.node_id)
             if not prepares_reads(node):
                 return None
-            shards.append(_Shard(msgspec.structs.replace(read, vchannel=place.vchannel), node))
+            # Expiry prunes no segment here, because the clock may be set back while the plan is cached.
+            shards.append(_Shard(msgspec.structs.replace(read, vchannel=place.vchannel, expire_before=0), node))
         return _Prepared(plan, read, shards)
 
 
-async def _planned(shards: Sequence[_Shard], argument: Any, fresh: Freshness) -> ReadRun | None:
+async def _planned(shards: Sequence[_Shard], read: ShardRead, argument: Any, fresh: Freshness) -> ReadRun | None:
     """Plan a run on all shards, preparing them again once if needed. Return None if a node refuses."""
     level, guarantee_timestamp, _ = fresh
     for _ in range(2):
@@ -189,7 +191,7 @@ async def _planned(shards: Sequence[_Shard], argument: Any, fresh: Freshness) ->
         if level is _STRONG:
             for repeat in repeats:
                 await repeat.confirm()
-        run, is_outdated = ReadRun(argument, LoopBudget()), False
+        run, is_outdated = ReadRun(read, argument, LoopBudget()), False
         for place, repeat in enumerate(repeats):
             refusal = repeat.plan(run, level, guarantee_timestamp)
             if refusal is None:

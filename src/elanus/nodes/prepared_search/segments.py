@@ -54,11 +54,13 @@ class ReadRun:
     """One run of a prepared read: its argument, its time budget, and the parts planned so far.
 
     `argument` is `VectorQuery.queries` for a search. For a query it is the primary keys, or None to use the filter.
+    `read` has the TTL as of the run's start.
     """
 
-    __slots__ = ("afterwards", "argument", "loop_time", "parts")
+    __slots__ = ("afterwards", "argument", "loop_time", "parts", "read")
 
-    def __init__(self, argument: Any, loop_time: LoopBudget) -> None:
+    def __init__(self, read: ShardRead, argument: Any, loop_time: LoopBudget) -> None:
+        self.read = read
         self.argument = argument
         self.loop_time = loop_time
         self.parts: list[PlannedSearchCall] = []
@@ -78,8 +80,8 @@ class ReadRun:
 
 
 def is_repeatable(read: ShardRead, schema: CollectionSchema) -> bool:
-    """Return whether the read can be prepared: a plain row-level search, or a query of rows in key order; no TTL."""
-    if read.expire_before or read.expiry is not None or read.at_timestamp:
+    """Return whether the read can be prepared: a plain row-level search, or a query of rows in key order."""
+    if read.at_timestamp:
         return False
     vector = read.vector
     if vector is None:
@@ -135,9 +137,11 @@ class PreparedSegmentRead:
         """Return the result of a run that has no part."""
         raise NotImplementedError
 
-    def _visible_at(self, timestamp: int) -> Visibility:
-        if timestamp != self._visibility.timestamp:
-            self._visibility = Visibility(timestamp, self._read.partition_ids, self._read.dropped_partition_ids)
+    def _visible(self, run: ReadRun, timestamp: int) -> Visibility:
+        known, expire_before, expiry = self._visibility, run.read.expire_before, run.read.expiry
+        if timestamp != known.timestamp or expire_before != known.expire_before or expiry is not known.expiry:
+            partitions = known.partition_ids, known.dropped_partitions
+            self._visibility = Visibility(timestamp, *partitions, expire_before, expiry)
         return self._visibility
 
 
@@ -160,7 +164,7 @@ class PreparedSegmentSearch(PreparedSegmentRead):
         execution, filter_, field_id, loop_time = self._execution, self._filter, self._vector.field_id, run.loop_time
         if filter_.root is not None and not loop_time.covers(masks_us(segments, filter_, execution.masks)):
             return False
-        queries, visibility = query_array(run.argument, self._data_type), self._visible_at(timestamp)
+        queries, visibility = query_array(run.argument, self._data_type), self._visible(run, timestamp)
         for place, segment in enumerate(segments):
             mask = execution.mask(segment, filter_, visibility, field_id)
             if mask is not None and not mask.count:
@@ -224,7 +228,7 @@ class PreparedSegmentQuery(PreparedSegmentRead):
             cost_us = (LOOKUP_US + HIT_US * len(listed)) * len(segments)
         if not loop_time.covers(cost_us):
             return False
-        visibility = self._visible_at(timestamp)
+        visibility = self._visible(run, timestamp)
         for segment in segments:
             if keys is None:
                 rows = matching_rows(segment, filter_, visibility, self._schema, masking)

@@ -33,6 +33,7 @@ class CollectionEntry(RowRules):
         "collection_id",
         "denied",
         "functions",
+        "has_ttl",
         "indexes",
         "is_loaded",
         "name",
@@ -68,6 +69,7 @@ class CollectionEntry(RowRules):
         self.ttl_ms = ttl_ms(description.properties)
         ttl_field = self.fields.get(description.properties.get(TTL_FIELD_PROPERTY, ""))
         self.ttl_field_id = 0 if ttl_field is None else ttl_field.field_id
+        self.has_ttl = bool(self.ttl_ms or self.ttl_field_id)
         self.denied = view.denied
         self.plans: dict[Any, Any] = {}
         self._ignored: set[tuple[str, str]] = set()

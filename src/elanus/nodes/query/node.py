@@ -447,7 +447,7 @@ class QueryNode:
         if not is_held or self._may_need_fetch(read):
             return None
         bound = BoundSegmentRead(prepare_segment_read(self._execution, read.read, segments[0].schema), segments)
-        decodes = read.read.filter or read.read.output_field_ids
+        decodes = read.read.filter or read.read.output_field_ids or read.read.expiry is not None
         self._repeated.add(bound)
 
         def plan(run: ReadRun, timestamp: int, deletes: RecentDeletes) -> Refusal | None:

@@ -319,11 +319,11 @@ def _read_floats(data: bytes, start: int, stop: int, data_type: DataType) -> Val
 
 
 def _read_strings(data: bytes, start: int, stop: int, data_type: DataType) -> Values:
-    return pa.array(list(parse("StringArray", data[start:stop]).data), pa.large_string())
+    return pa.array(parse("StringArray", data[start:stop]).data[:], pa.large_string())
 
 
 def _read_bytes(data: bytes, start: int, stop: int, data_type: DataType) -> Values:
-    return pa.array(list(parse("BytesArray", data[start:stop]).data), pa.large_binary())
+    return pa.array(parse("BytesArray", data[start:stop]).data[:], pa.large_binary())
 
 
 _SCALAR_READERS: Final[Mapping[tuple[DataType, int], Callable[[bytes, int, int, DataType], Values]]] = {

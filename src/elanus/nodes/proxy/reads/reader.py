@@ -287,6 +287,11 @@ class Reader:
         """Return the largest answer of one shard: `limit_bytes`, or less if the memory budget cannot hold that."""
         return min(limit_bytes, self._runtime.memory.request_bytes_max // (ANSWER_COPIES + len(entry.shards) - 1))
 
+    def with_ttl_now(self, entry: CollectionEntry, read: ShardRead) -> ShardRead:
+        """Return the read with its TTL evaluated at the current time."""
+        now_ms = self._runtime.clock.now_ms()
+        return msgspec.structs.replace(read, expire_before=entry.expire_before(now_ms), expiry=entry.expiry(now_ms))
+
     def _expire_before(self, entry: CollectionEntry) -> int:
         return entry.expire_before(self._runtime.clock.now_ms()) if entry.ttl_ms else 0
 

@@ -20,6 +20,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 WINE = ROOT / ".services" / "wine"
 RUN_S_MAX = 1500.0
+PYTEST = ("-m", "pytest", "--tb=short", "--durations=8", "--disable-plugin-autoload", "-p", "elanus.testing.plugin")
+"""If pytest found our plugin by itself, it would rewrite the assertions of the whole package, which takes seconds."""
 END_TO_END = "tests/portability/test_end_to_end.py"
 GROUPS = {
     "end to end": [END_TO_END, "-k", "not every_index"],
@@ -68,10 +70,7 @@ def travel(windows: Sequence[str | Path]) -> bool:
 def run_all(python: Sequence[str | Path], arguments: Sequence[str], *more: Callable[[], bool]) -> bool:
     """Run all groups and `more`, or only pytest with `arguments` if there are any. Return whether all succeeded."""
     groups = {"pytest": arguments} if arguments else GROUPS
-    jobs = [
-        partial(run, name, [*python, "-m", "pytest", "--tb=short", "--durations=5", *words])
-        for name, words in groups.items()
-    ]
+    jobs = [partial(run, name, [*python, *PYTEST, *words]) for name, words in groups.items()]
     with ThreadPoolExecutor(2) as pool:
         return all(list(pool.map(lambda job: job(), [*jobs, *(() if arguments else more)])))
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import os
 import re
 import signal
@@ -13,7 +15,7 @@ from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 from typing import Any
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import ProxyHandler, Request, build_opener
 
 import numpy as np
 import pyarrow as pa
@@ -69,8 +71,9 @@ def python(*words: str, cwd: Path | None = None) -> str:
     return done.stdout
 
 
-def fetch(url: str, body: bytes | None = None) -> str:
-    with build_opener(ProxyHandler({})).open(url, body) as response:
+def fetch(url: str, body: object = None, key: str = "") -> str:
+    request = Request(url, None if body is None else json.dumps(body).encode(), {"Authorization": f"Bearer {key}"})
+    with build_opener(ProxyHandler({})).open(request) as response:
         return str(response.read().decode())
 
 
@@ -170,6 +173,34 @@ def test_import_export_backup_restore_and_check(folder: str, tmp_path: Path) -> 
             assert "日本" in client.query(name, "id == 2", output_fields=["*"], consistency_level="Strong")[0].values()
     kill_server(SYSTEM.native_path(folder))
     cli.main(["check", folder])
+
+
+async def search_asynchronously(folder: str) -> int:
+    client = await elanus.connect_async(folder)
+    try:
+        return int((await client.search("notes", [[0.0, 3.0]], limit=1))[0][0]["id"])
+    finally:
+        await client.close()
+
+
+def test_console_and_async_client(folder: str) -> None:
+    command = [sys.executable, "-m", "elanus", "ui", folder, "--no-browser"]
+    with closing(elanus.connect(folder)) as client, subprocess.Popen(command, stdout=subprocess.PIPE) as console:
+        try:
+            client.create_collection("notes", dimension=2, metric_type="L2", consistency_level="Strong")
+            client.insert("notes", [{"id": key, "vector": [key % 2, key]} for key in range(20)])
+            assert asyncio.run(search_asynchronously(folder)) == 3
+
+            assert console.stdout is not None
+            site, token = re.findall(r"(http://\S+)/ui/#token=(\S+)", console.stdout.readline().decode())[0]
+            assert "<script" in fetch(f"{site}/ui/") and "import" in fetch(f"{site}/ui/views/data/page.js")
+            key = json.loads(fetch(f"{site}/ui/token", {"token": token}))["data"]["key"]
+            (node,) = json.loads(fetch(f"{site}/elanus/status", {}, key))["data"]["nodes"]
+            assert 0 < node["memory"]["usedBytes"] < node["memory"]["limitBytes"] and node["disk"]["freeBytes"] > 0
+            mapped = json.loads(fetch(f"{site}/elanus/map", {"collectionName": "notes", "field": "vector"}, key))
+            assert len(mapped["data"]["x"]) == 20, mapped
+        finally:
+            console.kill()
 
 
 def press_ctrl_c(server: subprocess.Popen[bytes]) -> None:

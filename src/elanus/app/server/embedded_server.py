@@ -213,6 +213,5 @@ def _say(verdict: str) -> None:
 
 
 def _redirect_to_log(path: str) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    os.dup2(descriptor, sys.stderr.fileno())
-    os.close(descriptor)
+    with open(path, "wb") as log:
+        os.dup2(log.fileno(), sys.stderr.fileno())

@@ -12,7 +12,9 @@ if sys.platform == "win32":
     """ERROR_NETNAME_DELETED, ERROR_CONNECTION_ABORTED, WSAECONNABORTED and WSAECONNRESET."""
 
     class _Proactor(asyncio.IocpProactor):
-        """Keeps listening if a client disconnects before it is accepted, where asyncio would close the port."""
+        """Keeps listening if a client disconnects before it is accepted, where asyncio would close the port.
+
+        Also turns off Nagle's algorithm, which asyncio does on other systems only."""
 
         def accept(self, listener: socket.socket) -> asyncio.Future[Any]:
             return asyncio.ensure_future(self._accept_next(listener))
@@ -20,7 +22,9 @@ if sys.platform == "win32":
         async def _accept_next(self, listener: socket.socket) -> Any:
             while True:
                 try:
-                    return await super().accept(listener)
+                    connection, peer = await super().accept(listener)
+                    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    return connection, peer
                 except OSError as error:
                     if error.winerror not in _CLIENT_LEFT:
                         raise

@@ -17,6 +17,7 @@ from threadpoolctl import threadpool_limits
 
 from elanus.app import embedded_link
 from elanus.base.runtime.system import available_cores
+from elanus.index.native.graph import KERNEL
 from elanus.index.scan.faiss_kernels import initialize_thread
 from tests.support.servers import LocalServer, start_helper
 
@@ -41,6 +42,12 @@ WORKERS_A_CORE = 2
 def pytest_xdist_auto_num_workers() -> int:
     """Return the number of workers for `-n auto`."""
     return WORKERS_A_CORE * available_cores()
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Have the graph kernel cached before a parallel run, so that no server changes from faiss to it within a test."""
+    if getattr(session.config.option, "numprocesses", None):
+        KERNEL.wait()
 
 
 @cache

@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
 
 import elanus
-from elanus.base.process.private_directory import private_cache_directory
+from elanus.base.process.private_directory import private_cache_directory, private_temporary_directory
 
 SEARCH = """
 import sys
@@ -97,11 +98,18 @@ def test_search_does_not_wait_for_compilation(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_without_cache_directory_kernels_compile_in_process(tmp_path: Path, summing: dict[str, str]) -> None:
-    """Nothing is written to disk."""
-    before = sorted(tmp_path.rglob("*"))
-    assert answer(CALL.format(way="__call__"), summing | {"TMPDIR": str(tmp_path)}) == "3.0 3.0 [] 1"
-    assert sorted(tmp_path.rglob("*")) == before
+def test_without_home_directory_kernels_are_cached_in_the_temporary_one(
+    tmp_path: Path, summing: dict[str, str]
+) -> None:
+    assert answer(CALL.format(way="__call__"), summing | {"TMPDIR": str(tmp_path)}) == "3.0 3.0 ['total'] 0"
+    assert list(tmp_path.glob("elanus-*/kernels/*/*.kept"))
+
+
+@pytest.mark.slow
+def test_fallback_stays_if_the_compiler_fails(tmp_path: Path, summing: dict[str, str]) -> None:
+    """The kernel is not compiled in this process instead."""
+    code = "import sys; sys.executable = 'no-such-python'" + CALL.format(way="__call__")
+    assert answer(code, summing | {"TMPDIR": str(tmp_path)}) == "-3.0 -3.0 ['total'] 0"
 
 
 @pytest.mark.slow
@@ -124,3 +132,18 @@ def test_private_directory_is_accessible_only_to_its_user(tmp_path: Path) -> Non
         assert private_cache_directory("things", environment) is None
     Path(found).chmod(0o777)
     assert private_cache_directory("things", {"HOME": str(tmp_path)}) is None
+
+
+def test_temporary_directory_is_refused_if_another_user_could_have_made_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    found = private_temporary_directory("things")
+    assert found is not None
+    parent = Path(found).parent
+    assert parent.parent == tmp_path
+    parent.chmod(0o777)
+    assert private_temporary_directory("things") is None
+    parent.chmod(0o700)
+    parent.symlink_to(parent.rename(tmp_path / "elsewhere"))
+    assert private_temporary_directory("things") is None

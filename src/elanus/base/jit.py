@@ -2,12 +2,12 @@
 
 A kernel is a plain function over arrays and scalars, decorated with `kernel(reference)`. Helpers that only kernels call
 are decorated with `part`. Nothing is compiled, and numba is not imported, until a kernel is first called. Compiled code
-releases the GIL and is cached in a per-user directory (`base.process.private_directory`) or in `NUMBA_CACHE_DIR`.
+releases the GIL and is cached in `cache_directory`.
 
 Compiling takes seconds per kernel and holds the GIL, so it runs once, in a subprocess that writes to the cache. This
 process, and any other installation with the same kernel, then loads the result in tens of milliseconds. Searches call a
-kernel through `soon` or `now` and use the fallback until it is ready; index builds call it directly and wait. Without a
-cache directory, each process compiles on the thread that needs the kernel.
+kernel through `soon` or `now` and use the fallback until it is ready; index builds call it directly and wait. If no
+directory is writable or the subprocess fails, the fallback stays. `base.native` shares the cache and the subprocess.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ import subprocess
 import sys
 import threading
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
@@ -27,7 +28,7 @@ from types import FunctionType
 from typing import Any, Final, Generic, NamedTuple, ParamSpec, TypeVar
 
 from elanus.base.platform import SYSTEM
-from elanus.base.process.private_directory import private_cache_directory
+from elanus.base.process.private_directory import private_cache_directory, private_temporary_directory
 from elanus.base.runtime.thread_pools import BACKGROUND_NICENESS
 
 P = ParamSpec("P")
@@ -36,14 +37,18 @@ R = TypeVar("R")
 FOLDER: Final = "kernels"
 FAST_MATH: Final = frozenset({"nsz", "nnan", "ninf", "reassoc", "contract", "arcp"})
 """numba fast-math flags: sums may be reordered and NaN is assumed absent. Inputs are validated as finite on arrival."""
+ERROR_CHARACTERS_MAX: Final = 1000
 
 _COMPILER: Final = "from elanus.base.jit import compile_for_others; compile_for_others()"
 
 
 class CompileListener:
-    """Holds the callback that receives a kernel's name when its compilation starts. The composition root sets it."""
+    """Holds the callbacks that report on compilations. The composition root sets them."""
 
     tell: Callable[[str], None] = staticmethod(lambda name: None)
+    """Receives a kernel's name when its compilation starts."""
+    fail: Callable[[str, str], None] = staticmethod(lambda name, reason: None)
+    """Receives the name of a kernel that this process has to do without, and the reason."""
 
 
 @cache
@@ -52,12 +57,20 @@ def is_compiled() -> bool:
     return find_spec("numba") is not None
 
 
+def cache_directory() -> str | None:
+    """Return the directory for compiled kernels, or None if there is none.
+
+    It is `NUMBA_CACHE_DIR`, or else in the user's cache directory, or else in the temporary directory.
+    """
+    return os.environ.get("NUMBA_CACHE_DIR") or private_cache_directory(FOLDER) or private_temporary_directory(FOLDER)
+
+
 @cache
 def _library() -> Any:
     """Import and configure numba on first use (about 0.3 s)."""
     import numba
 
-    base = os.environ.get("NUMBA_CACHE_DIR") or private_cache_directory(FOLDER)
+    base = cache_directory()
     numba.config.CACHE_DIR = os.path.join(base, _cache_key(numba.__version__)) if base else ""
     return numba
 
@@ -168,11 +181,15 @@ class Kernel(KernelHelper[P, R]):
                 types = tuple(map(loop.typeof_pyval, args))
                 wanted = CompileRequest(self._body.__module__, self._body.__name__, types)
                 mark = _marker_path(wanted, loop)
-                if mark and not mark.exists():
-                    CompileListener.tell(wanted.name)
-                    _compile_in_subprocess(wanted, mark)
-                loop.compile(types)
-                self._chosen = loop
+                if mark is None:
+                    CompileListener.fail(wanted.name, "no directory is writable; set NUMBA_CACHE_DIR to one that is")
+                elif not mark.exists():
+                    run_compiler(wanted.name, _COMPILER, pickle.dumps((wanted, mark)))
+                if mark and mark.exists():
+                    loop.compile(types)
+                    self._chosen = loop
+                else:
+                    self._chosen = self.reference
 
 
 class CompileRequest(NamedTuple):
@@ -192,34 +209,49 @@ def _marker_path(wanted: CompileRequest, loop: Any) -> Path | None:
     return Path(folder, f"{wanted.name}-{zlib.crc32(repr(known).encode()):08x}.kept")
 
 
-def _compile_in_subprocess(wanted: CompileRequest, mark: Path) -> None:
-    """Run `compile_for_others` in a subprocess.
+def run_compiler(name: str, code: str, request: bytes) -> bytes | None:
+    """Run Python code that compiles the kernel `name` in a subprocess. Return its output, or None if it fails."""
+    CompileListener.tell(name)
+    try:
+        ended = subprocess.run(
+            [sys.executable, "-P", "-c", code],
+            input=request,
+            env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
+            capture_output=True,
+            check=False,
+            **SYSTEM.own_process_group,  # finish compiling even if this process is interrupted
+        )
+    except OSError as error:
+        CompileListener.fail(name, f"the compiler did not start: {error}")
+        return None
+    if ended.returncode:
+        said = ended.stderr.decode(errors="replace").strip()[-ERROR_CHARACTERS_MAX:]
+        CompileListener.fail(name, f"the compiler exited with status {ended.returncode}: {said}")
+        return None
+    return bytes(ended.stdout)
 
-    If it fails, the caller compiles in-process and sees any error in the kernel itself.
-    """
-    subprocess.run(
-        [sys.executable, "-P", "-c", _COMPILER],
-        input=pickle.dumps((wanted, mark)),
-        env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.DEVNULL,
-        check=False,
-        **SYSTEM.own_process_group,  # finish compiling even if this process is interrupted
-    )
+
+@contextmanager
+def compiler_turn(folder: Path | None) -> Iterator[None]:
+    """Lower this compiler process's priority, and wait until no other one is writing to `folder`."""
+    SYSTEM.lower_process_priority(BACKGROUND_NICENESS)
+    if folder is None:
+        yield
+        return
+    folder.mkdir(parents=True, exist_ok=True)
+    with open(folder / "LOCK", "ab") as lock:
+        SYSTEM.lock(lock.fileno(), wait=True)
+        yield
 
 
 def compile_for_others() -> None:
     """Run the compiler subprocess: read the request and marker path from stdin, compile, and create the marker.
 
-    A file lock serializes concurrent compilers, so the later ones find the kernel cached.
+    Concurrent compilers take turns, so the later ones find the kernel cached.
     """
-    SYSTEM.lower_process_priority(BACKGROUND_NICENESS)
     wanted, mark = pickle.load(sys.stdin.buffer)
-    loop = getattr(import_module(wanted.module), wanted.name).dispatcher()
-    mark.parent.mkdir(parents=True, exist_ok=True)
-    with open(mark.parent / "LOCK", "ab") as lock:
-        SYSTEM.lock(lock.fileno(), wait=True)
-        loop.compile(wanted.types)
+    with compiler_turn(mark.parent):
+        getattr(import_module(wanted.module), wanted.name).dispatcher().compile(wanted.types)
         mark.touch()
 
 

@@ -21,6 +21,9 @@ for post-filtering grows.
 A cost model with measured constants picks the cheaper strategy. A width that proves too small is increased step by
 step, but only while that is estimated to be cheaper than brute force, so a search costs at most a small multiple of
 brute force. If the index returns too few rows (a graph may have unreachable nodes), brute force is the fallback.
+
+The graph kernel (`index.native`) has both strategies built in. Its walk widens itself until it is as wide as the rank
+of its k-th passing row requires, and its scan reads the index's codes.
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ from elanus.base.errors import check
 from elanus.index.columns.whole_query_scan import ScoredVectors, best_scored_among, scored_cost_us, search_scored
 from elanus.index.contract import BestRows, Bools, CompleteIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.inverted_index.sparse_index import as_scored
+from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, KernelSearchable, Widths
 from elanus.index.profiling import SCAN, SQ8_SCAN, note_index_search, note_scan
 from elanus.index.scan.brute_force import (
     best_among,
@@ -61,6 +65,8 @@ WIDENING_MAX: Final = 4
 
 A handful of rows is a poor estimate, and overshooting costs more than one extra attempt.
 """
+KERNEL_WIDENING_MAX: Final = 32
+"""The most by which the graph kernel widens a walk beyond what the mask's selectivity suggests."""
 WIDTH_ENTRIES_MAX: Final = 4 << 20
 """The maximum size (queries x width) of an unfiltered result held in memory at once."""
 FEW_SCORES: Final = 64
@@ -133,7 +139,7 @@ def plan_vector_search(
         mask = None if mask.count == len(vectors) else mask
     if isinstance(index, CompleteIndex):
         return VectorSearchPlan(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
-    best = _plan_top_k(index, vectors, request, mask, codes)
+    best = _plan_kernel(index, vectors, request, mask) or _plan_top_k(index, vectors, request, mask, codes)
     if "radius" not in request.params:
         return best
     if "range_filter" not in request.params:
@@ -335,6 +341,84 @@ def _order_ties(found: BestRows, metric: Metric) -> BestRows:
     rows = np.where(found.rows < 0, np.iinfo(np.int64).max, found.rows)
     order = np.lexsort((rows, badness), axis=-1)
     return BestRows(np.take_along_axis(found.scores, order, axis=1), np.take_along_axis(found.rows, order, axis=1))
+
+
+# --- the graph kernel -----------------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class _KernelPlan:
+    """A search by the graph kernel. `walked` has the parameters of a walk, and is None for a scan."""
+
+    search: KernelSearch
+    index: VectorIndex
+    graph: KernelGraph
+    vectors: Vectors
+    mask: RowMask | None
+    walked: SearchParams | None
+
+    def run(self, request: VectorSearch) -> BestRows:
+        """Search, by the general path while the kernel is being compiled."""
+        index, vectors, mask = self.index, self.vectors, self.mask
+        if not KERNEL.entries:
+            return _plan_top_k(index, vectors, request, mask, None).run(request)
+        if self.walked is None:
+            note_scan(SQ8_SCAN, len(request.queries), vectors, mask)
+        else:
+            note_index_search(index, len(request.queries), request.k, self.walked)
+        found, short = self.search.run(request.queries)
+        if short:
+            places = np.flatnonzero(found.rows[:, -1] < 0)
+            rest = replace(request, queries=request.queries[places])
+            scan = _plan_kernel_scan(index, self.graph, vectors, rest, mask)
+            found.scores[places], found.rows[places] = scan.run(rest)
+        return found
+
+
+def _plan_kernel(
+    index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
+) -> VectorSearchPlan | None:
+    """Plan a top-k search by the graph kernel's walk or by a scan; return None if the kernel cannot serve the index."""
+    if not isinstance(index, KernelSearchable) or index.kernel_graph is None or not KERNEL.is_possible:
+        return None
+    k, params, count = request.k, request.params, len(request.queries)
+    passing = len(vectors) if mask is None else mask.count
+    if passing <= k or not isinstance(vectors, Vectors):
+        return None
+    graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
+    rank = k * len(vectors) / passing
+    if _is_nearly_all(mask):
+        ef, per_rank = index.ef_for(k, None, params), 1.0
+    else:  # The calibration as a line through two ranks.
+        ef, far = index.ef_for(k, k, params), max(2 * k, math.ceil(rank))
+        per_rank = max(1.0, (index.ef_for(k, far, params) - ef) / (far - k))
+    expected = int(ef + per_rank * (rank - k))
+    walk_us, alone_us = graph.walk_us(k, expected), min(graph.scan_us(k, passing), cost_us(vectors, passing, 1))
+    is_alone = count == 1 or _plans_per_query(index, request, mask)
+    if walk_us >= alone_us or (not is_alone and count * walk_us >= cost_us(vectors, passing, count)):
+        return _plan_kernel_scan(index, graph, vectors, request, mask)
+    widths = Widths.fixed(ef)
+    if mask is not None:
+        ef_max = max(2 * expected, min(graph.ef_within(alone_us), KERNEL_WIDENING_MAX * expected))
+        widths, params = (
+            Widths(ef, per_rank, math.ceil(1.5 * rank), (ef + 3 * expected) // 4, ef_max),
+            {**params, "ef": expected},
+        )
+    plan = _KernelPlan(graph.walk(k, mask, widths), index, graph, vectors, mask, params)
+    return VectorSearchPlan(count * walk_us, plan.run)
+
+
+def _plan_kernel_scan(
+    index: VectorIndex, graph: KernelGraph, vectors: Vectors, request: VectorSearch, mask: RowMask | None
+) -> VectorSearchPlan:
+    """Plan a scan of the passing rows: of their codes by the kernel, or of the vectors if that is cheaper."""
+    coded_us = len(request.queries) * graph.scan_us(request.k, len(vectors) if mask is None else mask.count)
+    exact_us = _exact_us(vectors, request, mask)
+    if exact_us <= coded_us:
+        return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
+    norm_max = math.sqrt(vectors.largest_square) if request.metric is Metric.IP else 1.0
+    plan = _KernelPlan(graph.scan(request.k, mask, norm_max), index, graph, vectors, mask, None)
+    return VectorSearchPlan(coded_us, plan.run)
 
 
 # --- costs ----------------------------------------------------------------------------------------------------------

@@ -81,6 +81,7 @@ class Host:
     def prepare_libraries(self) -> None:
         """Limit the numeric libraries' threads and memory. Must run before they are used."""
         CompileListener.tell = self._on_compiling
+        CompileListener.fail = self._on_compile_failure
         prevent_pandas_import()
         initialize_thread()
         disable_signal_polling()
@@ -89,8 +90,11 @@ class Host:
         pa.set_memory_pool(pa.system_memory_pool())
 
     def _on_compiling(self, kernel: str) -> None:
-        note = "happens once per installation and takes seconds; DISKANN builds wait for it, searches do not"
+        note = "happens once per installation and takes seconds; large graph builds wait for it, searches do not"
         self.events.warning("kernel.compiling", kernel=kernel, note=note)
+
+    def _on_compile_failure(self, kernel: str, reason: str) -> None:
+        self.events.warning("kernel.unavailable", kernel=kernel, reason=reason, note="a slower fallback is used")
 
     def _on_beat(self, late_s: float) -> None:
         """Handle an event loop lag measurement, which arrives a few times a second."""

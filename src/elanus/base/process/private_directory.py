@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -14,8 +15,8 @@ def private_cache_directory(name: str, environment: Mapping[str, str] | None = N
     needed.
 
     It lives under `$XDG_CACHE_HOME`, or else `~/.cache` (`%LOCALAPPDATA%` on Windows). Returns None if there is no home
-    directory, the file system is read-only, or another user owns the directory. The cache may contain code, so a shared
-    directory such as /tmp is never used.
+    directory, the file system is read-only, or another user owns the directory. The cache may contain code, so it must
+    not be shared.
     """
     given = os.environ if environment is None else environment
     base = given.get("XDG_CACHE_HOME") or SYSTEM.cache_home(given)
@@ -33,3 +34,20 @@ def private_cache_directory(name: str, environment: Mapping[str, str] | None = N
     except OSError:
         return None
     return folder if os.access(folder, os.W_OK) else None
+
+
+def private_temporary_directory(name: str) -> str | None:
+    """Return a directory like `private_cache_directory`, but within the temporary directory, for a user without a home.
+
+    Any user can take a name there first, so the parent must be a real directory that only this user can enter.
+    """
+    try:
+        parent = SYSTEM.absolute_path(f"{tempfile.gettempdir()}/{os.path.basename(SYSTEM.runtime_home())}")
+        for path in (parent, f"{parent}/{name}"):
+            with suppress(FileExistsError):
+                SYSTEM.make_private_directory(path)
+            if not SYSTEM.is_private_directory(path):
+                return None
+    except OSError:
+        return None
+    return path if os.access(path, os.W_OK) else None

@@ -1,12 +1,15 @@
-"""HNSW, using faiss's graph over the raw vectors. Narrow types such as float16 keep their stored precision.
+"""HNSW, stored as a faiss index, and built and searched by our graph kernel (`index.native`) or else by faiss.
 
 See Malkov, Yashunin 2016, "Efficient and robust approximate nearest neighbor search using Hierarchical Navigable Small
 World graphs". The quantized variants share this graph: it is built on the vectors, and its storage is then replaced.
 
 Builds and searches read vectors at random, so they are bound by memory bandwidth. If 8-bit scalar quantization (SQ8)
 separates neighbours well enough, the graph is built and traversed on SQ8 codes, and the few remaining candidates are
-reranked by the raw vectors, which follow the graph in the file. If only float16 is precise enough, the graph is built
-on float16 and traversed on the raw vectors.
+reranked by the raw vectors, which follow the graph in the file. Otherwise it is traversed on the raw vectors. For
+narrow types such as float16 the file has one copy of the vectors, as SQ8 codes or in their stored precision, and the
+segment's column gives the scores.
+
+faiss serves small graphs and binary ones, searches the quantized variants, and stands in until the kernel is compiled.
 
 COSINE is inner product over normalized vectors. Search parameters are faiss objects, created once per `ef` and shared,
 since faiss only reads them.
@@ -22,7 +25,15 @@ import msgspec
 import numpy as np
 
 from elanus.base.errors import check
-from elanus.index.calibrate import POINTS_VERSION, calibrate, candidates_for, effort_for, sample_dense
+from elanus.index.calibrate import (
+    POINTS_VERSION,
+    Sample,
+    calibrate,
+    candidates_for,
+    effort_for,
+    in_threads,
+    sample_dense,
+)
 from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, LIST_TYPES, Declaration
 from elanus.index.errors import SearchParameterError
@@ -38,9 +49,20 @@ from elanus.index.file import (
 )
 from elanus.index.graphs.hnsw_binary import GRAPH_METRICS, VISIT_BIT_US, VISIT_US, BitGraph, build_bits
 from elanus.index.graphs.hnsw_search_params import hnsw_search_parameters
+from elanus.index.graphs.sq8_fitness import sq8_ranks_well
+from elanus.index.native.builder import build_graph
+from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN, KernelGraph, KernelSearchable, Widths
 from elanus.index.parameters import INT32_MAX, IntegerParameter, Parameter, Setting
 from elanus.index.scan.brute_force import best_among
-from elanus.index.scan.faiss_kernels import faiss_metric, fill_graph, library, selector, threads_set
+from elanus.index.scan.faiss_kernels import (
+    LONG_BYTES,
+    faiss_metric,
+    fill_graph,
+    library,
+    selector,
+    thread_limit,
+    threads_set,
+)
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quantizer, scalar_codes, with_native_quantizer
 from elanus.index.scan.sq8 import ByteCoded, ByteCodes
 from elanus.index.vectors import OwnVectors, Vectors, normalised
@@ -60,7 +82,7 @@ EF_PER_RANK_FALLBACK: Final = 3.0
 
 BYTES: Final = "BYTE"
 BUILD_QUANTIZATIONS: Final = (BYTES, "FP16")
-"""Quantizations that a graph may be built on instead of float32, fastest first."""
+"""Quantizations that a small graph may be built on instead of float32, fastest first."""
 WALKED: Final = "walked"
 """The trailer parameter that names the quantization used for traversal, if raw vectors follow for reranking."""
 WALKED_FACTOR: Final = 0.7
@@ -82,11 +104,11 @@ class FloatGraph:
 
     def __init__(self, data: memoryview, trailer: Trailer) -> None:
         self._index, self._alive = map_with_refine_vectors(data) if WALKED in trailer.params else map_faiss(data)
-        self._normalises = trailer.metric is Metric.COSINE
+        self._metric, self._is_refined = trailer.metric, WALKED in trailer.params
 
     def search(self, queries: np.ndarray, k: int, parameters: Any) -> BestRows:
         """Return faiss's approximate k nearest rows."""
-        queries = normalised(queries) if self._normalises else np.ascontiguousarray(queries, np.float32)
+        queries = normalised(queries) if self._metric is Metric.COSINE else np.ascontiguousarray(queries, np.float32)
         scores = np.empty((len(queries), k), np.float32)
         rows = np.empty((len(queries), k), np.int64)
         pointer = library().swig_ptr
@@ -98,8 +120,15 @@ class FloatGraph:
         downcast = library().downcast_index
         return ByteCodes.of(downcast(downcast(self._index.base_index).storage), self)
 
+    def for_kernel(self) -> KernelGraph | None:
+        """Describe the graph to the kernel, or return None if that cannot read its vectors."""
+        if not self._is_refined:
+            return KernelGraph.of(self._index, self._index.storage, self._metric, self)
+        graph = library().downcast_index(self._index.base_index)
+        return KernelGraph.of(graph, self._index.refine_index, self._metric, self)
 
-class HnswIndex(ByteCoded):
+
+class HnswIndex(ByteCoded, KernelSearchable):
     """A memory-mapped index of any HNSW type."""
 
     def __init__(self, kind: HnswType, data: memoryview) -> None:
@@ -119,12 +148,17 @@ class HnswIndex(ByteCoded):
         self.size_bytes = len(data)
         if self._is_walked and isinstance(self._graph, FloatGraph):
             self.byte_codes = self._graph.byte_codes()
+        if isinstance(kind, Hnsw) and isinstance(self._graph, FloatGraph) and self.row_count >= KERNEL_ROWS_MIN:
+            self.kernel_graph = self._graph.for_kernel()
+            KERNEL.request()
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """Search the graph. A mask does not affect faiss's traversal; it only filters the visited rows."""
+        """Search the graph. A mask does not affect the traversal; it only filters the visited rows."""
         width = self.dimension // 8 if self._is_binary else self.dimension
         check(queries.shape[1] == width, "queries and vectors differ in dimension")
         ef = self._ef(k, params)
+        if self.kernel_graph is not None and KERNEL.entries:
+            return self.kernel_graph.walk(k, mask, Widths.fixed(ef)).run(queries)[0]
         asked = self._shared(ef, k) if mask is None else self._asked(ef, k, selector(mask))
         return self._graph.search(queries, k, asked)
 
@@ -134,7 +168,12 @@ class HnswIndex(ByteCoded):
             return k
         if self._is_binary and CANDIDATES not in params:
             return max(candidates_for(self._trailer.efforts, k, self.row_count), self._given(params))
-        return candidate_count(k, params, self._trailer.params)
+        count = candidate_count(k, params, self._trailer.params)
+        is_bytes = self._trailer.params.get("code") == BYTES
+        return max(count, _rerank_count(k, self._ef(k, params))) if is_bytes else count
+
+    def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
+        return self._ef(k, params if rank is None else self.params_for(k, rank, params))
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Choose ef and the candidate count from the calibration. A larger given ef is scaled up for `rank`."""
@@ -226,16 +265,24 @@ class HnswType(Declaration):
         if metric is Metric.COSINE:
             values = normalised(values, out=values if isinstance(vectors, OwnVectors) else None)
         params = self.fitted(resolved.params, len(values))
-        trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
         with threads_set(threads):
-            scaffold = _choose_build_quantization(values)
-            graph = _graph(values, faiss_metric(metric), params, scaffold)
+            uses_kernel = _is_kernel_ready_for(values)
+            sample = sample_dense(values, _plain(metric))
+            scaffold = _choose_scaffold(values, sample, _plain(metric), params)
+            if scaffold == BYTES and "code" in params and len(values) >= KERNEL_ROWS_MIN:
+                params = params | {"code": BYTES}
+            trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
+            graph = _empty_graph(values, faiss_metric(metric), params, scaffold)
+            if uses_kernel:
+                build_graph(graph, values, metric, threads)
+            elif len(values):
+                fill_graph(graph, values)
             codes = self.storage(values, faiss_metric(metric), params)
             if codes is not None:
                 graph = _with_storage(graph, codes, trailer)
             elif scaffold == BYTES:
                 trailer = msgspec.structs.replace(trailer, params=params | {WALKED: BYTES})
-            trailer = msgspec.structs.replace(trailer, efforts=self._efforts(graph, values, trailer))
+            trailer = msgspec.structs.replace(trailer, efforts=self._efforts(graph, values, trailer, sample))
         if codes is not None:
             return write(graph, trailer)
         return (write_with_refine_vectors if WALKED in trailer.params else write_graph_with_vectors)(
@@ -245,9 +292,8 @@ class HnswType(Declaration):
     def load(self, data: memoryview) -> VectorIndex:
         return HnswIndex(self, data)
 
-    def _efforts(self, graph: Any, values: Floats, trailer: Trailer) -> tuple[Effort, ...]:
-        # The vectors are already normalized, so inner product gives the same order as cosine.
-        plain = Metric.IP if trailer.metric is Metric.COSINE else trailer.metric
+    def _efforts(self, graph: Any, values: Floats, trailer: Trailer, sample: Sample) -> tuple[Effort, ...]:
+        plain = _plain(trailer.metric)
         is_coded, is_walked = self.is_coded(trailer.params), WALKED in trailer.params
         column = Vectors(values)
 
@@ -259,7 +305,17 @@ class HnswType(Declaration):
             met = graph.search(queries, count, params=hnsw_search_parameters(ef))[1]
             return best_among(column, queries, k, plain, met)
 
-        return calibrate(search, sample_dense(values, plain), _ladder, len(values) if is_coded else 0)
+        is_for_kernel = isinstance(self, Hnsw) and len(values) >= KERNEL_ROWS_MIN and KERNEL.entries
+        described = KernelGraph.of(graph, graph.storage, plain, graph) if is_for_kernel else None
+        if described is None:
+            return calibrate(search, sample, _ladder, len(values) if is_coded else 0)
+        walked = described if is_coded else described.scored_by(column)
+
+        def walk(queries: np.ndarray, k: int, ef: int) -> BestRows:
+            prepared = walked.walk(k, None, Widths.fixed(max(k, ef)))
+            return in_threads(lambda some, *_: prepared.run(some)[0], thread_limit())(queries, k, ef)
+
+        return calibrate(walk, sample, _ladder, len(values) if is_coded else 0)
 
 
 class Hnsw(HnswType):
@@ -310,8 +366,20 @@ def _rerank_count(k: int, ef: int) -> int:
     return min(2 * k, max(ef, k + k // 4))
 
 
-def _graph(values: Floats, metric: int, params: Mapping[str, Setting], code: str | None) -> Any:
-    """Build the graph on vectors quantized as `code`, or on the raw vectors if it is None."""
+def _plain(metric: Metric) -> Metric:
+    """Return the metric that ranks a build's vectors alike. Those of COSINE are already normalized."""
+    return Metric.IP if metric is Metric.COSINE else metric
+
+
+def _is_kernel_ready_for(values: Floats) -> bool:
+    """Return whether the kernel builds this graph. A long build saves time by waiting for the compiler."""
+    if len(values) < KERNEL_ROWS_MIN:
+        return False
+    return KERNEL.wait() if values.nbytes >= LONG_BYTES else KERNEL.request()
+
+
+def _empty_graph(values: Floats, metric: int, params: Mapping[str, Setting], code: str | None) -> Any:
+    """Return an empty graph for vectors quantized as `code`, or for the raw vectors if it is None."""
     faiss = library()
     degree = int(params["M"])
     if code is None:
@@ -320,12 +388,22 @@ def _graph(values: Floats, metric: int, params: Mapping[str, Setting], code: str
         index = faiss.IndexHNSWSQ(values.shape[1], quantizer(code), degree, metric)
         index.train(values)
     index.hnsw.efConstruction = int(params["efConstruction"])
-    if len(values):
-        fill_graph(index, values)
     return index
 
 
-def _choose_build_quantization(values: Floats) -> str | None:
+def _choose_scaffold(values: Floats, sample: Sample, metric: Metric, params: Mapping[str, Setting]) -> str | None:
+    """Return the quantization to build the graph on, or None for the raw vectors.
+
+    faiss reranks a fixed number of candidates, so the small graphs that it serves need codes with a wider margin.
+    """
+    if len(values) < KERNEL_ROWS_MIN:
+        return _precise_quantization(values)
+    if params.get("code") == "INT8":
+        return "INT8"
+    return BYTES if sq8_ranks_well(values, sample, metric) else None
+
+
+def _precise_quantization(values: Floats) -> str | None:
     """Return the first of `BUILD_QUANTIZATIONS` whose error on a sample is far below the nearest-neighbour distance."""
     step = max(1, len(values) // SCAFFOLD_SAMPLE_ROWS)
     sample = np.ascontiguousarray(values[::step][:SCAFFOLD_SAMPLE_ROWS])

@@ -8,7 +8,7 @@ dimensions and may differ in the last bits; callers select with it and report th
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
 from types import ModuleType
@@ -81,10 +81,15 @@ def fill_graph(index: Any, vectors: Floats | Bytes) -> None:
         initialize_thread(threads)
         index.add(vectors)
 
+    run_build_step(fill, vectors)
+
+
+def run_build_step(step: Callable[[], object], vectors: Floats | Bytes) -> None:
+    """Run a step of a graph build that releases the GIL, at lowest priority if the vectors are large."""
     if vectors.nbytes < LONG_BYTES:
-        fill()
+        step()
     else:
-        run_at_lowest_priority(lambda: LONG_WORK.run(fill))
+        run_at_lowest_priority(lambda: LONG_WORK.run(step))
 
 
 def faiss_metric(metric: Metric) -> int:

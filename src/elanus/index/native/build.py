@@ -1,0 +1,168 @@
+"""The graph kernel's build: any number of threads insert rows into one graph.
+
+A thread locks a row only to change its links. Walks read links without a lock: at any time each slot holds a row or the
+padding, and a row becomes reachable only after its own links are written on all its levels.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from elanus.base.native.language import Array, data_of, entry, float32s, int32s, int64s, uint8s
+from elanus.index.native.distance import EXPANDED, distance_to, key_of, row_of, score_batch, set_row_as_query
+from elanus.index.native.primitives import byte_square, fetch_add, float_score, insert_key, load_link, swap_byte
+from elanus.index.native.structs import (
+    BYTES,
+    COSINE,
+    FLOAT32,
+    IP,
+    PATH_LEVELS,
+    Graph,
+    Insertion,
+    Walk,
+    as_graph,
+    as_insertion,
+    as_walk,
+)
+from elanus.index.native.walk import begin, descend, expand, lay_out, link_count, links_of, spill_for, step_down
+
+SELECTIONS_MAX: Final = 4
+CHOSEN_SHARE_MIN: Final = 0.125
+SQUARE_RATIO_MAX: Final = 16.0
+_CHOSEN: Final = EXPANDED
+
+
+@entry
+def fill_terms(described: Array) -> int:
+    """Compute `Graph.terms`, with which the distance of rows a and b is term(a) + term(b) - 2 (a · b) in signed codes.
+
+    COSINE uses the squared distance, which ranks unit vectors alike with less error. A zero vector is given the
+    distance of an orthogonal one.
+    """
+    graph = as_graph(data_of(described))
+    dimension, middle, unit = graph.dimension, graph.middle / graph.step, 1 / (graph.step * graph.step)
+    for row in range(graph.row_count):
+        address, total = graph.rows + row * graph.row_bytes, -128 * dimension
+        for at in range(dimension):
+            total += int(uint8s(address)[at])
+        term = -2 * middle * total if graph.metric == IP else 1.0 * byte_square(address, dimension)
+        if graph.metric == COSINE and term + middle * (2 * total + middle * dimension) < unit / 4:
+            term += unit
+        float32s(graph.terms)[row] = term
+    return 0
+
+
+def _dwarfs(graph: Graph, walk: Walk, row: int) -> bool:
+    """Return whether a row is so much longer than the query that its inner product says nothing about nearness.
+
+    Data with such rows does not fit into codes.
+    """
+    if graph.metric != IP or graph.encoding == BYTES:
+        return False
+    address = graph.rows + row * graph.row_bytes
+    square = float_score(address, FLOAT32, address, graph.dimension, 0)
+    return square > SQUARE_RATIO_MAX * float_score(walk.query, FLOAT32, walk.query, graph.dimension, 0)
+
+
+def _is_covered(graph: Graph, walk: Walk, key: int, first: int, count: int) -> bool:
+    """Return whether a key's row is nearer to one of the batch's rows [first, count) than its key says."""
+    chosen, apart = int64s(walk.batch), key >> 32
+    set_row_as_query(graph, walk, row_of(key))
+    for at in range(first, count):
+        if key_of(distance_to(graph, walk, chosen[at]), 0) >> 32 < apart and not _dwarfs(graph, walk, chosen[at]):
+            return True
+    return False
+
+
+def _select(graph: Graph, walk: Walk, links: int, slots: int) -> None:
+    """Link to the pool's rows, except those that are nearer to a row chosen before them than to the pool's query.
+
+    This is the heuristic of Malkov and Yashunin's algorithm 4. A hub, such as a vector at the centre, covers nearly all
+    rows, so the heuristic runs again on the rest while few are chosen. It changes the query and the pool's flags.
+    """
+    pool, chosen, count = int64s(walk.pool), int64s(walk.batch), 0
+    for at in range(walk.size):
+        pool[at] &= ~_CHOSEN
+    for _ in range(SELECTIONS_MAX):
+        first = count
+        for at in range(walk.size):
+            if count == slots:
+                break
+            if not pool[at] & _CHOSEN and (walk.size < slots or not _is_covered(graph, walk, pool[at], first, count)):
+                chosen[count] = row_of(pool[at])
+                pool[at] |= _CHOSEN
+                count += 1
+        if count > CHOSEN_SHARE_MIN * slots:
+            break
+    for slot in range(slots):
+        int32s(links)[slot] = chosen[slot] if slot < count else -1
+
+
+def _link(graph: Graph, walk: Walk, row: int, to: int, level: int) -> None:
+    """Add a link to a locked row. If its slots are full, select among its links again."""
+    links, slots, batch = links_of(graph, row, level), link_count(graph, level), int64s(walk.batch)
+    for slot in range(slots):
+        batch[slot] = load_link(links + 4 * slot)
+        if batch[slot] == to or batch[slot] >= graph.row_count:
+            int32s(links)[slot] = to
+            return
+    batch[slots] = to
+    set_row_as_query(graph, walk, row)
+    score_batch(graph, walk, slots + 1)
+    for at in range(slots + 1):
+        insert_key(walk.pool, at, batch[at])
+    walk.size = slots + 1
+    _select(graph, walk, links, slots)
+
+
+def _insert(graph: Graph, walk: Walk, insertion: Insertion, row: int) -> None:
+    top = int32s(insertion.levels)[row] - 1
+    set_row_as_query(graph, walk, row)
+    begin(graph, walk, spill_for(graph, insertion.ef))
+    descend(graph, walk, top)
+    for level in range(top, -1, -1):
+        set_row_as_query(graph, walk, row)
+        step_down(graph, walk, insertion.ef)
+        expand(graph, walk, level, insertion.ef)
+        _select(graph, walk, links_of(graph, row, level), link_count(graph, level))
+    for level in range(top + 1):
+        links = links_of(graph, row, level)
+        for slot in range(link_count(graph, level)):
+            other = load_link(links + 4 * slot)
+            if other >= graph.row_count:
+                break
+            while swap_byte(insertion.locks + other, 1):
+                pass
+            _link(graph, walk, other, row, level)
+            swap_byte(insertion.locks + other, 0)
+
+
+def _locate(graph: Graph, walk: Walk, row: int, path: int) -> None:
+    """Write a row's nearest inserted rows on levels 1 to `PATH_LEVELS` to the address `path`."""
+    set_row_as_query(graph, walk, row)
+    begin(graph, walk, 0)
+    for level in range(graph.top_level, 0, -1):
+        step_down(graph, walk, 1)
+        expand(graph, walk, level, 1)
+        if level <= PATH_LEVELS:
+            int32s(path)[level - 1] = row_of(int64s(walk.pool)[0])
+
+
+@entry
+def insert(scratch: Array, shared: Array) -> int:
+    """Insert or locate rows of an `Insertion` until none is left. Returns what `lay_out` does."""
+    insertion, walk = as_insertion(data_of(shared)), as_walk(data_of(scratch))
+    graph = as_graph(insertion.graph)
+    width = max(insertion.ef, 2 * graph.degree + 1)
+    missing = lay_out(graph, walk, data_of(scratch), width, spill_for(graph, width))
+    while not missing:
+        start = fetch_add(data_of(shared), insertion.chunk)
+        if start >= insertion.count:
+            break
+        for at in range(start, min(start + insertion.chunk, insertion.count)):
+            row = int64s(insertion.rows)[at]
+            if insertion.paths:
+                _locate(graph, walk, row, insertion.paths + 4 * PATH_LEVELS * at)
+            else:
+                _insert(graph, walk, insertion, row)
+    return missing

@@ -1,0 +1,185 @@
+"""Queries, distances and keys of the graph kernel.
+
+A *distance* is smaller for better rows under every metric. On codes it is an estimate in the units of the codes. A
+*key* packs a distance, a row and a flag into one int64, so that keys sort by distance and then by row.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from elanus.base.native.language import float32s, inline, int8s, int16s, int32, int32s, int64s, uint8s
+from elanus.index.native.primitives import (
+    bits_float,
+    byte_dot,
+    byte_square,
+    copy_codes,
+    float_bits,
+    float_score,
+    prefetch,
+    square_root,
+)
+from elanus.index.native.structs import BYTES, COSINE, FLOAT32, L2, Graph, Walk
+
+EXPANDED: Final = 1
+"""The flag of a key whose row's links were followed."""
+LINE_BYTES: Final = 64
+AHEAD_BYTES: Final = 1536
+"""How far the prefetches run ahead of the row that is being scored."""
+CODE_MAX: Final = 127.0
+SAFE_SQUARE_MIN, SAFE_SQUARE_MAX = 1e-30, 1e30
+CENTRED_MAX: Final = 1e30
+_MAGNITUDE: Final = 0x7FFFFFFF
+
+
+@inline
+def key_of(distance: float, row: int) -> int:
+    """Return the key of a row. The bits of negative floats ascend with their magnitude, so they are inverted."""
+    bits = float_bits(distance + 0.0)  # turns -0.0 into 0.0
+    return (bits ^ (bits >> 31 & _MAGNITUDE)) << 32 | row << 1
+
+
+@inline
+def distance_of(key: int) -> float:
+    """Return a key's distance."""
+    bits = key >> 32
+    return bits_float(bits ^ (bits >> 31 & _MAGNITUDE))
+
+
+@inline
+def row_of(key: int) -> int:
+    """Return a key's row."""
+    return key >> 1 & _MAGNITUDE
+
+
+@inline
+def prefetch_bytes(address: int, size: int) -> None:
+    """Start loading all cache lines of a range."""
+    line = address & -LINE_BYTES
+    while line < address + size:
+        prefetch(line)
+        line += LINE_BYTES
+
+
+def _normalize(graph: Graph, walk: Walk) -> None:
+    """Replace the query by a copy of unit length. Zero stays zero."""
+    dimension, given, unit = graph.dimension, float32s(walk.query), float32s(walk.floats + 4 * graph.dimension)
+    square = float_score(walk.query, FLOAT32, walk.query, dimension, 0)
+    if not SAFE_SQUARE_MIN < square < SAFE_SQUARE_MAX:
+        square = 0.0
+        for at in range(dimension):
+            value = given[at] * 1.0
+            square += value * value
+    factor = 1 / square_root(square) if square > 0 else 0.0
+    for at in range(dimension):
+        unit[at] = given[at] * factor
+    walk.query = walk.floats + 4 * dimension
+
+
+def _quantize(graph: Graph, walk: Walk) -> None:
+    """Compute the query's codes.
+
+    An inner product ranks rows alike for any length of the query, so its codes use the full range. For L2 they lie on
+    the grid of the rows' codes, or on a coarser one if the query is outside it.
+    """
+    dimension, is_distance = graph.dimension, graph.metric == L2
+    query, centred, bits = float32s(walk.query), float32s(walk.floats), int32s(walk.floats)
+    middle, factor = (graph.middle, 1 / graph.step) if is_distance else (0.0, 1.0)
+    for at in range(dimension):
+        centred[at] = min(max((query[at] - middle) * factor, -CENTRED_MAX), CENTRED_MAX)
+    largest = 0
+    for at in range(dimension):
+        largest = max(largest, bits[at] & _MAGNITUDE)
+    unit = bits_float(largest) / CODE_MAX
+    if unit == 0 or (is_distance and unit <= (CODE_MAX + 1.4) / CODE_MAX):
+        unit = 1.0
+    narrow, wide, factor = int8s(walk.narrow), int16s(walk.wide), 1 / unit
+    total, square = 0, 0
+    for at in range(dimension):
+        code = min(int32(centred[at] * factor + 128.5), 255) - 128
+        narrow[at], wide[at] = code, code
+        total += code
+        square += code * code
+    walk.bias = 128 * total
+    walk.scale, walk.constant = (-2 * unit, unit * unit * square) if is_distance else (-1.0, 0.0)
+
+
+def set_query(graph: Graph, walk: Walk, query: int) -> None:
+    """Make the float32 vector at the address `query` the query."""
+    walk.query = query
+    if graph.metric == COSINE:
+        _normalize(graph, walk)
+    if graph.encoding == BYTES:
+        _quantize(graph, walk)
+
+
+def set_row_as_query(graph: Graph, walk: Walk, row: int) -> None:
+    """Make a row the query during a build, so that the distance between two rows is the same from either side.
+
+    A build reads codes or float32.
+    """
+    if graph.encoding != BYTES:
+        walk.query = graph.rows + row * graph.row_bytes
+        return
+    total = copy_codes(graph.rows + row * graph.row_bytes, walk.narrow, walk.wide, graph.dimension)
+    walk.bias, walk.scale, walk.constant = 128 * total, -2.0, float32s(graph.terms)[row]
+
+
+@inline
+def distance_to(graph: Graph, walk: Walk, row: int) -> float:
+    """Return the distance from the query to a row, as the walk sees it."""
+    address = graph.rows + row * graph.row_bytes
+    if graph.encoding != BYTES:
+        score = float_score(address, graph.encoding, walk.query, graph.dimension, graph.metric == L2)
+        return score if graph.metric == L2 else -score
+    distance = walk.constant + walk.scale * byte_dot(address, walk.narrow, walk.wide, graph.dimension, walk.bias)
+    if graph.terms:
+        distance += float32s(graph.terms)[row]
+    elif graph.metric == L2:
+        distance += byte_square(address, graph.dimension)
+    return distance
+
+
+def _decoded_score(graph: Graph, walk: Walk, address: int) -> float:
+    """Score a row by the values that its codes stand for."""
+    codes, query, score = uint8s(address), float32s(walk.query), 0.0
+    for at in range(graph.dimension):
+        value = graph.middle + (int32(codes[at]) - 128) * graph.step
+        score += (value - query[at]) * (value - query[at]) if graph.metric == L2 else value * query[at]
+    return score
+
+
+def exact_distance_to(graph: Graph, walk: Walk, row: int) -> float:
+    """Return the row's score, negated unless the metric is L2. A sum that overflows gives the worst distance."""
+    address = graph.exact + row * graph.exact_bytes
+    if graph.exact_encoding == BYTES:
+        score = _decoded_score(graph, walk, address)
+    else:
+        score = float_score(address, graph.exact_encoding, walk.query, graph.dimension, graph.metric == L2)
+    if math.isnan(score):
+        return math.inf
+    if graph.inverse_norms:
+        score *= float32s(graph.inverse_norms)[row]
+    if graph.metric == COSINE:
+        score = min(max(score, -1.0), 1.0)
+    return score if graph.metric == L2 else -score
+
+
+def score_batch(graph: Graph, walk: Walk, count: int) -> None:
+    """Replace the first `count` rows of the batch by their keys.
+
+    Rows are read at random, so this waits for memory most of the time. Asking for the first line of every row at once
+    overlaps their TLB misses.
+    """
+    batch, rows, row_bytes = int64s(walk.batch), graph.rows, graph.row_bytes
+    for at in range(count):
+        prefetch(rows + batch[at] * row_bytes)
+        prefetch(graph.terms + 4 * batch[at] if graph.terms else rows)
+    asked, ahead = 0, 2 + AHEAD_BYTES // (row_bytes + LINE_BYTES)
+    for at in range(count):
+        while asked < min(count, at + ahead):
+            prefetch_bytes(rows + batch[asked] * row_bytes, row_bytes)
+            asked += 1
+        batch[at] = key_of(distance_to(graph, walk, batch[at]), batch[at])
+    walk.scored += count

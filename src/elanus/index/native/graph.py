@@ -1,0 +1,205 @@
+"""The Python side of the graph kernel: describes a faiss HNSW index to it, and calls its walk and its scan.
+
+The kernel reads and writes faiss's own arrays. So the file format is faiss's, either can search what the other built,
+and nothing is converted or copied when an index is loaded.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from elanus.base.errors import check
+from elanus.base.limits import MIB
+from elanus.base.native.language import address_of
+from elanus.base.native.program import Program
+from elanus.index.contract import BestRows, RowMask, SearchParams
+from elanus.index.native import structs
+from elanus.index.native.structs import BFLOAT16, BYTES, FLOAT16, FLOAT32, INT8, Graph, Request
+from elanus.index.scan.brute_force import SPARSE_SHARE
+from elanus.index.scan.faiss_kernels import library
+from elanus.index.vectors import Vectors
+from elanus.model.types import Metric
+
+KERNEL: Final = Program("graph", "elanus.index.native.entries", "elanus.index.native.simd")
+KERNEL_ROWS_MIN: Final = 4096
+"""Smaller graphs are left to faiss. They are fast either way, and so never depend on the state of the kernel cache."""
+
+SCRATCH_BYTES_MIN: Final = 1 << 16
+SCRATCH_BYTES_KEPT_MAX: Final = 4 * MIB
+"""Larger scratch memory is freed after its search."""
+
+CALL_US: Final = 8.0
+EF_US, EF_BYTE_US = 0.3, 0.002
+SCANNED_ROW_NS, SCANNED_BYTE_NS = 6.0, 0.06
+RESCORED_BYTE_NS: Final = 0.15
+"""Costs per query, in the units of `scan.brute_force`. `EF_BYTE_US` is for M 16. Measured on 60k x 384."""
+
+_METRICS: Final = {Metric.L2: structs.L2, Metric.IP: structs.IP, Metric.COSINE: structs.COSINE}
+_ENCODINGS: Final = {"float32": FLOAT32, "float16": FLOAT16, "uint16": BFLOAT16, "int8": INT8}
+_idle_scratch: Final[list[np.ndarray]] = []
+"""At most one for each thread that has searched."""
+
+
+class Widths(NamedTuple):
+    """The pool sizes of a walk; see `structs.Request`."""
+
+    ef: int
+    ef_per_rank: float
+    usual_rank: int
+    first_ef: int
+    ef_max: int
+
+    @classmethod
+    def fixed(cls, ef: int) -> Widths:
+        """Return the widths of a walk that does not adapt to its filter."""
+        return cls(ef, 0.0, 0, ef, ef)
+
+
+class KernelSearch:
+    """A walk or a scan that lacks only its queries. It may run on several threads at once."""
+
+    def __init__(self, entry: str, fields: Mapping[str, float], dimension: int, alive: object) -> None:
+        self._entry, self._k, self._dimension, self._alive = entry, int(fields["k"]), dimension, alive
+        self._request = Request.packed(**fields)
+
+    def run(self, queries: np.ndarray) -> tuple[BestRows, int]:
+        """Return the best rows, and the number of queries that got fewer than k. The kernel must be ready."""
+        queries = np.ascontiguousarray(queries, np.float32)
+        count, dimension = queries.shape
+        check(dimension == self._dimension, "queries and vectors differ in dimension")
+        scores, rows = np.empty((count, self._k), np.float32), np.empty((count, self._k), np.int64)
+        try:
+            scratch = _idle_scratch.pop()
+        except IndexError:
+            scratch = new_scratch(SCRATCH_BYTES_MIN)
+        call = KERNEL.entries[self._entry]
+        while (short := call(scratch, self._request, queries, count, scores, rows)) < 0:
+            scratch = new_scratch(-short)
+        if scratch.nbytes <= SCRATCH_BYTES_KEPT_MAX:
+            _idle_scratch.append(scratch)
+        return BestRows(scores, rows), short
+
+
+def new_scratch(size_bytes: int) -> np.ndarray:
+    """Return scratch memory for one thread in the kernel."""
+    scratch = np.empty(size_bytes // 8 + 1, np.int64)
+    scratch[0] = scratch.nbytes
+    return scratch
+
+
+class KernelGraph:
+    """A loaded graph as the kernel sees it."""
+
+    def __init__(self, fields: Mapping[str, float], alive: object) -> None:
+        self._fields, self._alive = fields, alive
+        self._packed = Graph.packed(**fields)
+        self._dimension = int(fields["dimension"])
+        self._ef_us = EF_US + EF_BYTE_US * fields["row_bytes"] * math.sqrt(fields["degree"] / 16)
+        self.has_codes = fields["encoding"] == BYTES
+
+    @classmethod
+    def of(cls, index: Any, exact: Any, metric: Metric, alive: object) -> KernelGraph | None:
+        """Describe a faiss HNSW index, or return None if the kernel cannot read its storage.
+
+        The faiss index `exact` gives the scores. `alive` owns the memory of both.
+        """
+        walked, scored = storage_fields(index.storage), storage_fields(exact)
+        if walked is None or scored is None:
+            return None
+        scores = {"exact": scored["rows"], "exact_encoding": scored["encoding"], "exact_bytes": scored["row_bytes"]}
+        return cls(link_fields(index, metric) | walked | scores, alive)
+
+    def scored_by(self, vectors: Vectors) -> KernelGraph:
+        """Return this graph with its scores taken from a column."""
+        fields = {**self._fields, **_exact_fields(vectors.values)}
+        if fields["metric"] == structs.COSINE:
+            fields["inverse_norms"] = address_of(vectors.inverse_norms)
+        return KernelGraph(fields, (self._alive, vectors))
+
+    def walk_us(self, k: int, ef: float) -> float:
+        """Estimate the microseconds of one walk."""
+        return CALL_US + ef * self._ef_us + k * self._fields["exact_bytes"] * RESCORED_BYTE_NS / 1000
+
+    def scan_us(self, k: int, passing: int) -> float:
+        """Estimate the microseconds of one scan; infinite without codes."""
+        scanned_us = passing * (SCANNED_ROW_NS + SCANNED_BYTE_NS * self._dimension) / 1000
+        return self.walk_us(3 * k, 0) + scanned_us if self.has_codes else math.inf
+
+    def ef_within(self, cost_us: float) -> int:
+        """Return the width of a walk that takes about this long."""
+        return int(cost_us / self._ef_us)
+
+    def walk(self, k: int, mask: RowMask | None, widths: Widths) -> KernelSearch:
+        """Prepare a walk. A query gets no rows if its filter needs more than `widths.ef_max`."""
+        check(0 < k <= widths.first_ef <= widths.ef_max, "a walk's pool is smaller than its result")
+        return self._search("search", k, mask, widths._asdict())
+
+    def scan(self, k: int, mask: RowMask | None, norm_max: float) -> KernelSearch:
+        """Prepare an exact scan of the codes. No vector may be longer than `norm_max`."""
+        check(self.has_codes and k > 0, "only codes can be scanned")
+        fields = {"passing": self._fields["row_count"] if mask is None else mask.count, "norm_max": norm_max}
+        if mask is not None and mask.count < SPARSE_SHARE * len(mask.keep):
+            fields["listed"] = address_of(mask.rows)
+        return self._search("scan", k, mask, fields)
+
+    def _search(self, entry: str, k: int, mask: RowMask | None, fields: dict[str, float]) -> KernelSearch:
+        keep = None if mask is None else np.ascontiguousarray(mask.keep, np.bool_)
+        check(keep is None or len(keep) == self._fields["row_count"], "the mask and the vectors differ in length")
+        fields |= {"graph": address_of(self._packed), "k": k, "keep": 0 if keep is None else address_of(keep)}
+        return KernelSearch(entry, fields, self._dimension, (self, mask, keep))
+
+
+class KernelSearchable:
+    """The base class of indexes that the kernel may search."""
+
+    kernel_graph: KernelGraph | None = None
+
+    def ef_for(self, k: int, rank: int | None, params: SearchParams) -> int:
+        """Return the width of a top-k walk that finds the `rank` nearest rows; for None, what `params` ask for."""
+        raise NotImplementedError
+
+
+def link_fields(index: Any, metric: Metric) -> dict[str, float]:
+    """Describe the shape and the links of a faiss HNSW index."""
+    links = index.hnsw
+    return {
+        "links": int(links.neighbors.data() or 0),
+        "offsets": int(links.offsets.data()),
+        "degree": links.nb_neighbors(0) // 2,
+        "entry": links.entry_point,
+        "top_level": links.max_level,
+        "row_count": index.ntotal,
+        "dimension": index.d,
+        "metric": _METRICS[metric],
+    }
+
+
+def storage_fields(storage: Any) -> dict[str, float] | None:
+    """Describe the rows of a flat or scalar-quantized faiss index, or return None for an unknown encoding."""
+    faiss = library()
+    storage = faiss.downcast_index(storage)
+    if isinstance(storage, faiss.IndexFlat):
+        fields: dict[str, float] = {"encoding": FLOAT32}
+    elif not isinstance(storage, faiss.IndexScalarQuantizer):
+        return None
+    elif storage.sq.qtype == faiss.ScalarQuantizer.QT_8bit_uniform:
+        low, span = faiss.vector_to_array(storage.sq.trained).tolist()
+        step = span / 255 or 1.0
+        fields = {"encoding": BYTES, "middle": low + span / 510 + 128 * step, "step": step}
+    else:
+        kinds = faiss.ScalarQuantizer
+        known = {kinds.QT_8bit_direct_signed: BYTES, kinds.QT_fp16: FLOAT16, kinds.QT_bf16: BFLOAT16}
+        if storage.sq.qtype not in known:
+            return None
+        fields = {"encoding": known[storage.sq.qtype], "step": 1.0}
+    return fields | {"rows": int(storage.codes.data() or 0), "row_bytes": storage.code_size}
+
+
+def _exact_fields(values: np.ndarray) -> dict[str, float]:
+    """Describe the vectors that give the scores."""
+    encoding, row_bytes = _ENCODINGS[values.dtype.name], values.shape[1] * values.itemsize
+    return {"exact": address_of(values), "exact_encoding": encoding, "exact_bytes": row_bytes}

@@ -1,0 +1,83 @@
+"""The operations that the graph kernel cannot express in Python. `simd` generates them for each instruction set."""
+
+from __future__ import annotations
+
+from elanus.base.native.language import primitive
+
+
+@primitive
+def byte_dot(row: int, narrow: int, wide: int, dimension: int, bias: int) -> int:
+    """Return the inner product of a row's signed codes with a query's, which are given as int8 and as int16.
+
+    `bias` is 128 times the sum of the query's codes.
+    """
+    raise NotImplementedError
+
+
+@primitive
+def byte_square(row: int, dimension: int) -> int:
+    """Return the sum of the squares of a row's signed codes."""
+    raise NotImplementedError
+
+
+@primitive
+def copy_codes(row: int, narrow: int, wide: int, dimension: int) -> int:
+    """Store a row's signed codes as int8 and as int16, and return their sum."""
+    raise NotImplementedError
+
+
+@primitive
+def float_score(row: int, encoding: int, query: int, dimension: int, is_distance: int) -> float:
+    """Return the inner product or the squared distance of a row and a float32 query, summed as float32."""
+    raise NotImplementedError
+
+
+@primitive
+def insert_key(pool: int, size: int, key: int) -> int:
+    """Insert a key into `size` ascending int64 keys, and return its position.
+
+    The eight keys before `pool` must be the least int64, and the eight from `size` on are overwritten.
+    """
+    raise NotImplementedError
+
+
+@primitive
+def float_bits(value: float) -> int:
+    """Return the bits of a value, rounded to float32, as a signed integer."""
+    raise NotImplementedError
+
+
+@primitive
+def bits_float(bits: int) -> float:
+    """Return the float32 with these bits."""
+    raise NotImplementedError
+
+
+@primitive
+def square_root(value: float) -> float:
+    """Return the square root. `math.sqrt` would call the C library."""
+    raise NotImplementedError
+
+
+@primitive
+def load_link(address: int) -> int:
+    """Return the uint32 at an address that need not be aligned."""
+    raise NotImplementedError
+
+
+@primitive
+def prefetch(address: int) -> None:
+    """Start loading a cache line."""
+    raise NotImplementedError
+
+
+@primitive
+def fetch_add(address: int, amount: int) -> int:
+    """Add to an int64 atomically, and return its previous value."""
+    raise NotImplementedError
+
+
+@primitive
+def swap_byte(address: int, value: int) -> int:
+    """Replace a byte atomically, as a memory barrier, and return its previous value."""
+    raise NotImplementedError

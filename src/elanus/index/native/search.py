@@ -1,0 +1,212 @@
+"""The graph kernel's searches: the walk with an optional filter, and the scan.
+
+Both select candidates by their codes and then score them exactly. How many they rescore depends on the query: every row
+whose estimate is within the quantization error of the k-th best. That is little more than k rows where the codes
+separate neighbours well, and more where they do not.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from elanus.base.native.language import Array, data_of, entry, float32s, int16s, int32, int64s, uint8s
+from elanus.index.native.distance import (
+    distance_of,
+    exact_distance_to,
+    key_of,
+    prefetch_bytes,
+    row_of,
+    score_batch,
+    set_query,
+)
+from elanus.index.native.primitives import insert_key, prefetch, square_root
+from elanus.index.native.structs import BYTES, L2, Graph, Request, Walk, as_graph, as_request, as_walk
+from elanus.index.native.walk import (
+    GREATEST_KEY,
+    SCAN_BATCH,
+    begin,
+    descend,
+    expand,
+    lay_out,
+    refill,
+    spill_for,
+    step_down,
+)
+
+DEVIATIONS: Final = 3.0
+"""The walk rescores rows within this many standard deviations of the quantization error."""
+ROUNDING: Final = 1.02
+"""Widens the scan's error bound for the rounding of floats."""
+GROWTH_MIN, GROWTH_MAX = 1.1, 4.0
+"""The bounds on the factor by which a filtered walk widens its pool at a time."""
+_ROW_BITS: Final = 0xFFFFFFFF
+
+
+def _likely_error(graph: Graph, walk: Walk, one: int, other: int) -> float:
+    """Estimate by how much the codes may misjudge the difference between the distances of two rows near the query.
+
+    `one` and `other` are the keys of such rows. Each code is off by a uniform error with variance 1/12.
+    """
+    if graph.encoding != BYTES:
+        return 0.0
+    first, second = (
+        uint8s(graph.rows + row_of(one) * graph.row_bytes),
+        uint8s(graph.rows + row_of(other) * graph.row_bytes),
+    )
+    wide, apart, square = int16s(walk.wide), 0, 0
+    for at in range(graph.dimension):
+        difference = int32(first[at]) - int32(second[at])
+        apart += int32(difference * difference)
+        square += int32(wide[at] * wide[at])
+    of_rows = 8 * max(distance_of(one), graph.dimension / 6) if graph.metric == L2 else 2.0 * square
+    return DEVIATIONS * square_root((of_rows + walk.scale * walk.scale * apart) / 12)
+
+
+def _rescore(graph: Graph, walk: Walk, count: int, k: int, scores: int, rows: int) -> None:
+    """Score the rows of the first `count` spilled keys exactly, and write the best k to the addresses of one result."""
+    spill, pool, size = int64s(walk.spill), int64s(walk.pool), 0
+    for at in range(min(count, 2 * k)):
+        prefetch(graph.exact + row_of(spill[at]) * graph.exact_bytes)
+    for at in range(count):
+        if at + 1 < count:
+            prefetch_bytes(graph.exact + row_of(spill[at + 1]) * graph.exact_bytes, graph.exact_bytes)
+        row = row_of(spill[at])
+        insert_key(walk.pool, size, key_of(exact_distance_to(graph, walk, row), row))
+        size = min(size + 1, k)
+    walk.scored += count
+    for at in range(k):
+        distance = distance_of(pool[at]) if at < size else math.inf
+        float32s(scores)[at] = distance if graph.metric == L2 else 0.0 - distance
+        int64s(rows)[at] = row_of(pool[at]) if at < size else -1
+
+
+def _width_needed(walk: Walk, request: Request, keep: int) -> int:
+    """Return the width that the rank of the k-th passing row calls for. If fewer pass, estimate that rank."""
+    pool, passes, passing, rank = int64s(walk.pool), uint8s(keep), 0, 0
+    while rank < walk.size and passing < request.k:
+        passing += passes[row_of(pool[rank])] != 0
+        rank += 1
+    if passing == request.k:
+        return int(request.ef + request.ef_per_rank * (rank - request.k + max(0, rank - request.usual_rank)))
+    return int(walk.size * min(GROWTH_MAX, (request.k + 1) / (passing + 0.5)))
+
+
+def _walk(graph: Graph, walk: Walk, request: Request, keep: int) -> bool:
+    """Walk the graph for the current query, and return False if the filter needs a wider pool than is allowed."""
+    width = request.first_ef
+    begin(graph, walk, spill_for(graph, request.ef_max))
+    descend(graph, walk, 0)
+    step_down(graph, walk, width)
+    while True:
+        expand(graph, walk, 0, width)
+        if not keep or not request.ef_per_rank:
+            return True
+        needed = _width_needed(walk, request, keep)
+        if needed <= width and walk.size == width:
+            return True
+        if walk.size < width or needed > request.ef_max:
+            return False
+        width = min(request.ef_max, max(needed, int(width * GROWTH_MIN)))
+        refill(graph, walk, width)
+
+
+def _candidates(graph: Graph, walk: Walk, k: int, keep: int) -> int:
+    """Copy the pool's passing keys that may be among the best k to the spill, and return their number."""
+    pool, spill = int64s(walk.pool), int64s(walk.spill)
+    count, limit = 0, GREATEST_KEY
+    for at in range(walk.size):
+        key = pool[at]
+        if key > limit:
+            break
+        if not keep or uint8s(keep)[row_of(key)]:
+            spill[count] = key
+            count += 1
+            if count == k:
+                other = pool[walk.size - 1 if at + 1 < walk.size else 0]
+                limit = key_of(distance_of(key) + _likely_error(graph, walk, key, other), 0) | _ROW_BITS
+    return count
+
+
+@entry
+def search(scratch: Array, plan: Array, queries: Array, count: int, scores: Array, rows: Array) -> int:
+    """Walk the graph for `count` queries, and fill `scores` and `rows` (count, k).
+
+    A query gets no rows if its filter needs too wide a pool. Returns the number of queries with fewer than k rows, or
+    what `lay_out` does if that fails.
+    """
+    request, walk = as_request(data_of(plan)), as_walk(data_of(scratch))
+    graph, k, short = as_graph(request.graph), request.k, 0
+    missing = lay_out(graph, walk, data_of(scratch), request.ef_max, spill_for(graph, request.ef_max))
+    if missing:
+        return missing
+    for at in range(count):
+        set_query(graph, walk, data_of(queries) + 4 * at * graph.dimension)
+        found = _candidates(graph, walk, k, request.keep) if _walk(graph, walk, request, request.keep) else 0
+        _rescore(graph, walk, found, k, data_of(scores) + 4 * at * k, data_of(rows) + 8 * at * k)
+        short += found < k
+    return short
+
+
+def _scan_limit(graph: Graph, walk: Walk, key: int, slack: float) -> int:
+    """Return the worst key whose row can be as good as the row of `key`."""
+    distance = distance_of(key)
+    if graph.metric == L2:
+        reach = square_root(max(distance, 0.0)) * (1 + 1e-3) + slack
+        return key_of(reach * reach, 0) | _ROW_BITS
+    return key_of(distance + slack, 0) | _ROW_BITS
+
+
+def _slack(graph: Graph, walk: Walk, request: Request) -> float:
+    """Return a bound on the error in comparing two rows. Each code of a row or of the query is off by at most 1/2."""
+    root = square_root(graph.dimension)
+    if graph.metric == L2:
+        return ROUNDING * root * (1 - walk.scale / 2)
+    wide, total = int16s(walk.wide), 0
+    for at in range(graph.dimension):
+        total += abs(wide[at])
+    return ROUNDING * (total + root / 2 * min(2 * request.norm_max / graph.step, 256 * root))
+
+
+def _scan(graph: Graph, walk: Walk, request: Request) -> int:
+    """Put the keys of all passing rows that may be among the best k into the spill, and return their number."""
+    batch, pool, spill = int64s(walk.batch), int64s(walk.pool), int64s(walk.spill)
+    k, slack, limit = request.k, _slack(graph, walk, request), GREATEST_KEY
+    size, spilled, total = 0, 0, request.passing if request.listed else graph.row_count
+    for start in range(0, total, SCAN_BATCH):
+        count = 0
+        for at in range(start, min(total, start + SCAN_BATCH)):
+            batch[count] = int64s(request.listed)[at] if request.listed else at
+            count += request.listed != 0 or request.keep == 0 or uint8s(request.keep)[at] != 0
+        score_batch(graph, walk, count)
+        for at in range(count):
+            key = batch[at]
+            spill[spilled] = key
+            spilled += key <= limit
+            if size < k or key < pool[k - 1]:
+                insert_key(walk.pool, size, key)
+                size = min(size + 1, k)
+        if size == k:
+            limit = _scan_limit(graph, walk, pool[k - 1], slack)
+    kept = 0
+    for at in range(spilled):
+        key = spill[at]
+        spill[kept] = key
+        kept += key <= limit
+    return kept
+
+
+@entry
+def scan(scratch: Array, plan: Array, queries: Array, count: int, scores: Array, rows: Array) -> int:
+    """Find the true best k of the passing rows by their codes. The parameters and the result are those of `search`."""
+    request, walk = as_request(data_of(plan)), as_walk(data_of(scratch))
+    graph, k, short = as_graph(request.graph), request.k, 0
+    missing = lay_out(graph, walk, data_of(scratch), k, request.passing)
+    if missing:
+        return missing
+    for at in range(count):
+        set_query(graph, walk, data_of(queries) + 4 * at * graph.dimension)
+        found = _scan(graph, walk, request)
+        _rescore(graph, walk, found, k, data_of(scores) + 4 * at * k, data_of(rows) + 8 * at * k)
+        short += found < k
+    return short

@@ -1,0 +1,322 @@
+"""Generates the LLVM IR of `primitives` for an instruction set. Only the compiler subprocess imports this module.
+
+Integer sums are exact, and float sums use the same lanes and order everywhere, so all targets return the same bits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from llvmlite import ir
+
+from elanus.base.native.targets import Target
+from elanus.index.native.structs import BFLOAT16, FLOAT16, FLOAT32, INT8
+
+I8, I16, I32, I64 = (ir.IntType(bits) for bits in (8, 16, 32, 64))
+F16, F32, F64, VOID = ir.HalfType(), ir.FloatType(), ir.DoubleType(), ir.VoidType()
+POOL_LANES: Final = 8
+FLOAT_LANES: Final = (32, 8, 1)
+_PAIR_PRODUCTS: Final = {32: "llvm.x86.avx512.pmaddw.d.512", 16: "llvm.x86.avx2.pmadd.wd", 8: "llvm.x86.sse2.pmadd.wd"}
+_WORD_LANES: Final = {"avx512-vnni": 32, "avx512": 32, "avx2": 16, "portable": 8}
+"""The int16 lanes of an x86 register."""
+
+
+class _Stage(NamedTuple):
+    """A loop that takes `width` dimensions at a time: `step(total, first dimension)` returns the new `total`."""
+
+    width: int
+    total: Any
+    step: Callable[[Any, Any], Any]
+
+
+class _Function(ir.IRBuilder):  # type: ignore[misc]
+    """A function under construction."""
+
+    def __init__(self, module: Any, name: str, result: Any, *parameters: Any) -> None:
+        function = ir.Function(module, ir.FunctionType(result, parameters), name)
+        super().__init__(function.append_basic_block())
+        self.args = function.args
+        function.attributes.add("noinline" if name == "float_score" else "alwaysinline")
+
+    def at(self, address: Any, kind: Any, offset: Any = None) -> Any:
+        """Return a pointer to `kind` at `address` plus `offset` bytes."""
+        return self.inttoptr(address if offset is None else self.add(address, offset), kind.as_pointer())
+
+    def vector(self, address: Any, kind: Any, first: Any, count: int) -> Any:
+        """Load `count` values from index `first` of an unaligned array."""
+        size = {F16: 2, F32: 4}.get(kind) or kind.width // 8
+        return self.load(self.at(address, ir.VectorType(kind, count), self.mul(first, I64(size))), align=1)
+
+    def intrinsic(self, name: str, result: Any, *values: Any) -> Any:
+        """Call an LLVM intrinsic."""
+        kind = ir.FunctionType(result, [value.type for value in values])
+        return self.call(self.module.globals.get(name) or ir.Function(self.module, kind, name), values)
+
+    def lanes(self, first: Any, second: Any, numbers: Sequence[int]) -> Any:
+        """Return these lanes of two concatenated vectors."""
+        return self.shuffle_vector(first, second, ir.VectorType(I32, len(numbers))(list(numbers)))
+
+    def splat(self, value: Any, count: int) -> Any:
+        """Return a vector of `count` copies of a value."""
+        one = self.insert_element(ir.VectorType(value.type, 1)(None), value, I32(0))
+        return self.lanes(one, one, [0] * count)
+
+    def summed(self, dimension: Any, stages: Sequence[_Stage]) -> Any:
+        """Run the stages in turn, each while its width fits into the remaining dimensions; return the sum of all."""
+        kind = stages[0].total.element
+        add = self.fadd if kind == F32 else self.add
+        first, result = I64(0), kind(0)
+        for stage in stages:
+            before, loop, end, after = self.block, *(self.append_basic_block() for _ in range(3))
+            last = self.sub(dimension, I64(stage.width))
+            self.cbranch(self.icmp_signed("<=", first, last), loop, after)
+            self.position_at_end(loop)
+            at, total = self.phi(I64), self.phi(stage.total)
+            following, added = self.add(at, I64(stage.width)), stage.step(total, at)
+            _join(at, (first, before), (following, loop))
+            _join(total, (stage.total(None), before), (added, loop))
+            self.cbranch(self.icmp_signed("<=", following, last), loop, end)
+            self.position_at_end(end)
+            while (half := added.type.count // 2) > 0:
+                added = add(self.lanes(added, added, range(half)), self.lanes(added, added, range(half, 2 * half)))
+            more = add(result, self.extract_element(added, I32(0)))
+            self.branch(after)
+            self.position_at_end(after)
+            first = _join(self.phi(I64), (first, before), (following, end))
+            result = _join(self.phi(kind), (result, before), (more, end))
+        return result
+
+
+def _join(phi: Any, *sources: tuple[Any, Any]) -> Any:
+    for value, block in sources:
+        phi.add_incoming(value, block)
+    return phi
+
+
+def _all(kind: Any, count: int, value: float) -> Any:
+    return ir.VectorType(kind, count)([value] * count)
+
+
+def define(module: Any, target: Target) -> None:
+    """Add all primitives to an LLVM module."""
+    _byte_dot(module, target)
+    _byte_square(module, target)
+    _copy_codes(module, target)
+    _float_score(module, target)
+    _insert_key(module)
+    _scalars(module)
+
+
+# --- codes ----------------------------------------------------------------------------------------------------------
+
+
+def _word_stages(code: _Function, target: Target, factors: Callable[[Any, int], tuple[Any, Any]]) -> list[_Stage]:
+    """Return stages that sum the products of `factors(first, count)`, two int16 vectors.
+
+    x86 has a product of unsigned and signed bytes without VNNI too, but it saturates.
+    """
+
+    def paired(count: int, total: Any, first: Any) -> Any:
+        sums = ir.VectorType(I32, count // 2)
+        one, two = (
+            code.intrinsic(_PAIR_PRODUCTS[count], sums, *factors(code.add(first, I64(skip)), count))
+            for skip in (0, count)
+        )
+        return code.add(total, code.add(one, two))
+
+    def plain(count: int, total: Any, first: Any) -> Any:
+        return code.add(total, code.mul(*(code.sext(factor, total.type) for factor in factors(first, count))))
+
+    lanes = _WORD_LANES.get(target.name)
+    widths = sorted({lanes, 8}, reverse=True) if lanes else []
+    stages = [_Stage(2 * count, ir.VectorType(I32, count // 2), partial(paired, count)) for count in widths]
+    return stages + [
+        _Stage(count, ir.VectorType(I32, count), partial(plain, count)) for count in (16, 1)[bool(lanes) :]
+    ]
+
+
+def _vnni(code: _Function, total: Any, unsigned: Any, signed: Any) -> Any:
+    """Add the products of unsigned and signed bytes. LLVM 22 upgrades this form of the intrinsic when it parses it."""
+    factors = (code.bitcast(factor, total.type) for factor in (unsigned, signed))
+    return code.intrinsic("llvm.x86.avx512.vpdpbusd.512", total.type, total, *factors)
+
+
+def _sdot_stage(code: _Function, factors: Callable[[Any], tuple[Any, Any]]) -> _Stage:
+    """Return a stage that sums the products of `factors(first)`, two int8 vectors of 16, in two accumulators."""
+
+    def step(total: Any, first: Any) -> Any:
+        one, two = (
+            code.intrinsic(
+                "llvm.aarch64.neon.sdot.v4i32.v16i8",
+                ir.VectorType(I32, 4),
+                code.lanes(total, total, range(4 * half, 4 * half + 4)),
+                *factors(code.add(first, I64(16 * half))),
+            )
+            for half in range(2)
+        )
+        return code.lanes(one, two, range(8))
+
+    return _Stage(32, ir.VectorType(I32, 8), step)
+
+
+def _signed(code: _Function, row: Any, first: Any, count: int) -> Any:
+    return code.xor(code.vector(row, I8, first, count), _all(I8, count, -128))
+
+
+def _byte_dot(module: Any, target: Target) -> None:
+    """x86 multiplies the unsigned codes and subtracts the bias; Arm multiplies the signed ones."""
+    code = _Function(module, "byte_dot", I64, I64, I64, I64, I64, I64)
+    row, narrow, wide, dimension, bias = code.args
+    is_unsigned = target.name in _WORD_LANES
+
+    def words(first: Any, count: int) -> tuple[Any, Any]:
+        kind, query = ir.VectorType(I16, count), code.vector(wide, I16, first, count)
+        if is_unsigned:
+            return code.zext(code.vector(row, I8, first, count), kind), query
+        return code.sext(_signed(code, row, first, count), kind), query
+
+    def vnni(total: Any, first: Any) -> Any:
+        return _vnni(code, total, code.vector(row, I8, first, 64), code.vector(narrow, I8, first, 64))
+
+    stages = _word_stages(code, target, words)
+    if target.name == "avx512-vnni":
+        stages[0] = _Stage(64, ir.VectorType(I32, 16), vnni)
+    elif target.name == "neon-dot":
+        stages.insert(0, _sdot_stage(code, lambda at: (_signed(code, row, at, 16), code.vector(narrow, I8, at, 16))))
+    total = code.sext(code.summed(dimension, stages), I64)
+    code.ret(code.sub(total, bias) if is_unsigned else total)
+
+
+def _byte_square(module: Any, target: Target) -> None:
+    code = _Function(module, "byte_square", I64, I64, I64)
+    row, dimension = code.args
+
+    def words(first: Any, count: int) -> tuple[Any, Any]:
+        signed = code.sub(
+            code.zext(code.vector(row, I8, first, count), ir.VectorType(I16, count)), _all(I16, count, 128)
+        )
+        return signed, signed
+
+    def vnni(total: Any, first: Any) -> Any:  # s² = (s + 128) s - 128 s
+        signed, zero = _signed(code, row, first, 64), total.type(None)
+        biased = _vnni(code, zero, code.vector(row, I8, first, 64), signed)
+        return code.add(total, code.sub(biased, _vnni(code, zero, _all(I8, 64, -128), signed)))
+
+    stages = _word_stages(code, target, words)
+    if target.name == "avx512-vnni":
+        stages[0] = _Stage(64, ir.VectorType(I32, 16), vnni)
+    elif target.name == "neon-dot":
+        stages.insert(0, _sdot_stage(code, lambda at: (_signed(code, row, at, 16), _signed(code, row, at, 16))))
+    code.ret(code.sext(code.summed(dimension, stages), I64))
+
+
+def _copy_codes(module: Any, target: Target) -> None:
+    code = _Function(module, "copy_codes", I64, I64, I64, I64, I64)
+    row, narrow, wide, dimension = code.args
+
+    def words(first: Any, count: int) -> tuple[Any, Any]:
+        signed = _signed(code, row, first, count)
+        widened = code.sext(signed, ir.VectorType(I16, count))
+        code.store(signed, code.at(narrow, signed.type, first), align=1)
+        code.store(widened, code.at(wide, widened.type, code.mul(first, I64(2))), align=2)
+        return widened, _all(I16, count, 1)
+
+    code.ret(code.sext(code.summed(dimension, _word_stages(code, target, words)), I64))
+
+
+# --- floats ---------------------------------------------------------------------------------------------------------
+
+
+def _floats(code: _Function, target: Target, encoding: int, first: Any, count: int) -> Any:
+    """Load values of the row that is the function's first argument, as float32."""
+    row, floats, words = code.args[0], ir.VectorType(F32, count), ir.VectorType(I32, count)
+    if encoding == FLOAT32:
+        return code.vector(row, F32, first, count)
+    if encoding == INT8:
+        return code.sitofp(code.vector(row, I8, first, count), floats)
+    if encoding == FLOAT16 and target.name != "portable":
+        return code.fpext(code.vector(row, F16, first, count), floats)
+    bits = code.sext(code.vector(row, I16, first, count), words)
+    if encoding == BFLOAT16:
+        return code.bitcast(code.shl(bits, _all(I32, count, 16)), floats)
+    # Shifted to the float32 positions, the bits of a float16 give the same number except for the exponent bias.
+    moved = code.and_(code.shl(bits, _all(I32, count, 13)), _all(I32, count, -0x70002000))
+    return code.fmul(code.bitcast(moved, floats), _all(F32, count, 2.0**112))
+
+
+def _float_score(module: Any, target: Target) -> None:
+    code = _Function(module, "float_score", F64, I64, I64, I64, I64, I64)
+    _, given, query, dimension, is_given_distance = code.args
+
+    def step(encoding: int, is_distance: int, total: Any, first: Any) -> Any:
+        count = total.type.count
+        one, two = _floats(code, target, encoding, first, count), code.vector(query, F32, first, count)
+        if is_distance:
+            one = two = code.fsub(one, two)
+        return code.fadd(total, code.fmul(one, two))
+
+    unknown = code.append_basic_block()
+    cases = code.switch(code.add(code.mul(given, I64(2)), is_given_distance), unknown)
+    for encoding in (FLOAT32, FLOAT16, BFLOAT16, INT8):
+        for is_distance in range(2):
+            code.position_at_end(code.append_basic_block())
+            cases.add_case(2 * encoding + is_distance, code.block)
+            stages = [_Stage(n, ir.VectorType(F32, n), partial(step, encoding, is_distance)) for n in FLOAT_LANES]
+            code.ret(code.fpext(code.summed(dimension, stages), F64))
+    code.position_at_end(unknown)
+    code.unreachable()
+
+
+# --- the rest -------------------------------------------------------------------------------------------------------
+
+
+def _insert_key(module: Any) -> None:
+    """From the end, replace each key by the median of itself, its predecessor and the new key, eight at a time."""
+    code = _Function(module, "insert_key", I64, I64, I64, I64)
+    pool, size, key = code.args
+    count, kind = POOL_LANES, ir.VectorType(I64, POOL_LANES)
+    keys, last = code.splat(key, count), code.and_(size, I64(-count))
+    is_used = code.icmp_signed("<", kind(list(range(count))), code.splat(code.sub(size, last), count))
+    top = code.select(is_used, code.vector(pool, I64, last, count), _all(I64, count, 2**63 - 1))
+    before, loop, end = code.block, code.append_basic_block(), code.append_basic_block()
+    code.branch(loop)
+    code.position_at_end(loop)
+    first, own = code.phi(I64), code.phi(kind)
+    lower = code.sub(first, I64(count))
+    below = code.vector(pool, I64, lower, count)
+    shifted, is_less = code.lanes(below, own, range(count - 1, 2 * count - 1)), code.icmp_signed("<", own, keys)
+    merged = code.select(code.icmp_signed(">", shifted, keys), shifted, code.select(is_less, own, keys))
+    code.store(merged, code.at(pool, kind, code.mul(first, I64(8))), align=8)
+    _join(first, (last, before), (lower, loop))
+    _join(own, (top, before), (below, loop))
+    code.cbranch(code.icmp_signed(">", code.extract_element(below, I32(count - 1)), key), loop, end)
+    code.position_at_end(end)
+    code.ret(code.add(first, code.zext(code.ctpop(code.bitcast(is_less, ir.IntType(count))), I64)))
+
+
+def _scalars(module: Any) -> None:
+    code = _Function(module, "float_bits", I64, F64)
+    code.ret(code.sext(code.bitcast(code.fptrunc(code.args[0], F32), I32), I64))
+
+    code = _Function(module, "bits_float", F64, I64)
+    code.ret(code.fpext(code.bitcast(code.trunc(code.args[0], I32), F32), F64))
+
+    code = _Function(module, "square_root", F64, F64)
+    code.ret(code.intrinsic("llvm.sqrt.f64", F64, *code.args))
+
+    code = _Function(module, "load_link", I64, I64)
+    code.ret(code.zext(code.load(code.at(code.args[0], I32), align=1), I64))
+
+    code = _Function(module, "prefetch", VOID, I64)
+    code.intrinsic("llvm.prefetch.p0i8", VOID, code.at(code.args[0], I8), I32(0), I32(3), I32(1))
+    code.ret_void()
+
+    code = _Function(module, "fetch_add", I64, I64, I64)
+    code.ret(code.atomic_rmw("add", code.at(code.args[0], I64), code.args[1], "seq_cst"))
+
+    code = _Function(module, "swap_byte", I64, I64, I64)
+    code.ret(
+        code.zext(code.atomic_rmw("xchg", code.at(code.args[0], I8), code.trunc(code.args[1], I8), "seq_cst"), I64)
+    )

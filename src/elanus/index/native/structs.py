@@ -1,0 +1,126 @@
+"""The structs and constants that Python shares with the graph kernel."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from elanus.base.native.language import Cast, Struct
+
+BYTES, FLOAT32, FLOAT16, BFLOAT16, INT8 = range(5)
+"""The encodings of a row. `BYTES` are uniform SQ8 codes; the others are the values themselves."""
+L2, IP, COSINE = range(3)
+PATH_LEVELS: Final = 3
+
+
+class Graph(Struct):
+    """An HNSW graph in faiss's layout, with its vectors.
+
+    A row's links are int32, padded with -1: 2 `degree` of them on level 0, then `degree` on each higher level.
+    """
+
+    links: int
+    offsets: int
+    """The address of int64 (n,): where each row's links start."""
+    degree: int
+    entry: int
+    top_level: int
+    row_count: int
+    dimension: int
+    metric: int
+
+    rows: int
+    """The address of the vectors that the walk reads. For COSINE they were normalized."""
+    encoding: int
+    row_bytes: int
+    middle: float
+    step: float
+    """The code c stands for `middle` + (c - 128) `step`. Its signed form is c - 128."""
+    terms: int
+    """During a build on codes, the address of float32 (n,): each row's own part of its distances. Otherwise 0."""
+
+    exact: int
+    """The address of the vectors that give the scores."""
+    exact_encoding: int
+    exact_bytes: int
+    inverse_norms: int
+    """The address of float32 (n,) that normalize the `exact` vectors for COSINE, or 0."""
+
+
+class Request(Struct):
+    """A search without its queries."""
+
+    graph: int
+    k: int
+    keep: int
+    """The address of the filter, bool (n,), or 0."""
+
+    ef: int
+    ef_per_rank: float
+    """A walk needs a pool of `ef` + `ef_per_rank` (r - k) if its k-th passing row has rank r. 0: `ef` alone."""
+    usual_rank: int
+    """Beyond this rank the pool grows twice as fast: passing rows may all be at its far end, where recall is low."""
+    first_ef: int
+    ef_max: int
+
+    passing: int
+    listed: int
+    """For a scan, the address of the passing rows, int64 (`passing`,), or 0 to go by `keep`."""
+    norm_max: float
+    """For a scan by IP or COSINE, an upper bound on the norms of the encoded vectors."""
+
+
+class Insertion(Struct):
+    """Rows to insert, which the threads of a build take `chunk` at a time."""
+
+    taken: int
+    """How many rows were taken. It comes first, so that the struct's address is its address."""
+    chunk: int
+    graph: int
+    rows: int
+    """The address of int64 (`count`,)."""
+    count: int
+    ef: int
+    levels: int
+    """The address of int32 (n,): the number of each row's levels."""
+    locks: int
+    """The address of one byte for each row of the graph."""
+    paths: int
+    """0 to insert the rows. Otherwise they are only located, into this address of int32 (`count`, PATH_LEVELS)."""
+
+
+class Walk(Struct):
+    """One thread's state, at the start of its scratch memory. All addresses point into that memory."""
+
+    capacity: int
+    """The size of the scratch memory in bytes, set by Python."""
+    scored: int
+    """The distances that the last call computed, including those of rescoring."""
+
+    query: int
+    """The address of the query as float32, normalized for COSINE."""
+    floats: int
+    narrow: int
+    wide: int
+    """`narrow` and `wide` hold the query's signed codes, as int8 and as int16."""
+    bias: int
+    scale: float
+    constant: float
+    """A row's distance is `constant` + `scale` (its signed codes · the query's) + its own term."""
+
+    pool: int
+    """The address of the best keys so far, int64 (`size`,), ascending."""
+    size: int
+    batch: int
+    """The address of the rows to score next, int64, which are then replaced by their keys."""
+    visited: int
+    """The address of a bitmap of the rows that were scored."""
+    spill: int
+    """The address of the keys that did not fit into the pool, int64 (`spilled`,). Beyond `spill_max` they are lost."""
+    spilled: int
+    spill_max: int
+
+
+as_graph: Final = Cast(Graph)
+as_request: Final = Cast(Request)
+as_insertion: Final = Cast(Insertion)
+as_walk: Final = Cast(Walk)

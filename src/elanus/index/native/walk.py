@@ -1,0 +1,155 @@
+"""The best-first search of one HNSW level, and the descent through the levels.
+
+The pool is one sorted array of the `width` best keys, and the walk expands its first unexpanded key until none is left.
+Keys that do not fit are kept in the spill, so a walk can go on with a wider pool or on the next level without scoring
+any row twice.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from elanus.base.native.language import inline, int64s
+from elanus.index.native.distance import EXPANDED, LINE_BYTES, prefetch_bytes, row_of, score_batch
+from elanus.index.native.primitives import insert_key, load_link, prefetch
+from elanus.index.native.structs import Graph, Walk
+
+LEAST_KEY, GREATEST_KEY = -(2**63), 2**63 - 1
+SCAN_BATCH: Final = 256
+SPILL_MIN: Final = 4096
+"""Enough for the rows that a descent scores."""
+SPILL_PER_KEY: Final = 32
+_HEADER_BYTES: Final = Walk.dtype().itemsize
+
+
+@inline
+def _aligned(address: int) -> int:
+    return (address + LINE_BYTES - 1) & -LINE_BYTES
+
+
+def lay_out(graph: Graph, walk: Walk, start: int, width: int, spill: int) -> int:
+    """Divide the scratch memory at `start` for a pool of up to `width` keys and `spill` spilled ones.
+
+    Returns 0, or the negated size that the memory needs if it is smaller.
+    """
+    walk.floats = _aligned(start + _HEADER_BYTES)
+    walk.narrow = _aligned(walk.floats + 8 * graph.dimension)
+    walk.wide = _aligned(walk.narrow + graph.dimension)
+    walk.pool = _aligned(walk.wide + 2 * graph.dimension) + LINE_BYTES
+    walk.batch = _aligned(walk.pool + 8 * (width + 8))
+    walk.visited = _aligned(walk.batch + 8 * (max(SCAN_BATCH, 2 * graph.degree) + 1))
+    walk.spill = _aligned(walk.visited + graph.row_count // 8 + 8)
+    size = walk.spill + 8 * (spill + 1) - start
+    if size > walk.capacity:
+        return -size - LINE_BYTES
+    for at in range(8):
+        int64s(walk.pool - LINE_BYTES)[at] = LEAST_KEY
+    walk.scored = 0
+    return 0
+
+
+@inline
+def spill_for(graph: Graph, width: int) -> int:
+    """Return how many spilled keys to keep for a pool of `width`."""
+    return min(graph.row_count, SPILL_MIN + 8 * graph.degree + SPILL_PER_KEY * width)
+
+
+@inline
+def link_count(graph: Graph, level: int) -> int:
+    """Return the number of a row's link slots on a level."""
+    return graph.degree if level else 2 * graph.degree
+
+
+@inline
+def links_of(graph: Graph, row: int, level: int) -> int:
+    """Return the address of a row's links on a level."""
+    return int(graph.links + 4 * (int64s(graph.offsets)[row] + ((level + 1) * graph.degree if level else 0)))
+
+
+def _offer(graph: Graph, walk: Walk, count: int, width: int) -> int:
+    """Move the batch's keys into the pool or the spill, and return the pool's first position that changed."""
+    offered, pool, spill = int64s(walk.batch), int64s(walk.pool), int64s(walk.spill)
+    size, spilled, spill_max = walk.size, walk.spilled, walk.spill_max
+    worst = pool[width - 1] if size == width else GREATEST_KEY
+    better = 0
+    for at in range(count):  # without branches, which could not be predicted
+        key = offered[at]
+        offered[better], spill[spilled] = key, key
+        better += key < worst
+        spilled += (key >= worst) & (spilled < spill_max)
+    first = width
+    for at in range(better):
+        key = offered[at]
+        prefetch(graph.offsets + 8 * row_of(key))
+        first = min(first, insert_key(walk.pool, size, key))
+        spill[spilled] = pool[size]
+        spilled += (size == width) & (spilled < spill_max)
+        size = min(size + 1, width)
+    walk.size, walk.spilled = size, spilled
+    return first
+
+
+def refill(graph: Graph, walk: Walk, width: int) -> None:
+    """Fill the pool up to `width` from the spill."""
+    count, spill, batch = walk.spilled, int64s(walk.spill), int64s(walk.batch)
+    walk.spilled = 0
+    for start in range(0, count, 16):
+        some = min(16, count - start)
+        for at in range(some):
+            batch[at] = spill[start + at]
+        _offer(graph, walk, some, width)
+
+
+def expand(graph: Graph, walk: Walk, level: int, width: int) -> None:
+    """Walk on a level until all keys of the pool are expanded."""
+    pool, batch, visited = int64s(walk.pool), int64s(walk.batch), int64s(walk.visited)
+    slots, row_count, cursor = link_count(graph, level), graph.row_count, 0
+    while cursor < walk.size and pool[cursor] & EXPANDED:
+        cursor += 1
+    while cursor < walk.size:
+        links, count = links_of(graph, row_of(pool[cursor]), level), 0
+        pool[cursor] |= EXPANDED
+        prefetch_bytes(links, 4 * slots)
+        while cursor < walk.size and pool[cursor] & EXPANDED:
+            cursor += 1
+        if cursor < walk.size:  # the next row, unless a better one turns up
+            prefetch_bytes(links_of(graph, row_of(pool[cursor]), level), 4 * slots)
+        for slot in range(slots):
+            row = load_link(links + 4 * slot)
+            if row >= row_count:  # the padding
+                break
+            word = visited[row >> 6]
+            batch[count], visited[row >> 6] = row, word | 1 << (row & 63)
+            count += ~word >> (row & 63) & 1
+        score_batch(graph, walk, count)
+        cursor = min(cursor, _offer(graph, walk, count, width))
+
+
+def step_down(graph: Graph, walk: Walk, width: int) -> None:
+    """Start the next level from the best `width` of all rows that were scored so far."""
+    pool, spill = int64s(walk.pool), int64s(walk.spill)
+    for at in range(walk.size):
+        pool[at] &= ~EXPANDED
+    if width > 1:
+        for at in range(walk.spilled):
+            spill[at] &= ~EXPANDED
+        refill(graph, walk, width)
+
+
+def begin(graph: Graph, walk: Walk, spill_max: int) -> None:
+    """Start a walk for the current query at the graph's entry point."""
+    visited = int64s(walk.visited)
+    for at in range(graph.row_count // 64 + 1):
+        visited[at] = 0
+    visited[graph.entry >> 6] = 1 << (graph.entry & 63)
+    int64s(walk.batch)[0] = graph.entry
+    score_batch(graph, walk, 1)
+    int64s(walk.pool)[0] = int64s(walk.batch)[0]
+    walk.size, walk.spilled, walk.spill_max = 1, 0, spill_max
+
+
+def descend(graph: Graph, walk: Walk, level: int) -> None:
+    """Walk greedily through all levels above `level`."""
+    for above in range(graph.top_level, level, -1):
+        step_down(graph, walk, 1)
+        expand(graph, walk, above, 1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Callable
 from pathlib import Path
@@ -98,6 +99,14 @@ def test_an_embedded_store(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
     assert found.message.endswith("""fails `text_match(text, 'grey')`: text is "red fox".""")
     with pytest.raises(MilvusException, match="is an Int64"):
         client.why_not("c", **dense, id="seven")
+
+    async def asynchronously() -> tuple[str, Cause]:
+        other = await elanus.connect_async(tmp_path / "db")
+        answers = (await other.explain("c", **dense)).operation, (await other.why_not("c", **dense, id=1)).cause
+        await other.close()
+        return answers
+
+    assert asyncio.run(asynchronously()) == ("search", Cause.NOT_FOUND)
 
     def printed(*arguments: str) -> str:
         cli.main([*arguments, "--from", str(tmp_path / "db")])

@@ -153,3 +153,17 @@ tests:
       - expr: count by (job) (ALERTS{alertname="ElanusCertificateExpiring", alertstate="firing"})
         eval_time: 1m
         exp_samples: [{labels: '{job="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'elanus_recall{job="bad", collection="a", value="high"}', values: 0.85x40}
+      - {series: 'elanus_recall{job="bad", collection="b", value="high"}', values: 0.97x40}
+      - {series: 'elanus_recall{job="bad", collection="b", value="target"}', values: 0.99x40}
+      - {series: 'elanus_recall{job="uncertain", value="high"}', values: 0.95x40}
+      - {series: 'elanus_recall{job="uncertain", value="mean"}', values: 0.8x40}
+      - {series: 'elanus_recall{job="modest", value="high"}', values: 0.85x40}
+      - {series: 'elanus_recall{job="modest", value="target"}', values: 0.8x40}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="ElanusRecallLow", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="bad"}', value: 2}]

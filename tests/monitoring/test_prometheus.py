@@ -28,6 +28,7 @@ RULES = yaml.safe_load((FILES / "alerts.yaml").read_text(encoding="utf-8"))["gro
 PANELS = json.loads((FILES / "dashboard.json").read_text(encoding="utf-8"))["panels"]
 QUERIES = [target["expr"] for panel in PANELS for target in panel.get("targets", ())]
 RULE_TESTS = Path(__file__).with_name("alerts_test.yaml")
+SAMPLE_ALL = ("--set", "monitoring.recall_sample_ratio=1")
 
 
 def program(name: str) -> str:
@@ -84,10 +85,10 @@ class Prometheus(Service):
 def deployment(kind: str, folder: Path) -> Iterator[tuple[str, list[str]]]:
     """Yield the URI for clients, and the start-up line of each process that has a metrics port."""
     if kind == "cluster":
-        with run_cluster(folder) as started:
+        with run_cluster(folder, *SAMPLE_ALL) as started:
             yield started
     else:
-        server = LocalServer(folder / "data", "--processes", "2", "--metrics-port", "0", anew=True)
+        server = LocalServer(folder / "data", "--processes", "2", "--metrics-port", "0", *SAMPLE_ALL, anew=True)
         try:
             yield server.wait_ready().uri, [server.announcement]
         finally:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import wraps
 from inspect import iscoroutinefunction
 from math import inf
@@ -10,11 +12,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from pymilvus import AsyncMilvusClient
 
+from elanus.client import rest
 from elanus.client.async_transport import AsyncConnectionPool
 from elanus.client.binding import Binding
 from elanus.client.endpoint import EmbeddedServer
+from elanus.client.explain import AsyncExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
-from elanus.client.internals import view_of
+from elanus.client.internals import database_of, view_of
 from elanus.client.stubs import AsyncDirectStub
 
 _CONNECTS_LAZILY: Final = iscoroutinefunction(AsyncMilvusClient._get_connection)
@@ -51,7 +55,7 @@ def _fast(name: str) -> Callable[..., Any]:
     return method
 
 
-class AsyncElanusClient(AsyncMilvusClient):
+class AsyncElanusClient(AsyncExplainCalls, AsyncMilvusClient):
     """An `AsyncMilvusClient` for any Milvus server, which is faster with an Elanus server. Use it on one event loop."""
 
     def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:
@@ -85,6 +89,14 @@ class AsyncElanusClient(AsyncMilvusClient):
         await super().close()
         if self._embedded is not None:
             self._embedded.close()
+
+    async def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
+        """Call a REST route like `ElanusClient._post`, on a thread."""
+        connector = (await self._connected()).connector
+        if failure := await asyncio.to_thread(connector.ensure_server):
+            raise failure
+        endpoint = replace(connector.endpoint, database=database_of(self) or connector.endpoint.database)
+        return await asyncio.to_thread(rest.post, endpoint, path, body, timeout)
 
     async def _connected(self) -> _Connections:
         handler = AsyncMilvusClient._get_connection(self)

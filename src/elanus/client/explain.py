@@ -51,8 +51,7 @@ class ExplainCalls:
         It takes the arguments of `search` (with `data` or `ids`), of `hybrid_search` (with `reqs` and `ranker`), or
         else of `query`. Raises MilvusException as those do.
         """
-        route, body = read_body(collection_name, {"data": data, **arguments})
-        return msgspec.convert(self._post(f"/elanus/explain/{route}", body, timeout), Explanation)
+        return msgspec.convert(self._post(*_explain_call(collection_name, data, arguments), timeout), Explanation)
 
     def why_not(
         self, collection_name: str, data: Any = None, *, id: int | str, timeout: float | None = None, **arguments: Any
@@ -61,7 +60,37 @@ class ExplainCalls:
 
         It takes the arguments of `search`. Raises MilvusException as that does.
         """
-        route, body = read_body(collection_name, {"data": data, **arguments})
-        if route != "search":
-            raise ParamError(message="why_not explains a search: pass one query in data or ids")
-        return msgspec.convert(self._post("/elanus/why_not", body | {"id": id}, timeout), WhyNot)
+        return msgspec.convert(self._post(*_why_not_call(collection_name, data, id, arguments), timeout), WhyNot)
+
+
+class AsyncExplainCalls:
+    """The methods that `AsyncElanusClient` inherits."""
+
+    async def _post(self, path: str, body: Mapping[str, Any], timeout: float | None = None) -> Any:
+        raise NotImplementedError
+
+    async def explain(
+        self, collection_name: str, data: Any = None, *, timeout: float | None = None, **arguments: Any
+    ) -> Explanation:
+        """Run a read and return its profile, like `ElanusClient.explain`."""
+        return msgspec.convert(await self._post(*_explain_call(collection_name, data, arguments), timeout), Explanation)
+
+    async def why_not(
+        self, collection_name: str, data: Any = None, *, id: int | str, timeout: float | None = None, **arguments: Any
+    ) -> WhyNot:
+        """Return why a search does not return a row, like `ElanusClient.why_not`."""
+        return msgspec.convert(await self._post(*_why_not_call(collection_name, data, id, arguments), timeout), WhyNot)
+
+
+def _explain_call(collection_name: str, data: Any, arguments: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
+    route, body = read_body(collection_name, {"data": data, **arguments})
+    return f"/elanus/explain/{route}", body
+
+
+def _why_not_call(
+    collection_name: str, data: Any, key: int | str, arguments: Mapping[str, Any]
+) -> tuple[str, dict[str, Any]]:
+    route, body = read_body(collection_name, {"data": data, **arguments})
+    if route != "search":
+        raise ParamError(message="why_not explains a search: pass one query in data or ids")
+    return "/elanus/why_not", body | {"id": key}

@@ -111,7 +111,8 @@ def search_result(reply: bytes) -> Any:
     found = response.results
     fields = found.fields_data[:]
     names = [field.field_name for field in fields if field.type in _MEMBERS]
-    if len(names) < len(fields) or not _HITS_ARE_DICTS or (_HAS_ELEMENTS and found.HasField("element_indices")):
+    has_more = found.recalls or (_HAS_ELEMENTS and found.HasField("element_indices"))
+    if has_more or len(names) < len(fields) or not _HITS_ARE_DICTS:
         return SearchResult(found, -1, status=response.status, session_ts=response.session_ts)
     ids, key = found.ids, found.primary_field_name or "id"
     keys, scores, hit = ids.int_id.data[:] or ids.str_id.data[:], found.scores[:], _hit_class(key)

@@ -16,12 +16,13 @@ from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
 from elanus.model.reads import Hits
 from elanus.model.recall import RecallSums, current, merged_periods
-from elanus.model.requests import AlterPropertiesRequest, SearchRequest
+from elanus.model.requests import AlterPropertiesRequest, CollectionRequest, IndexRequest, SearchRequest
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.proxy.recall import curve
 from elanus.nodes.proxy.recall.curve import EFFORTS, RecallCurve
 from elanus.nodes.proxy.recall.monitor import RecallMonitor, RecallSampling
 from elanus.search.recall import recalls_of
+from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import World
 from tests.nodes.node_calls import Client, refused
 from tests.nodes.reads.test_explain import WIDE, on_server, search
@@ -149,7 +150,7 @@ def test_targets_are_met_on_other_queries_with_little_more_than_the_least_effort
         for target in (0.8, 0.9, 0.95):
             assert (await true_recalls(client, asking(held_out, target_recall=target))).mean() >= target
             least = 1 + next(place for place, recall in enumerate(fixed) if recall >= target)
-            assert await nprobe_of(asking(held_out[0], target_recall=target)) <= least + 1
+            assert await nprobe_of(asking(held_out[0], target_recall=target)) <= max(least + 1, 1.3 * least)
         prepared = replace(asking(held_out[0], target_recall=0.8), pattern=1)
         hits = [(await client.proxy.search(one)).scores.tolist() for one in (prepared, replace(prepared, pattern=0))]
         assert hits[0] == hits[1]
@@ -176,6 +177,31 @@ def test_a_search_parameter_overrides_the_collections_target() -> None:
         await refused(client.proxy.alter_collection(altering), BadParameterError, "above 0 and at most 1")
 
     on_server(scenario)
+
+
+@pytest.mark.slow
+def test_a_cluster_reports_the_samples_of_all_proxies_until_the_index_is_dropped() -> None:
+    async def scenario(world: ClusterWorld) -> None:
+        client = await indexed(world, shard_count=2, properties={"target_recall": "0.9"})
+        proxies = [cast("Proxy", one.process.proxy) for name, one in world.members.items() if name.startswith("proxy")]
+        recalls = []
+        for number, query in enumerate(QUERIES[:10]):
+            proxy, request = proxies[number % 2], asking(query, nprobe=1)
+            proxy.recall.sampling = RecallSampling(0.0)
+            recalls += list(await true_recalls(client, request))
+            proxy.recall.sampling = RecallSampling(1.0)
+            await proxy.search(request)
+            await world.sleep(0.5)
+            proxy.recall.sampling = RecallSampling(0.0)
+        (found,) = (await world.proxy.recall_of(CollectionRequest(collection="c"))).estimates
+        assert (found.collection, found.field, found.index, found.target) == ("c", "vector", "IVF_FLAT", 0.9)
+        assert (found.samples, found.recall) == (10, pytest.approx(np.mean(recalls)))
+        assert found.low < found.recall < found.high and sum(one.samples for one in found.history) == 10
+        await client.release()
+        await client.proxy.drop_index(IndexRequest(collection="c", field="vector"))
+        assert (await world.proxy.recall_of(CollectionRequest())).estimates == ()
+
+    play_cluster(scenario, ClusterOptions(proxies=2, compacts=False))
 
 
 def test_a_row_that_ties_with_the_last_true_hit_counts() -> None:

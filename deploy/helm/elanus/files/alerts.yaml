@@ -147,6 +147,19 @@ groups:
             Searches of the waiting rows are slower. One large segment may need this long. Otherwise `elanus status`
             shows a failed build, a missing data node, or too little memory for the build.
 
+      - alert: ElanusRecallLow
+        expr: >-
+          elanus_recall{value="high"} < ignoring (value)
+          (elanus_recall{value="target"} or ignoring (value) (0 * elanus_recall{value="high"} + 0.9))
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Searches of {{ $labels.collection }} miss too many of the true nearest rows
+          description: >-
+            The whole 95% interval of their measured recall is below the collection's `target_recall`, or below 0.9
+            without one. Look for clients that pass a small `ef` or `nprobe`, and set `target_recall` instead.
+            `elanus tune` compares other indexes.
+
       - alert: ElanusBackgroundFailing
         expr: increase(elanus_loop_failures_total[10m]) > 3
         for: 10m

@@ -57,6 +57,7 @@ nav:
           - guides/models.md
           - guides/indexes.md
           - guides/explain.md
+          - guides/recall.md
       - Operations:
           - guides/backup.md
           - guides/security.md

@@ -96,7 +96,7 @@ def wait_until(holds: Callable[[], object], what: str) -> None:
         except (CommandError, OSError) as error:
             last = error
         assert time.monotonic() < end_s, f"timed out waiting until {what}: {last}"
-        time.sleep(3)
+        time.sleep(5)
 
 
 @dataclass(frozen=True)
@@ -206,6 +206,8 @@ def _start_node(cluster: Kubernetes, token: str) -> None:
     cluster.spawn("kubelet", *common, "--config=/etc/kubelet.json", f"--node-ip={GUEST}", "--housekeeping-interval=60s")
     cluster.spawn("kube-proxy", *common, "--cluster-cidr=10.244.0.0/24")
     wait_until(lambda: run("kubectl", "wait", "--for=condition=Ready", f"node/{NODE}"), "the node is ready")
+    # On a busy host, the kubelet's periodic work would otherwise take most of the emulated CPU from starting pods.
+    cluster.ssh("echo 1000 >/sys/fs/cgroup/kubepods/cpu.weight")
 
 
 def _kept() -> Kubernetes | None:

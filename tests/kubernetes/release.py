@@ -107,7 +107,7 @@ def namespace(cluster: Kubernetes) -> Iterator[Release]:
     try:
         yield release
     finally:
-        logs = cluster.ssh(f"tail -n 2000 /var/log/pods/{release.namespace}_*/*/*.log || true")
+        logs = cluster.ssh(f"tail -n 2000 /var/log/pods/{release.namespace}_*/*/*.log 2>&1 || true")
         (STATE / f"{release.namespace}.log").write_text(release.kubectl("events") + logs)
         release.kubectl("delete", "all", "--all", "--grace-period=1", "--wait=false")
         run("kubectl", "delete", "namespace", release.namespace)

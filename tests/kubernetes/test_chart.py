@@ -32,7 +32,7 @@ from tests.kubernetes.guest import (
 from tests.kubernetes.image import build_archive
 from tests.kubernetes.release import Release, namespace
 from tests.support.certificates import Authority
-from tests.support.releases import PACKAGE, next_release
+from tests.support.releases import PACKAGE, next_release, previous_release
 from tests.support.services import BUCKET, s3_environment
 
 pytestmark = [pytest.mark.extended, pytest.mark.soak]
@@ -110,46 +110,74 @@ def test_default_install_passes_its_test_and_keeps_its_data(cluster: Kubernetes)
         release.check_no_restarts()
 
 
+def test_api_server_accepts_an_upgrade_of_the_previous_chart_with_all_options(
+    cluster: Kubernetes, tmp_path: Path
+) -> None:
+    """The pods are admitted, but match no node, so they cost the guest nothing."""
+    stores = "meta=etcd://etcd:2379/elanus,store=s3://bucket/elanus,nodeSelector.exists=nowhere"
+    options = ["ingress.enabled=true,ingress.host=localhost", "networkPolicy.enabled=true"]
+    options += [f"roles.{role}.autoscaling.enabled=true" for role in ("proxy", "query")]
+    options += ["backup.enabled=true,backup.location=s3://bucket/backups", "monitoring.dashboard.enabled=true"]
+    with namespace(cluster) as release:
+        release.helm("install", "elanus", previous_release(tmp_path / "chart", "deploy/helm"), "--set", stores)
+        wait_until(lambda: len(release.pods()) == 9, "the pods are admitted")
+        with pytest.raises(CommandError, match="this release is a cluster"):
+            release.helm("upgrade", "elanus", release.chart, "--set", "logLevel=debug")
+        release.helm("upgrade", "elanus", release.chart, "--reset-then-reuse-values", "--set", ",".join(options))
+        release.kubectl("create", "job", "now", "--from=cronjob/elanus-backup")
+
+        def components() -> set[str]:
+            pods = json.loads(release.kubectl("get", "pods", "-o", "json"))["items"]
+            new = [pod for pod in pods if not pod["spec"]["enableServiceLinks"]]
+            return {pod["metadata"]["labels"]["app.kubernetes.io/component"] for pod in new}
+
+        wait_until(lambda: components() == {*ROLES, "backup"}, "the new chart's pods are admitted")
+        assert len(release.kubectl("get", "hpa,networkpolicy,ingress", "-o", "name").split()) == 5
+
+
+@pytest.fixture(scope="class")
+def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    return Authority(tmp_path_factory.mktemp("tls"))
+
+
+@pytest.fixture(scope="class")
+def release(cluster: Kubernetes, authority: Authority) -> Iterator[Release]:
+    with namespace(cluster) as release:
+        s3 = s3_environment(0) | {"AWS_ENDPOINT_URL": f"http://{HOST}:{HOST_PORTS['s3']}"}
+        release.kubectl("create", "secret", "generic", "s3", *(f"--from-literal={k}={v}" for k, v in s3.items()))
+        pair = authority.issue("server")
+        release.kubectl("create", "secret", "tls", "tls", "--cert", pair.certificate, "--key", pair.key)
+        small = {"replicas": 1, "resources": {"requests": {"cpu": "50m", "memory": "256Mi"}}}
+        values: dict[str, Any] = {
+            "meta": f"etcd://{HOST}:{HOST_PORTS['etcd']}/{release.namespace}",
+            "store": f"s3://{BUCKET}/{release.namespace}",
+            "credentialsSecret": "s3",
+            "roles": dict.fromkeys(ROLES, small),
+            "service": {"type": "NodePort", "nodePort": GUEST_PORTS["node_port"]},
+            "ingress": {"enabled": True, "host": "localhost", "tlsSecret": "tls"},
+            "backup": {"enabled": True, "location": f"s3://{BUCKET}/backups-{release.namespace}"},
+            "networkPolicy": {"enabled": True},
+            # Emulation makes everything some twenty times slower.
+            "settings": {"cluster.lease_s": 60, "cluster.rollback_window_s": 0, "log.pchannel_count": 2},
+            "terminationGraceSeconds": 300,
+            "drainSeconds": 30,
+        }
+        release.install(values)
+        yield release
+
+
+@pytest.fixture(scope="class")
+def load(release: Release) -> StrictLoad:
+    return use(release.uri)
+
+
 class TestCluster:
     """One cluster under the release name `elanus`, with one pod per role and the chart's own probes."""
-
-    @pytest.fixture(scope="class")
-    def authority(self, tmp_path_factory: pytest.TempPathFactory) -> Authority:
-        return Authority(tmp_path_factory.mktemp("tls"))
-
-    @pytest.fixture(scope="class")
-    def release(self, cluster: Kubernetes, authority: Authority) -> Iterator[Release]:
-        with namespace(cluster) as release:
-            s3 = s3_environment(0) | {"AWS_ENDPOINT_URL": f"http://{HOST}:{HOST_PORTS['s3']}"}
-            release.kubectl("create", "secret", "generic", "s3", *(f"--from-literal={k}={v}" for k, v in s3.items()))
-            pair = authority.issue("server")
-            release.kubectl("create", "secret", "tls", "tls", "--cert", pair.certificate, "--key", pair.key)
-            small = {"replicas": 1, "resources": {"requests": {"cpu": "50m", "memory": "256Mi"}}}
-            values: dict[str, Any] = {
-                "meta": f"etcd://{HOST}:{HOST_PORTS['etcd']}/{release.namespace}",
-                "store": f"s3://{BUCKET}/{release.namespace}",
-                "credentialsSecret": "s3",
-                "roles": dict.fromkeys(ROLES, small),
-                "service": {"type": "NodePort", "nodePort": GUEST_PORTS["node_port"]},
-                "ingress": {"enabled": True, "host": "localhost", "tlsSecret": "tls"},
-                "backup": {"enabled": True, "location": f"s3://{BUCKET}/backups-{release.namespace}"},
-                "networkPolicy": {"enabled": True},
-                # Emulation makes everything some twenty times slower.
-                "settings": {"cluster.lease_s": 60, "cluster.rollback_window_s": 0, "log.pchannel_count": 2},
-                "terminationGraceSeconds": 300,
-                "drainSeconds": 30,
-            }
-            release.install(values)
-            yield release
 
     @pytest.fixture(autouse=True)
     def no_restarts(self, release: Release) -> Iterator[None]:
         yield
         release.check_no_restarts()
-
-    @pytest.fixture(scope="class")
-    def load(self, release: Release) -> StrictLoad:
-        return use(release.uri)
 
     def test_helm_test(self, release: Release) -> None:
         assert len(release.pods()) == len(ROLES)
@@ -162,10 +190,6 @@ class TestCluster:
         (pod,) = release.pods("query")
         code = "from elanus.app.config.memory import MemorySettings as M; print(M().limit_bytes())"
         assert int(release.kubectl("exec", pod, "--", "python", "-c", code)) == 512 << 20
-
-    def test_upgrade_without_values_is_refused(self, release: Release) -> None:
-        with pytest.raises(CommandError, match="this release is a cluster"):
-            release.helm("upgrade", "elanus", release.chart, "--set", "logLevel=debug")
 
     @pytest.mark.parametrize("provider", ["kubernetesingressnginx", "kubernetesingress"])
     def test_ingress_with_tls(self, cluster: Kubernetes, release: Release, authority: Authority, provider: str) -> None:

@@ -16,9 +16,9 @@ PACKAGE = ROOT / "src/elanus"
 PREVIOUS_COMMIT = "8e3d3cd1"
 
 
-def previous_release(folder: Path) -> Path:
-    """Return the package directory of the previous release, or skip the test if the clone lacks its commit."""
-    done = subprocess.run(["git", "-C", ROOT, "archive", f"{PREVIOUS_COMMIT}:src"], capture_output=True)
+def previous_release(folder: Path, parent: str = "src") -> Path:
+    """Return the previous release's directory `parent`/elanus, or skip the test if the clone lacks its commit."""
+    done = subprocess.run(["git", "-C", ROOT, "archive", f"{PREVIOUS_COMMIT}:{parent}"], capture_output=True)
     if done.returncode:
         pytest.skip(f"needs the commit {PREVIOUS_COMMIT}: git fetch --unshallow")
     folder.mkdir()

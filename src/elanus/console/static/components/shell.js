@@ -37,7 +37,7 @@ function toggleTheme() {
 }
 
 export function createShell() {
-  const main = h("main", { tabindex: -1 });
+  const main = h("main", { tabindex: 0 });
   const links = SECTIONS.map(([path, title, name]) => h("a", { href: href([path]) }, icon(name), title));
   const user = h("span", "user");
   const jump = button("Go to…", () => openPalette(SECTIONS), { icon: "search", kind: "jump" });

@@ -86,7 +86,14 @@ function vectorBars(vector, barsMax) {
   const largest = Math.max(...shown.map(Math.abs)) || 1;
   const d = shown.map((value, index) => `M${3 * index + 1} 9v${((-8 * value) / largest).toFixed(1)}`).join("");
   const label = `Vector that begins ${shown.slice(0, 3).join(", ")}`;
-  const attributes = { class: "vector", viewBox: `0 0 ${3 * barsMax} 18`, width: 3 * barsMax, role: "img" };
+  const attributes = {
+    class: "vector",
+    viewBox: `0 0 ${3 * barsMax} 18`,
+    height: 18,
+    width: 3 * barsMax,
+    preserveAspectRatio: "none",
+    role: "img",
+  };
   return svg("svg", attributes, svg("title", "", label), svg("path", { d }));
 }
 

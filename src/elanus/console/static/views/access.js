@@ -160,7 +160,10 @@ async function userCard({ can, signal, user }, userName, allRoles) {
     roles,
   );
   const actions = [
-    can("ManageOwnership") && offered.length > 0 && button("Add role", addRole, { kind: "small", icon: "plus" }),
+    can("ManageOwnership") &&
+      offered.length > 0 &&
+      userName !== "root" &&
+      button("Add role", addRole, { kind: "small", icon: "plus" }),
     (userName === user || can("UpdateUser")) && button("Change password", changePassword, { kind: "small" }),
     can("DropOwnership") &&
       userName !== "root" &&

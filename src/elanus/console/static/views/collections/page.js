@@ -12,7 +12,7 @@ import { reportFailure, toast } from "../../components/toast.js";
 import { call, LONG_TIMEOUT_S } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
 import { counted } from "../../lib/format.js";
-import { collectionHref, href, navigate, refresh } from "../../lib/router.js";
+import { collectionHref, current, href, navigate, refresh } from "../../lib/router.js";
 import { describe, isVector } from "../../lib/schema.js";
 import { poll } from "../../lib/tasks.js";
 import { openExport } from "./export.js";
@@ -112,7 +112,7 @@ async function act({ target }, route, done) {
  * @param {Context} context
  * @param {Collection} collection
  */
-function header({ can, query }, collection) {
+function header({ can }, collection) {
   const { target, described, fields } = collection;
   const isReleased = described.load === "LoadStateNotLoad";
   const drop = () =>
@@ -129,7 +129,7 @@ function header({ can, query }, collection) {
     can("Insert") && h("a", { class: "button", href: importing }, icon("upload"), "Import"),
     can("Query") &&
       !isReleased &&
-      button("Export", () => openExport(collection, query.get("filter") ?? ""), { icon: "download" }),
+      button("Export", () => openExport(collection, current().query.get("filter") ?? ""), { icon: "download" }),
     menu("More actions", [
       can("Load") && isReleased && button("Load", () => act(collection, "load", "Loading")),
       can("Release") && !isReleased && button("Release", () => act(collection, "release", "Released")),

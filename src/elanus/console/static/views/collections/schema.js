@@ -131,7 +131,13 @@ function namesCard({ can, signal }, { target }, { title, noun, privileges, warni
   };
   /** @param {string} name */
   const item = (name) => {
-    const action = () => change("drop", name).then(() => `Dropped ${name}`);
+    const action = async () => {
+      // The server refuses to drop a loaded partition.
+      if (noun === "partition" && can("Release"))
+        await call("partitions/release", { ...target, partitionNames: [name] });
+      await change("drop", name);
+      return `Dropped ${name}`;
+    };
     const typed = noun === "alias" ? "" : name;
     const drop = () => confirmDestroy({ title: `Drop ${name}`, warning, typed, submit: `Drop ${noun}`, action });
     const canDrop = can(privileges[2]) && !name.startsWith("_default");

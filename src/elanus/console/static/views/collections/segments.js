@@ -59,7 +59,11 @@ function totals(segments) {
     "card tiles",
     tile("Stored rows", count(rows), `in ${counted(segments.length, "segment")}`),
     tile("Indexed", percent(indexed / (rows || 1)), counted(indexed, "row")),
-    tile("Deleted", percent(deleted / (rows || 1)), `about ${counted(deleted, "row")}, until compaction`),
+    tile(
+      "Deleted",
+      percent(deleted / (rows || 1)),
+      deleted ? `about ${counted(deleted, "row")}, until compaction` : "nothing to reclaim",
+    ),
     tile(
       "Size",
       bytes(total((one) => one.dataBytes + one.indexBytes)),

@@ -9,7 +9,7 @@ import { toast } from "../../components/toast.js";
 import { call, isAbort, LONG_TIMEOUT_S, messageOf } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { bytes, count, counted, sum } from "../../lib/format.js";
-import { collectionHref, navigate } from "../../lib/router.js";
+import { collectionHref, href, navigate } from "../../lib/router.js";
 import { rightsOn } from "../../lib/session.js";
 import { latest, poll } from "../../lib/tasks.js";
 import { takeDroppedFile } from "./drop.js";
@@ -68,7 +68,10 @@ export async function render({ query, signal }) {
         empty("upload", "Drop a file here", formats, button("Choose a file", choose, { kind: "primary" })),
       ),
     );
-  return h("div", "page", pageHeader(title, subtitle), picker, content);
+  const databases = select(scope.collectionName ? [] : await call("databases/list", {}, { signal }), scope.dbName);
+  databases.onchange = () => navigate(href(["import"], { db: databases.value }));
+  const target = databases.length > 1 && h("label", "inline", "Database", databases);
+  return h("div", "page", pageHeader(title, subtitle, target), picker, content);
 }
 
 function readingOptions() {

@@ -66,8 +66,7 @@ export function proposalEditor({ proposal, examples }, isFixed) {
     !isFixed && labelled("Semantic search on", embed, "Needs elanus[models] on the server"),
   ];
   /** @param {(typeof rows)[number]} row */
-  const sample = ({ original }) =>
-    (Object.hasOwn(examples, original) ? examples[original] : []).map((one) => h("span", "chip", plainText(one, 40)));
+  const sample = ({ original }) => plainText((Object.hasOwn(examples, original) ? examples[original] : []).join(" · "));
   const fields = table(
     "Proposed fields",
     [
@@ -77,7 +76,7 @@ export function proposalEditor({ proposal, examples }, isFixed) {
       { title: "Type", cell: ({ type, field }) => h("span", "inline", type, field.dim ?? field.element) },
       { title: "Key", cell: (row) => row.key },
       { title: "Nullable", cell: (row) => row.nullable },
-      { title: "Examples", cell: (row) => h("span", "chips", sample(row)) },
+      { title: "Examples", kind: "muted", cell: sample },
     ],
     rows,
   );

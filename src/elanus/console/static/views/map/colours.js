@@ -55,7 +55,7 @@ function mostFrequent(groups) {
   groups.sort((a, b) => b[1].length - a[1].length);
   const named = groups
     .slice(0, COLOUR_COUNT)
-    .map(([value, members], index) => ({ name: plainText(value, 40) || "empty", colour: colour(index), members }));
+    .map(([value, members], index) => ({ name: plainText(value) || "empty", colour: colour(index), members }));
   return [
     ...named,
     { name: "All others", colour: REST, members: groups.slice(COLOUR_COUNT).flatMap(([, members]) => members) },

@@ -117,7 +117,7 @@ export function explorer(context, source, map, search) {
     const entries = found.map(({ name, colour, members }) =>
       h(
         "button",
-        { type: "button", onclick: () => onSelect(members) },
+        { type: "button", title: name, onclick: () => onSelect(members) },
         swatch(colour),
         h("span", "", name),
         h("small", "", count(members.length)),

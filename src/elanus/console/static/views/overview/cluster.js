@@ -6,11 +6,26 @@ import { badge, card, stateBadge } from "../../components/blocks.js";
 import { h } from "../../lib/dom.js";
 import { bytes, counted, sentenceCase, sum } from "../../lib/format.js";
 
+/** How long a node stays in the diagram after it has left the cluster. */
+const GONE_MS = 120_000;
+
+/** @type {Map<number, {node: Node, seenMs: number}>} */
+const seen = new Map();
+
+/** @param {Status} status Return its nodes, followed by those that this page saw recently and that are gone. */
+function withDeparted({ nodes, atMs }) {
+  for (const node of nodes) seen.set(node.id, { node, seenMs: atMs });
+  for (const [id, { seenMs }] of seen) if (seenMs < atMs - GONE_MS) seen.delete(id);
+  const gone = [...seen.values()].filter(({ node }) => !nodes.includes(node));
+  return [...nodes, ...gone.map(({ node }) => ({ ...node, state: "gone" }))];
+}
+
 /** @param {Status} status */
 export function clusterDiagram(status) {
+  const known = withDeparted(status);
   /** @param {string} role */
   const group = (role) => {
-    const nodes = status.nodes.filter((node) => node.roles.includes(role));
+    const nodes = known.filter((node) => node.roles.includes(role));
     const missing = h("div", "node down", stateBadge(`No ${role} node`, "bad"));
     return h("div", "nodes", nodes.length ? nodes.map((node) => nodeBox(node, role, status)) : missing);
   };
@@ -62,8 +77,13 @@ function nodeBox(node, role, { channels }) {
   return h(
     "div",
     isReady ? "node" : "node down",
-    h("div", "row", h("strong", "", `${sentenceCase(role)} ${node.id}`), isReady ? standing : badge(node.state, "bad")),
+    h(
+      "div",
+      "row",
+      h("strong", "", `${sentenceCase(role)} ${node.id}`),
+      isReady ? standing : badge(sentenceCase(node.state), "bad"),
+    ),
     h("small", "", node.address, isReady && ` · ${bytes(node.residentBytes)}`),
-    role in holdings && h("small", "", holdings[role]),
+    isReady && role in holdings && h("small", "", holdings[role]),
   );
 }

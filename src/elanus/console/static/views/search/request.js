@@ -24,7 +24,7 @@ export const [MARK_START, MARK_END] = ["\uE000", "\uE001"];
 const CANDIDATE_FACTOR = 5;
 const DEMO_FIELDS = "package,section,installed_size_kb,depends,tags,description,words,embedding";
 
-/** @type {Promise<{text: string, vector: number[]}[]> | undefined} */
+/** @type {{text: string, vector: number[]}[] | undefined} */
 let demoQuestions;
 
 /**
@@ -34,8 +34,8 @@ let demoQuestions;
  */
 export async function searchable(collection) {
   const isDemo = collection.fields.map((field) => field.name).join() === DEMO_FIELDS;
-  if (isDemo) demoQuestions ??= call("elanus/demo/queries");
-  const known = (isDemo && (await demoQuestions)) || [];
+  if (isDemo) demoQuestions ??= await call("elanus/demo/queries");
+  const known = (isDemo && demoQuestions) || [];
   return { collection, questions: new Map(known.map(({ text, vector }) => [text, vector])) };
 }
 

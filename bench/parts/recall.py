@@ -144,6 +144,7 @@ async def run_case(name: str, vectors: np.ndarray, given: argparse.Namespace, wo
     """Build the case's index and print its results."""
     index, knob, params = CASES[name]
     learning, held_out, rows = np.split(vectors, [given.learn, given.learn + given.held_out])
+    rows = rows[: given.rows]
     field = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": str(rows.shape[1])})
     client = Client(world, fields=(ID, field, VALUE))
     cast("Proxy", world.proxy).recall.sampling = RecallSampling(0.0)
@@ -159,15 +160,17 @@ async def run_case(name: str, vectors: np.ndarray, given: argparse.Namespace, wo
     for filter in FILTERS:
         experiment = Experiment(world, rows, held_out, filter)
         print(f"{name}, {len(rows):,} rows, filter {filter!r}\n  {await experiment.interval(params)}", flush=True)
-        print(*(f"  {line}" for line in await experiment.targets(knob, learning)), sep="\n", flush=True)
+        if given.learn:
+            print(*(f"  {line}" for line in await experiment.targets(knob, learning)), sep="\n", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", default=FULL_DATA if FULL_DATA.exists() else SAMPLE, help="a Parquet file")
     parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES))
-    parser.add_argument("--learn", type=int, default=2000, help="queries to learn from")
+    parser.add_argument("--learn", type=int, default=2000, help="queries to learn from; 0 skips the targets")
     parser.add_argument("--held-out", type=int, default=2000, help="queries to measure on")
+    parser.add_argument("--rows", type=int, help="rows to store (default: all others)")
     given = parser.parse_args()
     column = pq.read_table(given.data, columns=["embedding"])["embedding"].combine_chunks()
     vectors = np.random.default_rng(0).permutation(np.asarray(column.flatten(), np.float32).reshape(len(column), -1))

@@ -17,7 +17,7 @@ ROOT, READER = "root:Milvus", "reader:password"
 QUERY = [1.0, 2.0]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_recall_reaches_clients_and_only_those_who_may_search(serve: Callable[..., LocalServer]) -> None:
     server = serve("--access", "--metrics-port", "0", "--set", "monitoring.recall_sample_ratio=1")
     client, plain = elanus.connect(server.uri, token=ROOT), MilvusClient(server.uri, token=ROOT)

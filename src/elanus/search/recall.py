@@ -21,7 +21,7 @@ def recalls_of(found: Hits, truth: Hits, larger_is_better: bool) -> np.ndarray:
     """
     count = len(truth.counts)
     if not len(found.scores) or not len(truth.scores):
-        return (truth.counts == 0).astype(np.float32)
+        return np.asarray(truth.counts == 0, np.float32)
     queries = np.concatenate([np.repeat(np.arange(count), one.counts) for one in (found, truth)])
     keys = [one.keys.values for one in (found, truth)]
     parts = [queries, key_ranks(np.concatenate(keys) if isinstance(keys[0], np.ndarray) else pa.concat_arrays(keys))]

@@ -33,6 +33,8 @@ def test_hooks_do_nothing_unless_a_profile_is_recorded() -> None:
         note(rows=1)
         assert span is None and not is_recording()
     assert carried(len) is len
+    with pytest.raises(KeyError), stage("filter"):
+        raise KeyError
 
 
 def test_threads_and_tasks_add_to_the_open_stage_until_it_ends() -> None:

@@ -83,7 +83,7 @@ def test_the_reply_has_each_querys_recall() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("pattern", [0, 1], ids=["general", "prepared"])
+@pytest.mark.parametrize("pattern", [pytest.param(0, marks=pytest.mark.extended), 1], ids=["general", "prepared"])
 def test_background_samples_have_the_searches_true_recall(pattern: int) -> None:
     async def scenario(world: World) -> None:
         async def serve(queries: np.ndarray) -> list[float]:
@@ -179,7 +179,7 @@ def test_a_search_parameter_overrides_the_collections_target() -> None:
     on_server(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_cluster_reports_the_samples_of_all_proxies_until_the_index_is_dropped() -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = await indexed(world, shard_count=2, properties={"target_recall": "0.9"})

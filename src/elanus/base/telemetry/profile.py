@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from contextvars import ContextVar, Token, copy_context
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
@@ -148,8 +148,15 @@ class Span:
         return child
 
 
+class _NotRecorded:
+    """A context manager that yields None and suppresses nothing. Built-ins do that in half the time of methods."""
+
+    __enter__: Any = staticmethod(type(None))
+    __exit__: Any = staticmethod("".format)
+
+
 _OPEN: Final[ContextVar[Span | None]] = ContextVar("open_stage", default=None)
-_NOT_RECORDED: Final = nullcontext()
+_NOT_RECORDED: Final = cast("AbstractContextManager[None]", _NotRecorded())
 
 
 def open_span() -> Span | None:

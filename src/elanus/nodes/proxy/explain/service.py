@@ -29,8 +29,6 @@ class Explainer:
 
     async def explain(self, request: ReadRequest) -> ExplainReply:
         now_s = self._runtime.clock.monotonic_s
-        if not isinstance(request, HybridSearchRequest):
-            request = msgspec.structs.replace(request, pattern=0)  # A prepared read records no stages.
         reply: SearchReply | QueryReply
         if isinstance(request, QueryRequest):
             with record("query", now_s, "proxy") as root:

@@ -172,17 +172,17 @@ class _Diagnosis:
     async def _partition(self) -> str:
         """Return the name of the row's partition, by bisecting the loaded ones."""
         names = {partition_id: name for name, partition_id in self._entry.partitions.items()}
-        left: tuple[int, ...] = tuple(self._entry.readable_partition_ids or names)
+        left = list(self._entry.readable_partition_ids or names)
         while len(left) > 1:
             half = left[: len(left) // 2]
-            left = half if (await self._lookup(partition_ids=half)).row_count else left[len(half) :]
+            left = half if (await self._lookup(partition_ids=tuple(half))).row_count else left[len(half) :]
         return names[left[0]]
 
     async def _rejected(self) -> WhyNot | None:
         """Check the row's own values: its vector and the fields that the filter reads."""
         entry, read, field = self._entry, self._read, self._plan.field
         wanted = checked_filter(entry, read.filter, read.templates, zone=read.timezone).field_ids
-        may_be_null = field.nullable and not field.holds_terms
+        may_be_null = (field.nullable or field.is_function_output) and not field.holds_terms
         if not read.filter and not may_be_null:
             return None
         field_ids = tuple(sorted(wanted | {field.field_id} if may_be_null else wanted))
@@ -206,7 +206,8 @@ class _Diagnosis:
         alone = replace(truth, **self._only_row)
         scored = await self._search(alone, k=1, radius=None, range_filter=None, boosting=None)
         if not len(scored.scores):
-            return self._because(Cause.NO_MATCH, f"{self._row} shares no term with the query, so it has no score.")
+            shared = "nothing" if self._plan.field.dimension else "no term"
+            return self._because(Cause.NO_MATCH, f"{self._row} shares {shared} with the query, so it has no score.")
         score = self._known["score"] = _short(scored.scores[0])
         if vector.radius is not None and not len((await self._search(alone, k=1, boosting=None)).scores):
             inner = "" if vector.range_filter is None else f" and range_filter {vector.range_filter:g}"

@@ -105,7 +105,7 @@ class RecallMonitor:
             return read
         curve = self._curves.get(_Workload.of(entry, read))
         effort = calibrated_effort(target) if curve is None else curve.effort(target)
-        chosen = {EXACT: True} if effort == math.inf else {EFFORT: effort}
+        chosen: dict[str, float] = {EXACT: True} if effort == math.inf else {EFFORT: effort}
         return replace(read, vector=replace(vector, params=vector.params | chosen))
 
     def offer(self, entry: CollectionEntry, read: ShardRead, queries: np.ndarray) -> None:

@@ -15,10 +15,11 @@ for tool in wine wineserver ld micromamba; do
     }
 done
 
-# No Mono, Gecko, debugger or menus. Python's own C and OpenMP runtimes, since Wine's lack calls of NumPy and faiss.
+# No Mono, Gecko, debugger or menus, and no mount manager, which makes each stat eight times slower.
+# Python's own C and OpenMP runtimes, since Wine's lack calls of NumPy and faiss.
 cat >"$target/environment" <<END
 export WINEPREFIX="$target/prefix" WINEDEBUG=-all WINEPATH="Z:$windows/Library/bin" LC_ALL=C.UTF-8
-export WINEDLLOVERRIDES="mscoree,mshtml,winedbg.exe,winemenubuilder.exe=;ucrtbase,vcomp140,msvcp140,vcruntime140,vcruntime140_1=n,b"
+export WINEDLLOVERRIDES="mscoree,mshtml,winedbg.exe,winemenubuilder.exe,mountmgr.sys=;ucrtbase,vcomp140,msvcp140,vcruntime140,vcruntime140_1=n,b"
 unset DISPLAY WAYLAND_DISPLAY XDG_CACHE_HOME PYTHONPATH PYTHONHOME PYTHONDONTWRITEBYTECODE
 END
 cat >"$target/python" <<END
@@ -33,7 +34,7 @@ make_prefix() (
     [ -f "$target/prefix-ready" ] && return
     rm -rf "$WINEPREFIX"
     unset WINEPATH
-    WINEDLLOVERRIDES=${WINEDLLOVERRIDES%%;*} wine winecfg -v win10
+    WINEDLLOVERRIDES=mscoree,mshtml,winemenubuilder.exe= wine winecfg -v win10
     wineserver --wait
     touch "$target/prefix-ready"
 )

@@ -32,6 +32,8 @@ class System(ABC):
     """The end of an LLVM target triple for ELF objects that follow this system's calling convention."""
     removes_open_files: bool
     """Whether a file can be removed or replaced while it is open or mapped."""
+    wait_s_min = 0.0
+    """Shorter timeouts of a waiting thread are rounded down to zero, so that it spins."""
     stop_signals: tuple[Signals, ...]
     """The signals that ask a process to stop."""
     own_process_group: Mapping[str, Any]

@@ -83,6 +83,7 @@ class Windows(System):
     has_unix_sockets = False
     code_triple = "pc-windows-msvc-elf"
     removes_open_files = False
+    wait_s_min = 0.001
     stop_signals = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
     own_process_group = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
 

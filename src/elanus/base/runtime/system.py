@@ -86,7 +86,7 @@ def real_runtime(
     `on_failure`) is called for an unexpected error that failed only one operation. `cores` limits the serving threads
     and defaults to all available cores. Each initializer runs once on every new thread of its pool.
     """
-    sys.setswitchinterval(SWITCH_S)
+    sys.setswitchinterval(max(SWITCH_S, SYSTEM.wait_s_min))
     return RealRuntime(
         clock=SystemClock(),
         random=SystemRandom(),

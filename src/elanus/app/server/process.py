@@ -22,8 +22,7 @@ from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
 from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.process.memory_usage import HeapGrowth, server_memory_bytes
 from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TIME_SLICE_S, set_time_slice
-from elanus.base.runtime.deferred_removal import RETRY_INTERVAL_S, DeferredRemovalFiles
-from elanus.base.runtime.periodic import Loop, LoopSchedule
+from elanus.base.runtime.deferred_removal import keep_removing
 from elanus.base.runtime.system import RealRuntime, available_cores, real_runtime
 from elanus.base.telemetry.events import Events, Level
 from elanus.base.telemetry.loop_lag import LoopWatch
@@ -64,9 +63,7 @@ class Host:
         memory = MemoryBudget(settings.memory.limit_bytes(), runtime.clock, server_memory_bytes)
         self.runtime: RealRuntime = replace(runtime, memory=memory)
         self._heap = HeapGrowth()
-        if isinstance(runtime.files, DeferredRemovalFiles):
-            retry = partial(runtime.compute.run_io, runtime.files.retry_removals)
-            Loop(runtime, "deferred removals", retry, LoopSchedule(RETRY_INTERVAL_S)).start()
+        keep_removing(runtime)
         level = Level[settings.logging.level.upper()]
         self.events = Events(self.runtime.clock.now_ms, level=level, sink=log_format.sink(settings.logging))
         self.metrics = ServerMetrics(lambda: self.fault())

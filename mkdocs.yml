@@ -44,6 +44,7 @@ nav:
       - get-started/migration.md
       - get-started/frameworks.md
   - Guides:
+      - guides/client.md
       - guides/console.md
       - Data:
           - guides/schemas.md

@@ -33,6 +33,8 @@ GROUPS = {
         "tests/meta/test_conformance.py::test_case",
         "tests/wal/test_suite.py::test_file_on_the_real_disk",
         "tests/wal/test_kill.py",
+        "tests/index/native/test_graph_kernel.py::test_graph_is_well_formed_and_faiss_can_walk_it",
+        "tests/index/native/test_graph_kernel.py::test_codes_are_used_unless_they_would_misrank_neighbours",
         "tests/app/test_stored.py::test_a_store_opens_with_all_acknowledged_rows[2]",
     ],
 }

@@ -161,7 +161,7 @@ class Kernel(KernelHelper[P, R]):
         """Run like `now`; the first call also starts compiling the kernel on a background thread."""
         if self._chosen is None and not self._is_begun:
             self._is_begun = True
-            threading.Thread(target=self._make_ready, args=args, name="compiling", daemon=True).start()
+            threading.Thread(target=self._make_ready, args=(list(args),), name="compiling", daemon=True).start()
         return self.now(*args, **kwargs)
 
     def compiled(self, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -170,15 +170,18 @@ class Kernel(KernelHelper[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         if self._chosen is None:
-            self._make_ready(*args)
+            self._make_ready(list(args))
         return (self._chosen or self.reference)(*args, **kwargs)
 
-    def _make_ready(self, *args: Any) -> None:
-        """Compile or load the kernel for the types of `args`, without running it."""
+    def _make_ready(self, args: list[Any]) -> None:
+        """Compile or load the kernel for the types of `args`, without running it.
+
+        Empties `args` first: they may be views of a mapped file, whose space must not wait for the compiler."""
         with self._compiling:
             if self._chosen is None:
                 loop = self.dispatcher()
                 types = tuple(map(loop.typeof_pyval, args))
+                args.clear()
                 wanted = CompileRequest(self._body.__module__, self._body.__name__, types)
                 mark = _marker_path(wanted, loop)
                 if mark is None:

@@ -22,7 +22,9 @@ from elanus.base.native.linker import link
 from elanus.base.native.targets import Target
 
 _SCALARS: Final[dict[Any, Any]] = {
-    **dict.fromkeys((int, bool, Array), numba.int64),
+    int: numba.int64,
+    bool: numba.int64,
+    Array: numba.int64,
     float: numba.float64,
     type(None): numba.void,
 }

@@ -24,7 +24,7 @@ def main() -> None:
         _exit(KERNEL.name, "it does not support this processor architecture")
     if KERNEL.path(targets[0]) is None:
         _exit(KERNEL.name, "no directory is writable; set NUMBA_CACHE_DIR to one that is")
-    CompileListener.fail = _exit
+    CompileListener.fail = _exit  # type: ignore[method-assign, unused-ignore]
     KERNEL.compile(targets)
     sys.stdout.writelines(f"{KERNEL.path(target)}\n" for target in targets)
 

@@ -20,12 +20,11 @@ from elanus.index.native.primitives import (
     prefetch,
     square_root,
 )
-from elanus.index.native.structs import BYTES, COSINE, FLOAT32, L2, Graph, Walk
+from elanus.index.native.structs import BYTES, COSINE, FLOAT32, L2, LINE_BYTES, Graph, Walk
 
 EXPANDED: Final = 1
 """The flag of a key whose row's links were followed."""
-LINE_BYTES: Final = 64
-AHEAD_BYTES: Final = 1536
+ROWS_AHEAD: Final = 3
 """How far the prefetches run ahead of the row that is being scored."""
 CODE_MAX: Final = 127.0
 SAFE_SQUARE_MIN, SAFE_SQUARE_MAX = 1e-30, 1e30
@@ -127,18 +126,19 @@ def set_row_as_query(graph: Graph, walk: Walk, row: int) -> None:
 
 
 @inline
+def _float_distance(graph: Graph, walk: Walk, address: int) -> float:
+    score = float_score(address, graph.encoding, walk.query, graph.dimension, graph.metric == L2)
+    return score if graph.metric == L2 else -score
+
+
+@inline
 def distance_to(graph: Graph, walk: Walk, row: int) -> float:
-    """Return the distance from the query to a row, as the walk sees it."""
+    """Return the distance between two rows of a build, one of which is the query."""
     address = graph.rows + row * graph.row_bytes
     if graph.encoding != BYTES:
-        score = float_score(address, graph.encoding, walk.query, graph.dimension, graph.metric == L2)
-        return score if graph.metric == L2 else -score
-    distance = walk.constant + walk.scale * byte_dot(address, walk.narrow, walk.wide, graph.dimension, walk.bias)
-    if graph.terms:
-        distance += float32s(graph.terms)[row]
-    elif graph.metric == L2:
-        distance += byte_square(address, graph.dimension)
-    return distance
+        return _float_distance(graph, walk, address)
+    product = byte_dot(address, walk.narrow, walk.wide, graph.dimension, walk.bias, address)
+    return float(walk.constant + walk.scale * product + float32s(graph.terms)[row])
 
 
 def _decoded_score(graph: Graph, walk: Walk, address: int) -> float:
@@ -169,17 +169,30 @@ def exact_distance_to(graph: Graph, walk: Walk, row: int) -> float:
 def score_batch(graph: Graph, walk: Walk, count: int) -> None:
     """Replace the first `count` rows of the batch by their keys.
 
-    Rows are read at random, so this waits for memory most of the time. Asking for the first line of every row at once
-    overlaps their TLB misses.
+    Rows are read at random, so this waits for memory much of the time. Asking for the first line of every row at once
+    overlaps their TLB misses, and the rest of a row is prefetched while an earlier one is scored.
     """
-    batch, rows, row_bytes = int64s(walk.batch), graph.rows, graph.row_bytes
+    batch, rows, row_bytes, terms = int64s(walk.batch), graph.rows, graph.row_bytes, graph.terms
+    walk.scored += count
     for at in range(count):
         prefetch(rows + batch[at] * row_bytes)
-        prefetch(graph.terms + 4 * batch[at] if graph.terms else rows)
-    asked, ahead = 0, 2 + AHEAD_BYTES // (row_bytes + LINE_BYTES)
+        if terms:
+            prefetch(terms + 4 * batch[at])
+    for at in range(min(count, ROWS_AHEAD)):
+        prefetch_bytes(rows + batch[at] * row_bytes, row_bytes)
+    if graph.encoding != BYTES:
+        for at in range(count):
+            if at + ROWS_AHEAD < count:
+                prefetch_bytes(rows + batch[at + ROWS_AHEAD] * row_bytes, row_bytes)
+            batch[at] = key_of(_float_distance(graph, walk, rows + batch[at] * row_bytes), batch[at])
+        return
+    narrow, wide, bias, scale, constant = walk.narrow, walk.wide, walk.bias, walk.scale, walk.constant
+    needs_square = graph.metric == L2 and not terms
     for at in range(count):
-        while asked < min(count, at + ahead):
-            prefetch_bytes(rows + batch[asked] * row_bytes, row_bytes)
-            asked += 1
-        batch[at] = key_of(distance_to(graph, walk, batch[at]), batch[at])
-    walk.scored += count
+        row, ahead = batch[at], rows + batch[min(at + ROWS_AHEAD, count - 1)] * row_bytes
+        distance = constant + scale * byte_dot(rows + row * row_bytes, narrow, wide, row_bytes, bias, ahead)
+        if terms:
+            distance += float32s(terms)[row]
+        elif needs_square:
+            distance += byte_square(rows + row * row_bytes, row_bytes)
+        batch[at] = key_of(distance, row)

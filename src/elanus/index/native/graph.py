@@ -33,7 +33,7 @@ SCRATCH_BYTES_KEPT_MAX: Final = 4 * MIB
 """Larger scratch memory is freed after its search."""
 
 CALL_US: Final = 8.0
-EF_US, EF_BYTE_US = 0.3, 0.002
+EF_US, EF_BYTE_US = 0.15, 0.001
 SCANNED_ROW_NS, SCANNED_BYTE_NS = 6.0, 0.06
 RESCORED_BYTE_NS: Final = 0.15
 """Costs per query, in the units of `scan.brute_force`. `EF_BYTE_US` is for M 16. Measured on 60k x 384."""
@@ -141,9 +141,9 @@ class KernelGraph:
     def scan(self, k: int, mask: RowMask | None, norm_max: float) -> KernelSearch:
         """Prepare an exact scan of the codes. No vector may be longer than `norm_max`."""
         check(self.has_codes and k > 0, "only codes can be scanned")
-        fields = {"passing": self._fields["row_count"] if mask is None else mask.count, "norm_max": norm_max}
+        fields = {"scanned": self._fields["row_count"], "norm_max": norm_max}
         if mask is not None and mask.count < SPARSE_SHARE * len(mask.keep):
-            fields["listed"] = address_of(mask.rows)
+            fields |= {"listed": address_of(mask.rows), "scanned": len(mask.rows)}
         return self._search("scan", k, mask, fields)
 
     def _search(self, entry: str, k: int, mask: RowMask | None, fields: dict[str, float]) -> KernelSearch:

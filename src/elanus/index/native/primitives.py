@@ -6,10 +6,10 @@ from elanus.base.native.language import primitive
 
 
 @primitive
-def byte_dot(row: int, narrow: int, wide: int, dimension: int, bias: int) -> int:
+def byte_dot(row: int, narrow: int, wide: int, dimension: int, bias: int, ahead: int) -> int:
     """Return the inner product of a row's signed codes with a query's, which are given as int8 and as int16.
 
-    `bias` is 128 times the sum of the query's codes.
+    `bias` is 128 times the sum of the query's codes. The row at `ahead` is prefetched along the way.
     """
     raise NotImplementedError
 

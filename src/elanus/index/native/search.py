@@ -172,7 +172,7 @@ def _scan(graph: Graph, walk: Walk, request: Request) -> int:
     """Put the keys of all passing rows that may be among the best k into the spill, and return their number."""
     batch, pool, spill = int64s(walk.batch), int64s(walk.pool), int64s(walk.spill)
     k, slack, limit = request.k, _slack(graph, walk, request), GREATEST_KEY
-    size, spilled, total = 0, 0, request.passing if request.listed else graph.row_count
+    size, spilled, total = 0, 0, request.scanned
     for start in range(0, total, SCAN_BATCH):
         count = 0
         for at in range(start, min(total, start + SCAN_BATCH)):
@@ -201,7 +201,7 @@ def scan(scratch: Array, plan: Array, queries: Array, count: int, scores: Array,
     """Find the true best k of the passing rows by their codes. The parameters and the result are those of `search`."""
     request, walk = as_request(data_of(plan)), as_walk(data_of(scratch))
     graph, k, short = as_graph(request.graph), request.k, 0
-    missing = lay_out(graph, walk, data_of(scratch), k, request.passing)
+    missing = lay_out(graph, walk, data_of(scratch), k, request.scanned)
     if missing:
         return missing
     for at in range(count):

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from llvmlite import ir
 
 from elanus.base.native.targets import Target
-from elanus.index.native.structs import BFLOAT16, FLOAT16, FLOAT32, INT8
+from elanus.index.native.structs import BFLOAT16, FLOAT16, FLOAT32, INT8, LINE_BYTES
 
 I8, I16, I32, I64 = (ir.IntType(bits) for bits in (8, 16, 32, 64))
 F16, F32, F64, VOID = ir.HalfType(), ir.FloatType(), ir.DoubleType(), ir.VoidType()
@@ -54,6 +54,10 @@ class _Function(ir.IRBuilder):  # type: ignore[misc]
         kind = ir.FunctionType(result, [value.type for value in values])
         return self.call(self.module.globals.get(name) or ir.Function(self.module, kind, name), values)
 
+    def prefetch(self, address: Any) -> None:
+        """Start loading a cache line for reading."""
+        self.intrinsic("llvm.prefetch.p0i8", VOID, self.at(address, I8), I32(0), I32(3), I32(1))
+
     def lanes(self, first: Any, second: Any, numbers: Sequence[int]) -> Any:
         """Return these lanes of two concatenated vectors."""
         return self.shuffle_vector(first, second, ir.VectorType(I32, len(numbers))(list(numbers)))
@@ -64,10 +68,14 @@ class _Function(ir.IRBuilder):  # type: ignore[misc]
         return self.lanes(one, one, [0] * count)
 
     def summed(self, dimension: Any, stages: Sequence[_Stage]) -> Any:
-        """Run the stages in turn, each while its width fits into the remaining dimensions; return the sum of all."""
+        """Run the stages in turn, each while its width fits into the remaining dimensions; return the sum of all.
+
+        The last stage must have the width 1.
+        """
         kind = stages[0].total.element
         add = self.fadd if kind == F32 else self.add
-        first, result = I64(0), kind(0)
+        first, result, done = I64(0), kind(0), self.append_basic_block()
+        results = []
         for stage in stages:
             before, loop, end, after = self.block, *(self.append_basic_block() for _ in range(3))
             last = self.sub(dimension, I64(stage.width))
@@ -86,7 +94,13 @@ class _Function(ir.IRBuilder):  # type: ignore[misc]
             self.position_at_end(after)
             first = _join(self.phi(I64), (first, before), (following, end))
             result = _join(self.phi(kind), (result, before), (more, end))
-        return result
+            results.append((result, after))
+            rest = self.append_basic_block()
+            self.cbranch(self.icmp_signed("==", first, dimension), done, rest)
+            self.position_at_end(rest)
+        self.unreachable()
+        self.position_at_end(done)
+        return _join(self.phi(kind), *results)
 
 
 def _join(phi: Any, *sources: tuple[Any, Any]) -> Any:
@@ -167,8 +181,8 @@ def _signed(code: _Function, row: Any, first: Any, count: int) -> Any:
 
 def _byte_dot(module: Any, target: Target) -> None:
     """x86 multiplies the unsigned codes and subtracts the bias; Arm multiplies the signed ones."""
-    code = _Function(module, "byte_dot", I64, I64, I64, I64, I64, I64)
-    row, narrow, wide, dimension, bias = code.args
+    code = _Function(module, "byte_dot", I64, *[I64] * 6)
+    row, narrow, wide, dimension, bias, ahead = code.args
     is_unsigned = target.name in _WORD_LANES
 
     def words(first: Any, count: int) -> tuple[Any, Any]:
@@ -185,7 +199,18 @@ def _byte_dot(module: Any, target: Target) -> None:
         stages[0] = _Stage(64, ir.VectorType(I32, 16), vnni)
     elif target.name == "neon-dot":
         stages.insert(0, _sdot_stage(code, lambda at: (_signed(code, row, at, 16), code.vector(narrow, I8, at, 16))))
-    total = code.sext(code.summed(dimension, stages), I64)
+    main = stages[0]
+
+    def line(total: Any, first: Any) -> Any:
+        code.prefetch(code.add(ahead, first))
+        for skip in range(0, LINE_BYTES, main.width):
+            total = main.step(total, code.add(first, I64(skip)))
+        return total
+
+    code.prefetch(code.add(ahead, code.and_(code.sub(dimension, I64(1)), I64(-LINE_BYTES))))
+    code.prefetch(code.add(ahead, code.sub(dimension, I64(1))))
+    rest = stages[1:] if main.width == LINE_BYTES else stages
+    total = code.sext(code.summed(dimension, [_Stage(LINE_BYTES, main.total, line), *rest]), I64)
     code.ret(code.sub(total, bias) if is_unsigned else total)
 
 
@@ -310,7 +335,7 @@ def _scalars(module: Any) -> None:
     code.ret(code.zext(code.load(code.at(code.args[0], I32), align=1), I64))
 
     code = _Function(module, "prefetch", VOID, I64)
-    code.intrinsic("llvm.prefetch.p0i8", VOID, code.at(code.args[0], I8), I32(0), I32(3), I32(1))
+    code.prefetch(code.args[0])
     code.ret_void()
 
     code = _Function(module, "fetch_add", I64, I64, I64)

@@ -9,6 +9,7 @@ from elanus.base.native.language import Cast, Struct
 BYTES, FLOAT32, FLOAT16, BFLOAT16, INT8 = range(5)
 """The encodings of a row. `BYTES` are uniform SQ8 codes; the others are the values themselves."""
 L2, IP, COSINE = range(3)
+LINE_BYTES: Final = 64
 PATH_LEVELS: Final = 3
 
 
@@ -62,9 +63,9 @@ class Request(Struct):
     first_ef: int
     ef_max: int
 
-    passing: int
+    scanned: int
     listed: int
-    """For a scan, the address of the passing rows, int64 (`passing`,), or 0 to go by `keep`."""
+    """For a scan, the address of the passing rows, int64 (`scanned`,), or 0 to test all rows by `keep`."""
     norm_max: float
     """For a scan by IP or COSINE, an upper bound on the norms of the encoded vectors."""
 

@@ -10,11 +10,13 @@ from __future__ import annotations
 from typing import Final
 
 from elanus.base.native.language import inline, int64s
-from elanus.index.native.distance import EXPANDED, LINE_BYTES, prefetch_bytes, row_of, score_batch
+from elanus.index.native.distance import EXPANDED, prefetch_bytes, row_of, score_batch
 from elanus.index.native.primitives import insert_key, load_link, prefetch
-from elanus.index.native.structs import Graph, Walk
+from elanus.index.native.structs import LINE_BYTES, Graph, Walk
 
 LEAST_KEY, GREATEST_KEY = -(2**63), 2**63 - 1
+BEAM: Final = 2
+"""The keys that a step expands together, so that it waits for memory once for all their links."""
 SCAN_BATCH: Final = 256
 SPILL_MIN: Final = 4096
 """Enough for the rows that a descent scores."""
@@ -37,7 +39,7 @@ def lay_out(graph: Graph, walk: Walk, start: int, width: int, spill: int) -> int
     walk.wide = _aligned(walk.narrow + graph.dimension)
     walk.pool = _aligned(walk.wide + 2 * graph.dimension) + LINE_BYTES
     walk.batch = _aligned(walk.pool + 8 * (width + 8))
-    walk.visited = _aligned(walk.batch + 8 * (max(SCAN_BATCH, 2 * graph.degree) + 1))
+    walk.visited = _aligned(walk.batch + 8 * (max(SCAN_BATCH, 2 * BEAM * graph.degree) + 1))
     walk.spill = _aligned(walk.visited + graph.row_count // 8 + 8)
     size = walk.spill + 8 * (spill + 1) - start
     if size > walk.capacity:
@@ -100,27 +102,44 @@ def refill(graph: Graph, walk: Walk, width: int) -> None:
         _offer(graph, walk, some, width)
 
 
+@inline
+def _unexpanded_from(walk: Walk, at: int) -> int:
+    """Return the first position from `at` on whose key is not expanded, or one beyond the pool."""
+    pool = int64s(walk.pool)
+    while at < walk.size and pool[at] & EXPANDED:
+        at += 1
+    return at
+
+
+@inline
+def _gather(graph: Graph, walk: Walk, links: int, slots: int, count: int) -> int:
+    """Append the linked rows that are not yet visited to a batch of `count`, mark them, and return the new count."""
+    batch, visited, row_count = int64s(walk.batch), int64s(walk.visited), graph.row_count
+    for slot in range(slots):
+        row = load_link(links + 4 * slot)
+        if row >= row_count:  # the padding
+            break
+        word = visited[row >> 6]
+        batch[count], visited[row >> 6] = row, word | 1 << (row & 63)
+        count += ~word >> (row & 63) & 1
+    return count
+
+
 def expand(graph: Graph, walk: Walk, level: int, width: int) -> None:
     """Walk on a level until all keys of the pool are expanded."""
-    pool, batch, visited = int64s(walk.pool), int64s(walk.batch), int64s(walk.visited)
-    slots, row_count, cursor = link_count(graph, level), graph.row_count, 0
-    while cursor < walk.size and pool[cursor] & EXPANDED:
-        cursor += 1
+    pool, slots, cursor = int64s(walk.pool), link_count(graph, level), _unexpanded_from(walk, 0)
     while cursor < walk.size:
-        links, count = links_of(graph, row_of(pool[cursor]), level), 0
-        pool[cursor] |= EXPANDED
-        prefetch_bytes(links, 4 * slots)
-        while cursor < walk.size and pool[cursor] & EXPANDED:
-            cursor += 1
-        if cursor < walk.size:  # the next row, unless a better one turns up
-            prefetch_bytes(links_of(graph, row_of(pool[cursor]), level), 4 * slots)
-        for slot in range(slots):
-            row = load_link(links + 4 * slot)
-            if row >= row_count:  # the padding
-                break
-            word = visited[row >> 6]
-            batch[count], visited[row >> 6] = row, word | 1 << (row & 63)
-            count += ~word >> (row & 63) & 1
+        ahead = cursor
+        for _ in range(2 * BEAM):  # The later ones are next, unless better rows turn up.
+            if ahead < walk.size:
+                prefetch_bytes(links_of(graph, row_of(pool[ahead]), level), 4 * slots)
+                ahead = _unexpanded_from(walk, ahead + 1)
+        count = 0
+        for _ in range(BEAM):
+            if cursor < walk.size:
+                count = _gather(graph, walk, links_of(graph, row_of(pool[cursor]), level), slots, count)
+                pool[cursor] |= EXPANDED
+                cursor = _unexpanded_from(walk, cursor + 1)
         score_batch(graph, walk, count)
         cursor = min(cursor, _offer(graph, walk, count, width))
 

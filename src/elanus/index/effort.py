@@ -14,6 +14,8 @@ EFFORT: Final = "effort"
 """An internal search parameter: the multiple of each segment's calibrated parameters to search with."""
 BACKGROUND: Final = "background"
 """An internal search parameter that marks a measurement, for which no client waits."""
+EXHAUSTIVE_TYPES: Final = ("FLAT", "BIN_FLAT")
+"""The index types that compare a query with every row."""
 _WIDENING: Final = ("ef", "nprobe", "search_list")
 _RESCORING: Final = ("refine_k", "reorder_k")
 _APPROXIMATING: Final = frozenset((*_WIDENING, *_RESCORING, "search_list_size", "drop_ratio_search"))

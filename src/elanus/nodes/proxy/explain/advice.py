@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from elanus.base.telemetry.profile import Stage, exclusive_ms
+from elanus.index.effort import EXHAUSTIVE_TYPES
 from elanus.index.profiling import INTERIM, SCAN, THEN
 from elanus.model.explain import Advice
 from elanus.model.requests import QueryReply, SearchReply
@@ -21,7 +22,6 @@ SEGMENTS_MIN: Final = 16
 SMALL_SEGMENT_ROWS: Final = 100_000
 FETCHED_BYTES_MIN: Final = 256 * 1024
 WAIT_MS_MIN: Final = 1.0
-_EXHAUSTIVE: Final = ("FLAT", "BIN_FLAT")
 _INDEXABLE_TESTS: Final = ("Compare", "Between", "InSet", "Contains", "Like", "Spatial")
 
 
@@ -98,7 +98,7 @@ def _unindexed_vectors(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
         if index is None or rows < ROWS_MIN:
             continue
         taking = f"{rows:,} rows took {share:.0%} of the time"
-        if index.index_type in _EXHAUSTIVE:
+        if index.index_type in EXHAUSTIVE_TYPES:
             kind, remedy = "vector_index", f"`{name}` has a {index.index_type} index. HNSW is faster, but approximate."
         elif is_growing:
             kind, remedy = "flush", "they are in growing segments, which have no index. Flush after a bulk insert."

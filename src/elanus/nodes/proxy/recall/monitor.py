@@ -21,7 +21,7 @@ from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.metrics import METRICS
 from elanus.base.telemetry.profile import leave_profile
-from elanus.index.effort import BACKGROUND, EFFORT
+from elanus.index.effort import BACKGROUND, EFFORT, EXHAUSTIVE_TYPES
 from elanus.index.planner import EXACT
 from elanus.model.reads import Hits, ShardRead
 from elanus.model.recall import TARGET_RECALL, IndexRecall, RecallSums
@@ -45,7 +45,6 @@ LEARNING_TIME_SHARE: Final = 0.1
 SAMPLE_S_MAX: Final = 60.0
 FAILURE_PAUSE_S: Final = 1.0
 _GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
-_EXHAUSTIVE: Final = ("FLAT", "BIN_FLAT")
 
 _SAMPLES: Final = METRICS.counter(
     "elanus_recall_samples_total",
@@ -196,7 +195,7 @@ def _is_measurable(entry: CollectionEntry, read: ShardRead) -> bool:
     vector = read.vector
     assert vector is not None
     field = entry.schema.field_by_id(vector.field_id)
-    is_exact = entry.indexes[vector.field_id].index_type in _EXHAUSTIVE or field is None or not field.dimension
+    is_exact = entry.indexes[vector.field_id].index_type in EXHAUSTIVE_TYPES or field is None or not field.dimension
     is_exact |= bool(vector.params.get(EXACT)) and TARGET_RECALL not in vector.params
     is_rescored = vector.boosting or vector.segment_chain or vector.node_chain
     return not (is_exact or is_rescored or read.at_timestamp or "random_sample" in read.filter.lower())

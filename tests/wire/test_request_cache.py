@@ -85,11 +85,15 @@ def _plain(value: Any) -> Any:
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.sampled_from(PARTS), max_size=7), st.booleans())
 @example([queries(101, floats(1, 2)), queries(101, ANY_VECTOR)], False)
+@example([queries(101, floats(1, 2))] * 2, False)
 def test_cached_decode_matches_uncached(parts: list[bytes], is_ordered: bool) -> None:
     data = b"".join(sorted(parts, key=PARTS.index) if is_ordered else parts)
     expected = outcome(decode_data.search, data)
-    assert outcome(request_cache.search, data) == expected
-    assert outcome(request_cache.search, data) == expected
+    for _ in range(3):
+        assert outcome(request_cache.search, data) == expected
+    for old, new in (floats(1, 2), floats(7, 8)), (b"a > 1", b"a > 2"):
+        for other in data.replace(old, new), data.replace(old, new, 1):
+            assert outcome(request_cache.search, other) == outcome(decode_data.search, other)
 
 
 QUERY_FIELDS: tuple[dict[str, Any], ...] = (

@@ -4,6 +4,8 @@ A request's *shape* is all of it except what clients vary from call to call: the
 a search's query vector and a query's template values. Protobuf takes those out, and the remaining bytes are the cache
 key. Requests of one shape share all other values, which must therefore not be modified, and carry the same `pattern`,
 under which the proxy caches their plan. A search with several vectors, with texts or by primary keys has no pattern.
+
+Most searches differ from a recent one in the vector alone. Comparing the bytes around it spares them protobuf too.
 """
 
 from __future__ import annotations
@@ -24,11 +26,14 @@ from elanus.wire.proto.messages import messages
 CACHED_REQUESTS_MAX: Final = 1024
 CACHED_REQUEST_BYTES_MAX: Final = 4096
 """Size limit of a shape."""
+RECENT_SEARCHES_MAX: Final = 64
 SPLIT_BYTES_MAX: Final = 64 * 1024
 """A larger request is decoded at once, since parsing it twice would cost more than the cache saves."""
 _PLACEHOLDER, _VALUE = 1, 3
 """The protobuf field numbers on the path from a placeholder group to its vector."""
 _PATTERNS: Final = count(1)
+_RECENT: Final[dict[tuple[int, str], tuple[bytes, bytes, SearchRequest]]] = {}
+"""The last search of each size and database: its bytes before and after the vector, and its request without it."""
 
 
 @dataclass(slots=True)
@@ -41,8 +46,16 @@ class _Shape:
 
 def search(data: bytes, database: str) -> SearchRequest:
     """Decode a search like `decode_data.search`, using the cache if possible."""
-    if len(data) > SPLIT_BYTES_MAX:
-        return decode_data.search(data, database)
+    recent = _RECENT.get((len(data), database))
+    if recent is not None:
+        before, after, request = recent
+        if data.startswith(before) and data.endswith(after):
+            vector = np.frombuffer(data[len(before) : len(data) - len(after)], request.queries.dtype)
+            return replace(request, queries=vector[None])
+    return decode_data.search(data, database) if len(data) > SPLIT_BYTES_MAX else _search_by_shape(data, database)
+
+
+def _search_by_shape(data: bytes, database: str) -> SearchRequest:
     message = messages().SearchRequest.FromString(data)
     group, text, guarantee = message.placeholder_group, message.dsl, message.guarantee_timestamp
     message.ClearField("placeholder_group")
@@ -62,7 +75,13 @@ def search(data: bytes, database: str) -> SearchRequest:
         return request
     vector = np.frombuffer(group[len(shape.head) :], known.queries.dtype)
     consistency = Consistency(known.consistency.level, guarantee, known.consistency.use_default)
-    return replace(known, queries=vector[None], filter=text, consistency=consistency)
+    request = replace(known, filter=text, consistency=consistency)
+    # Bytes that occur only once are the field that protobuf has read.
+    if len(text) <= CACHED_REQUEST_BYTES_MAX and (start := data.find(group)) == data.rfind(group):
+        if len(_RECENT) >= RECENT_SEARCHES_MAX:
+            _RECENT.clear()
+        _RECENT[len(data), database] = data[: start + len(shape.head)], data[start + len(group) :], request
+    return replace(request, queries=vector[None])
 
 
 def query(data: bytes, database: str) -> QueryRequest:

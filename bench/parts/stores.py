@@ -11,6 +11,7 @@ import argparse
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -300,6 +301,7 @@ def main() -> int:
     names = (options.stores or (LARGE_STORES if options.large else ",".join(STORES))).split(",")
     if unknown := set(names) - set(STORES):
         parser.error(f"unknown stores: {', '.join(sorted(unknown))}")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the data directory is removed
     ELANUS.setup()
     subprocess.run([sys.executable, "-m", "elanus.index.native"], check=True)  # compiles the kernels, once per machine
     if "pgvector" in names:

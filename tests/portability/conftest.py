@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from elanus.app import embedded_link
+from tests.portability.travelling_store import forget_addresses
 
 
 @pytest.fixture
@@ -19,6 +19,5 @@ def on_loopback(no_settings_from_outside: None, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setenv("ELANUS_EMBEDDED_LOOPBACK", "true")
     monkeypatch.setenv("ELANUS_EMBEDDED_IDLE_EXIT_S", "5")
     yield
-    while embedded_link._addressed:
-        embedded_link._addressed.popitem()[1].close()  # Otherwise it would keep restarting the server.
+    forget_addresses()
     shutil.rmtree(folder, ignore_errors=True)

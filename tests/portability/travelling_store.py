@@ -16,6 +16,7 @@ import psutil
 from pymilvus import DataType, Function, FunctionType
 
 import elanus
+from elanus.app import embedded_link
 
 FLUSHED, ROWS = 1100, 1150
 """Per stop. The flushed rows are enough for index files."""
@@ -50,8 +51,15 @@ def check(client: Any, name: str, count: int) -> None:
         assert [one["id"] for one in client.query(name, f'text_match(text, "w{key}")')] == [key]
 
 
+def forget_addresses() -> None:
+    """Stop restarting the servers that this process has asked `elanus.address` for, as the commands do."""
+    while embedded_link._addressed:
+        embedded_link._addressed.popitem()[1].close()
+
+
 def kill_server(folder: str) -> None:
     """Kill the process that has the store open, and wait until it has ended."""
+    forget_addresses()
     with open(Path(folder, "LOCK"), "rb") as lock, suppress(psutil.NoSuchProcess):
         server = psutil.Process(int(lock.read()))
         server.kill()

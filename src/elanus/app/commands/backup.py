@@ -8,7 +8,7 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from elanus.app.admin.backup import Backup, BackupError, back_up, backup_in, backups_in, keep_newest, verify
 from elanus.app.admin.backup_client import BackupClient
@@ -110,11 +110,19 @@ def _run(steps: Callable[[Runtime], Awaitable[T]]) -> T:
 
 async def _open(runtime: Runtime, place: str, *, writes: bool) -> ObjectStore:
     """Open a backup location as an object store. It must be writable only if `writes` is set."""
-    parts = urlsplit(place)
-    if "://" in place and parts.scheme != "file":
+    if "://" in place and urlsplit(place).scheme != "file":
         return await open_place(runtime, os.environ, place, writes=writes)
-    folder = SYSTEM.absolute_path(parts.path if parts.scheme == "file" else place)
+    folder = backup_directory(place)
     return await open_posix(runtime, folder) if writes else PosixObjectStore(runtime, folder)
+
+
+def backup_directory(place: str) -> str:
+    """Return the directory that a path or a `file:` URL names."""
+    parts = urlsplit(place)
+    if parts.scheme != "file":
+        return SYSTEM.absolute_path(place)
+    literal = SYSTEM.absolute_path(parts.path)  # Earlier releases did not decode percent signs.
+    return literal if os.path.isdir(literal) else SYSTEM.absolute_path(unquote(parts.path))
 
 
 def _say(text: str) -> None:

@@ -19,6 +19,7 @@ from elanus.app.admin.backup_client import BackupClient
 from elanus.app.admin.check import CheckReport, ProblemKind, StoppedStore, check_server, check_store, inspected
 from elanus.app.admin.repair import plan_repair
 from elanus.app.admin.repair_steps import Step, Workspace
+from elanus.app.commands.backup import backup_directory
 from elanus.app.config.object_store_urls import open_place
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.config.store_urls import open_meta, open_objects
@@ -158,7 +159,7 @@ async def _take(runtime: Runtime, given: argparse.Namespace) -> AsyncIterator[_T
 async def _open_backup(runtime: Runtime, place: str) -> ObjectStore:
     if "://" in place and not place.startswith("file://"):
         return await open_place(runtime, os.environ, place, writes=False)
-    return PosixObjectStore(runtime, SYSTEM.absolute_path(place.removeprefix("file://")))
+    return PosixObjectStore(runtime, backup_directory(place))
 
 
 def _run(steps: Callable[[Runtime], Awaitable[T]]) -> T:

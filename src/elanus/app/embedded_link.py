@@ -160,7 +160,7 @@ class HelperLink:
         """Wait until the helper that `ensure` found has exited."""
         presence = self._presence
         if presence is not None:
-            with selectors.DefaultSelector() as gone:
+            with selectors.DefaultSelector() as gone, suppress(OSError, ValueError):  # Another thread may close it.
                 gone.register(presence, selectors.EVENT_READ)
                 gone.select()
 

@@ -142,7 +142,7 @@ class RecallMonitor:
                 is_due, time_share = True, max(time_share, LEARNING_TIME_SHARE)
         if is_due:
             self._paused_until_s = math.inf
-            query = queries[[int(len(queries) * (self._turn * _GOLDEN_RATIO % 1))]]
+            query = queries[[(self._turn + self._countdown) % len(queries)]]
             sample = replace(read, vector=replace(read.vector, queries=query))
             self._runtime.tasks.spawn(self._sample(entry, sample, time_share), name="recall sample")
 

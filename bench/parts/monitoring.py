@@ -2,8 +2,9 @@
 
   python -m bench.parts.monitoring [COLLECTIONS]
 
-Searches go straight to the dispatcher, without a socket, so the share is of the server's cheapest work. The two
-dispatchers run in short alternating rounds, because a machine's speed drifts. All times are CPU time.
+Searches go straight to the dispatcher, without a socket, so the share is of the server's cheapest work. Each search
+runs through three dispatchers in random order, because a machine's speed drifts. All times are CPU time. The background
+searches that measure recall are off; `monitoring.recall_time_share` bounds them.
 """
 
 from __future__ import annotations
@@ -14,12 +15,14 @@ import sys
 import time
 import timeit
 from tempfile import TemporaryDirectory
+from types import SimpleNamespace
 from typing import Final
 
 import numpy as np
 import prometheus_client
 
-from bench.support.raw_calls import DIM, ROWS, fill, search_call
+from bench.support.raw_calls import DIM, NAME, search_call
+from elanus.app.config.monitoring import MonitoringSettings
 from elanus.app.config.settings import ServerSettings, Settings, StorageSettings
 from elanus.app.server.metrics import ServerMetrics
 from elanus.app.server.standalone import Standalone
@@ -27,38 +30,49 @@ from elanus.app.server.telemetry import Telemetry
 from elanus.base.telemetry.metrics import SECONDS_BUCKETS, Histogram
 from elanus.model.caller import Caller
 from elanus.model.requests import CreateCollectionRequest
-from elanus.model.schema import CollectionSchema
-from elanus.testing.client import FIELDS
+from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.types import DataType
+from elanus.testing.client import FIELDS, ID, Client
 from elanus.wire.dispatch import RpcDispatcher
 
-ROUNDS: Final = 400
-SEARCHES: Final = 25
+ROWS: Final = 5000
+ROUNDS: Final = 3000
+BLOCKS: Final = 10
+WIDE_VECTOR: Final = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": str(DIM)})
 PLAIN_DIM: Final = 12
 
 
 async def search_cost(server: Standalone, settings: Settings) -> None:
-    """Print the CPU time of a search without any metrics, and the ratio with all of them."""
-    chance = np.random.default_rng(5)
+    """Print the CPU time of a search without any metrics, and what the call counters and the observer add to it."""
+    chance, proxy, caller = np.random.default_rng(5), server.roles.proxy, Caller()
     vectors = (chance.standard_normal((ROWS, PLAIN_DIM)) @ chance.standard_normal((PLAIN_DIM, DIM))).astype(np.float32)
-    await asyncio.to_thread(fill, int(server.address.rpartition(":")[2]), vectors)
-    await asyncio.sleep(2)
-    proxy, metrics, caller = server.roles.proxy, ServerMetrics(str), Caller()
-    bare = RpcDispatcher(proxy, server.runtime, report=print, observe=lambda *call: None)
-    observed = RpcDispatcher(proxy, server.runtime, report=print, observe=metrics.observe)
+    client = Client(SimpleNamespace(proxy=proxy, sleep=asyncio.sleep), NAME, (ID, WIDE_VECTOR))
+    await client.create(index_type="HNSW", metric="COSINE")
+    await client.insert([{"id": row, "vector": vector} for row, vector in enumerate(vectors)])
+    await client.flush()
+    await client.wait_indexed()
+    await asyncio.sleep(1)
+    metrics = ServerMetrics(str)
+    bare, counted, observed = (
+        RpcDispatcher(proxy, server.runtime, report=print, observe=observe)
+        for observe in (lambda *call: None, metrics.observe, metrics.observe)
+    )
     observed.observer = Telemetry(server.runtime, server.events, settings, metrics).observer(proxy.resolve)
-    requests = [search_call(vectors[row : row + 1], 10).request for row in range(SEARCHES)]
-
-    async def round_us(dispatcher: RpcDispatcher) -> float:
-        began_s = time.process_time()
-        for request in requests:
-            await dispatcher.answer("Search", request, caller)
-        return 1e6 * (time.process_time() - began_s) / SEARCHES
-
+    dispatchers, requests = (bare, counted, observed), [search_call(one[None], 10).request for one in vectors[:50]]
+    times_us = np.empty((ROUNDS, len(dispatchers)))
     gc.freeze()
-    rounds = np.array([[await round_us(one) for one in (bare, observed, observed, bare)] for _ in range(ROUNDS // 2)])
-    without, with_all = rounds[:, [0, 3]].mean(axis=1), rounds[:, [1, 2]].mean(axis=1)
-    low, middle, high = np.percentile(with_all / without, (25, 50, 75))
-    print(f"search: {np.median(without):.0f} us; with monitoring {middle:.3f} x (quartiles {low:.3f} to {high:.3f})")
+    for turn in range(ROUNDS):
+        for place in chance.permutation(len(dispatchers)):
+            began_s = time.process_time()
+            await dispatchers[place].answer("Search", requests[turn % len(requests)], caller)
+            times_us[turn, place] = 1e6 * (time.process_time() - began_s)
+    assert metrics.client_requests()["Search"].errors == 0
+    search_us = np.median(times_us[:, 0])
+    print(f"search without metrics: {search_us:.0f} us")
+    for name, with_it, without in (("call counters", 1, 0), ("observer", 2, 1), ("both", 2, 0)):
+        added_us = np.median((times_us[:, with_it] - times_us[:, without]).reshape(BLOCKS, -1), axis=1)
+        error_us = 2 * added_us.std(ddof=1) / BLOCKS**0.5
+        print(f"{name}: {added_us.mean():.1f} us (2 s.e. {error_us:.1f}), {100 * added_us.mean() / search_us:.1f} %")
 
 
 async def report_cost(server: Standalone, count: int) -> None:
@@ -92,7 +106,11 @@ async def main() -> None:
     """Measure and print."""
     histogram_cost()
     with TemporaryDirectory() as folder:
-        settings = Settings(storage=StorageSettings(data=folder), server=ServerSettings(port=0, metrics_port=-1))
+        settings = Settings(
+            storage=StorageSettings(data=folder),
+            server=ServerSettings(port=0, metrics_port=-1),
+            monitoring=MonitoringSettings(recall_sample_ratio=0),
+        )
         server = await Standalone.start(settings)
         try:
             await search_cost(server, settings)

@@ -44,7 +44,9 @@ def test_allowed_and_rejected_origins(
 
 def test_queued_login_is_bounded_by_request_timeout() -> None:
     async def main() -> int:
-        calls: Any = SimpleNamespace(identify=lambda sender: asyncio.sleep(60), perform=print, exchange=print)
+        calls: Any = SimpleNamespace(
+            identify=lambda sender: asyncio.sleep(60), perform=print, exchange=print, make=print
+        )
         front = RestDispatcher(real_runtime(lambda name, error: None), calls, version="", allowed=frozenset())
         headers = ((b"host", b"localhost"), (b"request-timeout", b"0.01"))
         request = HttpRequest("POST", "/v2/vectordb/collections/list", headers, b"{}", HERE)

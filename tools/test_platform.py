@@ -23,9 +23,8 @@ RUN_S_MAX = 1500.0
 PYTEST = ("-m", "pytest", "--tb=short", "--durations=8", "--disable-plugin-autoload", "-p", "elanus.testing.plugin")
 """If pytest found our plugin by itself, it would rewrite the assertions of the whole package, which takes seconds."""
 END_TO_END = "tests/portability/test_end_to_end.py"
+GRAPH_KERNEL = "tests/index/native/test_graph_kernel.py"
 GROUPS = {
-    "end to end": [END_TO_END, "-k", "not every_index"],
-    "indexes": [f"{END_TO_END}::test_every_index_type_is_built_and_searched"],
     "platform and storage": [
         "tests/portability/test_system.py",
         "tests/portability/test_loopback.py",
@@ -33,10 +32,11 @@ GROUPS = {
         "tests/meta/test_conformance.py::test_case",
         "tests/wal/test_suite.py::test_file_on_the_real_disk",
         "tests/wal/test_kill.py",
-        "tests/index/native/test_graph_kernel.py::test_graph_is_well_formed_and_faiss_can_walk_it",
-        "tests/index/native/test_graph_kernel.py::test_codes_are_used_unless_they_would_misrank_neighbours",
         "tests/app/test_stored.py::test_a_store_opens_with_all_acknowledged_rows[2]",
     ],
+    "commands and console": [END_TO_END, "-k", "import_export or console"],
+    "indexes": [END_TO_END, GRAPH_KERNEL, "-k", "every_index or well_formed or misrank"],
+    "servers": [END_TO_END, "-k", "not (import_export or console or every_index)"],
 }
 """Pytest's arguments for each group. Two groups run at a time."""
 

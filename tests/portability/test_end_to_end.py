@@ -178,7 +178,7 @@ def test_import_export_backup_restore_and_check(folder: str, tmp_path: Path) -> 
 async def search_asynchronously(folder: str) -> int:
     client = await elanus.connect_async(folder)
     try:
-        return int((await client.search("notes", [[0.0, 3.0]], limit=1))[0][0]["id"])
+        return int((await client.search("notes", [[1.0, 3.0]], limit=1))[0][0]["id"])
     finally:
         await client.close()
 

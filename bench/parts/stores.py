@@ -34,7 +34,7 @@ from bench.support.server_process import Launch, die_with_parent
 from bench.support.workload import SEED, Dataset, K, load
 from bench.systems import postgres
 from bench.systems.servers import ELANUS
-from bench.systems.stores import STORES
+from bench.systems.stores import STORES, Elanus
 
 RECALL_MIN = 0.95
 RECALL_QUERIES = 1000
@@ -99,7 +99,7 @@ class Contender:
             stdout=subprocess.PIPE,
             text=True,
             cwd=ROOT,
-            env=os.environ | {"ELANUS_EMBEDDED_IDLE_EXIT_S": "0.5"},
+            env=os.environ | {"ELANUS_EMBEDDED_IDLE_EXIT_S": "3"},
             preexec_fn=die_with_parent,
         ) as process:
 
@@ -302,8 +302,9 @@ def main() -> int:
     if unknown := set(names) - set(STORES):
         parser.error(f"unknown stores: {', '.join(sorted(unknown))}")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the data directory is removed
-    ELANUS.setup()
-    subprocess.run([sys.executable, "-m", "elanus.index.native"], check=True)  # compiles the kernels, once per machine
+    if any(issubclass(STORES[name], Elanus) and not STORES[name].packages for name in names):
+        ELANUS.setup()
+        subprocess.run([sys.executable, "-m", "elanus.index.native"], check=True)  # compiles once per machine
     if "pgvector" in names:
         postgres.setup()
     if options.core is not None:

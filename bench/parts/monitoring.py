@@ -62,9 +62,11 @@ async def search_cost(server: Standalone, settings: Settings) -> None:
     times_us = np.empty((ROUNDS, len(dispatchers)))
     gc.freeze()
     for turn in range(ROUNDS):
-        for place in chance.permutation(len(dispatchers)):
+        request = requests[turn % len(requests)]
+        await bare.answer("Search", request, caller)  # The first run of a query is slower: its vectors are not cached.
+        for place in chance.permutation(len(dispatchers)).tolist():
             began_s = time.process_time()
-            await dispatchers[place].answer("Search", requests[turn % len(requests)], caller)
+            await dispatchers[place].answer("Search", request, caller)
             times_us[turn, place] = 1e6 * (time.process_time() - began_s)
     assert metrics.client_requests()["Search"].errors == 0
     search_us = np.median(times_us[:, 0])

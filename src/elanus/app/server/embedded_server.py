@@ -87,7 +87,7 @@ def _run(data: str, socket_dir: str) -> None:
         flags["server.unix_path"] = f"{socket_dir}/{SERVER_SOCKET}"
     else:
         port, token = _port_and_token(socket_dir)
-        flags |= {"server.host": LOOPBACK, "server.port": port}
+        flags["server.host"], flags["server.port"] = LOOPBACK, port
     chosen = settings.load(environment=os.environ, flags=flags)
     presence = Presence(chosen, socket_dir, token)
     run(

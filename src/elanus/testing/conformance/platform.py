@@ -79,7 +79,7 @@ def long_paths_in_any_script_hold_every_byte(system: System, folder: str) -> Non
 
 def threads_read_one_descriptor_at_their_own_offsets(system: System, folder: str) -> None:
     Path(folder, "a").write_bytes(bytes(range(256)))
-    found = set()
+    found: set[tuple[int, ...]] = set()
 
     def read(offset: int) -> None:
         buffer = bytearray(2)

@@ -9,11 +9,13 @@ import pytest
 from tests.console.requests import READER, ROOT, rest
 from tests.support.servers import LocalServer
 
+SAMPLING = ("--set", "monitoring.recall_sample_ratio=1", "--set", "monitoring.recall_time_share=1")
+
 
 @pytest.fixture(scope="module")
 def uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A server without access control that logs every search and query as slow."""
-    server = LocalServer(tmp_path_factory.mktemp("console") / "data", "--set", "monitoring.slow_query_s=0.000001")
+    """A server without access control that measures the recall of as many searches as it can."""
+    server = LocalServer(tmp_path_factory.mktemp("console") / "data", *SAMPLING)
     try:
         yield server.wait_ready().uri
         assert "Traceback" not in server.errors()

@@ -9,6 +9,8 @@ from __future__ import annotations
 import argparse
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -34,13 +36,15 @@ LOOKS: dict[str, dict[str, Any]] = {
     "dark": {"color_scheme": "dark"},
     "narrow": {"viewport": {"width": 390, "height": 844}},
 }
+PUBLISHED = {"map": "light", "search": "light"}
 
 
 def capture(browser: Browser, uri: str, options: dict[str, Any], paths: dict[str, Path]) -> None:
     """Save the named views. Raises AssertionError if the browser's console shows an error."""
     tab = Tab(browser, uri, **options)
-    tab.open(VIEWS["search"])  # The first search loads libraries, which would dominate its timeline.
     for name, path in paths.items():
+        if name == "search":
+            tab.open(VIEWS[name])  # The first search loads libraries, which would dominate its timeline.
         tab.open(VIEWS[name])
         if name == "map":
             tab.page.locator(".categories button").first.wait_for()
@@ -50,26 +54,36 @@ def capture(browser: Browser, uri: str, options: dict[str, Any], paths: dict[str
     tab.page.context.close()
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--all", metavar="DIR", type=Path, help="save every view here")
-    given = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="elanus-console-") as directory, chromium() as browser:
+@contextmanager
+def demo_server() -> Iterator[str]:
+    """Yield the URI of a new server that has loaded and indexed the demo data."""
+    with tempfile.TemporaryDirectory(prefix="elanus-console-") as directory:
         server = LocalServer(Path(directory), anew=True)
         try:
             uri = server.wait_ready().uri
             rest(uri, "elanus/demo/load")
             while rest(uri, "elanus/status")["jobs"]:
                 time.sleep(0.5)
-            if given.all:
-                for look, options in LOOKS.items():
-                    capture(browser, uri, options, {name: given.all / f"{name}-{look}.png" for name in VIEWS})
-            else:
-                sharp = {"device_scale_factor": 1.5, "viewport": {"width": 1360, "height": 800}}
-                capture(browser, uri, sharp, {"search": IMAGES / "console-search.png"})
-                capture(browser, uri, sharp | LOOKS["dark"], {"map": IMAGES / "console-map.png"})
+            yield uri
         finally:
             server.kill()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--all", metavar="DIR", type=Path, help="save every view here")
+    parser.add_argument("--only", choices=VIEWS, help="save only this view")
+    parser.add_argument("--server", metavar="URI", help="use this server, which has the demo data")
+    given = parser.parse_args()
+    sharp = {"device_scale_factor": 1.5, "viewport": {"width": 1360, "height": 800}}
+    if given.all:
+        runs = [(LOOKS[look], {name: given.all / f"{name}-{look}.png" for name in VIEWS}) for look in LOOKS]
+    else:
+        runs = [(sharp | LOOKS[look], {name: IMAGES / f"console-{name}.png"}) for name, look in PUBLISHED.items()]
+    with nullcontext(given.server) if given.server else demo_server() as uri, chromium() as browser:
+        for options, paths in runs:
+            if wanted := {name: path for name, path in paths.items() if given.only in (None, name)}:
+                capture(browser, uri, options, wanted)
 
 
 if __name__ == "__main__":

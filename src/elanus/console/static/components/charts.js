@@ -1,9 +1,10 @@
 /** Line charts over time, and stacked bars. */
 
 import { fill, h, svg } from "../lib/dom.js";
-import { clock, sum } from "../lib/format.js";
+import { clock, dateTime, sum } from "../lib/format.js";
 
 export const COLOUR_COUNT = 10;
+const HOURS_12_MS = 12 * 3_600_000;
 
 /** @param {number} index Return the CSS colour of a category. */
 export const colour = (index) => `var(--series-${index % COLOUR_COUNT})`;
@@ -34,18 +35,26 @@ export function lineChart({ label, times, series, format, idle, range }) {
   const [low, high] = range ?? [0, roundUp(Math.max(0, ...values))];
   const [start, end] = [times[0] ?? 0, times.at(-1) ?? 0];
   /** @param {number} index */
-  const x = (index) => (end > start ? (100 * (times[index] - start)) / (end - start) : 50);
+  const x = (index) => (100 * (times[index] - start)) / (end - start || 1);
+  const time = end - start > HOURS_12_MS ? dateTime : clock;
+  // A single sample is drawn across the whole width.
+  const stretch = times.length === 1 ? "H100" : "h0";
   /** @type {(value: number, index: number) => string} */
   const point = (value, index) => `${x(index).toFixed(2)} ${((100 * (high - value)) / (high - low)).toFixed(2)}`;
 
   const shapes = series.map((one) => {
     const steps = one.values.map((value, index) =>
-      value === null ? "" : `${(one.values[index - 1] ?? null) === null ? "M" : "L"}${point(value, index)}h0`,
+      value === null ? "" : `${(one.values[index - 1] ?? null) === null ? "M" : "L"}${point(value, index)}${stretch}`,
     );
     const upper = one.band?.map(([, top], index) => point(top, index)) ?? [];
     const lower = one.band?.map(([bottom], index) => point(bottom, index)).reverse() ?? [];
     return [
-      upper.length > 0 && svg("path", { class: "band", d: `M${[...upper, ...lower].join("L")}`, fill: one.colour }),
+      upper.length > 0 &&
+        svg("path", {
+          class: "band",
+          d: `M${upper.join("L")}${stretch}V${lower[0].split(" ")[1]}L${lower.join("L")}`,
+          fill: one.colour,
+        }),
       svg("path", { class: "line", d: steps.join(""), stroke: one.colour }),
     ];
   });
@@ -57,7 +66,7 @@ export function lineChart({ label, times, series, format, idle, range }) {
       const value = one.values[index] ?? null;
       return h("span", "", swatch(one.colour), one.name, h("strong", "", value === null ? "–" : format(value)));
     });
-    fill(legend, entries, !cursor.hidden && h("span", "", clock(times[index])));
+    fill(legend, entries, !cursor.hidden && h("span", "", time(times[index])));
   };
   /** @param {PointerEvent} event */
   const onpointermove = (event) => {
@@ -78,7 +87,7 @@ export function lineChart({ label, times, series, format, idle, range }) {
   if (!values.length) plot.append(h("p", "", idle));
   onpointerleave();
   const levels = [high, (high + low) / 2, low].map((value) => h("span", "", values.length > 0 && format(value)));
-  const ticks = times.length > 1 && [start, end].map((time) => h("span", "", clock(time)));
+  const ticks = times.length > 1 && [start, end].map((ms) => h("span", "", time(ms)));
   return h("div", "chart", legend, h("div", "y-axis", levels), plot, h("div", "x-axis", ticks));
 }
 

@@ -28,7 +28,7 @@ export function bytes(size) {
 
 /** @param {number} ms */
 export function duration(ms) {
-  if (ms < 1) return `${ms.toFixed(2)} ms`;
+  if (ms > 0 && ms < 1) return `${ms.toFixed(2)} ms`;
   /** @type {[number, string][]} */
   const units = [
     [86_400_000, "d"],

@@ -15,7 +15,7 @@ import { h } from "../../lib/dom.js";
 const ZOOM_MAX = 400;
 const HOVER_PX = 10;
 const DRAG_PX = 4;
-/** With more points in view, they are drawn as squares, which is several times faster. */
+/** With more points in view, they are written to the pixels as squares, which is several times faster. */
 const DISCS_MAX = 12_000;
 
 export class MapCanvas {
@@ -216,18 +216,27 @@ export class MapCanvas {
       5,
       Math.max(0.8, (0.22 * Math.sqrt(scale * Math.min(width, height))) / Math.sqrt(x.length)),
     );
-    const isRound = this.#within(0, 0, width, height).length <= DISCS_MAX;
+    const image = this.#within(0, 0, width, height).length > DISCS_MAX && pen.createImageData(pixelsWide, pixelsHigh);
+    const square = image && squareWriter(image, radius);
     for (const { colour, members } of this.groups) {
-      pen.fillStyle = this.#resolved(colour);
+      const resolved = this.#resolved(colour);
+      const [red, green, blue] = resolved.match(/[\d.]+/g)?.map(Number) ?? [];
+      const rgb = red | (green << 8) | (blue << 16);
+      pen.fillStyle = resolved;
       for (const point of members) {
         const px = left + x[point] * scale;
         const py = top + y[point] * scale;
         if (px < -radius || py < -radius || px > width + radius || py > height + radius) continue;
-        pen.globalAlpha = this.selection.size && !this.selection.has(point) ? 0.15 : 0.85;
-        if (isRound) disc(pen, px, py, radius);
-        else pen.fillRect(px - radius, py - radius, 2 * radius, 2 * radius);
+        const opacity = this.selection.size && !this.selection.has(point) ? 0.15 : 0.85;
+        if (square) {
+          square(px, py, rgb | ((255 * opacity) << 24));
+        } else {
+          pen.globalAlpha = opacity;
+          disc(pen, px, py, radius);
+        }
       }
     }
+    if (image) pen.putImageData(image, 0, 0);
     this.#drawMarks(pen, radius);
   }
 
@@ -255,6 +264,26 @@ export class MapCanvas {
     pen.strokeStyle = this.#resolved("var(--accent)");
     pen.strokeRect(drag.fromX, drag.fromY, drag.x - drag.fromX, drag.y - drag.fromY);
   }
+}
+
+/**
+ * Return a function that fills the square around a position, given in CSS pixels, with a little-endian RGBA value.
+ * @param {ImageData} image
+ * @param {number} radius
+ * @returns {(x: number, y: number, rgba: number) => void}
+ */
+function squareWriter({ data, width, height }, radius) {
+  const pixels = new Int32Array(data.buffer);
+  const ratio = devicePixelRatio;
+  const side = Math.max(1, Math.round(2 * radius * ratio));
+  return (x, y, rgba) => {
+    const left = Math.round((x - radius) * ratio);
+    const top = Math.round((y - radius) * ratio);
+    for (let row = Math.max(0, top); row < Math.min(height, top + side); row++) {
+      for (let column = Math.max(0, left); column < Math.min(width, left + side); column++)
+        pixels[row * width + column] = rgba;
+    }
+  };
 }
 
 /** @type {(pen: CanvasRenderingContext2D, x: number, y: number, radius: number) => void} */

@@ -83,7 +83,12 @@ function nodeBox(node, role, { channels }) {
       h("strong", "", `${sentenceCase(role)} ${node.id}`),
       isReady ? standing : badge(sentenceCase(node.state), "bad"),
     ),
-    h("small", "", node.address, isReady && ` · ${bytes(node.residentBytes)}`),
+    h(
+      "small",
+      { title: node.address },
+      node.address.replace(/^unix:.*\//, "unix:…/"),
+      isReady && ` · ${bytes(node.residentBytes)}`,
+    ),
     isReady && role in holdings && h("small", "", holdings[role]),
   );
 }

@@ -17,6 +17,7 @@ from pymilvus import DataType, Function, FunctionType
 
 import elanus
 from elanus.app import embedded_link
+from elanus.base.platform import SYSTEM
 
 FLUSHED, ROWS = 1100, 1150
 """Per stop. The flushed rows are enough for index files."""
@@ -58,9 +59,12 @@ def forget_addresses() -> None:
 
 
 def kill_server(folder: str) -> None:
-    """Kill the process that has the store open, and wait until it has ended."""
+    """Kill the process that has the store open, if any, and wait until it has ended."""
     forget_addresses()
     with open(Path(folder, "LOCK"), "rb") as lock, suppress(psutil.NoSuchProcess):
+        with suppress(BlockingIOError):
+            SYSTEM.lock(lock.fileno(), wait=False, shared=True)
+            return
         server = psutil.Process(int(lock.read()))
         server.kill()
         while server.is_running() and server.status() != psutil.STATUS_ZOMBIE:

@@ -17,7 +17,6 @@ import json
 import math
 import multiprocessing
 import os
-import resource
 import shutil
 import time
 from collections.abc import Callable, Sequence
@@ -191,7 +190,9 @@ def build(name: str, folder: Path, path: Path, threads: int) -> None:
     library, vectors = library_of(name), np.load(folder / "vectors.npy")
     cpu_s = time.process_time()
     SYSTEMS[name].build(library, vectors, path, threads)
-    cpu_s, peak_mib = time.process_time() - cpu_s, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+    cpu_s = time.process_time() - cpu_s
+    # Unlike `ru_maxrss`, this does not include the parent's peak.
+    peak_mib = int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
     path.with_suffix(".json").write_text(json.dumps({"cpu_s": cpu_s, "peak_mib": peak_mib}))
 
 

@@ -50,11 +50,19 @@ jobs:
       - run: python -m pip install --constraint requirements-dev.lock . pytest hypothesis psutil
       - run: python tools/test_platform.py
 
+  wine:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends wine wine64 binutils
+      - run: make test-windows
+
   # The cluster tests need root: they install etcd and Ceph and create network namespaces.
   extended:
     runs-on: ubuntu-24.04
     timeout-minutes: 95
     steps:
       - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2 # Fetches the Windows Python for `make test-windows`.
       - run: sudo --preserve-env env "PATH=$PATH" bash .ci/run

@@ -15,6 +15,14 @@ AXE = Path(__file__).resolve().parents[2] / "tools" / "console" / "node_modules"
 WAIT_MS_MAX = 120_000
 _FLAGS = ("--disable-gpu", "--disable-quic", "--font-render-hinting=none")
 _BROWSERS = ("chromium", "chromium-browser", "google-chrome")
+_KEEP_TOASTS = "{ const set = setTimeout; window.setTimeout = (run, ms) => ms > 3000 ? 0 : set(run, ms); }"
+"""Drops long timers, so that a slow machine cannot miss a message that would disappear."""
+_AXE_RUN = """async () => {
+  Object.defineProperty(document, "hidden", { value: true, configurable: true }); // Live views stop updating.
+  const { violations } = await axe.run({ preload: false, resultTypes: ["violations"] });
+  delete document.hidden;
+  return violations;
+}"""
 
 
 @contextmanager
@@ -39,6 +47,7 @@ class Tab:
         self.errors: list[str] = []
         self.page: Page = browser.new_context(**{"viewport": {"width": 1360, "height": 860}, **options}).new_page()
         self.page.set_default_timeout(WAIT_MS_MAX)
+        self.page.add_init_script(_KEEP_TOASTS)
         self.page.on("console", lambda message: self.errors.append(message.text) if message.type == "error" else None)
         self.page.on("pageerror", lambda error: self.errors.append(str(error.stack)))
 
@@ -81,6 +90,6 @@ class Tab:
         self.settle()
         if not self.page.evaluate("'axe' in window"):
             self.page.evaluate(AXE.read_text(encoding="utf-8"))
-        found = self.page.evaluate("axe.run({preload: false, resultTypes: ['violations']}).then(all => all.violations)")
+        found = self.page.evaluate(_AXE_RUN)
         problems = [f"{one['id']}: {node['html']} {node['failureSummary']}" for one in found for node in one["nodes"]]
         assert not problems, f"{self.page.url}\n" + "\n".join(problems[:10])

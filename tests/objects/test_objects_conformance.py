@@ -50,7 +50,7 @@ def play(kind: str, folder: Path, scenario: Callable[[ObjectStore], Awaitable[No
         runtime = real_runtime(lambda name, error: None)
         used = replace(runtime, files=Stick()) if kind == "stick" else runtime
         try:
-            await scenario(await open_posix(used, str(folder / "objects")))
+            await scenario(await open_posix(used, (folder / "objects").as_posix()))
         finally:
             runtime.close()
 

@@ -6,6 +6,7 @@ import os
 import socket
 import ssl
 from base64 import b64encode
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from http.client import HTTPException, HTTPResponse
@@ -109,7 +110,7 @@ class Endpoint:
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             for name, value in _KEEPALIVE.items():
-                if hasattr(socket, name):
+                with suppress(AttributeError, OSError):  # Not every system has every option.
                     opened.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
             if proxy is not None:
                 _tunnel(opened, self.address, proxy)

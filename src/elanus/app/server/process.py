@@ -88,7 +88,7 @@ class Host:
 
     def _on_compiling(self, kernel: str) -> None:
         note = "happens once per installation and takes seconds; large graph builds wait for it, searches do not"
-        self.events.warning("kernel.compiling", kernel=kernel, note=note)
+        self.events.info("kernel.compiling", kernel=kernel, note=note)
 
     def _on_compile_failure(self, kernel: str, reason: str) -> None:
         self.events.warning("kernel.unavailable", kernel=kernel, reason=reason, note="a slower fallback is used")

@@ -67,7 +67,8 @@ def kill_server(folder: str) -> None:
             return
         server = psutil.Process(int(lock.read()))
         server.kill()
-        while server.is_running() and server.status() != psutil.STATUS_ZOMBIE:
+        # The main thread is a zombie before the others have ended, and the last one closes the sockets.
+        while server.is_running() and (server.status() != psutil.STATUS_ZOMBIE or server.num_threads() > 1):
             with suppress(psutil.TimeoutExpired):
                 server.wait(0.05)
 

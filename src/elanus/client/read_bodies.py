@@ -44,7 +44,7 @@ def read_body(collection_name: str, arguments: Mapping[str, Any]) -> tuple[str, 
     if route != "query" and "ranker" in given:
         body |= _ranker(given.pop("ranker"))
     if route == "search":
-        params = {name: given.pop(name) for name in _IN_SEARCH_PARAMS if name in given}
+        params: dict[str, Any] = {name: given.pop(name) for name in _IN_SEARCH_PARAMS if name in given}
         params = given["search_params"] = {**given.get("search_params", {}), **params}
         if "offset" in params:
             given.setdefault("offset", params.pop("offset"))

@@ -48,7 +48,8 @@ class _Hit(Hit):
     __getitem__ = dict.__getitem__
 
     def __missing__(self, name: str) -> Any:
-        return dict.get(self, "entity", {})[name]
+        entity: dict[str, Any] = dict.get(self, "entity", {})
+        return entity[name]
 
     def __reduce__(self) -> tuple[Any, ...]:
         return partial(Hit, pk_name=self._pk_name), (dict(self),)

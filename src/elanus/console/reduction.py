@@ -19,7 +19,8 @@ _COVARIANCE_ROWS_MAX: Final = 10_000
 def normalized(vectors: Matrix) -> Matrix:
     """Scale each row to unit length. Zero rows stay zero."""
     lengths = np.sqrt(np.einsum("ij,ij->i", vectors, vectors, dtype=np.float64))[:, None]
-    return vectors / np.where(lengths > 0, lengths, 1).clip(max=np.finfo(np.float32).max).astype(np.float32)
+    divisors: Matrix = np.where(lengths > 0, lengths, 1).clip(max=np.finfo(np.float32).max).astype(np.float32)
+    return vectors / divisors
 
 
 def principal_components(vectors: Matrix, count: int = DIMENSIONS) -> Matrix:

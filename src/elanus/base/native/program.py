@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from elanus.base.jit import CompileListener, cache_directory, compiler_turn, is_compiled, run_compiler
 from elanus.base.native.language import OBJECT_HEADER_BYTES
@@ -25,7 +25,7 @@ from elanus.base.native.targets import TARGETS, Target, usable_targets
 from elanus.base.platform import SYSTEM
 
 _COMPILER: Final = "from elanus.base.native.program import compile_for_others; compile_for_others()"
-_PARAMETERS: Final = {"i": ctypes.c_int64, "f": ctypes.c_double, "a": ctypes.py_object}
+_PARAMETERS: Final[Mapping[str, Any]] = {"i": ctypes.c_int64, "f": ctypes.c_double, "a": ctypes.py_object}
 _DIGEST_BYTES: Final = 32
 
 

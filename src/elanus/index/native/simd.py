@@ -31,7 +31,7 @@ class _Stage(NamedTuple):
     step: Callable[[Any, Any], Any]
 
 
-class _Function(ir.IRBuilder):  # type: ignore[misc]
+class _Function(ir.IRBuilder):
     """A function under construction."""
 
     def __init__(self, module: Any, name: str, result: Any, *parameters: Any) -> None:

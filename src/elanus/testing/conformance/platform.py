@@ -104,7 +104,7 @@ def a_file_in_use_can_be_renamed(system: System, folder: str) -> None:
         os.replace(f"{folder}/a", f"{folder}/b")
         mapped = system.map(descriptor, 6)
     os.replace(f"{folder}/b", f"{folder}/c")
-    assert os.listdir(folder) == ["c"] and mapped == b"in use"
+    assert os.listdir(folder) == ["c"] and bytes(mapped) == b"in use"
 
 
 def a_read_only_file_is_removed(system: System, folder: str) -> None:

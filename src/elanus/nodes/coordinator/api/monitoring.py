@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.meta.records import Collection, CollectionState
 from elanus.model.channel import pchannel_of
-from elanus.model.recall import RecallReport
+from elanus.model.recall import IndexRecall, RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.status import (
     CRITICAL,
@@ -90,12 +90,14 @@ class StoreMonitor(Service):
         return SegmentList(segments=tuple(CollectionStatus(self.leader, record, counts, {}).segments()))
 
     async def slow_queries(self) -> tuple[SlowQuery, ...]:
-        answers = await self._ask(self.leader.peers.monitors, lambda node: node.own_slow_queries(), ())
+        none: tuple[SlowQuery, ...] = ()
+        answers = await self._ask(self.leader.peers.monitors, lambda node: node.own_slow_queries(), none)
         found = sorted((one for answer in answers.values() for one in reversed(answer)), key=lambda one: -one.at_ms)
         return tuple(map(self._renamed, found[:SLOW_QUERIES_MAX]))
 
     async def recall_report(self) -> RecallReport:
-        answers = await self._ask(self.leader.peers.monitors, lambda node: node.own_recall(), ())
+        none: tuple[IndexRecall, ...] = ()
+        answers = await self._ask(self.leader.peers.monitors, lambda node: node.own_recall(), none)
         measured = [one for answer in answers.values() for one in answer]
         return recall_report(self._records() if measured else (), self.leader.catalog.database_name, measured)
 

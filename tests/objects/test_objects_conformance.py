@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import NoHardLinksError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.system import real_runtime
+from elanus.base.runtime.system import local_files, real_runtime
 from elanus.base.runtime.system_files import SystemFiles
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.posix import open_posix
@@ -48,7 +48,7 @@ def play(kind: str, folder: Path, scenario: Callable[[ObjectStore], Awaitable[No
 
     async def real() -> None:
         runtime = real_runtime(lambda name, error: None)
-        used = replace(runtime, files=Stick()) if kind == "stick" else runtime
+        used = replace(runtime, files=local_files(Stick)) if kind == "stick" else runtime
         try:
             await scenario(await open_posix(used, (folder / "objects").as_posix()))
         finally:

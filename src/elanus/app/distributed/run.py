@@ -18,7 +18,6 @@ from elanus.app.distributed.process import Node
 from elanus.app.prefork.launch import process_count, shared_port
 from elanus.app.prefork.process_pool import KeptProcess, ProcessPool
 from elanus.app.prefork.shared_metrics import MetricsSlot, seats
-from elanus.app.server.listener import console_line
 from elanus.app.server.serve import (
     Companion,
     ServerAddresses,
@@ -74,8 +73,7 @@ def _serve(
         line = f"Elanus {elanus.__version__} {role_name} {started[0].process.node_id} on {running.address}"
         if running.metrics_port >= 0:
             line += f", metrics on port {running.metrics_port}"
-        console = console_line(settings.server, running.address) if role_name == "proxy" else ""
-        sys.stdout.write(f"{line}\n{console}")
+        sys.stdout.write(f"{line}\n")
         sys.stdout.flush()
         companion.ready(running)
 

@@ -65,11 +65,11 @@ class RealRuntime(Runtime):
         self.compute.close()
 
 
-def local_files() -> Files:
+def local_files(kind: type[SystemFiles] = SystemFiles) -> Files:
     """Return the local file system, with the same behaviour on every operating system."""
     if SYSTEM.removes_open_files:
-        return SystemFiles()
-    return DeferredRemovalFiles(SystemFiles(), SystemRandom().token, time.sleep)
+        return kind()
+    return DeferredRemovalFiles(kind(), SystemRandom().token, time.sleep)
 
 
 def real_runtime(

@@ -1,5 +1,5 @@
-"""With 10,000 idle and 500 busy connections, half of them slow or silent, latency and memory stay bounded and no
-descriptor leaks.
+"""With 10,000 idle and 500 busy connections, half of them slow or silent, no search waits for a slow client, CPU time
+and memory stay bounded, and no descriptor leaks.
 """
 
 from __future__ import annotations
@@ -32,9 +32,8 @@ PAUSE_S = 2.0
 """The pause between a connection's searches."""
 SLOW_PAUSE_S = 0.5
 """The pause between the chunks that a slow client sends."""
-RATIO_MAX = 2.0
-HIGH_S_MIN = 0.02
-"""Smaller differences are machine noise."""
+CPU_RATIO_MAX = 3.0
+"""For the server's CPU time per search. It includes the slow clients' requests, which add about a third."""
 IDLE_BYTES_MAX = 24 * 1024
 """Server memory per idle connection."""
 CROWD_BYTES_MAX = 512 * 2**20
@@ -207,5 +206,6 @@ async def drill(server: LocalServer, idle: int) -> str:
     )
     assert each_bytes < IDLE_BYTES_MAX, told
     assert crowd_bytes < CROWD_BYTES_MAX, told
-    assert during.high_s < RATIO_MAX * max(before.high_s, after.high_s, HIGH_S_MIN), told
+    assert during.processor_s < CPU_RATIO_MAX * max(before.processor_s, after.processor_s), told
+    assert during.high_s < SLOW_PAUSE_S, told
     return told

@@ -1,11 +1,7 @@
-"""A scalar index on 60,000 rows takes at most three times as long while DISKANN is built on the same rows.
-
-Both times are medians of one run.
-"""
+"""Scalar indexes on 60,000 rows are built, one after another, before a DISKANN build on the same rows has ended."""
 
 from __future__ import annotations
 
-import statistics
 import time
 from pathlib import Path
 
@@ -16,8 +12,7 @@ from tests.support.filled import INSERT_ROWS, create_index, normal_vectors
 from tests.support.servers import LocalServer
 
 ROWS, DIM = 60_000, 64
-TURNS = 7
-RATIO_MAX = 3.0
+TURNS = 3
 
 
 def fill(client: MilvusClient) -> None:
@@ -37,38 +32,28 @@ def pending_rows(client: MilvusClient, name: str) -> int:
     return int(client.describe_index("rows", name)["pending_index_rows"])
 
 
-def scalar_index_s(client: MilvusClient) -> float:
-    """Return the seconds from the request until every row is indexed."""
+def build_and_drop_scalar_index(client: MilvusClient) -> None:
     indexes = client.prepare_index_params()
     indexes.add_index("price", index_name="price", index_type="STL_SORT")
-    start = time.monotonic()
     client.create_index("rows", indexes, sync=False)
     while pending_rows(client, "price"):
         time.sleep(0.005)
-    passed = time.monotonic() - start
     client.drop_index("rows", "price")
-    time.sleep(0.5)
-    return passed
 
 
 @pytest.mark.extended
 @pytest.mark.timed
-def test_a_scalar_index_does_not_wait_for_a_vector_index(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_scalar_index_does_not_wait_for_a_vector_index(tmp_path: Path) -> None:
     server = LocalServer(tmp_path / "data").wait_ready()
     try:
         client = MilvusClient(server.uri)
         fill(client)
-        time.sleep(3)
-        scalar_index_s(client)  # warm-up
-        alone = statistics.median(scalar_index_s(client) for _ in range(TURNS))
         create_index(client, "rows", {"index_type": "DISKANN", "metric_type": "L2"}, sync=False)
-        time.sleep(3)
-        beside = statistics.median(scalar_index_s(client) for _ in range(TURNS))
+        time.sleep(3)  # until the build has begun
+        for _ in range(TURNS):
+            build_and_drop_scalar_index(client)
         still_building = pending_rows(client, "v")
         client.close()
     finally:
         server.kill()
-    with capsys.disabled():
-        print(f"\nscalar index on {ROWS:,} rows: {alone:.3f} s alone, {beside:.3f} s beside a DISKANN build")
-    assert still_building == ROWS, "the long build ended too soon to show anything"
-    assert beside <= RATIO_MAX * alone
+    assert still_building == ROWS

@@ -42,16 +42,22 @@ GROUPS = {
 
 
 def run(name: str, command: Sequence[str | Path]) -> bool:
-    """Run a command, print its output at the end, and return whether it succeeded."""
+    """Run a command, print its output at the end, and return whether it succeeded.
+
+    The output goes to a file. A pipe would stay open until the last descendant has ended, and a Windows process whose
+    parent exits while creating it stays suspended for ever.
+    """
     began = time.monotonic()
-    try:
-        done = subprocess.run(
-            command, cwd=ROOT, input=b"", stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=RUN_S_MAX
+    with tempfile.TemporaryFile("a+b") as output:
+        try:
+            done = subprocess.run(command, cwd=ROOT, input=b"", stdout=output, stderr=output, timeout=RUN_S_MAX)
+            outcome = f"exit code {done.returncode}"
+        except subprocess.TimeoutExpired:
+            outcome = "no end"
+        output.seek(0)
+        sys.stdout.buffer.write(
+            output.read() + f"== {name}: {outcome} after {time.monotonic() - began:.0f} s\n".encode()
         )
-        said, outcome = done.stdout, f"exit code {done.returncode}"
-    except subprocess.TimeoutExpired as late:
-        said, outcome = late.output or b"", "no end"
-    sys.stdout.buffer.write(said + f"== {name}: {outcome} after {time.monotonic() - began:.0f} s\n".encode())
     sys.stdout.flush()
     return outcome == "exit code 0"
 

@@ -50,7 +50,7 @@ from elanus.objects.store import ObjectNotFoundError, ObjectStore
 COMMIT_ATTEMPTS_MAX: Final = 32
 LINEAGE_MAX: Final = 64
 RECENT_HEADS_MAX: Final = 1024
-"""Number of shards whose latest manifest is cached."""
+"""Manifests that are cached beyond one for each watched shard, whose manifest the coordinator holds anyway."""
 
 
 class EditRefusal(msgspec.Struct, frozen=True):
@@ -159,7 +159,7 @@ class RecentHeads:
         if known is not None and known.pointer.mod_revision > head.pointer.mod_revision:
             head = known
         self._heads[head.manifest.vchannel] = head
-        if len(self._heads) > RECENT_HEADS_MAX:
+        if len(self._heads) > RECENT_HEADS_MAX + len(self._moved):
             del self._heads[next(iter(self._heads))]
 
     def moved(self, vchannel: str, mod_revision: int) -> None:

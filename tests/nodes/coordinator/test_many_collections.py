@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import elanus
+from elanus.meta import manifests
 from elanus.model.requests import AliasRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
@@ -78,6 +79,27 @@ def test_work_per_collection_does_not_grow_with_their_number(monkeypatch: pytest
     play(scenario, Options(query_nodes=2))
     for name, (few, many) in work.items():
         assert many <= 1.03 * few, name
+
+
+@pytest.mark.slow
+def test_coordinator_caches_the_manifests_of_all_shards(monkeypatch: pytest.MonkeyPatch) -> None:
+    read, count, keys = manifests.read_verified, 3 * PLACEMENTS_MAX, []
+
+    async def counted_read(runtime: Any, objects: Any, file: Any) -> Any:
+        keys.append(file.key)
+        return await read(runtime, objects, file)
+
+    async def scenario(world: World) -> None:
+        await add_collections(world, range(count), flushed=False)
+        await world.stop()
+        monkeypatch.setattr(manifests, "RECENT_HEADS_MAX", 1)
+        monkeypatch.setattr(manifests, "read_verified", counted_read)
+        await world.start()
+        await world.sleep(5)
+
+    play(scenario)
+    # The streaming node reads each once. Placement and the job scheduler may both miss the cache at the same time.
+    assert len(set(keys)) == count and len(keys) <= 3 * count
 
 
 @pytest.mark.slow

@@ -381,9 +381,9 @@ class Placement:
         delegators = self._owners.delegators(pchannel_of(manifest.vchannel))
         if not delegators:
             raise UnavailableError(f"{manifest.vchannel} has no owner now")
-        if delegators[0] not in state.targets:
-            await self._set_target(state, delegators[0], ShardTarget(manifest=manifest, loaded=True, ready=False))
         wanted = entries_to_load(manifest, load)
+        if wanted and delegators[0] not in state.targets:  # Reads wait for the load instead of failing.
+            await self._set_target(state, delegators[0], ShardTarget(manifest=manifest, loaded=True, ready=False))
         if wanted and not groups:
             raise UnavailableError(f"there is no query node now in {', '.join(sorted(set(load.group_of_each)))}")
         others = [

@@ -7,8 +7,10 @@ WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./
 COPY src src
 # pip compiles the bytecode. Without it, every start on a read-only file system would take three times the CPU.
+# A container's cache is empty at each start, so the graph kernel is compiled into the image too.
 RUN python -m venv /opt/elanus \
-    && /opt/elanus/bin/pip install --no-cache-dir --compile ".[cluster,kafka,pulsar]"
+    && /opt/elanus/bin/pip install --no-cache-dir --compile ".[cluster,kafka,pulsar]" \
+    && /opt/elanus/bin/python -m elanus.index.native --in-package
 
 FROM python:3.12-slim
 # The user has no shell or home, and can write only /data (standalone) and /cache (compiled kernels, cached objects).

@@ -71,6 +71,13 @@ def test_program_is_cached_and_compiled_again_if_its_file_is_damaged(folder: Pat
 
 
 @pytest.mark.extended
+def test_program_that_was_compiled_into_its_package_needs_no_cache(folder: Path) -> None:
+    install = 'program.Program("sum", *["summing.source"] * 2).compile(program.usable_targets()[:1], in_package=True)'
+    assert run(folder, install) == "True 13 sum"
+    assert run(folder, "program.cache_directory = lambda: None") == "True 13"
+
+
+@pytest.mark.extended
 def test_program_runs_where_nothing_is_writable(folder: Path) -> None:
     assert run(folder, "program.cache_directory = lambda: None") == "False 13 sum"
     assert not list(folder.glob("elanus-*"))

@@ -2,7 +2,7 @@
 
 A cached file is named after the program's source and its target, and holds a checksum, a line of JSON with the entry
 points, and the machine code. Loading it takes about a millisecond. The subprocess also writes the file to its output,
-so a process that can write nowhere still gets the program.
+so a process that can write nowhere still gets the program. A container image has it beside the package's bytecode.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Program:
 
     def _begin(self) -> None:
         targets = usable_targets()
-        if targets and (image := _read(self.path(targets[0]))):
+        if targets and (image := _read(self.path(targets[0], in_package=True)) or _read(self.path(targets[0]))):
             self._load(image)
         elif targets and is_compiled():
             self._compiling = threading.Thread(target=self._compile, args=targets[:1], name="compiling", daemon=True)
@@ -81,19 +81,19 @@ class Program:
             CompileListener.fail(self.name, f"the system does not allow executable memory: {error}")
             self.is_possible = False
 
-    def compile(self, targets: Sequence[Target]) -> bytes | None:
+    def compile(self, targets: Sequence[Target], *, in_package: bool = False) -> bytes | None:
         """Have the program cached for these targets. Return the last one's image, or None if the compiler failed."""
-        wanted = {target.name: str(self.path(target) or "") for target in targets}
+        wanted = {target.name: str(self.path(target, in_package=in_package) or "") for target in targets}
         output = run_compiler(self.name, _COMPILER, json.dumps([self.source, self.primitives, wanted]).encode())
         return None if output is None else _verified(output)
 
-    def path(self, target: Target) -> Path | None:
-        """Return the program's file in the cache, or None if there is no cache."""
-        folders = Path(__file__).parent, Path(import_module(self.source.rpartition(".")[0]).__path__[0])
+    def path(self, target: Target, *, in_package: bool = False) -> Path | None:
+        """Return the program's file in its package or in the user's cache; None if there is no such cache."""
+        package = Path(import_module(self.source.rpartition(".")[0]).__path__[0])
         digest = hashlib.sha256(f"{SYSTEM.code_triple} {OBJECT_HEADER_BYTES}".encode())
-        for file in (file for folder in folders for file in sorted(folder.glob("*.py"))):
+        for file in (file for folder in (Path(__file__).parent, package) for file in sorted(folder.glob("*.py"))):
             digest.update(file.read_bytes())
-        cache = cache_directory()
+        cache = package / "__pycache__" if in_package else cache_directory()
         return Path(cache, f"{self.name}-{digest.hexdigest()[:16]}", target.name) if cache else None
 
 

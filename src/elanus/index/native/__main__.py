@@ -1,11 +1,12 @@
-"""Compiles the graph kernel ahead of time: `python -m elanus.index.native`.
+"""Compiles the graph kernel ahead of time: `python -m elanus.index.native [--in-package]`.
 
-It caches the kernel for all instruction sets of this processor architecture, so an image that is built on one machine
-has it on any other.
+It compiles for all instruction sets of this processor architecture, so an image that is built on one machine has the
+kernel on any other.
 """
 
 from __future__ import annotations
 
+import argparse
 import sys
 
 from elanus.base.jit import CompileListener
@@ -19,14 +20,17 @@ def _exit(name: str, reason: str) -> None:
 
 def main() -> None:
     """Compile the kernel and print its files."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--in-package", action="store_true", help="store it in the installation, not the user's cache")
+    in_package = parser.parse_args().in_package
     targets = machine_targets()
     if not targets:
         _exit(KERNEL.name, "it does not support this processor architecture")
-    if KERNEL.path(targets[0]) is None:
+    if KERNEL.path(targets[0], in_package=in_package) is None:
         _exit(KERNEL.name, "no directory is writable; set NUMBA_CACHE_DIR to one that is")
     CompileListener.fail = _exit  # type: ignore[method-assign, unused-ignore]
-    KERNEL.compile(targets)
-    sys.stdout.writelines(f"{KERNEL.path(target)}\n" for target in targets)
+    KERNEL.compile(targets, in_package=in_package)
+    sys.stdout.writelines(f"{KERNEL.path(target, in_package=in_package)}\n" for target in targets)
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ import pytest
 from elanus.app.server.disk_reserve import SLICE_BYTES, SLICE_COUNT, DiskReserve
 from elanus.base.errors import DiskFullError
 from elanus.base.limits import MIB
+from elanus.base.platform import SYSTEM
 from elanus.testing.client import Client, rows
 from tests.containment.directories import C_IDS, Served, Template, flip, problems, run_command, serve
 from tests.nodes.node_calls import refused
@@ -61,8 +62,8 @@ def test_full_disk_has_a_way_out(template: Template, small_disk: Path) -> None:
 
 
 def test_reserve_is_released_slice_by_slice_and_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    usage = shutil.disk_usage(tmp_path)._replace(free=100 * MIB)
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    free_bytes = 100 * MIB
+    monkeypatch.setattr(SYSTEM, "free_bytes", lambda _: free_bytes)
 
     def stored_bytes() -> int:
         return sum(map(os.path.getsize, tmp_path.glob("reserve/*")))
@@ -71,12 +72,12 @@ def test_reserve_is_released_slice_by_slice_and_restored(tmp_path: Path, monkeyp
     reserve.refill()
     assert not reserve.make_room()
     assert reserve.held_bytes == stored_bytes() == SLICE_COUNT * SLICE_BYTES
-    usage = usage._replace(free=0)
+    free_bytes = 0
     for left in (*reversed(range(SLICE_COUNT)), 0):
         assert reserve.make_room()
         reserve.refill()
         assert reserve.held_bytes == DiskReserve(str(tmp_path)).held_bytes == stored_bytes() == left * SLICE_BYTES
-    usage = usage._replace(free=100 * MIB)
+    free_bytes = 100 * MIB
     reserve.refill()
     assert stored_bytes() == SLICE_COUNT * SLICE_BYTES
 

@@ -11,8 +11,7 @@ from elanus.testing.fakes.virtual_time import run
 
 def test_large_object_is_refused_before_it_fills_the_disk() -> None:
     async def scenario(runtime: Runtime) -> None:
-        store = await open_posix(runtime, "/objects")
-        store.headroom_bytes = runtime.files.free_bytes("/objects") - LARGE_OBJECT_BYTES
+        store = await open_posix(runtime, "/objects", headroom_bytes=3 * LARGE_OBJECT_BYTES)
         await store.put("fits.arrow", bytes(LARGE_OBJECT_BYTES))
         with pytest.raises(DiskFullError):
             await store.put("refused.arrow", bytes(LARGE_OBJECT_BYTES))

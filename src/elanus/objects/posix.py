@@ -63,14 +63,17 @@ OnFailure = Callable[[StorageError], None]
 
 
 async def open_posix(
-    runtime: Runtime, root: str, on_failure: OnFailure | None = None, *, shared: bool = False
+    runtime: Runtime, root: str, on_failure: OnFailure | None = None, *, shared: bool = False, headroom_bytes: int = 0
 ) -> PosixObjectStore:
     """Open the store in the absolute directory `root` and remove leftover temporary files.
 
     `on_failure` is called once, on the event loop, when the store starts rejecting puts. One process owns the directory
     unless `shared` is set; temporary files may then be in use by other processes and are left alone.
+
+    Large objects must leave `headroom_bytes` free: a compaction that filled the disk could not write the manifest that
+    releases its inputs.
     """
-    store = PosixObjectStore(runtime, root, on_failure)
+    store = PosixObjectStore(runtime, root, on_failure, headroom_bytes)
     await runtime.compute.run_io(store.prepare, shared)
     return store
 
@@ -78,7 +81,9 @@ async def open_posix(
 class PosixObjectStore:
     """An ObjectStore in a local directory. Create it with `open_posix`."""
 
-    def __init__(self, runtime: Runtime, root: str, on_failure: OnFailure | None = None) -> None:
+    def __init__(
+        self, runtime: Runtime, root: str, on_failure: OnFailure | None = None, headroom_bytes: int = 0
+    ) -> None:
         check(is_absolute(root), f"{root!r} is not an absolute path")
         self._runtime = runtime
         self._files = runtime.files
@@ -92,11 +97,9 @@ class PosixObjectStore:
         self._is_sole_writer = False
         self._failure: str | None = None
         self._on_failure = on_failure
+        self._headroom_bytes = headroom_bytes
         self.may_prune: Callable[[], bool] = lambda: True
         """Whether every writer copes with a removed directory, which earlier releases do not."""
-        self.headroom_bytes = 0
-        """Free space that large objects must leave. A compaction that filled the disk could not write the manifest that
-        releases its inputs."""
 
     def prepare(self, shared: bool) -> None:
         """Create the directories and, unless `shared`, remove temporary files left by a crash. Blocking."""
@@ -173,8 +176,8 @@ class PosixObjectStore:
         return True
 
     def _check_headroom(self, size_bytes: int) -> None:
-        is_checked = self.headroom_bytes and size_bytes >= LARGE_OBJECT_BYTES
-        if is_checked and self._files.free_bytes(self._root) < size_bytes + self.headroom_bytes:
+        is_checked = self._headroom_bytes and size_bytes >= LARGE_OBJECT_BYTES
+        if is_checked and self._files.free_bytes(self._root) < size_bytes + self._headroom_bytes:
             raise DiskFullError(f"no space left on the disk for a file of {size_bytes} bytes")
 
     def _name_in_directory(self, temporary: str, path: str) -> None:

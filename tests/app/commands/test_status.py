@@ -56,10 +56,10 @@ def test_text_output() -> None:
     assert ["1", "coordinator", "active", "61", "s", "3", "MiB", "h:1"] in lines
     assert ["2", "streaming", "silent", "h:2"] in lines
     assert ["3", "query", "leaving", "61", "s", "3", "MiB", "1", "(5", "MiB)", "h:3"] in lines
-    assert ["c_1", "nobody", "1"] in lines
+    assert ["c_1", "none", "1"] in lines
     told = ["c_0_7v0", "films", "2", "4", "3", "11", "700", "2.5", "s", "4", "(1.5", "s),", "5", "(0.0", "s)"]
     assert told in lines
-    assert ["c_1_7v1", "films", "nobody", "2", "silent"] in lines
+    assert ["c_1_7v1", "films", "none", "2", "silent"] in lines
     assert ["11", "3"] in lines
 
 

@@ -220,7 +220,7 @@ def _warnings(process: ProcessStatus, now_ms: int) -> Iterable[str]:
 def text(report: ClusterReport) -> str:
     """Format the report as tables."""
     parts = [f"cluster {report.cluster_id}\n", table(_NODE_HEAD, (_node_row(one) for one in report.nodes))]
-    channels = ((one.name, str(one.owner or "nobody"), str(one.term)) for one in report.channels)
+    channels = ((one.name, str(one.owner or "none"), str(one.term)) for one in report.channels)
     parts.append(table(("channel", "owner", "term"), channels))
     parts.append(table(_SHARD_HEAD, (_shard_row(one) for one in report.shards)))
     places = sorted((segment, one.record.node_id) for one in report.nodes if one.held for segment in one.held.segments)
@@ -274,7 +274,7 @@ def _shard_row(one: ShardReport) -> tuple[str, ...]:
     return (
         one.vchannel,
         one.collection,
-        str(one.owner or "nobody"),
+        str(one.owner or "none"),
         str(one.manifest_version),
         served,
         "" if status is None else str(sum(status.row_counts.values())),

@@ -24,7 +24,7 @@ def status_text(place: str, report: StatusReport, earlier: StatusReport | None =
     )
     warnings = "".join(f"{one.severity}: {one.message}\n  {one.advice}\n" for one in report.warnings)
     channels = (
-        (one.name, str(one.owner or "nobody"), str(one.shards), size(one.wal_bytes), one.pinned_by)
+        (one.name, str(one.owner or "none"), str(one.shards), size(one.wal_bytes), one.pinned_by)
         for one in report.channels
     )
     parts = (

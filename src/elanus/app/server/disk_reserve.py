@@ -9,7 +9,6 @@ restored once there is space again.
 from __future__ import annotations
 
 import os
-import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -57,8 +56,8 @@ class DiskReserve:
                     self.held_bytes += SLICE_BYTES
 
     def _free_bytes(self) -> float:
-        try:
-            usage = shutil.disk_usage(self._folder)
-        except OSError:
-            return float("inf")
-        return usage.free if usage.total else float("inf")  # Some network shares report no size.
+        """Return the free space, or infinity if the directory is missing or its volume reports no size."""
+        with suppress(OSError):
+            if (free_bytes := SYSTEM.free_bytes(self._folder)) is not None:
+                return free_bytes
+        return float("inf")

@@ -82,9 +82,11 @@ class Standalone:
             self.runtime, f"{folder}/meta.db", make_room=self._reserve.make_room
         )
         self.objects: PosixObjectStore = await open_posix(
-            self.runtime, f"{folder}/objects", partial(self._host.on_failure, "object store")
+            self.runtime,
+            f"{folder}/objects",
+            partial(self._host.on_failure, "object store"),
+            headroom_bytes=HEADROOM_BYTES,
         )
-        self.objects.headroom_bytes = HEADROOM_BYTES
         cluster_id = await settle_cluster_id(self.runtime, self.meta, self.objects, meta_name="meta.db")
         await self.runtime.compute.run_io((await self._marks()).check)
         self._host.prepare_libraries()

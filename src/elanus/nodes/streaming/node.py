@@ -304,7 +304,7 @@ class StreamingNode:
             self._policy.forget(owned.channel.shards.values())
 
     async def prepare_handover(self) -> None:
-        """Flush what would take the next owner long to replay, since a channel serves nobody during its replay."""
+        """Flush what would take the next owner long to replay, since a channel is unavailable during its replay."""
         await self._policy.shorten_replay()
 
     async def close(self) -> None:

@@ -24,7 +24,7 @@ from elanus.nodes.protocols.spill import Spills, collect_expired
 from elanus.objects import paths
 from elanus.objects.conditional_put_check import UnsafeStoreError, probe
 from elanus.objects.memory import MemoryObjectStore
-from elanus.objects.remote import Location, StoreTimeouts, open_remote
+from elanus.objects.remote import Location, StoreRefusesError, StoreTimeouts, connect_library, open_remote
 from elanus.objects.store import Content, ObjectExistsError, ObjectStore
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.objects import (
@@ -217,3 +217,10 @@ def test_spilled_results_round_trip_and_expire(url: str) -> None:
         assert await store.list(paths.SPILL_PREFIX) == []
 
     play(scenario)
+
+
+def test_missing_ca_certificates_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    with pytest.raises(StoreRefusesError, match="install the package ca-certificates"):
+        connect_library(Location(scheme="s3", bucket="bucket", options={"endpoint": "http://127.0.0.1:1"}))

@@ -11,7 +11,7 @@ continues as long as it makes progress.
 A read's timeout restarts with every chunk received, which distinguishes a slow link from a dead one. A put reports no
 progress, so its timeout is the time that its bytes take at an adaptive minimum throughput (`_MinimumThroughput`).
 
-`_judge` classifies each error as a conflict, a permanent failure or a retryable failure. At most `REQUESTS_MAX`
+Each error is classified as a conflict, a permanent failure or a retryable failure. At most `REQUESTS_MAX`
 requests are in flight; the rest wait.
 """
 
@@ -196,7 +196,7 @@ class RemoteObjectStore:
                 trouble = taken.message
             except ObjectNotFoundError:
                 raise StoreRefusesError(f"{self._name}: there is no such bucket") from None
-            except _Trouble as unknown:
+            except _TransientFailure as unknown:
                 attempt, trouble = in_parts or whole, unknown.message
             if self._runtime.clock.monotonic_s() >= deadline_s:
                 raise StorageError(f"{self._name}: object {key} may or may not be stored: {trouble}")
@@ -302,7 +302,9 @@ class RemoteObjectStore:
             while received.place < found.range[1]:
                 piece = await self._in_time(key, _next(pieces))
                 if not piece:
-                    raise _Trouble(f"{self._name}: the download of {key} was interrupted at byte {received.place}")
+                    raise _TransientFailure(
+                        f"{self._name}: the download of {key} was interrupted at byte {received.place}"
+                    )
                 received.pieces.append(piece)
                 received.place += len(piece)
 
@@ -322,7 +324,7 @@ class RemoteObjectStore:
                 return await self._call(key, attempt)
             except ObjectExistsError:
                 raise StorageError(f"{self._name}: {key} was replaced while it was read") from None
-            except _Trouble as trouble:
+            except _TransientFailure as trouble:
                 if place() > reached:
                     pauses.reset()
                     deadline_s, reached = clock.monotonic_s() + calls_s, place()
@@ -331,14 +333,14 @@ class RemoteObjectStore:
             await self._runtime.clock.sleep(pauses.next_s())
 
     async def _call(self, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Make one attempt. Raises ObjectNotFoundError, ObjectExistsError, StorageError, or `_Trouble` if retryable."""
+        """Make one attempt. Raises ObjectNotFoundError, ObjectExistsError, StorageError or `_TransientFailure`."""
         async with self._request_slots:
             try:
                 return await attempt()
             except FileNotFoundError:
                 raise ObjectNotFoundError(f"object {key} not found") from None
             except self._library.exceptions.BaseError as error:
-                raise self._judge(key, error) from None
+                raise self._classify_failure(key, error) from None
 
     async def _in_time(self, key: str, answer: Awaitable[T], size: int = 0) -> T:
         """Await a response, or its next chunk, to a request that sends `size` bytes. Raises `_TimeOut`."""
@@ -352,7 +354,7 @@ class RemoteObjectStore:
         except TimeoutError:
             raise _TimeOut(f"{self._name}: no answer for {key} within {limit_s:.0f} s") from None
 
-    def _judge(self, key: str, error: Exception) -> StorageError | ObjectExistsError:
+    def _classify_failure(self, key: str, error: Exception) -> StorageError | ObjectExistsError:
         kinds = self._library.exceptions
         words = str(error).partition("\n")[0][:300]
         if isinstance(error, kinds.AlreadyExistsError | kinds.PreconditionError):
@@ -363,7 +365,7 @@ class RemoteObjectStore:
             return StorageError(f"{self._name}: {words}")
         if " 416 " in words or "StartTooLarge" in str(error):
             return _RangeError(f"object {key} has no such range")
-        return _Trouble(f"{self._name}: {words}")
+        return _TransientFailure(f"{self._name}: {words}")
 
     async def _holds(self, key: str, parts: Sequence[memoryview], size: int) -> bool | None:
         """Return whether the object holds exactly these bytes, or None if it does not exist."""
@@ -391,11 +393,11 @@ async def _next(stream: Any) -> Any:
         return None
 
 
-class _Trouble(StorageError):
+class _TransientFailure(StorageError):
     """A transient store or network failure. The call may or may not have taken effect, and can be retried."""
 
 
-class _TimeOut(_Trouble):
+class _TimeOut(_TransientFailure):
     """The request timed out."""
 
 
@@ -450,6 +452,8 @@ def connect_library(location: Location, *, repeats_after_s: float = 0.0) -> tupl
         store = _connect_s3(connect, options) if location.scheme == "s3" else connect(**options)
     except (obstore.exceptions.BaseError, ValueError, TypeError) as error:
         words = str(error).partition("\n")[0]
+        if "No CA certificates" in str(error):
+            words = "this system has no CA certificates; install the package ca-certificates, or set SSL_CERT_FILE"
         raise StoreRefusesError(f"{location.scheme}://{location.bucket}: {words}") from None
     return obstore, store
 

@@ -16,7 +16,18 @@ import tempfile
 from importlib import import_module
 from pathlib import Path
 
-NAMES = ("filter", "rest_body", "http2", "wal_record", "manifest", "index_file", "backup", "geometry", "pattern")
+NAMES = (
+    "filter",
+    "rest_body",
+    "http2",
+    "direct",
+    "wal_record",
+    "manifest",
+    "index_file",
+    "backup",
+    "geometry",
+    "pattern",
+)
 INPUT_BYTES_MAX = 4096
 INPUT_S_MAX = 20
 

@@ -17,8 +17,8 @@ import pyarrow as pa
 from elanus.base.errors import ElanusError
 from elanus.expr import parse_filter
 from elanus.expr.operators import geometry
-from elanus.http import frames
-from elanus.http.application import HttpRequest, HttpResponse, Site
+from elanus.http import direct_frames, frames
+from elanus.http.application import HttpRequest, HttpResponse, Method, Site
 from elanus.http.server import Server
 from elanus.index import file as index_file
 from elanus.meta import records
@@ -55,6 +55,9 @@ _SCHEMA = CollectionSchema(
     ),
 )
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+_UPGRADE = (
+    f"GET {direct_frames.TARGET} HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: {direct_frames.PROTOCOL}\r\n\r\n"
+).encode()
 _LOOP_STEPS = 6
 
 
@@ -93,27 +96,51 @@ async def _respond(request: HttpRequest) -> HttpResponse:
     return HttpResponse(200, (), request.body)
 
 
+async def _echo(message: bytes, call: object) -> bytes:
+    return message
+
+
 @cache
 def _loop() -> asyncio.AbstractEventLoop:
     return asyncio.new_event_loop()
 
 
-async def _serve_http2(data: bytes) -> None:
-    """Feed bytes to one connection of a server, over a socket pair. Raise whatever the server reports."""
+async def _serve(*reads: bytes) -> bytes:
+    """Feed one connection of a server with each of `reads`, and return its output. Raise what the server reports."""
     faults: list[BaseException] = []
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _, context: faults.append(context.get("exception") or AssertionError(context)))
-    server = Server(Site({}, _respond), report=faults.append)
+    server = Server(Site({b"/echo": Method(_echo)}, _respond), report=faults.append)
     client, accepted = socket.socketpair()
     with client:
-        client.sendall(_PREFACE + data)
+        client.setblocking(False)
         transport, _ = await loop.connect_accepted_socket(lambda: server._connected(None), accepted)
-        for _ in range(_LOOP_STEPS):
-            await asyncio.sleep(0)
+        output = b""
+        for data in reads:
+            with suppress(ConnectionError, BlockingIOError):
+                client.sendall(data)
+                for _ in range(_LOOP_STEPS):
+                    await asyncio.sleep(0)
+                output += client.recv(1 << 16)
         transport.abort()
         await asyncio.sleep(0)
     if faults:
         raise faults[0]
+    return output
+
+
+def _direct_frames(data: bytes) -> bytes:
+    """Upgrade a connection, and send the input in two parts. Its first byte is the size of the first."""
+    cut = 1 + sum(data[:1])
+    output = _loop().run_until_complete(_serve(_UPGRADE, data[1:cut], data[cut:]))
+    assert output.startswith(b"HTTP/1.1 101")
+    return output
+
+
+def _direct_requests() -> Iterable[bytes]:
+    head = direct_frames.encode_head("/echo", [("dbname", "default")])
+    request = direct_frames.REQUEST.pack(4, len(head)) + head + b"body"
+    return (b"\3" + request, bytes([len(request)]) + 2 * request)
 
 
 def _http2_frames() -> Iterable[bytes]:
@@ -170,7 +197,8 @@ def _geometries() -> Iterable[bytes]:
 TARGETS = {
     "filter": Target(lambda data: parse_filter(data.decode(errors="replace"), _SCHEMA), _filters),
     "rest_body": Target(_rest_body, _rest_bodies),
-    "http2": Target(lambda data: _loop().run_until_complete(_serve_http2(data)), _http2_frames),
+    "http2": Target(lambda data: _loop().run_until_complete(_serve(_PREFACE + data)), _http2_frames),
+    "direct": Target(_direct_frames, _direct_requests),
     "wal_record": Target(decode_record, _wal_records),
     "manifest": Target(lambda data: records.decode(Manifest, data, "manifest"), _manifests),
     "index_file": Target(_index_trailer, _index_trailers),

@@ -178,6 +178,7 @@ def _boot(stack: ExitStack, ports: dict[str, int]) -> None:
         for name, port in HOST_PORTS.items()
     ]
     kernel = "root=/dev/vda rw init=/guest-init console=ttyS0 net.ifnames=0 mitigations=off apparmor=0 tsc=reliable"
+    kernel += " norandmaps"  # At fixed addresses, QEMU reuses translated libraries: Python starts a third faster.
     _start(
         stack,
         "qemu-system-x86_64",

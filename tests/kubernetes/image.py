@@ -19,6 +19,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from tests.support.certificates import Authority
+
 ROOT = Path(__file__).resolve().parents[2]
 PYTHON = "/usr/bin/python3"
 """Debian 12's, on the host and in the guest."""
@@ -51,8 +53,10 @@ def install_elanus(root: Path, package: Path) -> None:
     script.chmod(0o755)
     for name in ("bin", "lib", "lib64"):
         (root / name).symlink_to(f"usr/{name}")
-    for name in ("etc", "tmp", "usr"):
-        (root / name).mkdir()
+    for name in ("etc/ssl/certs", "tmp", "usr"):
+        (root / name).mkdir(parents=True)
+    # The object store's client needs a certificate authority even for plain HTTP. Parsing all would take long here.
+    shutil.copy(Authority(root.parent).certificate, root / "etc/ssl/certs/ca-certificates.crt")
     (root / "etc/passwd").write_text("elanus:x:10001:10001::/home/elanus:/usr/sbin/nologin\n")
 
 

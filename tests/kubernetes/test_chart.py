@@ -159,6 +159,7 @@ def release(cluster: Kubernetes, authority: Authority) -> Iterator[Release]:
             "networkPolicy": {"enabled": True},
             # Emulation makes everything some twenty times slower.
             "settings": {"cluster.lease_s": 60, "cluster.rollback_window_s": 0, "log.pchannel_count": 2},
+            "probes": {"startup": {"periodSeconds": 15}},  # Each failed probe costs the emulated kubelet an API call.
             "terminationGraceSeconds": 300,
             "drainSeconds": 30,
         }
@@ -172,7 +173,7 @@ def load(release: Release) -> StrictLoad:
 
 
 class TestCluster:
-    """One cluster under the release name `elanus`, with one pod per role and the chart's own probes."""
+    """One cluster under the release name `elanus`, with one pod per role."""
 
     @pytest.fixture(autouse=True)
     def no_restarts(self, release: Release) -> Iterator[None]:

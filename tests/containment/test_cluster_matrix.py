@@ -53,7 +53,7 @@ def test_cell(kind: str, damage: str, tmp_path: Path) -> None:
         replacement = {
             "flipped": data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1 :],
             "truncated": data[:middle],
-            "other file": await objects.get(min(await objects.list("collection/"))),
+            "other file": await objects.get(min({*await objects.list("collection/")} - {key})),
         }
         await objects.delete(key)
         world.object_history.contents.pop(key)

@@ -10,7 +10,7 @@ from elanus.meta.catalog import fetch_all
 from elanus.meta.records import BACKUP_POINTS, RESTORES, SHARDS, ShardPointer, decode
 from elanus.model.segment import Manifest
 from elanus.nodes.cluster.coordinator_client import active_coordinator
-from elanus.nodes.coordinator.backup.file_pins import LOOK_S
+from elanus.nodes.coordinator.backup.file_pins import EXPIRY_CHECK_S
 from elanus.nodes.protocols.backup import KEPT_S, Backups
 from elanus.nodes.proxy.backups import StoredFiles
 from elanus.objects import paths
@@ -62,7 +62,7 @@ def server_of_cluster(world: ClusterWorld) -> Backups:
 
 async def check_no_leftovers(world: World, kept_s: float = KEPT_S) -> None:
     """Wait for all pins to expire, then assert that every file is in a shard's current or previous manifest."""
-    await world.sleep(kept_s + 3 * LOOK_S)
+    await world.sleep(kept_s + 3 * EXPIRY_CHECK_S)
     await world.settle()
     process = world.process
     assert await world.meta.range(BACKUP_POINTS) == await world.meta.range(RESTORES) == []

@@ -165,7 +165,7 @@ def test_a_server_without_the_protocol_is_asked_once(
     server: ScriptedServer, connect: Callable[..., Caller], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[Any] = []
-    monkeypatch.setattr(http1, "_asks_for_direct", asked.append)
+    monkeypatch.setattr(http1, "_is_direct_upgrade", asked.append)
     caller = connect()
     assert [caller.insert(), caller.insert()] == [1, 1]
     assert (server.transports, len(asked), caller.client.is_direct) == (["grpc"] * 3, 1, False)

@@ -206,7 +206,7 @@ def test_a_day_of_changes_and_connections_leaves_a_small_etcd(quick_etcd: Servic
     async def keep(history: HistoryCompactor, upkeep: EtcdMaintenanceClient, clock: Hastened) -> None:
         while True:
             with suppress(UnavailableError):
-                await history.look(upkeep, clock.monotonic_s())
+                await history.compact_if_due(upkeep, clock.monotonic_s())
             await clock.sleep(CHECK_INTERVAL_S)
 
     async def measure(upkeep: EtcdMaintenanceClient) -> None:

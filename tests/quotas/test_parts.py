@@ -50,11 +50,11 @@ def test_shares_never_exceed_the_limit_and_become_equal(seed: int) -> None:
                 allotment = RateLimitShares(VirtualClock(), Peers(proxies=proxies))
             for proxy in proxies.values():
                 proxy.trouble = chance.choice((0.0, 0.0, 0.5, 1.0))
-            await allotment.deal()
+            await allotment.distribute()
             assert sum(proxy.part for proxy in proxies.values()) <= WHOLE_LIMIT
         for proxy in proxies.values():
             proxy.trouble = 0.0
-        while not await allotment.deal():
+        while not await allotment.distribute():
             pass
         assert {proxy.part for proxy in proxies.values()} <= {WHOLE_LIMIT // max(len(proxies), 1)}
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from pymilvus import MilvusClient, MilvusException
 
-from elanus.nodes.coordinator.enforcement.disk_quotas import LOOK_S
+from elanus.nodes.coordinator.enforcement.disk_quotas import CHECK_S
 from tests.support.servers import LocalServer
 
 REJECTED = "request is rejected by grpc RateLimiter middleware, please retry later: rate limit exceeded"
@@ -85,7 +85,7 @@ def test_collection_over_disk_quota_rejects_inserts(client: MilvusClient) -> Non
     client.create_collection("full", dimension=2, consistency_level="Strong")
     client.insert("full", {"id": 1, "vector": [0, 1]})
     client.flush("full")
-    time.sleep(LOOK_S + 1.0)
+    time.sleep(CHECK_S + 1.0)
     client.alter_collection_properties("full", {"partition.diskProtection.diskQuota.mb": "0.0001"})
     text = "quota exceeded[reason=disk quota exceeded, please allocate more resources]"
     for write in (client.insert, client.upsert):

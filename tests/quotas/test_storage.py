@@ -19,7 +19,7 @@ from elanus.model.requests import (
     PartitionRequest,
 )
 from elanus.model.schema import CollectionSchema
-from elanus.nodes.coordinator.enforcement.disk_quotas import LOOK_S
+from elanus.nodes.coordinator.enforcement.disk_quotas import CHECK_S
 from elanus.quotas.errors import DiskQuotaError
 from elanus.quotas.rates import Quota, QuotaLevel
 from elanus.testing.client import FIELDS, Client, rows
@@ -80,7 +80,7 @@ async def fill(world: ClusterWorld) -> Client:
     assert await refusing(world) == ()
     await books.insert(rows(range(100)))
     await books.flush()
-    await world.sleep(2 * LOOK_S)
+    await world.sleep(2 * CHECK_S)
     return books
 
 
@@ -93,7 +93,7 @@ def test_inserts_are_rejected_above_configured_quota(level: QuotaLevel) -> None:
         assert told == (["DenyToWrite"] if level is QuotaLevel.CLUSTER else []), "only what everybody is refused"
         await world.proxy.admit(Quota.DELETE, DeleteRequest(collection="books"))
         await books.proxy.truncate_collection(CollectionRequest(collection="books"))
-        await world.sleep(2 * LOOK_S)
+        await world.sleep(2 * CHECK_S)
         assert await refusing(world) == ()
 
     play_cluster(scenario, Limited(proxies=2, disk_mb=f"{level}={SMALL}"))
@@ -122,7 +122,7 @@ def test_new_coordinator_knows_disk_usage() -> None:
         await world.kill(world.active)
         while not world.has_leader:
             await world.sleep(0.5)
-        await world.sleep(2 * LOOK_S)
+        await world.sleep(2 * CHECK_S)
         assert await refusing(world) == PLACES
 
     play_cluster(scenario, Limited(proxies=2, coordinators=2, disk_mb=SMALL))

@@ -44,7 +44,7 @@ class Authorizer:
             for user in policy.users
         }
         self._public = roles.get(PUBLIC, _NOTHING)
-        self._almighty = frozenset((ROOT, *(user.name for user in policy.users if ADMIN in user.roles)))
+        self._superusers = frozenset((ROOT, *(user.name for user in policy.users if ADMIN in user.roles)))
 
     def user(self, name: str) -> User | None:
         return self._users.get(name)
@@ -60,7 +60,7 @@ class Authorizer:
         `object_name` is the collection's name with any alias resolved, the user's name for user privileges, or `*` for
         calls about no single object.
         """
-        if user in self._almighty:
+        if user in self._superusers:
             return True
         if user not in self._users:
             return False
@@ -73,14 +73,14 @@ class Authorizer:
 
     def sees_collection(self, user: str, database: str, name: str) -> bool:
         """Return whether the collection is visible to the user in listings."""
-        if user in self._almighty:
+        if user in self._superusers:
             return True
         wanted = ((database, name), (database, ANY), (ANY, name), (ANY, ANY))
         return any(not role.collections.isdisjoint(wanted) for role in self._own.get(user, ()))
 
     def sees_database(self, user: str, database: str) -> bool:
         """Return whether the database is visible to the user in listings."""
-        if user in self._almighty:
+        if user in self._superusers:
             return True
         return any(not role.databases.isdisjoint((database, ANY)) for role in self._own.get(user, ()))
 

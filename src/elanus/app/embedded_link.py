@@ -153,7 +153,7 @@ class HelperLink:
                 raise UnavailableError("this client is closed")
             if self._presence is not None and is_open(self._presence):
                 return
-            self._let_go()
+            self._disconnect()
             self._presence = self._join()
 
     def wait_gone(self) -> None:
@@ -167,15 +167,15 @@ class HelperLink:
     def drop(self) -> None:
         """Stop counting as a client; a later `ensure` rejoins."""
         with self._lock:
-            self._let_go()
+            self._disconnect()
 
     def close(self) -> None:
         """Stop counting as a client, permanently."""
         with self._lock:
             self._closed = True
-            self._let_go()
+            self._disconnect()
 
-    def _let_go(self) -> None:
+    def _disconnect(self) -> None:
         if self._presence is not None:
             self._presence.close()
             self._presence = None

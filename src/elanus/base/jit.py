@@ -145,7 +145,7 @@ class Kernel(KernelHelper[P, R]):
         super().__init__(body)
         self.reference = reference
         self._chosen: Callable[..., R] | None = None if is_compiled() else reference
-        self._is_begun = False
+        self._is_requested = False
         self._compiling = threading.Lock()
 
     @property
@@ -159,8 +159,8 @@ class Kernel(KernelHelper[P, R]):
 
     def soon(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run like `now`; the first call also starts compiling the kernel on a background thread."""
-        if self._chosen is None and not self._is_begun:
-            self._is_begun = True
+        if self._chosen is None and not self._is_requested:
+            self._is_requested = True
             threading.Thread(target=self._make_ready, args=(list(args),), name="compiling", daemon=True).start()
         return self.now(*args, **kwargs)
 

@@ -20,7 +20,7 @@ _AMOUNT_NAME: Final = re.compile(r"price|cost|amount|total|fee|salary|preis|betr
 """Names of columns in which 9.9 and 9.90 are the same value."""
 
 
-class Doubt(NamedTuple):
+class AmbiguousValue(NamedTuple):
     """A value that needs the user's attention, and its line."""
 
     line: int
@@ -52,8 +52,8 @@ class LossyValues:
     """Collects the first example of each `Sign` in one column."""
 
     def __init__(self, name: str) -> None:
-        self._first: dict[Sign, Doubt] = {}
-        self._rounded: dict[str, Doubt] = {}
+        self._first: dict[Sign, AmbiguousValue] = {}
+        self._rounded: dict[str, AmbiguousValue] = {}
         self._fractions: pa.Array | None = None if _AMOUNT_NAME.search(name) else pa.array([], pa.large_string())
 
     def see(
@@ -64,7 +64,7 @@ class LossyValues:
 
         def keep(sign: Sign, matches: pa.Array) -> None:
             if sign not in self._first and (place := pc.index(matches, True).as_py()) >= 0:
-                self._first[sign] = Doubt(int(lines[place]), texts[place].as_py())
+                self._first[sign] = AmbiguousValue(int(lines[place]), texts[place].as_py())
 
         if kind in _PATTERNS:
             sign, pattern = _PATTERNS[kind]
@@ -75,7 +75,7 @@ class LossyValues:
             if spelling.decimal not in self._rounded:
                 place = first_rounded(texts, found.values, spelling.decimal)
                 if place is not None:
-                    self._rounded[spelling.decimal] = Doubt(int(lines[place]), texts[place].as_py())
+                    self._rounded[spelling.decimal] = AmbiguousValue(int(lines[place]), texts[place].as_py())
             self._see_fractions(texts)
 
     def _see_fractions(self, texts: pa.Array) -> None:

@@ -258,7 +258,7 @@ def propose(
     embedded = _text_field(texts.embed, "embed", names, fields) if texts.embed else ""
     words = _text_field(texts.words, "index for full-text search", names, fields) if texts.words else ""
     if not embedded and not words and not any(field.data_type.is_vector for field in fields.values()):
-        words = _wordiest(columns, names, fields)
+        words = _longest_text_field(columns, names, fields)
         if not words:
             fields[_free(PLACEHOLDER, fields)] = FieldProposal("FLOAT_VECTOR", dim=2)
     for name in filter(None, (embedded, words)):
@@ -353,7 +353,7 @@ def _text_field(column: str, purpose: str, names: Mapping[str, str], fields: Map
     return name
 
 
-def _wordiest(
+def _longest_text_field(
     columns: Mapping[str, ColumnSurvey], names: Mapping[str, str], fields: Mapping[str, FieldProposal]
 ) -> str:
     """Return the text field with the longest mean length, for full-text search, or "" if none is long enough."""

@@ -128,7 +128,7 @@ class _Pages:
 
         The first page cannot supply it, because its shards would each read at their own timestamp.
         """
-        self._timestamp = self._ask(1, ()).session_timestamp
+        self._timestamp = self._fetch_page(1, ()).session_timestamp
         if not self._timestamp:
             warnings.warn("this server returned no read timestamp, so concurrent writes may be included", stacklevel=3)
 
@@ -136,7 +136,7 @@ class _Pages:
         """Return the next page, which is empty at the end."""
         while True:
             try:
-                page = self._ask(self._rows, self._selection.names)
+                page = self._fetch_page(self._rows, self._selection.names)
                 break
             except Exception as error:
                 if self._rows == 1 or not any(words in str(error) for words in _TOO_LARGE):
@@ -153,7 +153,7 @@ class _Pages:
             self._rows = max(1, min(PAGE_ROWS_MAX, PAGE_BYTES * page.row_count // page.byte_count))
         return page
 
-    def _ask(self, limit: int, names: Sequence[str]) -> _Page:
+    def _fetch_page(self, limit: int, names: Sequence[str]) -> _Page:
         request = messages().QueryRequest(
             collection_name=self._collection,
             expr=self._selection.filter,

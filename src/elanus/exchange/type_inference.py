@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.exchange.delimited import UnreadableError
-from elanus.exchange.lossy_values import Doubt, LossyValues
+from elanus.exchange.lossy_values import AmbiguousValue, LossyValues
 from elanus.exchange.value_parsing import DateOrder, ParseConventions, convert
 from elanus.model.types import DataType
 from elanus.rows.schema import INTEGER_RANGES
@@ -69,7 +69,7 @@ class ColumnSurvey:
         self.examples: list[str] = []
         self.has_nulls = False
         self.count = 0
-        self.says_something = False
+        self.has_text = False
         """Whether any text is more than a null marker."""
         self.longest = 0
         """Size of the longest text in bytes."""
@@ -84,8 +84,8 @@ class ColumnSurvey:
         """Whether there are integers beyond INT64, such as hashes."""
         self.has_null_elements = False
         """Whether any list contains a null."""
-        self.wrong: dict[Interpretation, tuple[int, Doubt | None]] = dict.fromkeys(_INTERPRETATIONS, (0, None))
-        self.doubts: dict[tuple[Interpretation, Interpretation], Doubt] = {}
+        self.wrong: dict[Interpretation, tuple[int, AmbiguousValue | None]] = dict.fromkeys(_INTERPRETATIONS, (0, None))
+        self.doubts: dict[tuple[Interpretation, Interpretation], AmbiguousValue] = {}
         self.kept: list[pa.Array] = []
         self.is_verbatim = False
         """The column is from a CSV file in the format of `elanus export`."""
@@ -133,10 +133,10 @@ class ColumnSurvey:
             results[way] = found = convert(way[0], present, way[1])
             is_wrong = ~found.is_right
             if way[0] is DataType.BOOL:
-                self.says_something |= bool(is_wrong.any()) or found.values.null_count < len(present)
+                self.has_text |= bool(is_wrong.any()) or found.values.null_count < len(present)
             if is_wrong.any():
                 place = int(np.argmax(is_wrong))
-                first = first or Doubt(int(lines[place]), present[place].as_py())
+                first = first or AmbiguousValue(int(lines[place]), present[place].as_py())
                 self.wrong[way] = (count + int(is_wrong.sum()), first)
             elif way[0] is DataType.FLOAT_VECTOR:
                 self.widths |= set(pc.unique(pc.list_value_length(found.values.drop_null())).to_pylist())
@@ -149,7 +149,7 @@ class ColumnSurvey:
                 differ = pc.and_(both, pc.fill_null(pc.not_equal(results[one].values, results[other].values), False))
                 if pc.any(differ).as_py():
                     place = pc.index(differ, True).as_py()
-                    self.doubts[one, other] = Doubt(int(lines[place]), present[place].as_py())
+                    self.doubts[one, other] = AmbiguousValue(int(lines[place]), present[place].as_py())
 
     # --- inference --------------------------------------------------------------------------------------------------
     def _fits(self, way: Interpretation) -> bool:
@@ -165,7 +165,7 @@ class ColumnSurvey:
                     found.add(way[1].dates if way[0] is DataType.TIMESTAMPTZ else way[1].decimal)
         return found
 
-    def doubt(self, kind: DataType) -> Doubt | None:
+    def doubt(self, kind: DataType) -> AmbiguousValue | None:
         """Return an ambiguous value of this type, if the whole column parses both ways."""
         for (one, other), doubt in self.doubts.items():
             if one[0] is kind and self._fits(one) and self._fits(other):
@@ -176,7 +176,7 @@ class ColumnSurvey:
         """Return the column's type under these parsing conventions."""
         if self.types:
             return self._found_typed(spelling)
-        if not self.says_something:
+        if not self.has_text:
             return ColumnType(DataType.VARCHAR)
         for kind in (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.TIMESTAMPTZ):
             if self._fits(_way(kind, spelling)):
@@ -221,7 +221,7 @@ class ColumnSurvey:
             return ColumnType(DataType.VARCHAR, note=f"{self.name} is text: it has numbers beyond INT64")
         if kind is DataType.DOUBLE and self.are_whole and KEY_NAME.fullmatch(self.name):
             return ColumnType(DataType.INT64)
-        if kind is DataType.VARCHAR and self.says_something:
+        if kind is DataType.VARCHAR and self.has_text:
             # Typed formats have numbers, but often no timestamps.
             if self._fits(_way(DataType.TIMESTAMPTZ, spelling)):
                 return self._converted(DataType.TIMESTAMPTZ, spelling)

@@ -126,7 +126,7 @@ class _Binder:
             "num_combine": self._combine,
             "decay": self._fall,
             "round_decimal": self._round,
-            "rerank_model": self._judge,
+            "rerank_model": self._model_reranker,
         }
 
     def chain(self, operations: Sequence[ChainOperation]) -> Chain:
@@ -255,7 +255,7 @@ class _Binder:
             raise BadParameterError(f"round_decimal decimal must be an integer in [0, {_DECIMALS_MAX}]")
         return RoundTo(name, decimals)
 
-    def _judge(self, operation: ChainOperation) -> ModelRelevance:
+    def _model_reranker(self, operation: ChainOperation) -> ModelRelevance:
         if self._stage is not Stage.WHOLE:
             raise BadParameterError(f"rerank_model is not supported by {_STAGES[self._stage]}, only by L2Rerank")
         (name,) = self._inputs(operation, 1, 1)

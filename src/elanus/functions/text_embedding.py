@@ -10,7 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.functions.contract import FieldFunction, Services
-from elanus.functions.providers.models import Embedder, asked_dimension, embedding_provider
+from elanus.functions.providers.models import Embedder, embedding_provider, requested_dimension
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
@@ -31,7 +31,7 @@ class TextEmbedding:
                 f"function input field cannot be nullable: function {function.name}, field {inputs[0].name}"
             )
         embedding_provider(function.params)
-        asked_dimension(function.params, outputs[0])
+        requested_dimension(function.params, outputs[0])
 
     def make(self, function: FunctionSchema, schema: CollectionSchema, services: Services) -> FieldFunction:
         text, vector = (

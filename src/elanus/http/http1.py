@@ -120,7 +120,7 @@ class Http1Connection(asyncio.Protocol):
             self._host.usage.buffered_bytes += len(event.data)
             self._check_size(self._body_bytes)
         elif isinstance(event, h11.EndOfMessage) and self._request is not None:
-            (self._upgrade if _asks_for_direct(self._request) and not self._is_ending else self._begin)(self._request)
+            (self._upgrade if _is_direct_upgrade(self._request) and not self._is_ending else self._begin)(self._request)
         elif isinstance(event, h11.ConnectionClosed):
             self._transport.close()
 
@@ -208,7 +208,7 @@ class Http1Connection(asyncio.Protocol):
         self._body = []
 
 
-def _asks_for_direct(request: h11.Request) -> bool:
+def _is_direct_upgrade(request: h11.Request) -> bool:
     return request.target == TARGET.encode() and (b"upgrade", PROTOCOL.encode()) in request.headers
 
 

@@ -262,7 +262,7 @@ class Http2Connection(asyncio.Protocol):
                 raise ConnectionFault(Code.PROTOCOL, "a DATA frame on stream 0")
             if flags & frames.PADDED:
                 plain = frames.unpadded(payload)
-                self._give_back(number, len(payload) - len(plain))
+                self._replenish_window(number, len(payload) - len(plain))
                 payload = plain
             self._data(flags, number, payload)
         elif kind == frames.WINDOW:
@@ -404,7 +404,7 @@ class Http2Connection(asyncio.Protocol):
             raise StreamFault(number, Code.PROTOCOL)
         self._complete(exchange)
 
-    def _give_back(self, number: int, size: int) -> None:
+    def _replenish_window(self, number: int, size: int) -> None:
         """Account for received bytes, and return them to the peer's flow control window in batches."""
         self._received += size
         if self._received >= CONNECTION_WINDOW_BYTES // 2:
@@ -416,7 +416,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _data(self, flags: int, number: int, payload: bytes) -> None:
         size = len(payload)
-        self._give_back(number, size)
+        self._replenish_window(number, size)
         exchange = self._calls.open.get(number)
         if exchange is None or exchange.task is not None:
             if number in self._forgotten:

@@ -35,14 +35,14 @@ class StallTimeout:
     def schedule_check(self) -> None:
         """Schedule a check, because the connection is active."""
         if self._timer is None:
-            self._timer = self._loop.call_later(self._limits.silence_s_max, self._look)
+            self._timer = self._loop.call_later(self._limits.silence_s_max, self._check)
 
     def end(self) -> None:
         """Cancel the check, because the connection is closed."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._timer = None
         if not self._waits():
             self._before = None

@@ -55,7 +55,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         self._above = above
         self._received, self._unsent = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._received, self._unsent, server_side=True)
-        self._has_spoken = False
+        self._has_received = False
         self._is_refused = False
         self._is_open = False
         """Whether the handshake is done."""
@@ -72,12 +72,12 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         """Advance the handshake or decrypt the data. Plaintext clients are rejected."""
         if self._is_refused:
             return
-        if not self._has_spoken and data[0] != _HANDSHAKE:
+        if not self._has_received and data[0] != _HANDSHAKE:
             self._refuse(_PLAIN_TEXT)
             return
-        self._has_spoken = True
+        self._has_received = True
         self._received.write(data)
-        if self._is_open or self._shake_hands():
+        if self._is_open or self._handshake():
             self._read()
 
     def eof_received(self) -> bool:
@@ -101,7 +101,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         if self._is_open:
             self._above.resume_writing()
 
-    def _shake_hands(self) -> bool:
+    def _handshake(self) -> bool:
         """Advance the handshake; return whether it is complete."""
         try:
             self._tls.do_handshake()

@@ -36,7 +36,7 @@ class CallDispatcher:
         self._observe = observe
         self._leaving = False
         self._running = 0
-        self.lasting = 0
+        self.long_running_count = 0
         """How many of the calls in flight are long-running."""
         self._idle = asyncio.Event()
         self._idle.set()
@@ -68,7 +68,7 @@ class CallDispatcher:
         self._check_idle()
 
     def _check_idle(self) -> None:
-        if self._running <= self.lasting:
+        if self._running <= self.long_running_count:
             self._idle.set()
 
     async def leave(self, grace_s: float) -> None:
@@ -85,7 +85,7 @@ class CallDispatcher:
         """
         code, started = 0, self._runtime.clock.monotonic_s()
         if method.traits.lasts:
-            self.lasting += 1
+            self.long_running_count += 1
             self._check_idle()
         try:
             reply = method.encode_result(await call(**method.decode_call(data)))
@@ -104,7 +104,7 @@ class CallDispatcher:
             self._report(error)
             return encode_error_reply(ReplyLostError(f"{name} failed at the peer"))
         finally:
-            self.lasting -= method.traits.lasts
+            self.long_running_count -= method.traits.lasts
             self._observe(name, code, self._runtime.clock.monotonic_s() - started)
 
 

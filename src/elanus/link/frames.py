@@ -68,13 +68,13 @@ class Connection(asyncio.BufferedProtocol):
         self._interval_s = interval_s
         self._take = take
         self._lost = lost
-        self._tend = tend
+        self._on_tick = tend
         self._transport: asyncio.Transport | None = None
         self._scratch = memoryview(bytearray(SCRATCH_BYTES))
         self._filled = 0
         self._head: tuple[int, int, int, int] = (0, 0, 0, 0)
         self._body: memoryview | None = None
-        self._heard = False
+        self._has_received = False
         self._trusted = False
         self._room = asyncio.Event()
         self._room.set()
@@ -143,7 +143,7 @@ class Connection(asyncio.BufferedProtocol):
         return (self._scratch if self._body is None else self._body)[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        self._heard = True
+        self._has_received = True
         self._filled += nbytes
         if self._body is None:
             self._take_frames()
@@ -195,10 +195,10 @@ class Connection(asyncio.BufferedProtocol):
         silent = 0
         while True:
             await self._runtime.clock.sleep(self._interval_s)
-            silent = 0 if self._heard and self._trusted else silent + 1
-            self._heard = False
+            silent = 0 if self._has_received and self._trusted else silent + 1
+            self._has_received = False
             if silent >= SILENT_MAX:
                 self.abort()
                 return
             self.send(FrameKind.PING, 0)
-            self._tend()
+            self._on_tick()

@@ -46,7 +46,7 @@ FORMAT: Final = 2
 upgrade; calls and their fields are versioned by `nodes.cluster.protocol_version` instead."""
 
 CALL_S_MAX: Final = 60.0
-LASTING_CALL_S_MAX: Final = 6 * 3600.0
+LONG_RUNNING_CALL_S_MAX: Final = 6 * 3600.0
 """Timeout of long-running calls. Keepalive detects a dead peer much sooner."""
 CONNECT_S_MAX: Final = 2.0
 UNANSWERED_MAX: Final = 2 * INTERNAL_CALLS_MAX
@@ -129,7 +129,7 @@ class StreamTransport:
 
     def is_busy(self) -> bool:
         """Return whether this process is serving a long-running call, which `close` would not wait for."""
-        return self._answers.lasting > 0
+        return self._answers.long_running_count > 0
 
     async def close(self) -> None:
         """Reject new calls, wait out the grace period for those in flight, and close all connections."""
@@ -277,9 +277,9 @@ class _ClientConnection:
 
     def __init__(self, target: str, link: Link, runtime: Runtime, mine: Hello) -> None:
         self._target = target
-        self._mine = mine
+        self._identity = mine
         self._clock = runtime.clock
-        self.connection = Connection(runtime, link.keep_alive_s, self._take, self._lost, self._give_up)
+        self.connection = Connection(runtime, link.keep_alive_s, self._take, self._lost, self._expire_calls)
         self.waiting: dict[int, _Call] = {}
         self.greeting: asyncio.Future[Welcome] = create_detached_future()
         self.methods: dict[tuple[str, str], int] = {}
@@ -299,10 +299,10 @@ class _ClientConnection:
 
     async def greet(self) -> None:
         """Perform the handshake. Raises UnavailableError if the server is not the intended one."""
-        self.connection.send(FrameKind.HELLO, 0, msgspec.msgpack.encode(self._mine))
+        self.connection.send(FrameKind.HELLO, 0, msgspec.msgpack.encode(self._identity))
         greeting = await self.greeting
-        if greeting.hello != self._mine:
-            told = mismatch(greeting.hello, self._mine.cluster_id, self._mine.token)
+        if greeting.hello != self._identity:
+            told = mismatch(greeting.hello, self._identity.cluster_id, self._identity.token)
             raise UnavailableError(f"{self._target} {told}")
         self.connection.trust()
         self.methods = {name: number for number, name in enumerate(greeting.calls)}
@@ -331,7 +331,7 @@ class _ClientConnection:
         for number in [one for one in self.waiting if which(one)]:
             settle(self.waiting.pop(number).reply, error.copy())
 
-    def _give_up(self) -> None:
+    def _expire_calls(self) -> None:
         now_s = self._clock.monotonic_s()
         for call in [one for one in self.waiting.values() if one.until_s <= now_s]:
             settle(call.reply, TimeoutError())
@@ -437,7 +437,7 @@ class _Client:
 
 
 def _seconds(method: RoleCall) -> float:
-    return LASTING_CALL_S_MAX if method.traits.lasts else CALL_S_MAX
+    return LONG_RUNNING_CALL_S_MAX if method.traits.lasts else CALL_S_MAX
 
 
 async def _call(

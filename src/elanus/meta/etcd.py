@@ -251,7 +251,7 @@ class EtcdMetaStore:
                 if silent or isinstance(refusal, DiskFullError):
                     return await self._read_back(receipt, name, refusal, silent=silent)
                 raise
-            result = self._judge(receipt, name, answer, silent=silent)
+            result = self._outcome_of(receipt, name, answer, silent=silent)
             if result is not None:
                 return result
             silent = False
@@ -295,7 +295,7 @@ class EtcdMetaStore:
         signed = space.operation(Put(receipt.key, name, receipt.lease))
         return transaction([*compares, guard], [*operations, signed], failure)
 
-    def _judge(
+    def _outcome_of(
         self, receipt: _Receipt, name: bytes, answer: TransactionReply, *, silent: bool
     ) -> TransactionResult | None:
         """Return the outcome that the reply implies, or None if the call must be retried.
@@ -371,7 +371,7 @@ class EtcdMetaStore:
                         refused_count += reply.created
                         if refused_count > WATCH_REFUSALS_MAX:
                             raise StorageError(f"etcd refuses the watch: {reply.reason}")
-                        stream.distrust()
+                        stream.invalidate_token()
                         raise Silence(reply.reason)
                     refused_count = 0
                     for batch in reply.batches:

@@ -163,7 +163,7 @@ class Client:
                 reply: bytes = await call
                 return reply
             except grpc.aio.AioRpcError as error:
-                raise self._judge(error, way) from None
+                raise self._classify_failure(error, way) from None
         except (asyncio.CancelledError, grpc.aio.UsageError):
             if self._hung_up():
                 raise Silence("the meta store was closed") from None
@@ -178,7 +178,7 @@ class Client:
             try:
                 return await self._runtime.tasks.timeout(ATTEMPT_TIMEOUT_S, stream.next())
             except TimeoutError:
-                stream.give_up()
+                stream.fail_over()
                 raise Silence(f"no reply within {ATTEMPT_TIMEOUT_S} s") from None
             finally:
                 stream.cancel()
@@ -193,7 +193,7 @@ class Client:
             call = channel.stream_stream(path)(metadata=way.metadata)
             await call.write(request)
         except grpc.aio.AioRpcError as error:
-            raise self._judge(error, way) from None
+            raise self._classify_failure(error, way) from None
         if self._streams is None:
             call.cancel()
             raise UnavailableError("the meta store is closed")
@@ -214,7 +214,7 @@ class Client:
         try:
             message = await call.read()
         except grpc.aio.AioRpcError as error:
-            raise self._judge(error, way) from None
+            raise self._classify_failure(error, way) from None
         except asyncio.CancelledError:
             if self._hung_up():
                 raise UnavailableError("the meta store is closed") from None
@@ -280,23 +280,23 @@ class Client:
         except grpc.aio.AioRpcError as error:
             if NO_AUTHENTICATION in (error.details() or ""):
                 return ""
-            found = self._judge(error, CallRoute(channel, ""))
+            found = self._classify_failure(error, CallRoute(channel, ""))
             if isinstance(found, Silence):  # the request that needs the token has not been sent yet
                 raise NotTaken(UnavailableError(f"could not authenticate with etcd: {found}")) from None
             raise found from None
 
-    def distrust(self, way: CallRoute) -> None:
+    def invalidate_token(self, way: CallRoute) -> None:
         """Invalidate this auth token, unless it was already replaced."""
         if self._token == way.token:
             self._token = None
 
-    def _judge(self, error: grpc.aio.AioRpcError, way: CallRoute) -> ElanusError | Silence:
+    def _classify_failure(self, error: grpc.aio.AioRpcError, way: CallRoute) -> ElanusError | Silence:
         """Classify a failed call, and fail over or invalidate the token as needed."""
         details = error.details() or ""
         meaning = classify_error(error.code(), details)
         told = meaning.kind(meaning.message(details))
         if meaning.proof is Proof.TOKEN and self._options.user:
-            self.distrust(way)
+            self.invalidate_token(way)
             return NotTaken(told)
         if meaning.proof is Proof.AGAIN:
             self.fail_over(way.channel)
@@ -331,13 +331,13 @@ class Stream:
         """Return the next message; see `Client.next_of`."""
         return await self._client.next_of(self._call, self._way)
 
-    def give_up(self) -> None:
+    def fail_over(self) -> None:
         """Fail over to another member because this one does not respond."""
         self._client.fail_over(self._way.channel)
 
-    def distrust(self) -> None:
+    def invalidate_token(self) -> None:
         """Invalidate the auth token because the member rejected it."""
-        self._client.distrust(self._way)
+        self._client.invalidate_token(self._way)
 
     def cancel(self) -> None:
         """Close the stream."""

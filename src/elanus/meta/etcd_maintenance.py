@@ -129,7 +129,7 @@ class HistoryCompactor:
         """Samples of (time, current revision), oldest first."""
         self._forgotten = 0
 
-    async def look(self, upkeep: EtcdMaintenanceClient, now_s: float) -> None:
+    async def compact_if_due(self, upkeep: EtcdMaintenanceClient, now_s: float) -> None:
         """Compact if it is due. Any failure raises UnavailableError, because the cluster can run without this."""
         try:
             revision = self.due(now_s, await upkeep.status())
@@ -161,7 +161,7 @@ async def compact_history_periodically(
     history = HistoryCompactor(kept_s)
 
     async def look() -> None:
-        await history.look(upkeep, runtime.clock.monotonic_s())
+        await history.compact_if_due(upkeep, runtime.clock.monotonic_s())
 
     await Loop(
         runtime, "history of etcd", look, LoopSchedule(CHECK_INTERVAL_S, CHECK_INTERVAL_S, CHECK_INTERVAL_S), events

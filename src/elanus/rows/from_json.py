@@ -90,11 +90,11 @@ def _with_parts(schema: CollectionSchema, rows: Sequence[Mapping[str, Any]]) -> 
     """Split each row's struct arrays into one list per sub-field, keyed by the sub-field's full name."""
     for struct in schema.structs:
         parts = schema.fields_of(struct.name)
-        rows = [_parted(row, struct.name, parts) for row in rows]
+        rows = [_split_struct(row, struct.name, parts) for row in rows]
     return rows
 
 
-def _parted(row: Mapping[str, Any], struct: str, parts: Sequence[FieldSchema]) -> Mapping[str, Any]:
+def _split_struct(row: Mapping[str, Any], struct: str, parts: Sequence[FieldSchema]) -> Mapping[str, Any]:
     if struct not in row:
         return row
     others = {key: value for key, value in row.items() if key != struct}

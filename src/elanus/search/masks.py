@@ -117,7 +117,7 @@ def row_mask(reader: SegmentReader, filter_: Filter, visibility: Visibility, mas
     if isinstance(reader, SealedSegment) and filter_.cache_key is not None:
         found, living = (
             _sealed_mask(reader, filter_, visibility, masking.cache),
-            _living(reader, visibility, masking.cache),
+            _unexpired(reader, visibility, masking.cache),
         )
         return found if living is None else RowMask.of(living if found is None else found.keep & living)
     mask = _visible(reader, visibility, masking.cache)
@@ -130,13 +130,13 @@ def row_mask(reader: SegmentReader, filter_: Filter, visibility: Visibility, mas
     return None if mask is None else RowMask.of(mask)
 
 
-def _living(reader: SegmentReader, visibility: Visibility, cache: MaskCache) -> Mask | None:
+def _unexpired(reader: SegmentReader, visibility: Visibility, cache: MaskCache) -> Mask | None:
     return None if visibility.expiry is None else cache.living.of(reader, visibility.expiry)
 
 
 def _visible(reader: SegmentReader, visibility: Visibility, cache: MaskCache, rows: Rows | None = None) -> Mask | None:
     """Return the mask of visible, unexpired rows among all rows or `rows`. None means all."""
-    mask, living = reader.visible(visibility, rows), _living(reader, visibility, cache)
+    mask, living = reader.visible(visibility, rows), _unexpired(reader, visibility, cache)
     if living is None:
         return mask
     living = living if rows is None else living[rows]

@@ -39,11 +39,11 @@ class LiveRowCache:
     def of(self, reader: SegmentReader, expiry: Expiry) -> Mask | None:
         """Return the mask of unexpired rows. None means all."""
         if not isinstance(reader, SealedSegment):
-            return _living(reader.column(expiry.field_id), expiry.now_us).mask
+            return _unexpired(reader.column(expiry.field_id), expiry.now_us).mask
         key = (reader.entry.segment_id, expiry.field_id)
         known = self._known.get(key)
         if known is None or not known.since <= expiry.now_us < known.until:
-            known = _living(reader.column(expiry.field_id), expiry.now_us)
+            known = _unexpired(reader.column(expiry.field_id), expiry.now_us)
             self._known.pop(key, None)
             self._known[key] = known
             self._make_room()
@@ -66,7 +66,7 @@ class LiveRowCache:
             self._known.pop(key, None)
 
 
-def _living(column: Column, now_us: int) -> _LiveMask:
+def _unexpired(column: Column, now_us: int) -> _LiveMask:
     times, mask = np.asarray(column.values), unexpired_mask(column, now_us)
     gone, coming = times[~mask], times[mask if column.valid is None else mask & column.valid]
     return _LiveMask(

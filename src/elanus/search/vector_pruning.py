@@ -120,7 +120,7 @@ class SegmentRegions:
         self._entries = [entry for entry in entries if entry.regions]
         self._fields: dict[int, _Field | None] = {}
 
-    def look(self, vector: VectorQuery, wanted: ByNode, segment_ratio: float = 0.0) -> PruningPlan | None:
+    def plan_phases(self, vector: VectorQuery, wanted: ByNode, segment_ratio: float = 0.0) -> PruningPlan | None:
         """Plan a two-phase search of these segments. Return None to search all of them at once."""
         if not self._entries or not (vector.is_plain and Metric(vector.metric) in FLOAT_METRICS):
             return None

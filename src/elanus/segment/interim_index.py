@@ -72,7 +72,7 @@ class InterimHeads:
     def begin(self, field_id: int, vectors: Vectors | ScoredVectors, metric: Metric) -> bool:
         """Return whether the caller should build a head over these rows now.
 
-        If so, the caller must finish with `end`, or with `give_up` after an error. Until then, other callers get False.
+        If so, the caller must finish with `end`, or with `record_failure`. Until then, other callers get False.
         """
         wanted = self.wants(field_id, vectors, metric)
         if wanted:
@@ -90,7 +90,7 @@ class InterimHeads:
             return is_worth_a_head(vectors, None if isinstance(head, PostingsIndex) else head, metric)
         return False
 
-    def give_up(self, field_id: int) -> None:
+    def record_failure(self, field_id: int) -> None:
         """Record that the build failed, so that another may start."""
         self._busy.discard(field_id)
 

@@ -72,7 +72,7 @@ class _Feed:
         self._kept.clear()
         self._size_bytes = 0
         self.begins = self.last = through
-        self._tell()
+        self._notify_waiters()
 
     def add(self, first: Position, records: Sequence[Payload], place: StoredAt | None) -> None:
         """Add a durable batch, stored contiguously at `place` if that is given."""
@@ -87,7 +87,7 @@ class _Feed:
         self.last = max(self.last, through)
         while self._size_bytes > BUFFERED_BYTES_MAX and len(self._kept) > 1:
             self._drop_first()
-        self._tell()
+        self._notify_waiters()
 
     def _keep(self, first: Position, records: Sequence[Payload], place: StoredAt | None) -> None:
         if not self._followers:
@@ -112,7 +112,7 @@ class _Feed:
         """Remove a follower and wake its waiting call."""
         if self._followers.pop(follower, None) is not None:
             self._drop_read()
-            self._tell()
+            self._notify_waiters()
 
     def check(self, follower: str) -> None:
         """Raise FencedError if the follower was removed."""
@@ -141,7 +141,7 @@ class _Feed:
         self.begins, _, size_bytes = self._kept.popleft()
         self._size_bytes -= size_bytes
 
-    def _tell(self) -> None:
+    def _notify_waiters(self) -> None:
         more, self._more = self._more, asyncio.Event()
         more.set()
 

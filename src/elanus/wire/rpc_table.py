@@ -426,7 +426,7 @@ _MAINTENANCE: Final = (
     ),
     Call(
         "Import", needs("Import", "collection"), Quota.IMPORT, imports.files,
-        lambda frontend, request: frontend.begin_import(request), _of_reply(imports.begun), mutates=True,
+        lambda frontend, request: frontend.begin_import(request), _of_reply(imports.import_response), mutates=True,
     ),
     Call(
         "GetImportState", needs("GetImportProgress"), Quota.NONE, imports.job,
@@ -500,11 +500,12 @@ _SNAPSHOTS: Final = (
     ),
     Call(
         "RestoreSnapshot", needs("RestoreSnapshot", "collection", into="new_database"), Quota.NONE, snapshots.restored,
-        lambda frontend, request: frontend.restore_snapshot(request), _of_reply(snapshots.begun), mutates=True,
+        lambda frontend, request: frontend.restore_snapshot(request), _of_reply(snapshots.restore_response),
+        mutates=True,
     ),
     Call(
         "ExportSnapshot", needs("ExportSnapshot"), Quota.NONE, snapshots.exported,
-        lambda frontend, request: frontend.export_snapshot(request), _of_reply(snapshots.begun_export), mutates=True,
+        lambda frontend, request: frontend.export_snapshot(request), _of_reply(snapshots.export_response), mutates=True,
     ),
     Call(
         "GetExportSnapshotState", needs("ExportSnapshot"), Quota.NONE, snapshots.export_job,
@@ -512,8 +513,8 @@ _SNAPSHOTS: Final = (
     ),
     Call(
         "RestoreExternalSnapshot", needs("RestoreExternalSnapshot"), Quota.NONE, snapshots.restored_external,
-        lambda frontend, request: frontend.restore_external_snapshot(request), _of_reply(snapshots.begun_external),
-        mutates=True,
+        lambda frontend, request: frontend.restore_external_snapshot(request),
+        _of_reply(snapshots.external_restore_response), mutates=True,
     ),
     Call(
         "GetRestoreSnapshotState", needs("RestoreSnapshot"), Quota.NONE, snapshots.job,

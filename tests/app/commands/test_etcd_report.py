@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from elanus.app.commands.etcd_report import MemberReport, ask_members, report
+from elanus.app.commands.etcd_report import MemberReport, query_members, report
 from elanus.base.errors import DiskFullError, OutcomeUnknownError
 from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.system import real_runtime
@@ -60,7 +60,7 @@ def test_suggested_commands_recover_a_full_etcd(tmp_path: Path) -> None:
         store = await open_etcd(runtime, options)
 
         async def ask() -> MemberReport:
-            found, missing = await ask_members(runtime, f"etcd://{address},{silent}/p", {}, QUOTA_BYTES, 2.0)
+            found, missing = await query_members(runtime, f"etcd://{address},{silent}/p", {}, QUOTA_BYTES, 2.0)
             assert missing == MemberReport(address=silent)
             return found
 

@@ -16,7 +16,7 @@ from elanus.app.prefork.process_pool import ProcessPool, KeptProcess
 ended = Path(sys.argv[1])
 
 def first():
-    keeper.tell(b"it serves")
+    keeper.announce_ready(b"it serves")
     if ended.exists():
         os._exit(5)
     while not ended.with_name("killed").exists():

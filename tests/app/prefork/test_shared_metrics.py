@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import mmap
 
-from elanus.app.prefork.shared_metrics import PAGE_BYTES_MAX, SILENCE_S_MAX, MetricsSlot, seats
+from elanus.app.prefork.shared_metrics import PAGE_BYTES_MAX, SILENCE_S_MAX, MetricsSlot, create_slots
 
 
 def test_written_metrics_are_read_by_other_processes() -> None:
-    first, second, third = seats(3).values()
+    first, second, third = create_slots(3).values()
     assert first.others(0.0) == {"2": b"", "3": b""}
     second.write(b"a 1\nb 2\n", 5.0)
     third.write(b"a 3\n", 6.0)

@@ -98,18 +98,18 @@ def test_background_work_leaves_one_core_free_while_serving(
     monkeypatch.setattr(cores, "IDLE_AFTER_S", float("inf"))
     work = LongWork(spared_cores=1)
     calls.append(LongCall(work))
-    work.look(0)
+    work.update(0)
     assert calls[0].cores() == everywhere and work.share(4) == 4
-    work.look(1)
+    work.update(1)
     kept = calls[0].cores()
     assert kept < everywhere and len(kept) == len(everywhere) - 1
     assert (work.share(4), work.share(1)) == (3, 1)
     calls.append(LongCall(work))
     assert calls[1].cores() == kept
-    work.look(1)
+    work.update(1)
     assert calls[0].cores() == kept
     monkeypatch.setattr(cores, "IDLE_AFTER_S", 0.0)
-    work.look(1)
+    work.update(1)
     assert calls[0].cores() == calls[1].cores() == everywhere and work.share(4) == 4
     assert os.sched_getaffinity(0) == everywhere
 
@@ -122,7 +122,7 @@ def test_long_work_always_has_a_core(
     monkeypatch.setattr(cores, "available_cores", lambda: there)
     work = LongWork(spared)
     calls.append(LongCall(work))
-    work.look(1)
+    work.update(1)
     assert calls[0].cores() == os.sched_getaffinity(0)
 
 
@@ -179,7 +179,7 @@ def test_work_continues_when_scheduler_calls_are_denied(error: int) -> None:
             os.sched_setaffinity(0, everywhere)
         cores.set_time_slice(cores.SHORT_TIME_SLICE_S)
         long_work = LongWork(spared_cores=1)
-        long_work.look(1)
+        long_work.update(1)
         long_work.run(lambda: seen.append((refused.value.errno, os.sched_getaffinity(0))))
 
     thread = threading.Thread(target=work)

@@ -176,8 +176,8 @@ def test_mutant_proxy_without_policy_expiry_is_detected() -> None:
 
 FORGETFUL: dict[str, tuple[Trouble, Any, str, Any]] = {
     "waits for nobody": (cut_off, rbac, "revokes_access", lambda change: False),
-    "forgets who asked": (unlisted, PolicyPropagator, "asks", lambda self, *who: None),
-    "trusts the one before": (another_leads, PolicyPropagator, "_is_young", lambda self: False),
+    "forgets who asked": (unlisted, PolicyPropagator, "record_refresh", lambda self, *who: None),
+    "trusts the one before": (another_leads, PolicyPropagator, "_is_in_grace_period", lambda self: False),
 }
 
 

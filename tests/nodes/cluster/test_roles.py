@@ -27,7 +27,7 @@ from elanus.model.types import ConsistencyLevel
 from elanus.nodes.coordinator.balance.channel_assignment import RETRY_S_MAX
 from elanus.nodes.coordinator.balance.placement import LOAD_BATCH_MAX
 from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S
-from elanus.nodes.coordinator.leader import TIDY_S
+from elanus.nodes.coordinator.leader import CLEANUP_S
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import KEPT
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask, SegmentLoad, ShardWrite
@@ -807,7 +807,7 @@ def test_unneeded_segments_are_released(clustered: Callable[..., None]) -> None:
         await world.sleep(3)
         assert world.holders()["query 1"] == kept, "nobody has told it"
         await world.kill(world.active)
-        await world.sleep(3 * TIDY_S)
+        await world.sleep(3 * CLEANUP_S)
         assert sum(map(len, world.holders().values())) == 2
         assert await other.count() == 18
 

@@ -12,7 +12,7 @@ from elanus.base.errors import OverloadedError, ReplyLostError, StorageError, Un
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.columns import Column
 from elanus.model.reads import Hits, QueryResult
-from elanus.nodes.coordinator.leader import TIDY_S
+from elanus.nodes.coordinator.leader import CLEANUP_S
 from elanus.nodes.protocols.codec import encode
 from elanus.nodes.protocols.spill import Spills, collect_expired
 from elanus.objects import paths
@@ -56,7 +56,7 @@ def test_unclaimed_spills_expire() -> None:
         left, kept = paths.spill(now_ms + 1000, "ab"), paths.spill(now_ms + 600_000, "cd")
         for key in (left, kept):
             await world.objects.put(key, b"...")
-        await world.sleep(TIDY_S + 5)
+        await world.sleep(CLEANUP_S + 5)
         assert await world.objects.list(paths.SPILL_PREFIX) == [kept]
 
     play_cluster(scenario)

@@ -92,8 +92,8 @@ def test_tied_rows_are_returned_once_each(
             assert list(chain.from_iterable(pages)) == nearest
             assert {len(page) for page in pages[:-1]} <= {batch}
 
-    forgets = patch.object(search_iterator.StretchCache, "before", lambda *_: None)
-    with patch.object(search_iterator, "STRETCH_ROWS", stretch):
+    forgets = patch.object(search_iterator.RankingWindowCache, "before", lambda *_: None)
+    with patch.object(search_iterator, "WINDOW_ROWS", stretch):
         if knows:
             run(scenario, Options())
             return

@@ -107,7 +107,7 @@ def test_pruning_does_not_change_results(metric: str, spread: float, monkeypatch
             found = await history.answers()
             history.chance.bit_generator.state = state
             with monkeypatch.context() as patch:
-                patch.setattr(SegmentRegions, "look", lambda *_: None)
+                patch.setattr(SegmentRegions, "plan_phases", lambda *_: None)
                 assert await history.answers() == found, step
 
     run(scenario, Options(segment_bytes_max=6000, codec=metric == "COSINE"))
@@ -142,7 +142,7 @@ def test_few_segments_are_opened_and_fewer_with_approximate_pruning(monkeypatch:
         iterates = {"params": {"iterator": "true"}}
         between = [(0.5 * (one + other)).tolist() for one, other in pairwise(history.topics)]
         found = [await history.client.search(query, 20, **iterates) for query in between]
-        monkeypatch.setattr(SegmentRegions, "look", lambda *_: None)
+        monkeypatch.setattr(SegmentRegions, "plan_phases", lambda *_: None)
         assert [await history.client.search(query, 20, **iterates) for query in between] == found
 
     run(scenario, Options(segment_bytes_max=3500))

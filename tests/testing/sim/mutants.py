@@ -221,7 +221,7 @@ class UnfencedRoles(Roles):
 class OwnWord(TermCheck):
     """Skips the term check."""
 
-    async def begun_after_now(self, term: int) -> None:
+    async def verify_afresh(self, term: int) -> None:
         return
 
 
@@ -392,7 +392,7 @@ class Believing(EtcdMetaStore):
 class Signed(EtcdMetaStore):
     """Resends a transaction without checking its receipt."""
 
-    def _judge(self, receipt: Any, name: bytes, answer: Any, *, silent: bool) -> Any:
+    def _outcome_of(self, receipt: Any, name: bytes, answer: Any, *, silent: bool) -> Any:
         receipt.revision = answer.revision if answer.succeeded or not answer.read else answer.read[0].mod_revision
         return TransactionResult(answer.succeeded, answer.revision)
 
@@ -408,7 +408,7 @@ class Local(EtcdMetaStore):
 class Loyal(Client):
     """Keeps the auth token of an etcd that has restarted."""
 
-    def distrust(self, way: CallRoute) -> None:
+    def invalidate_token(self, way: CallRoute) -> None:
         return
 
 

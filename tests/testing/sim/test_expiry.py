@@ -172,9 +172,9 @@ def untold(*arguments: Any) -> Any:
     return edit
 
 
-living_now, merged_rows, replace_segments = ttl._living, data_node.merged_rows, scheduler.replace_segments
+living_now, merged_rows, replace_segments = ttl._unexpired, data_node.merged_rows, scheduler.replace_segments
 SWITCHED_OFF: dict[str, tuple[Any, str, Any]] = {
-    "living-rows-remembered-beyond-the-next-time": (ttl, "_living", remembered_for_ever),
+    "living-rows-remembered-beyond-the-next-time": (ttl, "_unexpired", remembered_for_ever),
     "purged-before-its-time": (data_node, "merged_rows", gone_an_hour_early),
     "purged-and-not-told": (scheduler, "replace_segments", untold),
 }

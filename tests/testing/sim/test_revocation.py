@@ -42,16 +42,16 @@ class Trusting(Roles):
 
 def lends_and_believes(self: Any, node_id: int, known_version: int) -> None:
     """Mutant: assume that every policy reply is delivered."""
-    ASKS(self, node_id, 1 << 60)
+    RECORD_REFRESH(self, node_id, 1 << 60)
 
 
-ASKS = PolicyPropagator.asks
+RECORD_REFRESH = PolicyPropagator.record_refresh
 SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
     "a proxy forgets what it has not heard confirmed": (4, None, "", None),
     "a revocation waits": (4, rbac, "revokes_access", lambda change: False),
-    "who asks is noted": (32, PolicyPropagator, "asks", lambda self, *who: None),
-    "a proxy says what it has": (32, PolicyPropagator, "asks", lends_and_believes),
-    "a new coordinator waits for everybody": (32, PolicyPropagator, "_is_young", lambda self: False),
+    "who asks is noted": (32, PolicyPropagator, "record_refresh", lambda self, *who: None),
+    "a proxy says what it has": (32, PolicyPropagator, "record_refresh", lends_and_believes),
+    "a new coordinator waits for everybody": (32, PolicyPropagator, "_is_in_grace_period", lambda self: False),
 }
 """For each rule: the number of seeds within which its mutant is detected, and the patch that disables it."""
 

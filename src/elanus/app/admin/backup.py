@@ -135,7 +135,7 @@ class _Download:
     def __init__(self, runtime: Runtime, server: Backups, moment_id: int) -> None:
         self._runtime = runtime
         self._server = server
-        self._moment_id = moment_id
+        self._backup_point_id = moment_id
         self._large = asyncio.Lock()
         self._copied_bytes = 0
 
@@ -143,7 +143,7 @@ class _Download:
         """Download and verify a file, and return its chunks."""
         pieces: list[bytes] = []
         for offset in range(0, file.size_bytes, CHUNK_BYTES_MAX):
-            request = PieceRequest(moment_id=self._moment_id, key=file.key, offset=offset, length=CHUNK_BYTES_MAX)
+            request = PieceRequest(moment_id=self._backup_point_id, key=file.key, offset=offset, length=CHUNK_BYTES_MAX)
             pieces.append(await self._server.read_piece(request))
         found = sum(map(len, pieces)), await self._runtime.compute.run_io(checksum, pieces)
         if found != (file.size_bytes, file.checksum):

@@ -154,13 +154,13 @@ class BackupClient:
         end_s = clock.monotonic_s() + self._retry_deadline_s
         while True:
             try:
-                return msgspec.msgpack.decode(await self._runtime.compute.run_io(self._ask, name, body), type=kind)
+                return msgspec.msgpack.decode(await self._runtime.compute.run_io(self._request, name, body), type=kind)
             except ElanusError as error:
                 if error.action not in TRANSIENT_ACTIONS or clock.monotonic_s() > end_s:
                     raise
             await clock.sleep(pauses.next_s())
 
-    def _ask(self, name: str, body: bytes) -> bytes:
+    def _request(self, name: str, body: bytes) -> bytes:
         """Make one blocking attempt."""
         try:
             connection = self._idle.pop()

@@ -121,7 +121,7 @@ class _Upload:
         self._source = source
         self._server = server
         self._restore_id = restore_id
-        self._say = say
+        self._report = say
         self._sent_bytes = 0
 
     async def read(self, file: FileRef) -> bytes:
@@ -154,5 +154,5 @@ class _Upload:
         await self._server.write_file(request)
         before, self._sent_bytes = self._sent_bytes, self._sent_bytes + file.size_bytes
         if before // PROGRESS_EVERY_BYTES != self._sent_bytes // PROGRESS_EVERY_BYTES:
-            self._say(f"{self._sent_bytes // MIB} MiB sent")
+            self._report(f"{self._sent_bytes // MIB} MiB sent")
         return file

@@ -36,7 +36,7 @@ def make_backup(given: argparse.Namespace) -> None:
         target = await _open(runtime, given.place, writes=True)
         server = BackupClient(runtime, given.server, given.token)
         try:
-            made = await back_up(runtime, server, target, _say)
+            made = await back_up(runtime, server, target, _print_progress)
         finally:
             server.close()
         gone = 0 if given.keep is None else await keep_newest(target, given.keep, made.backup.name)
@@ -87,7 +87,7 @@ def restore_backup(given: argparse.Namespace) -> None:
                 server,
                 backup,
                 RestoreSelection(dict(given.names), given.access, dict(given.databases)),
-                _say,
+                _print_progress,
             )
         finally:
             server.close()
@@ -125,5 +125,5 @@ def backup_directory(place: str) -> str:
     return literal if os.path.isdir(literal) else SYSTEM.absolute_path(unquote(parts.path))
 
 
-def _say(text: str) -> None:
+def _print_progress(text: str) -> None:
     sys.stderr.write(f"{text}\n")

@@ -100,7 +100,7 @@ class _BucketFile:
         self._library, self._store = connect_library(location, repeats_after_s=REQUEST_S)
 
     def bring(self, path: str) -> None:
-        with self._telling(), open(path, "wb") as file:
+        with self._translated_errors(), open(path, "wb") as file:
             found = self._library.head(self._store, self.name)
             for start in range(0, found["size"], _READ_BYTES):
                 span = start, min(start + _READ_BYTES, found["size"])
@@ -109,11 +109,11 @@ class _BucketFile:
 
     def send(self, path: str) -> None:
         part_bytes = max(PART_BYTES, os.path.getsize(path) // PARTS_MAX + 1)
-        with self._telling():
+        with self._translated_errors():
             self._library.put(self._store, self.name, Path(path), chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
 
     @contextmanager
-    def _telling(self) -> Iterator[None]:
+    def _translated_errors(self) -> Iterator[None]:
         """Convert obstore's exceptions to readable errors."""
         kinds = self._library.exceptions
         try:

@@ -91,7 +91,7 @@ def run_repair(given: argparse.Namespace) -> None:
 async def _repair(target: _Target, backups: Sequence[ObjectStore], given: argparse.Namespace) -> None:
     root = Path(SYSTEM.absolute_path(given.save_to or Path(target.folder, "repaired")))
     saved = root / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
-    workspace = Workspace(target.runtime, target.objects, saved, _say, target.folder, target.shared_meta)
+    workspace = Workspace(target.runtime, target.objects, saved, _print_line, target.folder, target.shared_meta)
     # Other damage shows only once the metadata is rebuilt, so there may be a second round.
     done: set[str] = set()
     while True:
@@ -102,15 +102,15 @@ async def _repair(target: _Target, backups: Sequence[ObjectStore], given: argpar
         if not report.problems:
             return
         for step in steps:
-            _say(f"step: {step.what}\n  loses: {step.loss or 'nothing'}")
+            _print_line(f"step: {step.what}\n  loses: {step.loss or 'nothing'}")
         allowed = [step for step in steps if (given.allow_data_loss or not step.loss) and step.what not in done]
         if given.dry_run or not allowed or not (given.yes or _confirms(len(allowed), len(steps))):
             raise CorruptedError(f"problems remain: {len(report.problems)}; {_advice(report, steps, given)}")
         for step in allowed:
             await step.run(workspace)
             done.add(step.what)
-            _say(f"done: {step.what}")
-        _say(f"what was replaced is in {saved}")
+            _print_line(f"done: {step.what}")
+        _print_line(f"what was replaced is in {saved}")
 
 
 def _advice(report: CheckReport, steps: Sequence[Step], given: argparse.Namespace) -> str:
@@ -187,7 +187,7 @@ def _json(value: object) -> str:
     return msgspec.json.format(msgspec.json.encode(value), indent=2).decode() + "\n"
 
 
-def _say(text: str) -> None:
+def _print_line(text: str) -> None:
     sys.stdout.write(f"{text}\n")
     sys.stdout.flush()
 

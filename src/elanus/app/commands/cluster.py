@@ -62,7 +62,7 @@ def up(given: argparse.Namespace) -> None:
     words = supervisor.flag_words(passed)
     sockets = _sockets(chosen.cluster, folder)
     plan = supervisor.Plan(counts, chosen.cluster.meta, store, folder, port, words, processes, sockets)
-    asyncio.run(supervisor.supervise(plan, _say))
+    asyncio.run(supervisor.supervise(plan, _print_line))
 
 
 async def _check_connections(cluster: ClusterSettings, store: str) -> None:
@@ -91,7 +91,7 @@ def _sockets(cluster: ClusterSettings, folder: Path) -> Path | None:
     return None if is_told or is_too_long or "#" in str(sockets) else sockets
 
 
-def _say(line: str) -> None:
+def _print_line(line: str) -> None:
     sys.stdout.write(line)
     sys.stdout.flush()
 

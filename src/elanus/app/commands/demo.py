@@ -75,12 +75,12 @@ def demonstrate(words: str, data: str | None, *, ui: bool = False, opens_browser
         questions = tools.parquet("queries")
         vectors = dict(zip(questions["text"].to_pylist(), matrix(questions), strict=True))
         if words:
-            ask_own_words(tools, client, words)
+            run_user_query(tools, client, words)
         else:
             for text, condition in QUESTIONS:
                 ask(tools, client, (text, vectors[text]), condition)
-            ask_by_words_too(tools, client, (BY_WORDS_TOO, vectors[BY_WORDS_TOO]))
-        say_how_to_go_on(tools, data, bool(words))
+            run_hybrid_search(tools, client, (BY_WORDS_TOO, vectors[BY_WORDS_TOO]))
+        print_next_steps(tools, data, bool(words))
         if ui:
             stay_in_console(tools, server, address, words, opens_browser=opens_browser)
         if server.poll() is not None:
@@ -224,7 +224,7 @@ def ask(tools: Tools, client: Any, question: tuple[str, Any], condition: str) ->
     show(tools, hits, title, took_ms)
 
 
-def ask_by_words_too(tools: Tools, client: Any, question: tuple[str, Any]) -> None:
+def run_hybrid_search(tools: Tools, client: Any, question: tuple[str, Any]) -> None:
     """Run a hybrid dense and full-text search, which favours packages that rank high in both."""
     text, vector = question
     search = tools.pymilvus.AnnSearchRequest
@@ -263,7 +263,7 @@ def show(tools: Tools, hits: Any, title: str, took_ms: float) -> None:
     tools.console.print()
 
 
-def ask_own_words(tools: Tools, client: Any, words: str) -> None:
+def run_user_query(tools: Tools, client: Any, words: str) -> None:
     """Search for the user's query if the embedding model is installed; otherwise explain how to install it."""
     folder = find_model()
     if folder is None:
@@ -280,7 +280,7 @@ def ask_own_words(tools: Tools, client: Any, words: str) -> None:
     ask(tools, client, (words, vector), "installed_size_kb < 1000")
 
 
-def say_how_to_go_on(tools: Tools, data: str | None, own_words: bool) -> None:
+def print_next_steps(tools: Tools, data: str | None, own_words: bool) -> None:
     """Print the next steps, as commands that can be copied."""
     steps = [
         ("look at it", "elanus demo --ui"),

@@ -30,7 +30,7 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     warning: str = ""
 
 
-async def ask_members(
+async def query_members(
     runtime: Runtime, url: str, environment: Mapping[str, str], quota_bytes: int, within_s: float
 ) -> list[MemberReport]:
     """Query all members in the URL concurrently; none if it is not an etcd URL.

@@ -20,7 +20,7 @@ NEEDED = ("--meta", "--store")
 Move = Callable[[Settings, Mapping[str, str], Say], Awaitable[TransferReport]]
 
 
-def _say(text: str) -> None:
+def _print_progress(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
 
@@ -28,11 +28,11 @@ def run_rebuild(given: argparse.Namespace) -> None:
     """Run `elanus rebuild`."""
 
     async def run() -> RebuildReport:
-        return await rebuild(flags.load(given, NEEDED), os.environ, _say)
+        return await rebuild(flags.load(given, NEEDED), os.environ, _print_progress)
 
     made = asyncio.run(run())
     for one in made.lost:
-        _say(f"lost: {one}")
+        _print_progress(f"lost: {one}")
     sys.stdout.write(
         f"rebuilt: {made.shards} shards, {made.records} records in the log; the new cluster id is {made.cluster_id}\n"
     )
@@ -43,7 +43,7 @@ def run_move_log(given: argparse.Namespace) -> None:
     chosen = flags.load(given, NEEDED, **{"cluster.wal": given.source})
 
     async def run() -> LogMoveReport:
-        return await move_log(chosen, os.environ, given.target, _say)
+        return await move_log(chosen, os.environ, given.target, _print_progress)
 
     moved = asyncio.run(run())
     sys.stdout.write(
@@ -66,7 +66,7 @@ def _move(given: argparse.Namespace, move: Move) -> None:
     chosen = flags.load(given, NEEDED, **{"storage.data": given.folder})
 
     async def run() -> TransferReport:
-        return await move(chosen, os.environ, _say)
+        return await move(chosen, os.environ, _print_progress)
 
     report = asyncio.run(run())
     sys.stdout.write(

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from elanus.app.commands.etcd_report import MemberReport, ask_members
+from elanus.app.commands.etcd_report import MemberReport, query_members
 from elanus.app.commands.status_text import collections_and_jobs, memory_table, table
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_meta
@@ -116,7 +116,7 @@ async def read(settings: Settings) -> ClusterReport:
             report = await _StatusCollector(runtime, meta, transport).report(cluster.record.cluster_id)
             chosen = settings.cluster
             report.warnings = warnings(report.nodes, runtime.clock.now_ms())
-            report.etcd = await ask_members(runtime, chosen.meta, os.environ, chosen.meta_quota_bytes, ASK_S_MAX)
+            report.etcd = await query_members(runtime, chosen.meta, os.environ, chosen.meta_quota_bytes, ASK_S_MAX)
             return report
         finally:
             await meta.close()
@@ -154,8 +154,8 @@ class _StatusCollector:
         report = ClusterReport(cluster_id=cluster_id, nodes=list(nodes), channels=channels, shards=list(shards))
         if election is not None and election.record.address:
             coordinator = self._transport.connect(election.record.address, Coordinator)
-            report.conditions += await self._ask(coordinator.conditions()) or ()
-            report.store = await self._ask(coordinator.status_report())
+            report.conditions += await self._try_call(coordinator.conditions()) or ()
+            report.store = await self._try_call(coordinator.status_report())
         return report
 
     async def _channels(self) -> list[Pchannel]:
@@ -165,10 +165,10 @@ class _StatusCollector:
         return [one.record for one in found if one is not None]
 
     async def _node(self, record: NodeRecord, leads: bool) -> NodeReport:
-        process = await self._ask(self._transport.connect(record.address, Process).process_status())
+        process = await self._try_call(self._transport.connect(record.address, Process).process_status())
         held = None
         if record.role == "query" and process is not None:
-            held = await self._ask(self._transport.connect(record.address, Query).status())
+            held = await self._try_call(self._transport.connect(record.address, Query).status())
         return NodeReport(record=record, leads=leads, process=process, held=held)
 
     async def _shard(
@@ -177,7 +177,7 @@ class _StatusCollector:
         channel = next(one for one in channels if one.name == pchannel_of(pointer.vchannel))
         owner, status = owners.get(channel.owner), None
         if owner is not None:
-            status = await self._ask(self._transport.connect(owner.address, Streaming).status(pointer.vchannel))
+            status = await self._try_call(self._transport.connect(owner.address, Streaming).status(pointer.vchannel))
         return ShardReport(
             vchannel=pointer.vchannel,
             collection=names.get(pointer.collection_id, str(pointer.collection_id)),
@@ -189,11 +189,13 @@ class _StatusCollector:
 
     async def _followers(self, shard: ShardReport, nodes: dict[int, NodeRecord]) -> list[FollowerReport]:
         others = [node for node_id, node in nodes.items() if node_id != shard.owner]
-        calls = (self._ask(self._transport.connect(one.address, Streaming).status(shard.vchannel)) for one in others)
+        calls = (
+            self._try_call(self._transport.connect(one.address, Streaming).status(shard.vchannel)) for one in others
+        )
         told = zip(others, await asyncio.gather(*calls), strict=True)
         return [FollowerReport(node_id=one.node_id, status=status) for one, status in told if status is not None]
 
-    async def _ask(self, call: Any) -> Any:
+    async def _try_call(self, call: Any) -> Any:
         """Return the call's result, or None on an error or timeout."""
         try:
             return await self._runtime.tasks.timeout(ASK_S_MAX, call)

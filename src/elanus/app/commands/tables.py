@@ -85,7 +85,7 @@ def _client(place: str, token: str, database: str | None = None, *, is_old: bool
         raise ElanusError(error.message) from error
 
 
-def _say(text: str) -> None:
+def _print_progress(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
 
@@ -164,7 +164,7 @@ def _copy(given: argparse.Namespace, place: str) -> None:
     if given.dry_run or not count:
         return
     if not given.yes and not _agrees(f"Copy them to {given.to}?"):
-        _say("Nothing was written.")
+        _print_progress("Nothing was written.")
         return
     for database, sizes in found.items():
         if sizes:
@@ -207,7 +207,7 @@ def _copy_database(given: argparse.Namespace, place: str, database: str, sizes: 
             new_name = given.into or name
             with _progress(f"Copying {_full_name(database, name)}", size) as progress:
                 count = copy_collection(source, target, name, new_name, progress)
-            _say(f"{count:,} rows are in {_full_name(database, new_name)}.")
+            _print_progress(f"{count:,} rows are in {_full_name(database, new_name)}.")
 
 
 def _full_name(database: str, name: str) -> str:
@@ -233,7 +233,7 @@ def _import_to(
     if is_there or given.schema or not has_proved(found, proposal, sources):
         row_count -= _check(sources, proposal, row_count, is_skipping=given.skip_bad is not None)
     if not given.yes and not _agrees(f"Write {row_count:,} rows to {given.to}?"):
-        _say("Nothing was written.")
+        _print_progress("Nothing was written.")
         return
     if not is_there:
         make_collection(client, proposal)
@@ -245,9 +245,11 @@ def _import_to(
         objects = f"{store_directory(given.to)}/objects" if is_handed_over else ""
         written = fill(client, proposal, batches, progress, replace=is_there and has_own_keys, objects=objects)
     took_s = time.monotonic() - began_s
-    _say(f"{written:,} rows are in {proposal.collection}, after {took_s:.1f} s ({written / took_s:,.0f} rows/s).")
+    _print_progress(
+        f"{written:,} rows are in {proposal.collection}, after {took_s:.1f} s ({written / took_s:,.0f} rows/s)."
+    )
     if bad.count:
-        _say(f"{bad.count:,} rows are in {given.skip_bad} instead, each with its problem.")
+        _print_progress(f"{bad.count:,} rows are in {given.skip_bad} instead, each with its problem.")
 
 
 def _shown(proposal: Proposal, found: SurveyResult, sources: Sequence[TableSource], *, is_there: bool = False) -> str:
@@ -328,4 +330,4 @@ def run_export(given: argparse.Namespace) -> None:
         total = None if given.filter else int(client.get_collection_stats(given.collection)["row_count"])
         with uploaded(given.file) as path, _progress("Writing", total) as progress:
             count = export(reader, schema, path, progress)
-    _say(f"{count:,} rows are in {shlex.quote(given.file)}.")
+    _print_progress(f"{count:,} rows are in {shlex.quote(given.file)}.")

@@ -50,7 +50,7 @@ def s3_options(environment: Mapping[str, str], config: str = "", credentials: st
 def _profile(environment: Mapping[str, str], config: str, credentials: str) -> tuple[Section, Section]:
     """Return the profile, merged from both files with the credentials file winning, and its services section."""
     settings, secrets = _parsed(config), _parsed(credentials)
-    asked = _asked(environment)
+    asked = _selected_profile(environment)
     name = asked or "default"
     places = [(settings, f"profile {name}"), (secrets, name)]
     if name == "default":
@@ -63,7 +63,7 @@ def _profile(environment: Mapping[str, str], config: str, credentials: str) -> t
     return profile, dict(settings.items(services)) if settings.has_section(services) else {}
 
 
-def _asked(environment: Mapping[str, str]) -> str:
+def _selected_profile(environment: Mapping[str, str]) -> str:
     """Return the profile that the environment selects, or an empty string for the default."""
     return environment.get("AWS_PROFILE") or environment.get("AWS_DEFAULT_PROFILE") or ""
 
@@ -92,7 +92,7 @@ def _endpoint(environment: Mapping[str, str], profile: Section, services: Sectio
 def _identity(environment: Mapping[str, str], profile: Section) -> dict[str, str]:
     """Return the profile's static keys. A default profile without any leaves authentication to obstore."""
     wants = next((name for name in _NOT_SERVED if name in profile), "")
-    if wants and not _asked(environment):
+    if wants and not _selected_profile(environment):
         return {}
     if wants:
         raise SettingsError(

@@ -146,7 +146,7 @@ class ClusterProcess:
         if self.coordinator is not None:
             candidate = Candidate(self._roles.coordinator_context(self.node_id), self.address, lease_s)
             runtime.tasks.spawn(
-                run_election_loop(candidate, self.coordinator, self._roles.lead_ended), name="candidacy"
+                run_election_loop(candidate, self.coordinator, self._roles.log_leadership_end), name="candidacy"
             )
 
     def _room(self) -> int:

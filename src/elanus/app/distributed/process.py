@@ -51,7 +51,7 @@ class Node:
         self.address = ""
         self.metrics_port = -1
         self._settings = settings
-        self._seat = seat
+        self._metrics_slot = seat
         self._host = Host(settings)
         self._host.fault = self.fault
         self._started_s = self._host.runtime.clock.monotonic_s()
@@ -85,7 +85,7 @@ class Node:
         wait = self._wait.until_available
         self._meta: MetaStore = await wait("etcd", partial(open_meta, host.runtime, cluster.meta, os.environ))
         if is_etcd(cluster.meta):
-            await wait("etcd", self._look_at_etcd)
+            await wait("etcd", self._check_etcd_version)
         objects = await wait("object store", partial(open_objects, host.runtime, cluster.store, os.environ))
         cluster_id = await wait(
             "etcd and object store",
@@ -131,7 +131,7 @@ class Node:
                 client_address=self.address, is_open=is_unauthenticated(settings)
             )
 
-    async def _look_at_etcd(self) -> None:
+    async def _check_etcd_version(self) -> None:
         """Warn if this etcd version can lose acknowledged writes.
 
         It is only a warning, because the operator may have several members or reliable machines.
@@ -159,12 +159,12 @@ class Node:
                 "coordinator",
                 partial(control_access, self._wire, self.process.proxy, self.process.node_id, host, self._settings),
             )
-        self.address = await listen(self._wire, server, shares_port=self._seat is not None)
-        if self._seat is not None:
+        self.address = await listen(self._wire, server, shares_port=self._metrics_slot is not None)
+        if self._metrics_slot is not None:
             Loop(
                 host.runtime,
                 "metrics for other processes",
-                partial(self._tell, self._seat),
+                partial(self._publish_metrics, self._metrics_slot),
                 LoopSchedule(PUBLISH_INTERVAL_S),
             ).start(at_once=True)
 
@@ -183,9 +183,9 @@ class Node:
     def metrics(self) -> bytes:
         """Return Prometheus text, including slightly older metrics of other processes on the same port."""
         own = self._host.telemetry.page()
-        if self._seat is None:
+        if self._metrics_slot is None:
             return own
-        return merged(own, self._seat.others(self._host.runtime.clock.monotonic_s()))
+        return merged(own, self._metrics_slot.others(self._host.runtime.clock.monotonic_s()))
 
     async def collect_metrics(self) -> None:
         """Gather the metrics of the whole cluster for the next call of `metrics`, if this is the active coordinator."""
@@ -193,7 +193,7 @@ class Node:
         if coordinator is not None and coordinator.is_started:
             await self._host.telemetry.collect_store(cast("Coordinator", coordinator))
 
-    async def _tell(self, seat: MetricsSlot) -> None:
+    async def _publish_metrics(self, seat: MetricsSlot) -> None:
         seat.write(self._host.telemetry.page(), self._host.runtime.clock.monotonic_s())
 
     def warnings(self) -> tuple[str, ...]:

@@ -17,7 +17,7 @@ from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.distributed.process import Node
 from elanus.app.prefork.launch import process_count, shared_port
 from elanus.app.prefork.process_pool import KeptProcess, ProcessPool
-from elanus.app.prefork.shared_metrics import MetricsSlot, seats
+from elanus.app.prefork.shared_metrics import MetricsSlot, create_slots
 from elanus.app.server.serve import (
     Companion,
     ServerAddresses,
@@ -86,25 +86,25 @@ class _Proxies:
     def __init__(self, settings: Settings, count: int, complaints: TextIO | None, *, ends_with_input: bool) -> None:
         self._settings = settings
         self._count = count
-        self._complaints = complaints
-        self._seats = seats(count)
-        self._keeper = ProcessPool(self._others, ends_with_input=ends_with_input)
+        self._error_stream = complaints
+        self._metrics_slots = create_slots(count)
+        self._pool = ProcessPool(self._others, ends_with_input=ends_with_input)
 
     def keep(self) -> NoReturn:
         """Start the processes and restart any that exit, until shutdown."""
-        self._keeper.run(self._process(1))
+        self._pool.run(self._process(1))
 
     def _others(self, _: bytes) -> list[KeptProcess]:
         # From now on a failed process is restarted, so its error goes to the log rather than to the supervisor.
-        self._complaints = None
+        self._error_stream = None
         return [self._process(number) for number in range(2, self._count + 1)]
 
     def _process(self, number: int) -> KeptProcess:
         return KeptProcess(f"{number} of {self._count}", partial(self._begin, number))
 
     def _begin(self, number: int) -> NoReturn:
-        beside = Companion(lambda _: self._keeper.tell(b"it serves"), forever)
-        _serve("proxy", self._settings_of(number), beside, self._complaints, self._seats[number])
+        beside = Companion(lambda _: self._pool.announce_ready(b"it serves"), forever)
+        _serve("proxy", self._settings_of(number), beside, self._error_stream, self._metrics_slots[number])
 
     def _settings_of(self, number: int) -> Settings:
         """Return one process's settings: consecutive peer ports, and a separate Unix socket for each."""

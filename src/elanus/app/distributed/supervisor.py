@@ -68,7 +68,7 @@ class Child:
         self.name = name
         self.starts = 0
         self.command = command
-        self._say = say
+        self._print_line = say
         self._process: asyncio.subprocess.Process | None = None
         self._stopping = asyncio.Event()
         self._served = False
@@ -88,7 +88,7 @@ class Child:
                 raise SettingsError(reason)
             if time.monotonic() - started_s > STEADY_S:
                 pause_s = PAUSE_S_MIN
-            self._say(f"{self.name}: {reason}; starting again in {pause_s:g} s\n")
+            self._print_line(f"{self.name}: {reason}; starting again in {pause_s:g} s\n")
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._stopping.wait(), pause_s)
             pause_s = min(2 * pause_s, PAUSE_S_MAX)
@@ -107,7 +107,7 @@ class Child:
                 self._reason += line.removeprefix(ERROR_PREFIX)
             else:
                 self._served = True
-                self._say(f"{self.name}: {line}")
+                self._print_line(f"{self.name}: {line}")
         return await process.wait()
 
     async def stop(self) -> None:

@@ -98,7 +98,7 @@ def serve_together(settings: Settings, ready: Callable[[ServerAddresses], None])
     with shared_port(settings.server) as port:
         settings = msgspec.structs.replace(settings, server=msgspec.structs.replace(settings.server, port=port))
         keeper = ProcessPool(partial(_read_workers, settings, count), need_first=True)
-        hosting = ReadWorkerConfig(folder, lambda owner: keeper.tell(msgspec.json.encode(owner)))
+        hosting = ReadWorkerConfig(folder, lambda owner: keeper.announce_ready(msgspec.json.encode(owner)))
         start = partial(Standalone.start, hosting=hosting)
         keeper.run(KeptProcess("owner", partial(run_and_exit, start, settings, Companion(ready, forever))))
 

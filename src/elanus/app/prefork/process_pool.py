@@ -77,7 +77,7 @@ class ProcessPool:
         """When shutdown was requested, or 0."""
         self._code = 0
 
-    def tell(self, what: bytes) -> None:
+    def announce_ready(self, what: bytes) -> None:
         """Announce, from a child, that it is serving. `what` tells the others how to reach it."""
         os.write(self._writing, what)
 
@@ -89,7 +89,7 @@ class ProcessPool:
         os.set_blocking(woken, False)
         signal.set_wakeup_fd(waking, warn_on_full_buffer=False)
         for number in HANDLED:
-            signal.signal(number, self._asked if number != signal.SIGCHLD else lambda *_: None)
+            signal.signal(number, self._on_stop_signal if number != signal.SIGCHLD else lambda *_: None)
         # Preload what every child would load at startup.
         library()
         messages()
@@ -157,7 +157,7 @@ class ProcessPool:
                 self._processes += self._others(told)
 
     # --- shutdown ---------------------------------------------------------------------------------------------------
-    def _asked(self, _number: int, _frame: object) -> None:
+    def _on_stop_signal(self, _number: int, _frame: object) -> None:
         """Stop gracefully on the first signal, and kill all children on a second."""
         if not self._stopped_s:
             self._stop()

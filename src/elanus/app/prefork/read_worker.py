@@ -50,7 +50,7 @@ class ReadWorkerRoles:
         `tell` returns this process's metrics.
         """
         self._transport = transport
-        self._tell = tell
+        self._announce_ready = tell
         self._name = name
         self._origin = transport.connect(address, Origin)
         roles = make(self._origin)
@@ -74,7 +74,7 @@ class ReadWorkerRoles:
 
     async def metrics(self) -> bytes:
         """Implement `protocol.Teller`."""
-        return self._tell()
+        return self._announce_ready()
 
     async def leave(self) -> None:
         """Deregister from the primary, which otherwise notices by itself."""

@@ -40,7 +40,7 @@ class MetricsSlot:
         return {str(number): _read(page, now_s) for number, page in self._pages.items() if number != self.number}
 
 
-def seats(count: int) -> dict[int, MetricsSlot]:
+def create_slots(count: int) -> dict[int, MetricsSlot]:
     """Create the pages for `count` processes, and return their seats by number."""
     pages = {number: mmap.mmap(-1, PAGE_BYTES_MAX) for number in range(1, count + 1)}
     return {number: MetricsSlot(number, pages) for number in pages}

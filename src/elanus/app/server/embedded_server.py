@@ -57,18 +57,18 @@ SECRET_BYTES = 24
 
 
 def main(data: str, socket_dir: str) -> None:
-    """Serve the directory `data` on the sockets in `socket_dir` until idle. Reports its status through `_say`."""
+    """Serve the directory `data` on the sockets in `socket_dir` until idle."""
     os.umask(0o077)
     SYSTEM.use_utf8_output()
     try:
         lock = DirectoryLock.acquire(socket_dir)
     except InUseError:
-        _say(BUSY)
+        _report_status(BUSY)
         return
     try:
         _run(data, socket_dir)
     except ElanusError as error:
-        _say(f"{REFUSED if isinstance(error, InUseError) else UNUSABLE}{error.message}")
+        _report_status(f"{REFUSED if isinstance(error, InUseError) else UNUSABLE}{error.message}")
     finally:
         lock.release()
     leave(0)
@@ -131,7 +131,7 @@ class Presence:
         self._served = _identity(self._data)
         async with self._on_loopback() if self._token else self._on_unix_socket():
             self._arm()
-            _say(READY)
+            _report_status(READY)
             _redirect_to_log(f"{self._socket_dir}/{LOG_FILE}")
             await self._idle.wait()
 
@@ -206,7 +206,7 @@ def _identity(folder: str) -> tuple[int, int] | None:
     return found.st_dev, found.st_ino
 
 
-def _say(verdict: str) -> None:
+def _report_status(verdict: str) -> None:
     """Send the status line to the client that started this helper, ignoring a closed pipe."""
     with contextlib.suppress(OSError):
         os.write(sys.stderr.fileno(), (" ".join(verdict.split()) + "\n").encode())

@@ -21,7 +21,7 @@ ClientServer: TypeAlias = "HttpServer | GrpcServer"
 
 GRPC_SERVER: Final = "elanus.wire.serving.grpc_server"
 """Imported only if the settings select it, so that other servers do not pay for loading gRPC."""
-LOOK_S: Final = 2.0
+CERTIFICATE_CHECK_S: Final = 2.0
 """Interval between checks for changed certificate files."""
 
 
@@ -53,7 +53,12 @@ def client_server(proxy: Proxy, host: Host, settings: ServerSettings, *, token: 
         files = CertificateFiles(*(SYSTEM.absolute_path(name) if name else "" for name in names))
         certificates = Certificates(host.runtime, files)
         server.encrypt(certificates)
-        Loop(host.runtime, "certificates", partial(_look, host, certificates), LoopSchedule(LOOK_S)).start(at_once=True)
+        Loop(
+            host.runtime,
+            "certificates",
+            partial(_check_certificates, host, certificates),
+            LoopSchedule(CERTIFICATE_CHECK_S),
+        ).start(at_once=True)
     return server
 
 
@@ -80,7 +85,7 @@ def console_line(settings: ServerSettings, address: str) -> str:
     return f"Console: {'https' if settings.tls_certificate else 'http'}://{host}:{port}/ui/\n"
 
 
-async def _look(host: Host, certificates: Certificates) -> None:
+async def _check_certificates(host: Host, certificates: Certificates) -> None:
     """Report the certificate's expiry, and reload its files if they have changed."""
     host.certificate_ends("server.tls_certificate", certificates.current.ends_ms)
     try:

@@ -70,7 +70,7 @@ class Host:
         self.fault = self.failure
         self.telemetry = Telemetry(self.runtime, self.events, settings, self.metrics)
         self._watch = LoopWatch(self._on_beat, self._on_held)
-        self._told_s = float("inf")
+        self._lag_logged_s = float("inf")
         """When a blocked event loop was last logged; infinite during startup, to suppress the warning."""
         self.certificates = self.telemetry.certificates
         self._warned_ms: dict[str, int] = {}
@@ -96,13 +96,13 @@ class Host:
     def _on_beat(self, late_s: float) -> None:
         """Handle an event loop lag measurement, which arrives a few times a second."""
         self.metrics.loop_delayed(late_s)
-        LONG_WORK.look(self.metrics.read_count)
+        LONG_WORK.update(self.metrics.read_count)
         self._check_memory()
 
     def _check_memory(self) -> None:
         """React to memory pressure even while no request arrives, and return freed memory to the OS."""
         runtime = self.runtime
-        runtime.memory.relieve()
+        runtime.memory.start_reclaim()
         if self._heap.is_trim_due(runtime.memory.unexplained_bytes, runtime.clock.monotonic_s()):
             runtime.tasks.spawn(self._trim_heap(), name="trim heap")
 
@@ -129,8 +129,8 @@ class Host:
     def _on_held(self, seconds: float, place: str) -> None:
         """Log that a callback blocked the event loop, at most once a minute."""
         now_s = self.runtime.clock.monotonic_s()
-        if now_s - self._told_s >= BLOCKED_WARNING_INTERVAL_S:
-            self._told_s = now_s
+        if now_s - self._lag_logged_s >= BLOCKED_WARNING_INTERVAL_S:
+            self._lag_logged_s = now_s
             self.events.warning("loop.held", held_ms=round(1000 * seconds), place=place)
 
     def on_failure(self, name: str, error: BaseException) -> None:
@@ -180,7 +180,7 @@ class Host:
             task.cancel()
             await asyncio.wait((task,))
         await task
-        self._told_s = float("-inf")
+        self._lag_logged_s = float("-inf")
 
     async def wait_failed(self) -> None:
         """Wait for a failure that ends the process, and raise it."""

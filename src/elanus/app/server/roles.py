@@ -90,7 +90,7 @@ def no_boundary(role: object, protocol: type[T]) -> T:
 
 @dataclass(frozen=True, slots=True)
 class AllRoles:
-    """All roles, wired up in one process. They serve once the coordinator leads (`Roles.lead_alone`).
+    """All roles, wired up in one process. They serve once the coordinator leads (`Roles.elect_sole_coordinator`).
 
     `known_coordinator` is the coordinator as its callers see it.
     """
@@ -245,16 +245,16 @@ class Roles:
         known_proxies[node_id] = border(proxy, ProxyCache)
         return AllRoles(streaming, query, data, coordinator, proxy, known_coordinator)
 
-    async def lead_alone(self, node_id: int, coordinator: CoordinatorRole) -> SoleLeadership:
+    async def elect_sole_coordinator(self, node_id: int, coordinator: CoordinatorRole) -> SoleLeadership:
         """Elect the sole coordinator and return once everything is served.
 
         Call `leave` on the result before closing the other roles, because its tasks use them.
         """
-        lead = SoleLeadership(Candidate(self.coordinator_context(node_id)), coordinator, self.lead_ended)
+        lead = SoleLeadership(Candidate(self.coordinator_context(node_id)), coordinator, self.log_leadership_end)
         await lead.start()
         return lead
 
-    def lead_ended(self, reason: str) -> None:
+    def log_leadership_end(self, reason: str) -> None:
         """Log that this coordinator has stepped down."""
         self.context.events.warning("coordinator.lead_ended", reason=reason)
 

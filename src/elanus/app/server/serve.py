@@ -198,7 +198,7 @@ async def serve(start: Start, settings: Settings, companion: Companion) -> None:
         health = None if sock is None else HealthServer(sock, STARTING)
         if health is not None:
             stack.push_async_callback(health.stop)
-        server = await _start_unless_asked(start, settings, asked)
+        server = await _start_unless_stopped(start, settings, asked)
         if server is None:
             return
         try:
@@ -209,7 +209,7 @@ async def serve(start: Start, settings: Settings, companion: Companion) -> None:
                 await server.stop(settings.server.stop_grace_s)
 
 
-async def _start_unless_asked(start: Start, settings: Settings, asked: asyncio.Event) -> Server | None:
+async def _start_unless_stopped(start: Start, settings: Settings, asked: asyncio.Event) -> Server | None:
     """Start and return the server, or return None if a stop is requested first."""
     starting = asyncio.ensure_future(start(settings))
     asking = asyncio.create_task(asked.wait())

@@ -101,7 +101,7 @@ class Standalone:
         self.roles.streaming.host_conditions = partial(torn_conditions, self.runtime.files, folder)
         for condition in self.roles.streaming.host_conditions():
             self.events.warning("wal.torn_write", note=condition.reason)
-        self._lead = await roles.lead_alone(NODE_ID, self.roles.coordinator)
+        self._lead = await roles.elect_sole_coordinator(NODE_ID, self.roles.coordinator)
         # These block on purpose: if they yielded, collections would start to load and delay the first request.
         (await self._marks()).record(is_synced=False)
         self._reserve.refill()

@@ -4,7 +4,7 @@ Long-lived holders register with `track`; short-lived work takes a reservation. 
 libraries, fragmentation, the server's other processes) is found by measuring, so an estimate that is too low cannot
 hide memory. As usage rises, the server acts in this order:
 
-1. Above `RECLAIM_SHARE`, caches are evicted, then the largest growing segments are flushed (`relieve`).
+1. Above `RECLAIM_SHARE`, caches are evicted, then the largest growing segments are flushed (`start_reclaim`).
 2. Background tasks wait until they fit below `BACKGROUND_SHARE` (`nodes/data/memory.py`).
 3. Requests queue until they fit below `REQUEST_SHARE` (`reserve`); writes queue in `nodes/streaming/backpressure.py`.
 4. A request that has waited for `QUEUE_TIMEOUT_S` is refused with `MemoryFullError`.
@@ -137,7 +137,7 @@ class MemoryBudget:
         return min(wanted_bytes, int(BUFFER_SHARE * self.limit_bytes) or wanted_bytes)
 
     # --- pressure ---------------------------------------------------------------------------------------------------
-    def relieve(self, wanted_bytes: int = 0) -> None:
+    def start_reclaim(self, wanted_bytes: int = 0) -> None:
         """Start to reclaim memory if usage, with `wanted_bytes` more, is above `RECLAIM_SHARE`."""
         if not self.limit_bytes:
             return
@@ -149,7 +149,7 @@ class MemoryBudget:
 
     def make_room(self, size_bytes: int, share: float) -> bool:
         """Reclaim memory if needed, and return whether `size_bytes` more fit now within `share` of the limit."""
-        self.relieve(size_bytes)
+        self.start_reclaim(size_bytes)
         return not self.limit_bytes or self.used_bytes() + size_bytes <= share * self.limit_bytes
 
     @property

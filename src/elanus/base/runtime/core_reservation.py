@@ -92,7 +92,7 @@ class LongWork:
         """Return how many of `threads` threads a short computation may use right now."""
         return threads if self._cores is None else max(1, threads - self.spared_cores)
 
-    def look(self, answered: int) -> None:
+    def update(self, answered: int) -> None:
         """Update the reservation from the total count of responses.
 
         The serving thread calls this a few times a second.

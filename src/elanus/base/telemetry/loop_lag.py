@@ -46,7 +46,7 @@ class LoopWatch:
         self._place = ""
         self._closed = threading.Event()
         self._next()
-        threading.Thread(target=self._look, name="loop watch", daemon=True).start()
+        threading.Thread(target=self._watch, name="loop watch", daemon=True).start()
 
     def close(self) -> None:
         """Stop monitoring. Idempotent."""
@@ -67,7 +67,7 @@ class LoopWatch:
         self._place = ""
         self._next()
 
-    def _look(self) -> None:
+    def _watch(self) -> None:
         while not self._closed.wait(max(0.0, self._due_s + self._held_s / 2 - time.monotonic()) or self._tick_s):
             if time.monotonic() > self._due_s + self._held_s / 2 and not self._place:
                 self._place = format_stack(sys._current_frames().get(self._thread_id))

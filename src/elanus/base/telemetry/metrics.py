@@ -58,12 +58,12 @@ class Counter:
 class Gauge:
     """A value that goes up and down, or that is computed at scrape time."""
 
-    __slots__ = ("_ask", "value")
+    __slots__ = ("_source", "value")
     kind = "gauge"
 
     def __init__(self) -> None:
         self.value = 0.0
-        self._ask: Callable[[], float] | None = None
+        self._source: Callable[[], float] | None = None
 
     def set(self, value: float) -> None:
         self.value = value
@@ -74,11 +74,11 @@ class Gauge:
 
     def ask(self, function: Callable[[], float]) -> None:
         """Take the value from `function` at each scrape."""
-        self._ask = function
+        self._source = function
 
     def samples(self) -> Iterator[tuple[str, str, float]]:
         """Yield (name suffix, extra label, value) for each line."""
-        yield "", "", self.value if self._ask is None else float(self._ask())
+        yield "", "", self.value if self._source is None else float(self._source())
 
 
 class Histogram:

@@ -262,7 +262,7 @@ class _Binder:
         tree = type_rules.regex(target, pattern.value)
         return Predicate(negate(tree) if node.negated else tree)
 
-    def worded(self, node: parse_tree.Node) -> Term:
+    def bind_text_target(self, node: parse_tree.Node) -> Term:
         """Bind the target of a text match, the only context in which a TEXT field is allowed."""
         if not isinstance(node, parse_tree.Name):
             return self.term(node)

@@ -51,7 +51,7 @@ class Binder(Protocol):
         """Bind one node."""
         ...
 
-    def worded(self, node: parse_tree.Node) -> Term:
+    def bind_text_target(self, node: parse_tree.Node) -> Term:
         """Bind the target of a text match, the only context in which a TEXT field is allowed."""
         ...
 
@@ -215,7 +215,7 @@ def _text_arguments(binder: Binder, node: parse_tree.Call) -> tuple[Operand, Ana
     """Return a text match's field, its analyzer and the query text."""
     name = node.arguments[0]
     field = binder.names.field(name.name) if isinstance(name, parse_tree.Name) and not name.path else None
-    operand = binder.worded(name)
+    operand = binder.bind_text_target(name)
     if field is None or not field.data_type.is_string or not isinstance(operand, Operand):
         raise FilterError(f"{fold_keyword_case(node.name).replace('_', ' ')} operation on non-string is unsupported")
     if not is_matched(field):
@@ -271,7 +271,7 @@ def _threshold(binder: Binder, node: parse_tree.Call, least: int) -> int:
 
 
 # --- geometry -------------------------------------------------------------------------------------------------------
-def _meeting(binder: Binder, node: parse_tree.Call) -> Term:
+def _bind_spatial_relation(binder: Binder, node: parse_tree.Call) -> Term:
     relation = fold_keyword_case(node.name)
     operand = _geometry(binder, node.arguments[0], SPATIAL[relation])
     return Predicate(Spatial(operand, SpatialRelation(relation, shape_of(_text_argument(binder, node.arguments[1])))))
@@ -312,7 +312,7 @@ _FUNCTIONS: Final[Mapping[str, _Function]] = {
         for prefix in ("json", "array")
         for suffix in ("", "_all", "_any")
     },
-    **dict.fromkeys(SPATIAL, _Function(2, _meeting)),
+    **dict.fromkeys(SPATIAL, _Function(2, _bind_spatial_relation)),
     "st_dwithin": _Function(3, _near),
     "st_isvalid": _Function(1, _valid),
     "text_match": _Function(2, _text_match, "minimum_should_match", is_optional=True),

@@ -161,7 +161,7 @@ class Models:
 
     def embedder(self, params: Mapping[str, str], field: FieldSchema) -> Embedder:
         """Return the embedding model that the parameters configure. Raises RequestError if they are invalid."""
-        provider, dimension = embedding_provider(params), asked_dimension(params, field)
+        provider, dimension = embedding_provider(params), requested_dimension(params, field)
         identity = (field.data_type, field.dimension, *sorted(params.items()))
         if provider == LOCAL:
             return Embedder(self._local_context, identity, field, BATCH, self._embed_here(params, field))
@@ -196,7 +196,7 @@ class Models:
         """Return the reranking model that the parameters configure. Raises RequestError if they are invalid."""
         provider = ranking_provider(params)
         if provider == LOCAL:
-            return RerankModel(self._local_context, BATCH, self._judge_here(params))
+            return RerankModel(self._local_context, BATCH, self._local_reranker(params))
         form = rerank.FORMS[provider](ProviderConfig(provider, params, self._allowance))
         endpoint = form.endpoint
 
@@ -208,7 +208,7 @@ class Models:
 
         return RerankModel(self._remote_context, endpoint.batch, ask)
 
-    def _judge_here(self, params: Mapping[str, str]) -> Callable[[str, list[str]], Awaitable[Scores]]:
+    def _local_reranker(self, params: Mapping[str, str]) -> Callable[[str, list[str]], Awaitable[Scores]]:
         name = Parameters(params).text("model_name")
 
         async def ask(query: str, texts: list[str]) -> Scores:
@@ -238,7 +238,7 @@ def ranking_provider(params: Mapping[str, str]) -> str:
     return provider.lower()
 
 
-def asked_dimension(params: Mapping[str, str], field: FieldSchema) -> int:
+def requested_dimension(params: Mapping[str, str], field: FieldSchema) -> int:
     """Return the `dim` parameter, or 0 for the model's default. Raises RequestError if it is not the field's."""
     text = Parameters(params).text("dim", "0")
     dimension = parse_int64(text)

@@ -49,10 +49,10 @@ class _TeiItem(msgspec.Struct):
 
 
 def _result_scores(answer: bytes) -> IndexedScores:
-    return _judged(msgspec.json.decode(answer, type=_Results).results)
+    return _indexed_scores(msgspec.json.decode(answer, type=_Results).results)
 
 
-def _judged(items: Sequence[_Item]) -> IndexedScores:
+def _indexed_scores(items: Sequence[_Item]) -> IndexedScores:
     return [(item.index, item.relevance_score) for item in items]
 
 
@@ -117,7 +117,7 @@ def _voyageai(wanted: ProviderConfig) -> RankingForm:
         return {"model": wanted.model, "query": query, "documents": texts, "truncation": truncation}
 
     endpoint = wanted.endpoint(address, _batch(wanted, 128), key)
-    return RankingForm(endpoint, body, lambda answer: _judged(msgspec.json.decode(answer, type=_Data).data))
+    return RankingForm(endpoint, body, lambda answer: _indexed_scores(msgspec.json.decode(answer, type=_Data).data))
 
 
 def _ali(wanted: ProviderConfig) -> RankingForm:
@@ -127,7 +127,9 @@ def _ali(wanted: ProviderConfig) -> RankingForm:
     def body(query: str, texts: Sequence[str]) -> object:
         return {"model": wanted.model, "input": {"query": query, "documents": texts}}
 
-    return RankingForm(endpoint, body, lambda answer: _judged(msgspec.json.decode(answer, type=_Output).output.results))
+    return RankingForm(
+        endpoint, body, lambda answer: _indexed_scores(msgspec.json.decode(answer, type=_Output).output.results)
+    )
 
 
 def _huggingface(wanted: ProviderConfig) -> RankingForm:

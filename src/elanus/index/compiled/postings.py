@@ -250,7 +250,7 @@ def _add_up(lists: PostingLists, span: tuple[int, int], weight: float, window: i
 
 
 @part
-def _add_noting(
+def _add_and_track(
     lists: PostingLists, span: tuple[int, int], weight: float, window: int, scratch: Scratch, count: int
 ) -> int:
     """Like `_add_up`, but append newly touched offsets to the first `count` of `noted`. Return the new count."""
@@ -363,12 +363,12 @@ def _are_few(terms: Terms, scratch: Scratch) -> bool:
 
 
 @part
-def _add_essential_noting(lists: PostingLists, terms: Terms, window: int, scratch: Scratch) -> int:
+def _add_essential_and_track(lists: PostingLists, terms: Terms, window: int, scratch: Scratch) -> int:
     count = 0
     for term in range(len(terms.starts)):
         if not scratch.is_weak[term]:
             span = (scratch.begins[term], scratch.ends[term])
-            count = _add_noting(lists, span, terms.weights[term], window, scratch, count)
+            count = _add_and_track(lists, span, terms.weights[term], window, scratch, count)
     return count
 
 
@@ -455,7 +455,7 @@ def _max_score_window(
     few = _are_few(terms, scratch)
     noted = 0
     if few:
-        noted = _add_essential_noting(lists, terms, window, scratch)
+        noted = _add_essential_and_track(lists, terms, window, scratch)
         scratch.found[:noted] = scratch.noted[:noted]
     else:
         _add_essential(lists, terms, window, scratch)

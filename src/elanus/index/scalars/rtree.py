@@ -85,27 +85,27 @@ class BoxIndex(MappedIndex):
             return None
         estimate = self._estimate(box)
         cost = MASK_COST * self.row_count + _CANDIDATE_COST * estimate
-        return Lookup(self.index_type, cost, estimate, lambda: self._meeting(box), self.known, is_exact=False)
+        return Lookup(self.index_type, cost, estimate, lambda: self._intersecting(box), self.known, is_exact=False)
 
     def _estimate(self, box: Box) -> int:
         """Estimate how many boxes intersect `box`."""
         level = next((one for one in self._levels if len(one) >= COARSE_NODES), self._levels[-1])
-        met = int(np.count_nonzero(_meets(level, box)))
+        met = int(np.count_nonzero(_intersects(level, box)))
         return min(len(self._rows), met * -(-len(self._rows) // len(level)))
 
-    def _meeting(self, box: Box) -> Mask:
+    def _intersecting(self, box: Box) -> Mask:
         """Return the rows whose bounding box intersects `box`."""
         places = np.arange(len(self._levels[0]))
         for number, level in enumerate(self._levels):
             if number:
                 places = (places[:, None] * NODE_BOXES + np.arange(NODE_BOXES)).reshape(-1)
                 places = places[places < len(level)]
-            places = places[_meets(level[places], box)]
+            places = places[_intersects(level[places], box)]
         mask = np.zeros(self.row_count, np.bool_)
         mask[self._rows[places]] = True
         return mask
 
 
-def _meets(boxes: Boxes, box: Box) -> Mask:
+def _intersects(boxes: Boxes, box: Box) -> Mask:
     left, bottom, right, top = box
     return np.asarray((boxes[:, 0] <= right) & (boxes[:, 2] >= left) & (boxes[:, 1] <= top) & (boxes[:, 3] >= bottom))

@@ -41,9 +41,9 @@ def build_head(vectors: Vectors, metric: Metric, before: CoarseCodes | None = No
         return None
     if before is not None and before.metric is metric and _follows_data(before, len(vectors)):
         extended = before.extended(vectors)
-        return extended if extended is not None and _pays(extended, vectors) else before.closed()
+        return extended if extended is not None and _is_cheaper_than_scan(extended, vectors) else before.closed()
     head = CoarseCodes(vectors, metric)
-    return head if _pays(head, vectors) else None
+    return head if _is_cheaper_than_scan(head, vectors) else None
 
 
 def _follows_data(head: CoarseCodes, row_count: int) -> bool:
@@ -51,7 +51,7 @@ def _follows_data(head: CoarseCodes, row_count: int) -> bool:
     return head.takes_more and row_count < SAMPLED_FACTOR * head.sampled_count
 
 
-def _pays(head: CoarseCodes, vectors: Vectors) -> bool:
+def _is_cheaper_than_scan(head: CoarseCodes, vectors: Vectors) -> bool:
     return head.cost_us(vectors, TYPICAL_K) < cost_us(vectors, len(vectors), 1)
 
 

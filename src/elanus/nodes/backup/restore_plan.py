@@ -47,7 +47,7 @@ class CollectionRelocator:
 
     def __init__(self, runtime: Runtime, carrier: FileCopier, draft: RestoreDraft, timestamp: int) -> None:
         self._runtime = runtime
-        self._carrier = carrier
+        self._copier = carrier
         self._draft = draft
         self._timestamp = timestamp
         self._ids: Iterator[int] = count(draft.first_id)
@@ -106,7 +106,7 @@ class CollectionRelocator:
                 ORIGIN,
                 self._draft.token,
             )
-            moved = await restore_segment(self._runtime, self._carrier, entry, origin, place, index_ids)
+            moved = await restore_segment(self._runtime, self._copier, entry, origin, place, index_ids)
             self.moved_segments += 1
             if moved is not None:
                 segments[number] = moved
@@ -126,12 +126,12 @@ class CollectionRelocator:
 
     async def _deletes(self, manifest: Manifest) -> list[tuple[Position, Deletes]]:
         return [
-            (file.through, decode_deletes(await self._carrier.read(file.file), file.file.key))
+            (file.through, decode_deletes(await self._copier.read(file.file), file.file.key))
             for file in manifest.deletes
         ]
 
 
-class CopyingCarrier:
+class ExternalFileCopier:
     """Copies files from an external location into an object store. Implements `segment.restore.FileCopier`."""
 
     def __init__(self, runtime: Runtime, source: ExportLocation, objects: ObjectStore) -> None:

@@ -43,16 +43,16 @@ class ChangeNotifier:
     """Notifies subscribers of changes."""
 
     def __init__(self) -> None:
-        self._told: list[Callable[[], None]] = []
+        self._subscribers: list[Callable[[], None]] = []
 
     def subscribe(self, tell: Callable[[], None]) -> Callable[[], None]:
         """Call `tell` on every later change. Return a function that unsubscribes."""
-        self._told.append(tell)
-        return lambda: self._told.remove(tell)
+        self._subscribers.append(tell)
+        return lambda: self._subscribers.remove(tell)
 
     def notify(self) -> None:
         """Call every subscriber."""
-        for tell in tuple(self._told):
+        for tell in tuple(self._subscribers):
             tell()
 
 
@@ -180,13 +180,15 @@ class Registration:
         self._meta = meta
         self._lease_s = lease_s
         self._lease = 0
-        self._keeping = Loop(runtime, "lease of this node", self._keep, LoopSchedule(lease_s / 3, RETRY_S, lease_s / 3))
+        self._renewal_loop = Loop(
+            runtime, "lease of this node", self._keep, LoopSchedule(lease_s / 3, RETRY_S, lease_s / 3)
+        )
         self.record = msgspec.structs.replace(record, protocol_version=self._protocol.newest)
 
     async def start(self) -> None:
         """Register the node, retrying until the meta store accepts the record. Raises IncompatibleReleaseError."""
         await self._announce()
-        self._keeping.start()
+        self._renewal_loop.start()
 
     async def drain(self) -> None:
         """Mark the node as draining."""
@@ -195,7 +197,7 @@ class Registration:
 
     async def end(self) -> None:
         """Deregister now if the meta store is reachable; otherwise the record expires with its lease."""
-        await self._keeping.stop()
+        await self._renewal_loop.stop()
         with suppress_transient():
             await self._meta.revoke(self._lease)
 

@@ -62,7 +62,7 @@ FAULT_S: Final = 60.0
 """Retry interval after an unexpected error."""
 PLACEMENTS_MAX: Final = 8
 """Collections reconciled concurrently."""
-TIDY_S: Final = 60.0
+CLEANUP_S: Final = 60.0
 RESCAN_S: Final = 3600.0
 """Interval between directory rescans, which find files from writers that were paused."""
 DEFAULT_DATABASE_ID: Final = 1
@@ -114,14 +114,14 @@ class Leader:
         self.node_groups = GroupReconciler(context, self.catalog, peers, self.guard)
         self.placement = Placement(context, self.catalog, self.channels, peers, self.node_groups, self.term)
         self.collector = Collector(context, self.guard, self.channels.open_term)
-        workers = TaskSlots(context, peers, self.collector.give_up)
+        workers = TaskSlots(context, peers, self.collector.abandon)
         self.background = BackgroundScheduler(
             context, self.catalog, self.placement, self.ids, workers, limits.background
         )
         self.imports = ImportJobRunner(context, self.catalog, self.placement, self.ids, workers, limits.background)
         self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.definitions, self.term)
         self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.invalidate)
-        self.keeping = FilePins(context, self.guard, self.collector, self.definitions, self.mark)
+        self.pins = FilePins(context, self.guard, self.collector, self.definitions, self.mark)
         self.quarantine = Quarantine(context, self.catalog, self.guard, self.mark)
         self._scrub = limits.scrub
         self._wanted: OrderedDict[int, None] = OrderedDict()
@@ -132,7 +132,7 @@ class Leader:
         self._listed_s = context.runtime.clock.monotonic_s()
         self._no_dropped_left = False
         self._locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
-        self._shown: dict[int, tuple[tuple[int, ...], ...]] = {}
+        self._serving_followers: dict[int, tuple[tuple[int, ...], ...]] = {}
         self._leave: Callable[[], None] | None = None
 
     @property
@@ -140,7 +140,7 @@ class Leader:
         """The task scope of this leadership, which is cancelled when it ends."""
         return self.context.runtime.tasks
 
-    def give_up(self) -> None:
+    def step_down(self) -> None:
         """Step down because the catalog's state is unknown; the next leader reloads it."""
         self.ddl.doubt()
 
@@ -159,7 +159,7 @@ class Leader:
     async def start(self) -> None:
         """Assign the channels, complete open intents and start all loops."""
         self.node_groups.start()
-        await self.keeping.start()
+        await self.pins.start()
         if self._adopts:
             await self.placement.start()
         else:
@@ -175,7 +175,7 @@ class Leader:
         self.context.runtime.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
         self._placement_loop.start()
         if self._adopts:
-            Loop(self.context.runtime, "tidying", self._tidy, LoopSchedule(TIDY_S), self.context.events).start(
+            Loop(self.context.runtime, "tidying", self._clean_up, LoopSchedule(CLEANUP_S), self.context.events).start(
                 at_once=True
             )
         self._mark_all()
@@ -233,7 +233,7 @@ class Leader:
         for collection_id, known in self.catalog.collections.items():
             vchannels = [one for one in known.record.vchannels if pchannel_of(one) == pchannel]
             if vchannels and self._adopts:
-                self.collector.look(vchannels)
+                self.collector.schedule_scan(vchannels)
                 self.mark(collection_id)
 
     async def _channel_moved(self, pchannel: str, node_id: int) -> None:
@@ -281,7 +281,7 @@ class Leader:
             self._placing.discard(collection_id)
             self._placement_loop.wake()
 
-    async def _tidy(self) -> None:
+    async def _clean_up(self) -> None:
         """Clean up after nodes and tasks that crashed, paused or were abandoned."""
         context = self.context
         if context.runtime.clock.monotonic_s() - self._listed_s >= RESCAN_S:
@@ -313,17 +313,17 @@ class Leader:
                 self.quarantine.suspect(collection_id, error)
                 settled, trouble, pause_s = False, error.message, 0.0 if error.action in TRANSIENT_ACTIONS else FAULT_S
         if collection_id not in self.catalog.collections:
-            self._shown.pop(collection_id, None)
-        self._note(collection_id, settled, trouble, pause_s)
+            self._serving_followers.pop(collection_id, None)
+        self._record_outcome(collection_id, settled, trouble, pause_s)
 
     async def _step(self, collection: Collection, load: LoadRecord | None) -> bool:
         """Reconcile placement and collect garbage. Return whether no work remains."""
         if reason := self.quarantine.reason(collection.collection_id):
             await self.placement.quarantine(collection, reason)
-            await self._show_followers(collection)
+            await self._publish_followers(collection)
             return True
         settled = await self.placement.reconcile(collection, load)
-        await self._show_followers(collection)
+        await self._publish_followers(collection)
         settled &= await self._collect(collection)
         if collection.state is CollectionState.DROPPING:
             await self.catalog.refresh_collection(collection.collection_id)
@@ -334,7 +334,7 @@ class Leader:
         known = self._unsettled.get(collection_id)
         return "" if known is None else known.trouble
 
-    def _note(self, collection_id: int, settled: bool, trouble: str, pause_s: float) -> None:
+    def _record_outcome(self, collection_id: int, settled: bool, trouble: str, pause_s: float) -> None:
         """Log changes in the collection's error state, and schedule a retry if work remains."""
         if settled and collection_id not in self._unsettled:
             return
@@ -350,7 +350,7 @@ class Leader:
             del self._unsettled[collection_id]
         elif not known.waits:
             known.waits = True
-            self.context.runtime.tasks.spawn(self._again(collection_id, known, pause_s), name="placement retry")
+            self.context.runtime.tasks.spawn(self._retry_later(collection_id, known, pause_s), name="placement retry")
 
     async def _collect(self, collection: Collection) -> bool:
         number = collection.collection_id
@@ -359,17 +359,17 @@ class Leader:
             return False  # Wait, so that the tasks' output is deleted with the rest.
         return await self.collector.collect(collection, self.placement)
 
-    async def _show_followers(self, collection: Collection) -> None:
+    async def _publish_followers(self, collection: Collection) -> None:
         """Invalidate the proxies' caches when the followers serving the collection's shards change."""
         serving = tuple(
             self.placement.serving_followers(vchannel, self.channels.delegators(pchannel_of(vchannel))[1:])
             for vchannel in collection.vchannels
         )
-        if self._shown.get(collection.collection_id, ((),) * len(serving)) != serving:
-            self._shown[collection.collection_id] = serving
+        if self._serving_followers.get(collection.collection_id, ((),) * len(serving)) != serving:
+            self._serving_followers[collection.collection_id] = serving
             await self.invalidate(collection.collection_id)
 
-    async def _again(self, collection_id: int, unsettled: _RetryState, pause_s: float) -> None:
+    async def _retry_later(self, collection_id: int, unsettled: _RetryState, pause_s: float) -> None:
         await self.context.runtime.clock.sleep(max(pause_s, unsettled.backoff.next_s()))
         unsettled.waits = False
         self._wanted[collection_id] = None

@@ -143,10 +143,10 @@ class _ImportRun:
         options = self._task.options
         form = CsvFormat(options.get("sep", ","), options.get("nullkey", ""))
         pieces = read_file_chunks(self._task.schema, files, form, threads)
-        await gather_all([self._take_turns(pieces, buffer_bytes), self._take_turns(pieces, buffer_bytes)])
+        await gather_all([self._write_segments(pieces, buffer_bytes), self._write_segments(pieces, buffer_bytes)])
         return tuple(self._segments)
 
-    async def _take_turns(self, pieces: Iterator[FileChunk], buffer_bytes: int) -> None:
+    async def _write_segments(self, pieces: Iterator[FileChunk], buffer_bytes: int) -> None:
         """Alternate between filling the buffer and writing a segment until no rows are left."""
         try:
             while True:

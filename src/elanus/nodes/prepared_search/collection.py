@@ -31,11 +31,11 @@ from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
 from elanus.nodes.proxy.reads.filters import listed_keys
-from elanus.nodes.proxy.reads.legacy_iterator import asks_for_range_page
+from elanus.nodes.proxy.reads.legacy_iterator import is_range_page_request
 from elanus.nodes.proxy.reads.query_plan import query_plan
 from elanus.nodes.proxy.reads.query_reply import query_reply
 from elanus.nodes.proxy.reads.reader import Reader, owners_of, page_reply, working_bytes
-from elanus.nodes.proxy.reads.search_iterator import asks_for_page
+from elanus.nodes.proxy.reads.search_iterator import is_page_request
 from elanus.nodes.proxy.reads.search_plan import checked_queries, search_plan
 
 FILTER_CHARACTERS_MAX: Final = 4096
@@ -207,5 +207,5 @@ async def _planned(shards: Sequence[_Shard], read: ShardRead, argument: Any, fre
 def _needs_only_hits(request: SearchRequest) -> bool:
     """Return whether the reply is built from the nearest rows alone."""
     is_plain = request.highlighter is None and request.function_score is None
-    asks_for_more = request.aggregation or request.chains or asks_for_page(request) or asks_for_range_page(request)
+    asks_for_more = request.aggregation or request.chains or is_page_request(request) or is_range_page_request(request)
     return is_plain and not asks_for_more

@@ -257,7 +257,7 @@ class BoundSegmentRead:
         self.segments = segments
         self.plans: dict[object, Any] = {}
 
-    def let_go(self, segment: SealedSegment) -> None:
+    def release_segment(self, segment: SealedSegment) -> None:
         """Drop all segment references if `segment` is one of the bound segments."""
         if segment in self.segments:
             self.segments, self.plans = (), {}

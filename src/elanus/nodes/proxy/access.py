@@ -16,7 +16,7 @@ from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError, Unavailab
 from elanus.base.runtime.interfaces import Clock
 from elanus.nodes.protocols.contracts import POLICY_TTL_S, Coordinator
 
-ASK_S: Final = 2.0
+REFRESH_S: Final = 2.0
 """Interval between policy refreshes."""
 
 
@@ -26,10 +26,10 @@ class PolicyCache:
     def __init__(self, clock: Clock, coordinator: Coordinator, unheard_s_max: float = POLICY_TTL_S) -> None:
         self._clock = clock
         self.coordinator = coordinator
-        self._unheard_s_max = unheard_s_max
+        self._stale_s_max = unheard_s_max
         self._policy = Policy()
         self._rights = Authorizer(self._policy)
-        self._asked_s = float("-inf")
+        self._refreshed_s = float("-inf")
         """When the last successful refresh was sent; later revocations may be unknown here."""
 
     def take(self, policy: Policy) -> None:
@@ -39,9 +39,9 @@ class PolicyCache:
 
     def rights(self) -> Authorizer:
         """Return the current privileges. Raises UnavailableError if the cached policy has expired."""
-        if self._clock.monotonic_s() - self._asked_s > self._unheard_s_max:
+        if self._clock.monotonic_s() - self._refreshed_s > self._stale_s_max:
             raise UnavailableError(
-                f"this proxy has not heard from the coordinator for {self._unheard_s_max:.0f} s and cannot "
+                f"this proxy has not heard from the coordinator for {self._stale_s_max:.0f} s and cannot "
                 "check privileges: try again, or find out why the coordinator does not answer"
             )
         return self._rights
@@ -52,7 +52,7 @@ class PolicyCache:
         newer = await self.coordinator.lend_policy(node_id, self._policy.version)
         if newer is not None:
             self.take(newer)
-        self._asked_s = asked_s
+        self._refreshed_s = asked_s
 
     async def refresh_forever(self, node_id: int) -> None:
         """Refresh the policy periodically, forever."""
@@ -62,4 +62,4 @@ class PolicyCache:
             except ElanusError as error:
                 if error.action not in TRANSIENT_ACTIONS | {Action.FENCED}:
                     raise
-            await self._clock.sleep(ASK_S)
+            await self._clock.sleep(REFRESH_S)

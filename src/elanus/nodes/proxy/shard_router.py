@@ -92,7 +92,7 @@ class ShardRouter:
         self._cache = cache
         self._nodes = nodes
         self._suspect: dict[int, float] = {}
-        self._turn = 0
+        self._round_robin = 0
 
     def node(self, shard: ShardPlace) -> Streaming:
         """Return the shard's owner. Raises ChannelNotAvailableError if it has none."""
@@ -125,8 +125,8 @@ class ShardRouter:
             return there[0]
         now_s = self._clock.monotonic_s()
         well = [one for one in there if self._suspect.get(one, 0.0) <= now_s] or there
-        self._turn += 1
-        return well[self._turn % len(well)]
+        self._round_robin += 1
+        return well[self._round_robin % len(well)]
 
     def _watched(self, node_id: int) -> Streaming:
         return cast("Streaming", _MonitoredNode(self._nodes[node_id], partial(self._failed, node_id)))

@@ -278,7 +278,7 @@ class QueryNode:
                 with memory.charge(Consumer.BUILDS, scratch):
                     head = await self._runtime.compute.run_background(build_interim_head, vectors, metric, {})
             except BaseException:
-                segment.interim.give_up(field_id)
+                segment.interim.record_failure(field_id)
                 raise
             segment.interim.end(field_id, head)
 
@@ -290,7 +290,7 @@ class QueryNode:
         may_help = segment.interim.has(field_id) or not segment.interim.is_settled(field_id)
         if field_id in segment.entry.vectors and may_help and not segment.can_search_without_index(field_id):
             await files.read(partial(self._build_codes, segment, field_id, metric))
-            files.dismiss(segment.entry.vectors[field_id])
+            files.discard(segment.entry.vectors[field_id])
 
     async def _build_codes(self, segment: SealedSegment, field_id: int, metric: Metric) -> None:
         vectors = segment.vectors(field_id)
@@ -472,7 +472,7 @@ class QueryNode:
     def _forget_repeats(self, segment: SealedSegment) -> None:
         self._execution.masks.forget_plans()
         for bound in self._repeated:
-            bound.let_go(segment)
+            bound.release_segment(segment)
 
     def _may_need_fetch(self, read: SegmentRead) -> bool:
         """Return whether the read may have to fetch a file first: any file with a cache limit, otherwise text files."""

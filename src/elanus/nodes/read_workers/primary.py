@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-ASK_S: Final = 2.0
+WORKER_CALL_S: Final = 2.0
 AGAIN_S: Final = 0.2
 WAIT_S_MAX: Final = 30.0
 """How long a load or release waits for a worker."""
@@ -130,7 +130,9 @@ class ReadWorkers:
         self._peers = peers
         self._controls_access = controls_access
         self._runtime.tasks.spawn(self._follow_pointers(), name="sealed rows of mirrors")
-        Loop(self._runtime, "metrics of mirrors", self._ask, LoopSchedule(ASK_S), self._events).start()
+        Loop(
+            self._runtime, "metrics of mirrors", self._collect_metrics, LoopSchedule(WORKER_CALL_S), self._events
+        ).start()
 
     # --- intercepted coordinator commands ---------------------------------------------------------------------------
     def border(self, role: object, protocol: type[T]) -> T:
@@ -173,7 +175,7 @@ class ReadWorkers:
             try:
                 await self._runtime.tasks.timeout(WAIT_S_MAX, self._until_served(name, vchannel))
             except TimeoutError:
-                self._give_up(name, f"it took too long to load the new view of {vchannel}")
+                self._drop_worker(name, f"it took too long to load the new view of {vchannel}")
 
     def _mark(self, vchannel: str) -> None:
         for worker in self._read_workers.values():
@@ -311,18 +313,18 @@ class ReadWorkers:
         with suppress(TimeoutError):
             await self._runtime.tasks.timeout(patience_s, left())
 
-    async def _ask(self) -> None:
+    async def _collect_metrics(self) -> None:
         for name, worker in list(self._read_workers.items()):
             try:
                 worker.metrics = await worker.teller.metrics()
             except (UnavailableError, ReplyLostError) as error:
-                self._give_up(name, error.message)
+                self._drop_worker(name, error.message)
 
     def metrics(self) -> dict[str, bytes]:
         """Return each worker's latest metrics, by worker number."""
         return {str(worker.number): worker.metrics for worker in self._read_workers.values()}
 
-    def _give_up(self, name: str, reason: str) -> None:
+    def _drop_worker(self, name: str, reason: str) -> None:
         if name in self._read_workers:
             self._events.warning("mirror.given_up", mirror=self._read_workers[name].number, reason=reason)
             self._remove(name)

@@ -38,7 +38,7 @@ class Backpressure:
         # The growing rows are part of the memory in use, so below all these shares there is nothing to check.
         if self._budget.used_share() <= min(RECLAIM_SHARE, GROWING_SHARE_STALL, self._limits.memory_share_max):
             return True
-        self._budget.relieve()
+        self._budget.start_reclaim()
         is_stalled = sum(self._channels.owned_bytes()) > GROWING_SHARE_STALL * self._budget.limit_bytes
         return not is_stalled and not self._is_memory_full()
 

@@ -216,7 +216,7 @@ class Channel:
         """Append the queued writes, reject later ones, close the WAL, and wake reads that wait for a view."""
         self.is_closed = True
         for shard in self.shards.values():
-            shard.give_up()
+            shard.mark_released()
         await self._idle.wait()
         if self._appender is not None:
             self._appender.cancel()

@@ -100,7 +100,7 @@ class TermCheck:
         self._count = 0
         self._shown: int | ElanusError = -1
 
-    async def begun_after_now(self, term: int) -> None:
+    async def verify_afresh(self, term: int) -> None:
         """Verify `term` with a read that starts after this call. Raises UnavailableError if the term has changed."""
         seen = self._count
         async with self._reading:
@@ -124,9 +124,9 @@ class TermCheck:
             self._begun_s = max(self._begun_s, begun_s)
 
     async def verify_within(self, term: int, seconds: float) -> None:
-        """Like `begun_after_now`, but accept a read that started up to `seconds` ago."""
+        """Like `verify_afresh`, but accept a read that started up to `seconds` ago."""
         if self.is_older(seconds):
-            await self.begun_after_now(term)
+            await self.verify_afresh(term)
 
     def is_older(self, seconds: float) -> bool:
         """Return whether the last successful term check started more than `seconds` ago."""
@@ -155,7 +155,7 @@ class Delegator:
         self._interims = interims
         self._sent: dict[tuple[int, str, int], Position] = {}
         self._suspect: dict[int, float] = {}
-        self._turn = 0
+        self._round_robin = 0
         self.segment_ratio = 0.0
         """See `search.vector_pruning`."""
 
@@ -215,7 +215,7 @@ class Delegator:
             await self._evidence.verify_within(term, BOUNDED_STALENESS_S)
         wanted = max(read.guarantee_timestamp, read.at_timestamp)
         if wanted > shard.last_timestamp:
-            await self._evidence.begun_after_now(term)
+            await self._evidence.verify_afresh(term)
             if not self._channel.follows:
                 await self._reach(shard, wanted)
             elif read.at_timestamp > shard.last_timestamp:
@@ -235,7 +235,7 @@ class Delegator:
 
     async def confirm_newest(self) -> None:
         """Return once this node has applied every write that was acknowledged or exposed before the call."""
-        await self._evidence.begun_after_now(self._channel.term)
+        await self._evidence.verify_afresh(self._channel.term)
         if self._channel.log_is_shared and not self._channel.follows:
             # A follower may have exposed a record whose append has not returned here yet.
             await self._channel.settle()
@@ -312,10 +312,12 @@ class Delegator:
                         read=narrowed,
                         schema_version=schema.version,
                     )
-                    calls.append(self._ask(shard, view, node_id, unsent.pop(node_id, None), request, sealed))
+                    calls.append(
+                        self._call_query_node(shard, view, node_id, unsent.pop(node_id, None), request, sealed)
+                    )
                 return calls
 
-            look = None if read.vector is None else view.regions.look(read.vector, by_node, self.segment_ratio)
+            look = None if read.vector is None else view.regions.plan_phases(read.vector, by_node, self.segment_ratio)
             calls = ask(by_node if look is None else look.first)
             if readers or not calls:
                 # Last, so that the query nodes work while the growing rows are searched here.
@@ -330,7 +332,7 @@ class Delegator:
                 parts += await asyncio.gather(*ask(left))
             return parts
 
-    async def _ask(
+    async def _call_query_node(
         self,
         shard: Shard,
         view: View,
@@ -372,7 +374,7 @@ class Delegator:
         Segments with no visible row that could match the filter are pruned.
         """
         by_node: dict[int, list[int]] = {}
-        self._turn += 1
+        self._round_robin += 1
         now_s = self._clock.monotonic_s() if self._suspect else 0.0
         needed = view.ranges.needed(filter_)
         _RULED_OUT.inc(len(view.manifest.segments) - len(needed))
@@ -382,7 +384,7 @@ class Delegator:
             nodes: Sequence[int] = view.locations[entry.segment_id]
             if len(nodes) > 1:
                 nodes = [one for one in nodes if one in self._nodes and self._suspect.get(one, 0.0) <= now_s] or nodes
-            by_node.setdefault(nodes[self._turn % len(nodes)], []).append(entry.segment_id)
+            by_node.setdefault(nodes[self._round_robin % len(nodes)], []).append(entry.segment_id)
         return {node_id: tuple(ids) for node_id, ids in by_node.items()}
 
     def _node(self, node_id: int) -> Query:

@@ -86,7 +86,7 @@ class Flusher:
         self._retention_ms = retention_ms
         self._locks: dict[str, asyncio.Lock] = {}
         self._recent_heads = RecentHeads()
-        self._moments: dict[str, int] = {}
+        self._backup_timestamps: dict[str, int] = {}
 
     async def flush(self, shard: Shard, guard: Compare, term: int) -> Manifest | None:
         """Seal everything applied so far. Return the committed manifest, or None if there was nothing to do."""
@@ -121,12 +121,12 @@ class Flusher:
 
     def keep_moment(self, vchannel: str, timestamp: int) -> None:
         """Keep rows deleted after this backup timestamp in the files that will cover it."""
-        self._moments[vchannel] = timestamp
+        self._backup_timestamps[vchannel] = timestamp
 
     def forget(self, vchannel: str) -> None:
         """Drop the state kept for a shard that will not be flushed again."""
         self._locks.pop(vchannel, None)
-        self._moments.pop(vchannel, None)
+        self._backup_timestamps.pop(vchannel, None)
 
     async def settle(self, shard: Shard, guard: Compare, term: int) -> Manifest | None:
         """Recommit a shard's manifest, so that the WAL records that it covers can be truncated."""
@@ -145,7 +145,7 @@ class Flusher:
         deletes = tuple(shard.deletes.parts_between(after, shard.last_position))
         retained_from = compose(max(0, self._storage.runtime.clock.now_ms() - self._retention_ms))
         purge_before = min(retained_from, shard.last_timestamp)
-        timestamp = self._moments.get(shard.vchannel, 0)
+        timestamp = self._backup_timestamps.get(shard.vchannel, 0)
         if shard.manifest.timestamp_max < timestamp:
             purge_before = min(purge_before, timestamp)
         return _Work(

@@ -98,14 +98,14 @@ class FlushScheduler:
             return owned.channel.is_owned and owned.channel.term == term
         except (CorruptedError, ObjectNotFoundError) as error:
             self._events.error("flush.failed", shard=vchannel, error=error.message)
-            return not await _is_mended(owned.channel, shard, error)
+            return not await _may_succeed_later(owned.channel, shard, error)
         except ElanusError as error:
             self._events.warning("flush.failed", shard=vchannel, error=error.message)
             return error.action not in (Action.RETRY, Action.UNKNOWN)
         return shard.dropped or shard.manifest.flushed_through >= request.through
 
 
-async def _is_mended(channel: Channel, shard: Shard, error: ElanusError) -> bool:
+async def _may_succeed_later(channel: Channel, shard: Shard, error: ElanusError) -> bool:
     """Report the damage that a flush met. Return whether the flush may succeed if it is repeated."""
     try:
         await channel.report_damage(shard, error)

@@ -62,7 +62,7 @@ class ChannelFollower:
                 record = decode_record(data)
                 await self._stage(record, data.nbytes)
                 self._channel.apply(record, position, data.nbytes)
-            self._tell()
+            self._notify_waiters()
 
     async def _stage(self, record: Record, size_bytes: int) -> None:
         """Copy a large insert on a thread, so that applying it does not block the event loop."""
@@ -101,14 +101,14 @@ class ChannelFollower:
                 raise UnavailableError(f"{self._channel.pchannel} is no longer followed here")
             await self._moved.wait()
 
-    def _tell(self) -> None:
+    def _notify_waiters(self) -> None:
         moved, self._moved = self._moved, asyncio.Event()
         moved.set()
 
     async def stop(self) -> None:
         """Stop applying records."""
         self._is_stopped = True
-        self._tell()
+        self._notify_waiters()
         if self._job is not None:
             self._job.cancel()
             await self._job.wait()

@@ -65,7 +65,7 @@ class InterimBuilds:
         except UnforeseenError:
             head = None  # The rows are scanned instead.
         except OverloadedError as error:
-            heads.give_up(vector.field_id)
+            heads.record_failure(vector.field_id)
             self._events.info("index.interim_put_off", field=vector.field_id, error=error.message)
             return
         heads.end(vector.field_id, head)

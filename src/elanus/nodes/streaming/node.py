@@ -342,10 +342,10 @@ class StreamingNode:
 
     async def write(self, write: ShardWrite) -> WriteReply:
         await self.backpressure.wait_for_memory()
-        await self._know_schema(write.vchannel, write.schema_version)
+        await self._ensure_schema(write.vchannel, write.schema_version)
         return await self._channels.of_shard(write.vchannel).channel.write(write)
 
-    async def _know_schema(self, vchannel: str, version: int) -> None:
+    async def _ensure_schema(self, vchannel: str, version: int) -> None:
         """Fetch a newer schema from the catalog if the WAL has not delivered it.
 
         A follower may be lagging. An owner that took over during a DDL operation skips its record, which is already
@@ -355,12 +355,12 @@ class StreamingNode:
         if version > shard.schema.version:
             stored = await fetch(self._storage.meta, Collection, collection_key(shard.manifest.collection_id))
             if stored is not None:
-                shard.learn_schema(stored.record.schema)
+                shard.adopt_schema(stored.record.schema)
 
     async def search(self, read: ShardRead) -> Hits:
         if read.profiled:
             return await with_profile(self._profile(read), self.search(shard_read(read, profiled=False)))
-        await self._know_schema(read.vchannel, read.schema_version)
+        await self._ensure_schema(read.vchannel, read.schema_version)
         return await self._channels.of_shard(read.vchannel).delegator.search(read)
 
     def repeat(self, read: ShardRead) -> PreparedShardRead | None:
@@ -370,7 +370,7 @@ class StreamingNode:
     async def query(self, read: ShardRead) -> QueryResult:
         if read.profiled:
             return await with_profile(self._profile(read), self.query(shard_read(read, profiled=False)))
-        await self._know_schema(read.vchannel, read.schema_version)
+        await self._ensure_schema(read.vchannel, read.schema_version)
         return await self._channels.of_shard(read.vchannel).delegator.query(read)
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
@@ -384,7 +384,7 @@ class StreamingNode:
     async def _read(self, read: ShardRead, asking: QueryNodeCaller) -> Hits | QueryResult:
         if read.profiled:
             return await with_profile(self._profile(read), self._read(shard_read(read, profiled=False), asking))
-        await self._know_schema(read.vchannel, read.schema_version)
+        await self._ensure_schema(read.vchannel, read.schema_version)
         delegator = self._channels.of_shard(read.vchannel).delegator
         if read.vector is None:
             return await delegator.query(read, asking)

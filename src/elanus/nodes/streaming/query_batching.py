@@ -61,10 +61,10 @@ class BatchingCaller(QueryNodeCaller):
         """For each node about to be called, the parts to send with the first one."""
 
     def search(self, node: Query, read: SegmentRead) -> Awaitable[Hits]:
-        return cast("Awaitable[Hits]", self._ask(node, read))
+        return cast("Awaitable[Hits]", self._enqueue(node, read))
 
     def query(self, node: Query, read: SegmentRead) -> Awaitable[QueryResult]:
-        return cast("Awaitable[QueryResult]", self._ask(node, read))
+        return cast("Awaitable[QueryResult]", self._enqueue(node, read))
 
     def before(self, growing: Callable[P, Awaitable[R]]) -> Callable[P, Awaitable[R]]:
         async def later(*positional: P.args, **named: P.kwargs) -> R:
@@ -75,7 +75,7 @@ class BatchingCaller(QueryNodeCaller):
 
         return later
 
-    async def _ask(self, node: Query, read: SegmentRead) -> Hits | QueryResult:
+    async def _enqueue(self, node: Query, read: SegmentRead) -> Hits | QueryResult:
         if node in self._waiting:
             part = _Part(read, create_detached_future())
             self._waiting[node].append(part)

@@ -205,7 +205,7 @@ class Shard:
         self.dropped = True
         self.discard()
         self.awaited = True
-        self.give_up()
+        self.mark_released()
 
     def discard(self) -> None:
         """Free the view and the growing data. Reads in flight keep their view, and the deletes that it needs."""
@@ -273,7 +273,7 @@ class Shard:
             for segment in self.growing():
                 segment.extend_schema(schema)
 
-    def learn_schema(self, schema: CollectionSchema) -> None:
+    def adopt_schema(self, schema: CollectionSchema) -> None:
         """Adopt the catalog's schema, when it is ahead of the WAL or its record was skipped."""
         self._alter_schema(schema)
 
@@ -429,19 +429,19 @@ class Shard:
     def _swap(self, view: View) -> None:
         self._retire()
         self.view = view
-        self._tell()
+        self._notify_waiters()
 
     def expect(self, awaited: bool) -> None:
         """Set whether a view is expected, which makes reads wait for it."""
         self.awaited = awaited
-        self._tell()
+        self._notify_waiters()
 
-    def give_up(self) -> None:
+    def mark_released(self) -> None:
         """Mark the shard as released by this node, so that reads waiting for a view go elsewhere."""
         self._given_up = True
-        self._tell()
+        self._notify_waiters()
 
-    def _tell(self) -> None:
+    def _notify_waiters(self) -> None:
         turned, self._turned = self._turned, asyncio.Event()
         turned.set()
 

@@ -141,7 +141,7 @@ class CachedSegmentFiles:
         self.dropped += gone
         self.file_cache.evict_dropped(self)
 
-    def dismiss(self, ref: FileRef) -> None:
+    def discard(self, ref: FileRef) -> None:
         """Evict a file that is no longer needed, unless it is pinned."""
         for file in self.all:
             if file.ref == ref:

@@ -201,7 +201,7 @@ class World:
         self._process = Process(
             runtime, meta, objects, log, given.events, proxy, made.streaming, made.query, made.data, made.coordinator
         )
-        self._lead = await roles.lead_alone(NODE_ID, made.coordinator)
+        self._lead = await roles.elect_sole_coordinator(NODE_ID, made.coordinator)
         if mirrors is not None and self.transport is not None:
             mirrors.start(made.coordinator.leader.peers, controls_access=False)
             offered = {Origin: mirrors, Coordinator: made.known_coordinator, Streaming: made.streaming}

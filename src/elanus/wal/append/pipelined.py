@@ -64,7 +64,7 @@ class AppendWindow:
         self._store = store
         self._settled = settled
         self._waiting = Admission()
-        self._flying: deque[_SlotInFlight] = deque()
+        self._in_flight: deque[_SlotInFlight] = deque()
         self._failed = False
         """Set after a failure has been reported to every batch. Slots still in flight are then ignored."""
 
@@ -81,8 +81,8 @@ class AppendWindow:
 
     async def wait_idle(self) -> None:
         """Wait until no slot is in flight."""
-        while self._flying:
-            job = self._flying[-1].job
+        while self._in_flight:
+            job = self._in_flight[-1].job
             assert job is not None
             await job.wait()
 
@@ -90,11 +90,11 @@ class AppendWindow:
     def _launch(self) -> None:
         while self._waiting and self._may_launch():
             flight = _SlotInFlight(self._cut())
-            self._flying.append(flight)
-            flight.job = self._tasks.spawn(self._fly(flight), name=self._name)
+            self._in_flight.append(flight)
+            flight.job = self._tasks.spawn(self._write_slot(flight), name=self._name)
 
     def _may_launch(self) -> bool:
-        flying = len(self._flying)
+        flying = len(self._in_flight)
         return flying < SLOTS_EAGER or (flying < SLOTS_IN_FLIGHT_MAX and self._waiting.waiting_bytes >= SLOT_BYTES)
 
     def _cut(self) -> list[PendingBatch]:
@@ -108,7 +108,7 @@ class AppendWindow:
             taken += cut[-1].batch.size
         return cut
 
-    async def _fly(self, flight: _SlotInFlight) -> None:
+    async def _write_slot(self, flight: _SlotInFlight) -> None:
         # This error applies if the task is cancelled or crashes while the slot is being stored.
         flight.error = OutcomeUnknownError(f"{self._name} was interrupted")
         try:
@@ -125,11 +125,11 @@ class AppendWindow:
 
     def _settle(self) -> None:
         """Acknowledge or fail the completed slots at the front of the window, in order."""
-        while self._flying and self._flying[0].landed:
-            flight = self._flying[0]
+        while self._in_flight and self._in_flight[0].landed:
+            flight = self._in_flight[0]
             if flight.error is not None and not self._failed:
                 self._fail(flight.error)
-            self._flying.popleft()
+            self._in_flight.popleft()
             for waiting in () if self._failed else flight.batches:
                 self._settled(waiting.batch)
                 waiting.settle(None)
@@ -137,7 +137,7 @@ class AppendWindow:
     def _fail(self, error: ElanusError) -> None:
         """Fail all batches in flight after the oldest slot failed. Nothing after a permanent gap is ever replayed."""
         self._failed = True
-        for waiting in (waiting for flight in self._flying for waiting in flight.batches):
+        for waiting in (waiting for flight in self._in_flight for waiting in flight.batches):
             if _is_certain(error):
                 waiting.settle(error.copy())
             else:

@@ -177,7 +177,7 @@ class FileLog:
         await run_io(files.make_directory, folder)
         recovery = await run_io(channel.reader.recover, term, replay_from)
         channel.still(term)
-        self._tell(pchannel, term, recovery.report)
+        self._log_recovery(pchannel, term, recovery.report)
         tail = ChainWriter(files, folder, pchannel, term, self._file_bytes_max)
         try:
             await run_io(tail.begin, recovery)
@@ -252,7 +252,7 @@ class FileLog:
             self._runtime.files.remove(reader.path(name))
         self._runtime.files.sync_directory(f"{self._folder}/{reader.pchannel}")
 
-    def _tell(self, pchannel: str, term: int, report: OpenReport) -> None:
+    def _log_recovery(self, pchannel: str, term: int, report: OpenReport) -> None:
         if report.cut_bytes:
             self._events.warning(
                 "wal.tail_cut",

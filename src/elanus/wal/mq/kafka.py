@@ -154,13 +154,13 @@ class KafkaBroker:
         self.library = library = _library()
         self._location = location
         self._call_within_s = call_within_s
-        self._trouble = ""
+        self._last_error = ""
         """The client's last error callback. Errors of individual calls rarely give the cause."""
         self._common = {
             "bootstrap.servers": location.servers,
             "client.id": "elanus",
             "log_level": 0,
-            "error_cb": self._complain,
+            "error_cb": self._on_error,
             "reconnect.backoff.max.ms": 1000,  # the default delays reconnecting by up to 10 s
             **location.options,
         }
@@ -238,12 +238,12 @@ class KafkaBroker:
     def _cause(self) -> str:
         """Return the last connection error, such as a rejected password, as a suffix for a message."""
         self.admin.poll(0)  # error callbacks run only during a poll
-        return f" ({self._trouble})" if self._trouble else ""
+        return f" ({self._last_error})" if self._last_error else ""
 
-    def _complain(self, error: Any) -> None:
+    def _on_error(self, error: Any) -> None:
         # "All brokers are down" follows every specific error, and must not replace it.
-        if error.name() != "_ALL_BROKERS_DOWN" or not self._trouble:
-            self._trouble = error.str()
+        if error.name() != "_ALL_BROKERS_DOWN" or not self._last_error:
+            self._last_error = error.str()
 
     # --- shared producer and consumers ------------------------------------------------------------------------------
     def send(self, topic: str, message: bytes) -> asyncio.Future[Offset | None]:

@@ -114,7 +114,7 @@ class PulsarAdmin:
         deadline_s = self._runtime.clock.monotonic_s() + CALL_WITHIN_S
         backoff = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         while True:
-            reply = await self._runtime.compute.run_io(self._ask, method, url, body)
+            reply = await self._runtime.compute.run_io(self._request, method, url, body)
             if 200 <= reply.status < 300 or reply.status in but:
                 return reply
             if 300 <= reply.status < 500 and reply.status not in _RETRIED:
@@ -123,7 +123,7 @@ class PulsarAdmin:
                 raise StorageError(f"{method} {url}: {reply.body}")
             await self._runtime.clock.sleep(backoff.next_s())
 
-    def _ask(self, method: str, url: str, body: object) -> _Reply:
+    def _request(self, method: str, url: str, body: object) -> _Reply:
         """Send one request. Status 0 means that there was no complete response."""
         headers = {"Content-Type": "application/json", **self._identity()}
         request = Request(url, None if body is None else msgspec.json.encode(body), headers, method=method)

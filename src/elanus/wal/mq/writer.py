@@ -96,7 +96,7 @@ class BrokerWriter:
         self._stored = stored
         self._next_number = 0
         self._sending = asyncio.Lock()
-        self._judging = asyncio.Lock()
+        self._verifying = asyncio.Lock()
         self._window = AppendWindow(runtime.tasks, f"log-append-{self.term}", self._store, self._settled)
 
     @property
@@ -137,7 +137,7 @@ class BrokerWriter:
             messages = await self._encode(first, batches)
             self._next_number += len(messages)
             answers = [self._topic.append(message) for message in messages]
-        async with self._judging:
+        async with self._verifying:
             told = await asyncio.gather(*answers)
             offsets = []
             for part, offset in enumerate(told):

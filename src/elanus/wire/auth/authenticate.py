@@ -90,7 +90,7 @@ class Authenticator:
         """Verified (user, password hash) by digest of the authorization header."""
         self._wrong: dict[bytes, str] = {}
         """For the digest of a rejected header, the password hash that it failed to match."""
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._waiting: Counter[tuple[Source, bytes]] = Counter()
 
     async def user_of(self, caller: Caller, rights: Authorizer) -> str:
@@ -120,7 +120,7 @@ class Authenticator:
                 raise OverloadedError("too many password checks are waiting; try again")
         self._waiting[key] += 1
         try:
-            async with self._turn:
+            async with self._lock:
                 if self._wrong.get(digest) == password_hash or self._right.get(digest) == (
                     credential.user,
                     password_hash,

@@ -43,7 +43,7 @@ def jobs(data: bytes, database: str) -> ImportJobsRequest:
     )
 
 
-def begun(job_id: int) -> bytes:
+def import_response(job_id: int) -> bytes:
     return _serialized(messages().ImportResponse(tasks=[job_id]))
 
 

@@ -151,15 +151,15 @@ def pin(pin_id: int) -> bytes:
     return _serialized(messages().PinSnapshotDataResponse(pin_id=pin_id))
 
 
-def begun(job_id: int) -> bytes:
+def restore_response(job_id: int) -> bytes:
     return _serialized(messages().RestoreSnapshotResponse(job_id=job_id))
 
 
-def begun_external(job_id: int) -> bytes:
+def external_restore_response(job_id: int) -> bytes:
     return _serialized(messages().RestoreExternalSnapshotResponse(job_id=job_id))
 
 
-def begun_export(reply: SnapshotExportReply) -> bytes:
+def export_response(reply: SnapshotExportReply) -> bytes:
     """Encode an ExportSnapshot response, including the metadata URI that early Milvus 3 clients read from it."""
     return _serialized(messages().ExportSnapshotResponse(job_id=reply.job_id, snapshot_metadata_uri=reply.file))
 

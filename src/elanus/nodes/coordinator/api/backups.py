@@ -30,10 +30,10 @@ class Backups(Service):
             return await capture.take(self.leader, capture.collections_of(self.leader))
 
     async def keep_moment(self, moment_id: int) -> None:
-        await self.leader.keeping.renew_moment(moment_id)
+        await self.leader.pins.renew_backup_point(moment_id)
 
     async def end_moment(self, moment_id: int) -> None:
-        await self.leader.keeping.end_moment(moment_id)
+        await self.leader.pins.end_moment(moment_id)
 
     # --- restores ---------------------------------------------------------------------------------------------------
     async def begin_restore(self, request: RestoreRequest) -> RestoreDraft:
@@ -41,17 +41,17 @@ class Backups(Service):
             return await restores.draft(self.leader, request)
 
     async def keep_restore(self, restore_id: int) -> tuple[int, ...]:
-        return await self.leader.keeping.renew_restore(restore_id)
+        return await self.leader.pins.renew_restore(restore_id)
 
     async def end_restore(self, restore_id: int) -> None:
-        await self.leader.keeping.end_restore(restore_id)
+        await self.leader.pins.end_restore(restore_id)
 
     @uninterrupted
     async def finish_restore(self, request: Restoration) -> None:
         leader = self.leader
         await restores.check_files(leader, request.moment)
         async with self.ddl.exclusive():
-            stored = await leader.keeping.restore(request.restore_id)
+            stored = await leader.pins.restore(request.restore_id)
             record = stored.record
             if record.state is RestoreState.DONE:
                 return

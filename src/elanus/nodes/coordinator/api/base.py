@@ -133,7 +133,7 @@ async def run_shielded(leader: Leader, steps: Coroutine[Any, Any, None], name: s
             settle(outcome, None)
         except ElanusError as error:
             if isinstance(error, UnforeseenError):
-                leader.give_up()
+                leader.step_down()
             settle(outcome, error)
 
     job = leader.tasks.spawn(take(), name=name)

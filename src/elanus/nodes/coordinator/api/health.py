@@ -16,7 +16,7 @@ from elanus.model.segment import FileRef
 from elanus.nodes.coordinator.api.base import Service
 from elanus.nodes.protocols.health import CollectionCheck
 
-ASK_S_MAX: Final = 0.5
+NODE_CALL_S_MAX: Final = 0.5
 """A streaming node that takes longer to report its conditions is left out; its own health port shows them."""
 
 
@@ -80,7 +80,7 @@ class Health(Service):
         leader = self.leader
         try:
             return await leader.tasks.timeout(
-                ASK_S_MAX, leader.channels.ask_node(node_id, lambda node: node.conditions())
+                NODE_CALL_S_MAX, leader.channels.call_node(node_id, lambda node: node.conditions())
             )
         except (ElanusError, TimeoutError):
             return ()

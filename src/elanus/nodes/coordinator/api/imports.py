@@ -46,7 +46,7 @@ class BulkImport(Service):
             try:
                 await leader.imports.begin(collection, job, leader.definitions)
             except OutcomeUnknownError:
-                leader.give_up()  # The next leader resumes the job if it was stored.
+                leader.step_down()  # The next leader resumes the job if it was stored.
                 raise
 
     @confirmed

@@ -38,7 +38,7 @@ from elanus.nodes.protocols.transport import NotOfferedError
 N = TypeVar("N")
 T = TypeVar("T")
 
-ASK_S_MAX: Final = 2.0
+NODE_CALL_S_MAX: Final = 2.0
 """A node that takes longer to answer is reported as silent."""
 MANIFESTS_S_MAX: Final = 1.0
 """How long a report reads manifests. Shards that are still unread then count as empty."""
@@ -57,8 +57,8 @@ class StoreMonitor(Service):
         leader = self.leader
         conditions, reports, (wals, loaded) = await asyncio.gather(
             self._health.conditions(),
-            self._ask(leader.peers.monitors, lambda node: node.process_report(), ProcessReport()),
-            self._ask_holders(),
+            self._call_nodes(leader.peers.monitors, lambda node: node.process_report(), ProcessReport()),
+            self._call_holders(),
         )
         counts = await self._counts(wals, loaded)
         records = self._records()
@@ -85,35 +85,39 @@ class StoreMonitor(Service):
         ).summed()
 
     async def segment_list(self, request: CollectionRequest) -> SegmentList:
-        counts = await self._counts(*await self._ask_holders())
+        counts = await self._counts(*await self._call_holders())
         record = self.leader.catalog.collection(request).record
         return SegmentList(segments=tuple(CollectionStatus(self.leader, record, counts, {}).segments()))
 
     async def slow_queries(self) -> tuple[SlowQuery, ...]:
         none: tuple[SlowQuery, ...] = ()
-        answers = await self._ask(self.leader.peers.monitors, lambda node: node.own_slow_queries(), none)
+        answers = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_slow_queries(), none)
         found = sorted((one for answer in answers.values() for one in reversed(answer)), key=lambda one: -one.at_ms)
         return tuple(map(self._renamed, found[:SLOW_QUERIES_MAX]))
 
     async def recall_report(self) -> RecallReport:
         none: tuple[IndexRecall, ...] = ()
-        answers = await self._ask(self.leader.peers.monitors, lambda node: node.own_recall(), none)
+        answers = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_recall(), none)
         measured = [one for answer in answers.values() for one in answer]
         return recall_report(self._records() if measured else (), self.leader.catalog.database_name, measured)
 
     async def set_log_level(self, level: str) -> None:
         monitors = dict(self.leader.peers.monitors)
-        if silent := monitors.keys() - await self._ask(monitors, lambda node: node.set_own_log_level(level), None):
+        if silent := monitors.keys() - await self._call_nodes(
+            monitors, lambda node: node.set_own_log_level(level), None
+        ):
             raise UnavailableError(f"the log level is set, except on the nodes {sorted(silent)}, which did not answer")
 
     # --- asking the nodes -------------------------------------------------------------------------------------------
-    async def _ask(self, nodes: Mapping[int, N], call: Callable[[N], Coroutine[Any, Any, T]], older: T) -> dict[int, T]:
+    async def _call_nodes(
+        self, nodes: Mapping[int, N], call: Callable[[N], Coroutine[Any, Any, T]], older: T
+    ) -> dict[int, T]:
         """Return the answers of the nodes that gave one in time. `older` stands for a release without the call."""
         tasks, answers = self.leader.tasks, dict[int, T]()
 
         async def ask(node_id: int, node: N) -> None:
             try:
-                answers[node_id] = await tasks.timeout(ASK_S_MAX, call(node))
+                answers[node_id] = await tasks.timeout(NODE_CALL_S_MAX, call(node))
             except NotOfferedError:
                 answers[node_id] = older
             except (ElanusError, TimeoutError):
@@ -122,11 +126,13 @@ class StoreMonitor(Service):
         await asyncio.gather(*(ask(node_id, node) for node_id, node in list(nodes.items())))
         return dict(sorted(answers.items()))
 
-    async def _ask_holders(self) -> tuple[dict[int, WalUsage], dict[int, NodeStatus]]:
+    async def _call_holders(self) -> tuple[dict[int, WalUsage], dict[int, NodeStatus]]:
         peers = self.leader.peers
         return await asyncio.gather(
-            self._ask(peers.streaming, lambda node: node.wal_usage(), WalUsage()),
-            self._ask(peers.query, lambda node: node.status(), NodeStatus(segments={}, indexes={}, memory_bytes=0)),
+            self._call_nodes(peers.streaming, lambda node: node.wal_usage(), WalUsage()),
+            self._call_nodes(
+                peers.query, lambda node: node.status(), NodeStatus(segments={}, indexes={}, memory_bytes=0)
+            ),
         )
 
     async def _counts(self, wals: Mapping[int, WalUsage], loaded: Mapping[int, NodeStatus]) -> NodeCounts:

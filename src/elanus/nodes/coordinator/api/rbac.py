@@ -19,7 +19,7 @@ class AccessControl(Service):
     """Stores the RBAC policy and propagates it to the proxies."""
 
     _holders: tuple[Leader, PolicyPropagator] | None = None
-    _told_version = FIRST_POLICY.version
+    _pushed_version = FIRST_POLICY.version
 
     @property
     def holders(self) -> PolicyPropagator:
@@ -35,7 +35,7 @@ class AccessControl(Service):
         return (await fetch_policy(self.leader.context.meta)).policy
 
     async def lend_policy(self, node_id: int, known_version: int) -> Policy | None:
-        self.holders.asks(node_id, known_version)
+        self.holders.record_refresh(node_id, known_version)
         policy: Policy = await self.policy()
         return policy if policy.version > known_version else None
 
@@ -59,7 +59,7 @@ class AccessControl(Service):
             changed = await leader.definitions.logged(old.changed(wanted))
             await run(leader.context.meta, changed, (leader.guard,))
             new = (await fetch_policy(leader.context.meta)).policy
-        await holders.tell(new)
+        await holders.push(new)
         if revokes_access(request):
             await holders.wait_for(new.version)
 
@@ -79,6 +79,6 @@ class AccessControl(Service):
         Does not wait for unreachable proxies: the old name no longer exists, so a stale grant exposes nothing.
         """
         policy = (await fetch_policy(self.leader.context.meta)).policy
-        if policy.version != self._told_version:
-            self._told_version = policy.version
-            await self.holders.tell(policy)
+        if policy.version != self._pushed_version:
+            self._pushed_version = policy.version
+            await self.holders.push(policy)

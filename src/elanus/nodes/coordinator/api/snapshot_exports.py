@@ -51,7 +51,7 @@ class SnapshotExports(Service):
         """Return every retained job with its snapshot record."""
         return [
             (stored, job_id, export)
-            for stored in await self.leader.keeping.snapshots()
+            for stored in await self.leader.pins.snapshots()
             for job_id, export in (stored.record.snapshot.exports if stored.record.snapshot else {}).items()
         ]
 
@@ -82,7 +82,7 @@ class SnapshotExports(Service):
                     started_ms=runtime.clock.now_ms(),
                 )
                 changed = msgspec.structs.replace(snapshot, exports={**_retained_exports(snapshot), job_id: export})
-                await leader.keeping.change_snapshot(stored, changed)
+                await leader.pins.change_snapshot(stored, changed)
                 self._spawn_export(job_id)
                 begun.append(self._export_reply(job_id, changed, export))
 
@@ -113,7 +113,7 @@ class SnapshotExports(Service):
             now_ms, reason = self.leader.context.runtime.clock.now_ms(), reason[:REASON_LENGTH_MAX]
             ended = msgspec.structs.replace(export, ended_ms=now_ms, reason=reason)
             changed = msgspec.structs.replace(snapshot, exports={**snapshot.exports, job_id: ended})
-            await self.leader.keeping.change_snapshot(stored, changed)
+            await self.leader.pins.change_snapshot(stored, changed)
 
     @confirmed
     async def snapshot_export(self, job_id: int) -> SnapshotExportReply:

@@ -40,7 +40,7 @@ from elanus.model.snapshots import (
     SnapshotRestoreReply,
     SnapshotRestoreState,
 )
-from elanus.nodes.backup.restore_plan import CollectionRelocator, CopyingCarrier, count_needed_ids, renamed
+from elanus.nodes.backup.restore_plan import CollectionRelocator, ExternalFileCopier, count_needed_ids, renamed
 from elanus.nodes.backup.snapshot_export import as_bad_parameter, read_description, split_address
 from elanus.nodes.coordinator.api.backups import Backups
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, run_shielded, uninterrupted
@@ -75,7 +75,7 @@ class Snapshots(Service):
 
     async def resume(self) -> None:
         """Continue the restore jobs that earlier coordinators left unfinished."""
-        for record in await self.leader.keeping.jobs():
+        for record in await self.leader.pins.jobs():
             if record.state is RestoreState.EXPECTED:
                 self._spawn(record.restore_id)
 
@@ -94,7 +94,7 @@ class Snapshots(Service):
         collection_id = request.authorized_id or (0 if known is None else known.record.collection_id)
         return [
             (stored, snapshot)
-            for stored in await self.leader.keeping.snapshots()
+            for stored in await self.leader.pins.snapshots()
             if (snapshot := stored.record.snapshot) is not None
             and (
                 snapshot.collection_id == collection_id
@@ -121,7 +121,7 @@ class Snapshots(Service):
             record = leader.catalog.collection(request).record
             if any(snapshot.name == request.name for _, snapshot in await self._found(request)):
                 raise BadParameterError(f"snapshot {request.name} of {record.name} already exists")
-            if len(await leader.keeping.snapshots()) >= SNAPSHOTS_MAX:
+            if len(await leader.pins.snapshots()) >= SNAPSHOTS_MAX:
                 raise BadParameterError(f"there are {SNAPSHOTS_MAX} snapshots: drop one first")
             snapshot = SnapshotMetadata(
                 name=request.name,
@@ -137,7 +137,7 @@ class Snapshots(Service):
     @uninterrupted
     async def drop_snapshot(self, request: SnapshotRequest) -> None:
         async with self.ddl.exclusive():
-            keeping, now_ms = self.leader.keeping, self.leader.context.runtime.clock.now_ms()
+            keeping, now_ms = self.leader.pins, self.leader.context.runtime.clock.now_ms()
             stored, snapshot = await self.find(request)
             number = stored.record.moment_id
             restored = {
@@ -171,16 +171,16 @@ class Snapshots(Service):
             now_ms, pin_id = leader.context.runtime.clock.now_ms(), await leader.ids.allocate_handle()
             pins = {number: until_ms for number, until_ms in snapshot.pins.items() if until_ms > now_ms}
             pins[pin_id] = now_ms + 1000 * (request.ttl_s or PIN_S)
-            await leader.keeping.change_snapshot(stored, msgspec.structs.replace(snapshot, pins=pins))
+            await leader.pins.change_snapshot(stored, msgspec.structs.replace(snapshot, pins=pins))
             return pin_id
 
     async def unpin_snapshot(self, pin_id: int) -> None:
         async with self.ddl.exclusive():
-            for stored in await self.leader.keeping.snapshots():
+            for stored in await self.leader.pins.snapshots():
                 snapshot = stored.record.snapshot
                 if snapshot is not None and pin_id in snapshot.pins:
                     pins = {number: until_ms for number, until_ms in snapshot.pins.items() if number != pin_id}
-                    await self.leader.keeping.change_snapshot(stored, msgspec.structs.replace(snapshot, pins=pins))
+                    await self.leader.pins.change_snapshot(stored, msgspec.structs.replace(snapshot, pins=pins))
 
     # --- restores ---------------------------------------------------------------------------------------------------
     async def restore_snapshot(self, request: RestoreSnapshotRequest) -> int:
@@ -238,9 +238,7 @@ class Snapshots(Service):
         return decode_backup_manifest(data, record.file.key)
 
     def _spawn(self, restore_id: int) -> None:
-        self.run_job(
-            restore_id, partial(self._restore, restore_id), partial(self.leader.keeping.end_restore, restore_id)
-        )
+        self.run_job(restore_id, partial(self._restore, restore_id), partial(self.leader.pins.end_restore, restore_id))
 
     def run_job(
         self, job_id: int, step: Callable[[], Awaitable[None]], give_up: Callable[[str], Awaitable[None]]
@@ -277,13 +275,13 @@ class Snapshots(Service):
             address, key = split_address(job.file)
             place = await context.places.open(address, writes=False)
             return await read_description(place, key), place
-        snapshots = {one.record.moment_id: one.record for one in await self.leader.keeping.snapshots()}
+        snapshots = {one.record.moment_id: one.record for one in await self.leader.pins.snapshots()}
         if job.snapshot_id not in snapshots:
             raise SnapshotNotFoundError(job.snapshot)
         return await self.read_backup_point(snapshots[job.snapshot_id]), ExportLocation(context.objects)
 
     async def _restore(self, restore_id: int) -> None:
-        stored = await self.leader.keeping.restore(restore_id)
+        stored = await self.leader.pins.restore(restore_id)
         record, context, job = stored.record, self.leader.context, stored.record.job
         assert job is not None
         point, source = await self._source(job)
@@ -297,7 +295,7 @@ class Snapshots(Service):
             token=job.file_token,
         )
         moving = CollectionRelocator(
-            context.runtime, CopyingCarrier(context.runtime, source, context.objects), draft, point.timestamp
+            context.runtime, ExternalFileCopier(context.runtime, source, context.objects), draft, point.timestamp
         )
         self._moving[restore_id] = moving, sum(len(manifest.segments) for manifest in one.manifests)
         try:
@@ -312,7 +310,7 @@ class Snapshots(Service):
     async def snapshot_restores(self, request: RestoreJobsRequest) -> tuple[SnapshotRestoreReply, ...]:
         found = [
             self._reply(record, job)
-            for record in reversed(await self.leader.keeping.jobs())
+            for record in reversed(await self.leader.pins.jobs())
             if (job := record.job) is not None
             and (
                 record.restore_id == request.job_id

@@ -66,7 +66,7 @@ async def take(
     moment_id = (await leader.ids.allocate(1)).first
     with leader.collector.suspended():
         point = await _with_timeout(leader, TAKE_S_MAX, _capture(leader, collections))
-        return await leader.keeping.keep(moment_id, point, snapshot)
+        return await leader.pins.keep(moment_id, point, snapshot)
 
 
 async def _with_timeout(leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]) -> T:

@@ -45,7 +45,7 @@ from elanus.objects.store import ObjectNotFoundError
 KEPT_MS: Final = int(1000 * KEPT_S)
 JOB_KEPT_MS: Final = 3 * 3600 * 1000
 """How long the status of a finished job stays available."""
-LOOK_S: Final = 60.0
+EXPIRY_CHECK_S: Final = 60.0
 
 
 class FilePins:
@@ -66,7 +66,9 @@ class FilePins:
         self._collector = collector
         self._definitions = definitions
         self._mark = mark
-        self._loop = Loop(context.runtime, "keeping of files", self.expire_pins, LoopSchedule(LOOK_S), context.events)
+        self._loop = Loop(
+            context.runtime, "keeping of files", self.expire_pins, LoopSchedule(EXPIRY_CHECK_S), context.events
+        )
 
     async def start(self) -> None:
         """Reload the pins of earlier leaders and start expiring old ones. Must run before any garbage collection."""
@@ -114,7 +116,7 @@ class FilePins:
             raise
         return PinnedBackupPoint(moment_id, file)
 
-    async def renew_moment(self, moment_id: int) -> None:
+    async def renew_backup_point(self, moment_id: int) -> None:
         """Extend a backup point's pin. Raises LetGoError if it has expired."""
         stored = await fetch(self._meta, BackupPointRecord, backup_point_key(moment_id))
         if stored is None:
@@ -137,12 +139,12 @@ class FilePins:
         """Delete a backup point and unpin its files."""
         stored = await fetch(self._meta, BackupPointRecord, backup_point_key(moment_id))
         if stored is not None:
-            await self._end_moment(stored)
+            await self._release_backup_point(stored)
 
-    async def _end_moment(self, stored: StoredRecord[BackupPointRecord]) -> None:
+    async def _release_backup_point(self, stored: StoredRecord[BackupPointRecord]) -> None:
         await self._context.objects.delete(stored.record.file.key)
         await run(self._meta, remove(stored), (self._guard,))
-        for collection_id in self._collector.let_go(stored.record.moment_id):
+        for collection_id in self._collector.unpin(stored.record.moment_id):
             self._mark(collection_id)
 
     # --- restores ---------------------------------------------------------------------------------------------------
@@ -215,7 +217,7 @@ class FilePins:
         now_ms = self._context.runtime.clock.now_ms()
         for point in await fetch_all(self._meta, BackupPointRecord, BACKUP_POINTS):
             if point.record.snapshot is None and point.record.kept_until_ms < now_ms:
-                await self._end_moment(point)
+                await self._release_backup_point(point)
         restores = await fetch_all(self._meta, RestoreRecord, RESTORES)
         for restore in restores:
             if _is_old(restore.record, now_ms):

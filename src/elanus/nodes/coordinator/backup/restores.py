@@ -58,7 +58,7 @@ async def draft(leader: Leader, request: RestoreRequest, job: SnapshotRestore | 
     first_id, token = ids.first + count + 1, leader.context.token()
     if job is not None:
         job = msgspec.structs.replace(job, first_id=first_id, file_token=token)
-    await leader.keeping.expect(ids.first, tuple(place.collection_id for place in places), job)
+    await leader.pins.expect(ids.first, tuple(place.collection_id for place in places), job)
     return RestoreDraft(restore_id=ids.first, places=places, first_id=first_id, token=token)
 
 

@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 RETRY_S: Final = 0.5
 RETRY_S_MAX: Final = 4.0
-PART_S: Final = 2.0
+RESIGN_RETRY_S: Final = 2.0
 
 
 def plan_owners(
@@ -108,15 +108,15 @@ class ChannelAssigner:
         self._needing_term: set[str] = set()
         """Channels that need a new term to reopen: the WAL handle has failed, or a newer term may be stored."""
         pace = LoopSchedule(retry_s=RETRY_S, retry_s_max=RETRY_S_MAX)
-        self._keepers = {
+        self._loops = {
             name: Loop(context.runtime, "owners of channels", partial(self._keep, name), pace, context.events)
             for name in names
         }
         self._settled = {name: asyncio.Event() for name in names}
         self.followers: dict[str, set[int]] = {name: set() for name in names}
         self._copies: dict[str, int] = {}
-        self._mending: set[tuple[str, int]] = set()
-        self._parting: set[tuple[str, int]] = set()
+        self._updating_followers: set[tuple[str, int]] = set()
+        self._resigning: set[tuple[str, int]] = set()
         self._moved: Callable[[str, int], Awaitable[None]] | None = None
         self._opened: Callable[[str], None] | None = None
         self._leave: Callable[[], None] | None = None
@@ -143,14 +143,14 @@ class ChannelAssigner:
         """Schedule a new term for a channel whose WAL handle has failed in this term."""
         if self._terms.get(pchannel) == term:
             self._needing_term.add(pchannel)
-            self._keepers[pchannel].wake()
+            self._loops[pchannel].wake()
 
     def delegators(self, pchannel: str) -> tuple[int, ...]:
         """Return the nodes that serve the channel's shards, owner first. Empty if it has no owner."""
         owner = self.owners.get(pchannel)
         return () if owner is None else (owner, *sorted(self.followers[pchannel] - {owner}))
 
-    async def ask_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
+    async def call_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
         """Like `ask`, but call the streaming node with this id."""
         node = self._peers.streaming.get(node_id)
         if node is None:
@@ -183,7 +183,7 @@ class ChannelAssigner:
                 current[name] = channel.owner.record.owner
         self._plan(current)
         self._leave = self._peers.changes.subscribe(lambda: self._plan(self._wanted))
-        for keeper in self._keepers.values():
+        for keeper in self._loops.values():
             keeper.start(at_once=True)
         if self._adopts:
             self._reach.start()
@@ -204,7 +204,7 @@ class ChannelAssigner:
             known.intersection_update(streaming)
         nodes = self._reach.within(self._peers.non_draining(streaming) or sorted(streaming))
         self._wanted = plan_owners(self.names, current, nodes, self.followers)
-        for keeper in self._keepers.values():
+        for keeper in self._loops.values():
             keeper.wake()
         self._reconcile_followers()
 
@@ -224,7 +224,7 @@ class ChannelAssigner:
             else:
                 self._context.events.warning("channel.lost", pchannel=name, node=node_id)
                 del self.owners[name]
-                self._keepers[name].wake()
+                self._loops[name].wake()
 
     # --- followers --------------------------------------------------------------------------------------------------
     def _reconcile_followers(self) -> None:
@@ -233,8 +233,8 @@ class ChannelAssigner:
         wanted = plan_followers(self.owners, self._copies, self.followers, nodes)
         for name, chosen in wanted.items():
             for node_id in chosen ^ (self.followers[name] - {self.owners[name]}):
-                if (name, node_id) not in self._mending:
-                    self._mending.add((name, node_id))
+                if (name, node_id) not in self._updating_followers:
+                    self._updating_followers.add((name, node_id))
                     self._context.runtime.tasks.spawn(
                         self._update_follower(name, node_id, node_id in chosen), name=f"follower of {name}"
                     )
@@ -242,11 +242,11 @@ class ChannelAssigner:
     async def _update_follower(self, name: str, node_id: int, follows: bool) -> None:
         try:
             if follows:
-                await self.ask_node(node_id, lambda node: node.follow(name, self._term))
+                await self.call_node(node_id, lambda node: node.follow(name, self._term))
                 self.followers[name].add(node_id)
             else:
                 self.followers[name].discard(node_id)
-                await self.ask_node(node_id, lambda node: node.unfollow(name, self._term))
+                await self.call_node(node_id, lambda node: node.unfollow(name, self._term))
             if self._moved is not None:
                 await self._moved(name, node_id)
         except ElanusError as error:
@@ -256,7 +256,7 @@ class ChannelAssigner:
                 return  # This kind of WAL does not support followers, so retrying is pointless.
             await self._context.runtime.clock.sleep(RETRY_S)
         finally:
-            self._mending.discard((name, node_id))
+            self._updating_followers.discard((name, node_id))
         self._reconcile_followers()
 
     async def _keep(self, name: str) -> None:
@@ -267,7 +267,7 @@ class ChannelAssigner:
         if self.owners.get(name) != wanted or name in self._needing_term:
             try:
                 with isolate_errors(self._context.runtime.tasks, f"assignment of {name}"):
-                    await self._give(name, wanted)
+                    await self._assign_to(name, wanted)
             except ElanusError as error:
                 if not self._adopts and not self._settled[name].is_set():
                     self._start_errors.append(error)
@@ -290,7 +290,7 @@ class ChannelAssigner:
             if error.action is Action.FENCED:
                 raise
 
-    async def _give(self, name: str, node_id: int) -> None:
+    async def _assign_to(self, name: str, node_id: int) -> None:
         node = self._peers.streaming.get(node_id)
         if node is None:
             raise UnavailableError(f"node {node_id} has left")
@@ -322,8 +322,8 @@ class ChannelAssigner:
         self._reconcile_followers()
 
     def _start_resignation(self, name: str, node_id: int, term: int) -> None:
-        if (name, node_id) not in self._parting:
-            self._parting.add((name, node_id))
+        if (name, node_id) not in self._resigning:
+            self._resigning.add((name, node_id))
             self._context.runtime.tasks.spawn(self._resign_former_owner(name, node_id, term), name=f"resign {name}")
 
     async def _resign_former_owner(self, name: str, node_id: int, term: int) -> None:
@@ -337,6 +337,6 @@ class ChannelAssigner:
                     self._context.events.info("channel.resign_failed", pchannel=name, error=error.message)
                     if error.action not in (Action.RETRY, Action.UNKNOWN):
                         return
-                await self._context.runtime.clock.sleep(PART_S)
+                await self._context.runtime.clock.sleep(RESIGN_RETRY_S)
         finally:
-            self._parting.discard((name, node_id))
+            self._resigning.discard((name, node_id))

@@ -115,16 +115,16 @@ class _Grouping:
             if have[name] < self._configs[name].node_count_min:
                 have[name] += 1
                 self._needed[node] = name
-        self._meet_needs(have)
+        self._fill_shortfalls(have)
         return self._place_others(have)
 
-    def _meet_needs(self, have: Counter[str]) -> None:
+    def _fill_shortfalls(self, have: Counter[str]) -> None:
         """Assign nodes to the group with the largest shortfall, until no shortfall can be reduced."""
         missing = Counter({name: config.node_count_min - have[name] for name, config in self._configs.items()})
         missing = +missing
         while missing and len(self._needed) < len(self._nodes):
             name = max(missing, key=lambda one: (missing[one], one))
-            beyond_help = self._give_one_to(name)
+            beyond_help = self._add_node_to(name)
             for one in beyond_help:
                 missing.pop(one, None)
             if not beyond_help:
@@ -132,7 +132,7 @@ class _Grouping:
                 missing[name] -= 1
                 missing = +missing
 
-    def _give_one_to(self, name: str) -> set[str]:
+    def _add_node_to(self, name: str) -> set[str]:
         """Give a group one more node along the shortest augmenting path: each group passes a node to the one before it,
         and the last takes a spare node. Return the groups searched if there is no path, or else an empty set."""
         reached, row = {name}, [name]

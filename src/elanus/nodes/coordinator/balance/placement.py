@@ -79,7 +79,7 @@ class Owners(Protocol):
         """Record that a follower has stopped serving the channel."""
         ...
 
-    async def ask_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
+    async def call_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
         """Like `ask`, but call the streaming node with this id."""
         ...
 
@@ -160,8 +160,8 @@ class Placement:
         self._replicas: dict[int, Replicas] = {}
         self._progress: dict[int, tuple[int, int]] = {}
         self._expected: set[int] = set()
-        self._strangers: set[tuple[int, int]] = set()
-        self._coming: dict[int, int] = {}
+        self._orphans: set[tuple[int, int]] = set()
+        self._loading_weight: dict[int, int] = {}
         """Weight of the in-flight loads on each node."""
         self._releasing: dict[str, ShardState] = {}
         """The shards that have surplus segments."""
@@ -170,9 +170,9 @@ class Placement:
 
     async def start(self) -> None:
         """Ask the query nodes what they have loaded under earlier leaders."""
-        await asyncio.gather(*(self._learn(node_id) for node_id in list(self._peers.query)))
+        await asyncio.gather(*(self._fetch_loaded_segments(node_id) for node_id in list(self._peers.query)))
 
-    async def _learn(self, node_id: int) -> None:
+    async def _fetch_loaded_segments(self, node_id: int) -> None:
         try:
             status = await self._peers.call_while_member(self._tasks, node_id, self._peers.query[node_id].status())
         except ElanusError as error:
@@ -192,10 +192,10 @@ class Placement:
             strangers |= {(node_id, segment_id) for segment_id in status.segments}
         strangers -= self._wanted()
         if all(self._is_served(collection_id) for collection_id in self._catalog.loads):
-            for node_id in sorted({node_id for node_id, _ in strangers & self._strangers}):
-                here = strangers & self._strangers
+            for node_id in sorted({node_id for node_id, _ in strangers & self._orphans}):
+                here = strangers & self._orphans
                 await self._release_at(node_id, tuple(sorted(one for at, one in here if at == node_id)))
-        self._strangers = strangers
+        self._orphans = strangers
 
     def _wanted(self) -> set[tuple[int, int]]:
         """Return the (node, segment) pairs that were requested or are awaiting release."""
@@ -424,7 +424,7 @@ class Placement:
             return {entry.segment_id: tuple(node_id for (node_id,) in groups) for entry in wanted}
         # List the serving location first: a moved segment also stays on its old node until reads there finish.
         current = {entry.segment_id: list(state.locations.get(entry.segment_id, ())) for entry in (*wanted, *others)}
-        loads = dict(self._coming)
+        loads = dict(self._loading_weight)
         for node_id, segments in self.held.items():
             loads[node_id] = loads.get(node_id, 0) + segments.weight
             for segment_id, nodes in current.items():
@@ -492,12 +492,12 @@ class Placement:
             for node_id, entries in by_node.items()
         }
         for node_id, weight in new.items():
-            self._coming[node_id] = self._coming.get(node_id, 0) + weight
+            self._loading_weight[node_id] = self._loading_weight.get(node_id, 0) + weight
         try:
             yield
         finally:
             for node_id, weight in new.items():
-                self._coming[node_id] -= weight
+                self._loading_weight[node_id] -= weight
 
     def _node(self, node_id: int) -> Query:
         node = self._peers.query.get(node_id)
@@ -509,7 +509,7 @@ class Placement:
         vchannel = target.manifest.vchannel
         ordered = msgspec.structs.replace(target, coordinator_term=self.term)
         try:
-            await self._owners.ask_node(node_id, lambda node: node.set_target(ordered))
+            await self._owners.call_node(node_id, lambda node: node.set_target(ordered))
         except ChannelNotAvailableError:
             self._owners.lost_follower(pchannel_of(vchannel), node_id)
             raise
@@ -523,7 +523,7 @@ class Placement:
         vchannel = state.manifest.vchannel
         for node_id in self._owners.delegators(pchannel_of(vchannel)):
             with suppress(QuarantinedError):
-                status: ShardStatus = await self._owners.ask_node(node_id, lambda node: node.status(vchannel))
+                status: ShardStatus = await self._owners.call_node(node_id, lambda node: node.status(vchannel))
                 if 0 <= status.pinned_version < state.served_version:
                     return False
         for segment_id, node_id in sorted(state.surplus):

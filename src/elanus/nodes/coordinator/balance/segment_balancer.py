@@ -175,7 +175,7 @@ class _Shard:
     def settle(self) -> None:
         """Consolidate and rebalance, in at most `MOVES_MAX` moves."""
         for _ in range(MOVES_MAX):
-            if not (self._gather() or self._relieve()):
+            if not (self._gather() or self._unload_fullest_node()):
                 return
 
     def _home(self, weight: int) -> int:
@@ -199,7 +199,7 @@ class _Shard:
         open_ = [one for one in self._parts if one != least and self._weights[one] <= room]
         return bool(open_) and self._move(self._segments_on(least), max(open_, key=self._rank))
 
-    def _relieve(self) -> bool:
+    def _unload_fullest_node(self) -> bool:
         """Move segments off the fullest node that holds part of the shard, if it is overloaded."""
         most = max(self._parts, key=lambda one: (self._weights[one], one), default=None)
         if most is None or self._weights[most] <= max(self._even, UNEVEN * min(self._weights.values())):

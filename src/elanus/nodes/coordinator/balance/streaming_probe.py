@@ -44,19 +44,19 @@ class StreamingProbe:
 
     def start(self) -> None:
         """Start probing."""
-        Loop(self._runtime, "reach of streaming nodes", self._ask_all, LoopSchedule(PROBE_S)).start(at_once=True)
+        Loop(self._runtime, "reach of streaming nodes", self._ping_all, LoopSchedule(PROBE_S)).start(at_once=True)
 
-    async def _ask_all(self) -> None:
+    async def _ping_all(self) -> None:
         now_s = self._runtime.clock.monotonic_s()
         self._answered_s = {node_id: self._answered_s.get(node_id, now_s) for node_id in self._nodes}
-        await asyncio.gather(*(self._ask(node_id, node) for node_id, node in list(self._nodes.items())))
+        await asyncio.gather(*(self._probe(node_id, node) for node_id, node in list(self._nodes.items())))
         now_s = self._runtime.clock.monotonic_s()
         lost = frozenset(one for one, answered_s in self._answered_s.items() if now_s - answered_s >= UNREACHED_S)
         if lost != self.lost:
             self.lost = lost
             self._changed()
 
-    async def _ask(self, node_id: int, node: Streaming) -> None:
+    async def _probe(self, node_id: int, node: Streaming) -> None:
         try:
             await self._runtime.tasks.timeout(PROBE_S, self._ping(node_id, node))
         except (UnavailableError, OutcomeUnknownError, TimeoutError):

@@ -19,7 +19,7 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.quotas.rates import QuotaLevel
 from elanus.quotas.storage import StorageQuotas, StoredSize, is_full, quotas_of
 
-LOOK_S: Final = 3.0
+CHECK_S: Final = 3.0
 """Minimum interval between two measurements."""
 EVERYTHING: Final = 0
 
@@ -40,7 +40,7 @@ class DiskQuotas:
         self._placement = placement
         self._quotas = quotas
         self._invalidate = invalidate
-        self._loop = Loop(context.runtime, "disk quotas", self._look, LoopSchedule(), context.events)
+        self._loop = Loop(context.runtime, "disk quotas", self._check_changed, LoopSchedule(), context.events)
         self._changed: set[int] = set()
         self._stored: dict[int, tuple[int, Counter[int]]] = {}
         """(database id, bytes by partition) for each collection."""
@@ -93,7 +93,7 @@ class DiskQuotas:
             if is_full(self._above(one.database_id), quotas_of(self._quotas, one.properties, {}))
         }
 
-    async def _look(self) -> None:
+    async def _check_changed(self) -> None:
         """Measure the changed collections, notify the proxies of changed results, then pause."""
         changed, self._changed = sorted(self._changed), set()
         before = self.full_databases(), [self._full_now(one) for one in changed]
@@ -106,7 +106,7 @@ class DiskQuotas:
             for collection_id, old, new in zip(changed, before[1], after[1], strict=True):
                 if old != new:
                     await self._invalidate(collection_id)
-        await self._clock.sleep(LOOK_S)
+        await self._clock.sleep(CHECK_S)
 
     def _full_now(self, collection_id: int) -> tuple[int, ...]:
         known = self._catalog.collections.get(collection_id)

@@ -21,7 +21,7 @@ from elanus.nodes.protocols.contracts import POLICY_TTL_S, ProxyCache
 PUSH_S_MAX: Final = 3.0
 CLOCKS_APART_S: Final = 0.5
 """Allowance for clock drift over one such interval."""
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 
 
 @dataclass(slots=True)
@@ -29,7 +29,7 @@ class _Holder:
     """A proxy's newest known policy version and the time of its last refresh."""
 
     version: int
-    asked_s: float
+    refreshed_s: float
 
 
 class PolicyPropagator:
@@ -42,10 +42,10 @@ class PolicyPropagator:
         self._began_s = self._now_s()
         self._holders: dict[int, _Holder] = {}
 
-    def asks(self, node_id: int, known_version: int) -> None:
+    def record_refresh(self, node_id: int, known_version: int) -> None:
         """Record a refresh by a proxy that has `known_version`. Must be called before the policy is read for it."""
         now_s = self._now_s()
-        self._holders.setdefault(node_id, _Holder(0, now_s)).asked_s = now_s
+        self._holders.setdefault(node_id, _Holder(0, now_s)).refreshed_s = now_s
         self._has(node_id, known_version)
         for other, holder in list(self._holders.items()):
             if self._end_s(holder) < now_s:
@@ -56,7 +56,7 @@ class PolicyPropagator:
         if known is not None:
             known.version = max(known.version, version)
 
-    async def tell(self, policy: Policy) -> None:
+    async def push(self, policy: Policy) -> None:
         """Push a committed policy to every proxy."""
         await asyncio.gather(*(self._push(*one, policy) for one in list(self._peers.proxies.items())))
 
@@ -68,8 +68,10 @@ class PolicyPropagator:
         if not any(one.controls_access for one in self._peers.records.values()):
             return
         behind = [(one, self._end_s(one)) for one in self._holders.values()]
-        while self._is_young() or any(holder.version < version and self._now_s() <= end_s for holder, end_s in behind):
-            await self._runtime.clock.sleep(LOOK_S)
+        while self._is_in_grace_period() or any(
+            holder.version < version and self._now_s() <= end_s for holder, end_s in behind
+        ):
+            await self._runtime.clock.sleep(POLL_S)
 
     async def _push(self, node_id: int, proxy: ProxyCache, policy: Policy) -> None:
         try:
@@ -84,9 +86,9 @@ class PolicyPropagator:
 
     def _end_s(self, holder: _Holder) -> float:
         """Return when the proxy's cached policy expires unless it is refreshed."""
-        return holder.asked_s + self._lasts_s
+        return holder.refreshed_s + self._lasts_s
 
-    def _is_young(self) -> bool:
+    def _is_in_grace_period(self) -> bool:
         """Return whether a proxy may still use a policy from an earlier leader.
 
         If coordinators are not registered as cluster members, the proxies end with their coordinator's process.

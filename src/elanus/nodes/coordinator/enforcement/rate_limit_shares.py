@@ -35,14 +35,14 @@ class RateLimitShares:
         try:
             while True:
                 changed.clear()
-                if await self.deal():
+                if await self.distribute():
                     await changed.wait()
                 else:
                     await self._clock.sleep(RETRY_S)
         finally:
             leave()
 
-    async def deal(self) -> bool:
+    async def distribute(self) -> bool:
         """Run one round. Return whether every proxy has its fair share."""
         proxies = dict(self._peers.proxies)
         held = self._held = {node_id: self._held.get(node_id, _UNKNOWN) for node_id in proxies}

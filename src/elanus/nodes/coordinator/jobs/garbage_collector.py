@@ -69,7 +69,7 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified
 
-GIVEN_UP_MAX: Final = 4096
+ABANDONED_MAX: Final = 4096
 """Abandoned attempts to remember; the next leader deletes the files of older ones."""
 DROPPED_MAX: Final = 1024
 """Tombstones to retain; late files of a collection without one are never deleted."""
@@ -143,10 +143,10 @@ class Collector:
         self._lead = context.right.number
         self._open_term = open_term
         self._due: set[str] = set()
-        self._given_up: dict[str, None] = {}
-        self._kept: dict[int, dict[str, set[str]]] = {}
+        self._abandoned: dict[str, None] = {}
+        self._pinned: dict[int, dict[str, set[str]]] = {}
         """Pinned keys by backup point and shard."""
-        self._rests = 0
+        self._suspensions = 0
         self._expected: set[int] = set()
         """Ids of collections being restored, whose files arrive before their records."""
         self._described: set[str] = set()
@@ -166,37 +166,37 @@ class Collector:
             else:
                 await self._objects.delete(key)
 
-    def look(self, vchannels: Iterable[str]) -> None:
+    def schedule_scan(self, vchannels: Iterable[str]) -> None:
         """Schedule these shards' directories to be scanned for orphaned files."""
         self._due.update(vchannels)
 
-    def give_up(self, vchannel: str, token: str) -> None:
+    def abandon(self, vchannel: str, token: str) -> None:
         """Mark the files written under an abandoned task's token as garbage."""
-        self._given_up[token] = None
-        while len(self._given_up) > GIVEN_UP_MAX:
-            del self._given_up[next(iter(self._given_up))]
-        self.look((vchannel,))
+        self._abandoned[token] = None
+        while len(self._abandoned) > ABANDONED_MAX:
+            del self._abandoned[next(iter(self._abandoned))]
+        self.schedule_scan((vchannel,))
 
     # --- backups and restores ---------------------------------------------------------------------------------------
     @contextmanager
     def suspended(self) -> Iterator[None]:
         """Suspend deletion of files that a manifest references on entry or at any time within the block."""
-        self._rests += 1
+        self._suspensions += 1
         try:
             yield
         finally:
-            self._rests -= 1
+            self._suspensions -= 1
 
     def keep(self, moment_id: int, described_by: str, keys: Iterable[str]) -> None:
-        """Pin these files until `let_go` is called for the backup point."""
+        """Pin these files until `unpin` is called for the backup point."""
         self._described.add(described_by)
-        kept = self._kept.setdefault(moment_id, {})
+        kept = self._pinned.setdefault(moment_id, {})
         for key in keys:
             kept.setdefault(paths.shard_of(key) or "", set()).add(key)
 
-    def let_go(self, moment_id: int) -> set[int]:
+    def unpin(self, moment_id: int) -> set[int]:
         """Unpin a backup point's files. Return the ids of their collections, which need collecting."""
-        kept = self._kept.pop(moment_id, {})
+        kept = self._pinned.pop(moment_id, {})
         for vchannel in kept:
             self._seen_version.pop(vchannel, None)
         return {paths.collection_of(next(iter(keys))) for keys in kept.values()}
@@ -210,9 +210,9 @@ class Collector:
     async def collect(self, collection: Collection, placement: Placement) -> bool:
         """Delete one collection's garbage. Return False if some of it must wait for readers."""
         if collection.state is CollectionState.DROPPING:
-            if self._rests:
+            if self._suspensions:
                 return False
-            if not any(vchannel in kept for kept in self._kept.values() for vchannel in collection.vchannels):
+            if not any(vchannel in kept for kept in self._pinned.values() for vchannel in collection.vchannels):
                 await self._remove_collection(collection)
             return True
         settled = True
@@ -233,7 +233,7 @@ class Collector:
         if pointer is None or self._open_term(pchannel) != term:
             return
         self._due.discard(vchannel)
-        stock = FencingState(term, self._lead, pointer.record.version, self._given_up)
+        stock = FencingState(term, self._lead, pointer.record.version, self._abandoned)
         newer = stock.newer(keys)
         if newer:
             self._events.error("collector.refused", shard=vchannel, newer_than_the_meta_store=newer)
@@ -252,10 +252,10 @@ class Collector:
         pointer = head.pointer.record
         await self._note_skipped_manifests(head.manifest)
         live = await self._live(head.manifest, pointer)
-        live = live.union(*(kept.get(vchannel, ()) for kept in self._kept.values()))
+        live = live.union(*(kept.get(vchannel, ()) for kept in self._pinned.values()))
         known = self._known.setdefault(vchannel, set())
         garbage = known - live
-        if garbage and (placement.is_read(vchannel, pointer.version) or self._rests):
+        if garbage and (placement.is_read(vchannel, pointer.version) or self._suspensions):
             known |= live
             return False
         for key in sorted(garbage):

@@ -63,7 +63,7 @@ KEPT_MS: Final = 3 * 3600 * 1000
 GROUP_S: Final = 60.0
 """Estimated duration of importing one file group, for scheduling on data nodes."""
 RETRY_S: Final = 1.0
-LOOK_S: Final = 0.1
+CHECK_S: Final = 0.1
 SERVED_S_MAX: Final = 600.0
 """How long a job waits for its rows to be loaded."""
 
@@ -92,7 +92,7 @@ class ImportJobRunner:
         self._jobs: dict[int, StoredRecord[ImportJob]] = {}
         self._unmarked: dict[int, asyncio.Event] = {}
         """Events that are set once a job's timestamps are assigned."""
-        self._coming: set[int] = set()
+        self._loading: set[int] = set()
         """Committed jobs whose rows are still being loaded."""
 
     async def start(self) -> None:
@@ -133,7 +133,7 @@ class ImportJobRunner:
         if event is not None:
             await event.wait()
 
-    def _tell_marked(self, job_id: int) -> None:
+    def _notify_marked(self, job_id: int) -> None:
         event = self._unmarked.pop(job_id, None)
         if event is not None:
             event.set()
@@ -153,12 +153,12 @@ class ImportJobRunner:
     def _reply(self, job: ImportJob) -> ImportJobReply:
         known = self._catalog.collections.get(job.collection_id)
         state, progress, row_count = job.state, 100, job.row_count
-        if not state.is_over or job.job_id in self._coming:
+        if not state.is_over or job.job_id in self._loading:
             opens = [] if known is None else self._opens_as_seen(known.record, job.job_id)
             done = len(opens[0].groups) if opens else 0
             is_marked = not opens or all(one.timestamp for one in opens)
             state = ImportState.IMPORTING if is_marked else ImportState.PENDING
-            progress = 99 if job.job_id in self._coming else 10 + 60 * done // len(job.groups)
+            progress = 99 if job.job_id in self._loading else 10 + 60 * done // len(job.groups)
             row_count = row_count or sum(entry.row_count for one in opens for entry in one.segments)
         return ImportJobReply(
             database=job.database,
@@ -170,7 +170,7 @@ class ImportJobRunner:
             state=state,
             progress=progress,
             created_ms=job.created_ms,
-            ended_ms=0 if job.job_id in self._coming else job.ended_ms,
+            ended_ms=0 if job.job_id in self._loading else job.ended_ms,
             row_count=row_count,
             size_bytes=job.size_bytes,
             reason=job.reason,
@@ -195,7 +195,7 @@ class ImportJobRunner:
                         await self._refresh(job_id)
                         is_outdated = False
                     else:
-                        await (self._give_up(job_id, reason) if reason else self._advance(job_id))
+                        await (self._abort(job_id, reason) if reason else self._advance(job_id))
             except ElanusError as error:
                 if error.action is Action.FENCED:
                     raise
@@ -205,7 +205,7 @@ class ImportJobRunner:
                 self._context.events.info("import.step_failed", job=job_id, error=error.message)
                 is_outdated = True
                 await self._runtime.clock.sleep(RETRY_S)
-        self._tell_marked(job_id)
+        self._notify_marked(job_id)
 
     async def _refresh(self, job_id: int) -> None:
         stored = await fetch(self._context.meta, ImportJob, import_key(job_id))
@@ -222,7 +222,7 @@ class ImportJobRunner:
         job = self._jobs[job_id].record
         collection = self._existing(job)
         await self._mark(collection, job_id)
-        self._tell_marked(job_id)
+        self._notify_marked(job_id)
         opens = await self._opens(collection, job_id)
         missing = sorted(set(range(len(job.groups))) - set(next(iter(opens.values())).groups))
         await gather_all([self._import_group(job, group) for group in missing])
@@ -303,7 +303,7 @@ class ImportJobRunner:
             await self._commit(import_edits.add_group_edits(job.job_id, group, vchannels, made))
         except ImportFailedError:
             for one in made:
-                self._workers.give_up(one.vchannel, (one.entry.scalars,))
+                self._workers.abandon_files(one.vchannel, (one.entry.scalars,))
             raise
 
     # --- indexes ----------------------------------------------------------------------------------------------------
@@ -343,12 +343,12 @@ class ImportJobRunner:
         row_count = sum(entry.row_count for one in opens.values() for entry in one.segments)
         size_bytes = sum(entry.size_bytes for one in opens.values() for entry in one.segments)
         edits = import_edits.publish_edits(job.job_id, collection.vchannels)
-        self._coming.add(job.job_id)
+        self._loading.add(job.job_id)
         try:
             await self._end(job, edits, state=ImportState.COMPLETED, row_count=row_count, size_bytes=size_bytes)
             await self._wait_served(collection)
         finally:
-            self._coming.discard(job.job_id)
+            self._loading.discard(job.job_id)
 
     async def _wait_served(self, collection: Collection) -> None:
         versions = {one: await self._placement.shard(one) for one in collection.vchannels}
@@ -358,9 +358,9 @@ class ImportJobRunner:
             states = {one: self._placement.shards.get(one) for one in wanted}
             if all(state is None or state.served_version >= wanted[one] for one, state in states.items()):
                 return
-            await self._runtime.clock.sleep(LOOK_S)
+            await self._runtime.clock.sleep(CHECK_S)
 
-    async def _give_up(self, job_id: int, reason: str) -> None:
+    async def _abort(self, job_id: int, reason: str) -> None:
         job = self._jobs[job_id].record
         stored = self._catalog.collections.get(job.collection_id)
         exists = stored is not None and stored.record.state is CollectionState.CREATED

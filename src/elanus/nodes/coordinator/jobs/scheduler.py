@@ -6,7 +6,7 @@ merge that would replace its segment. When a task ends, its collection is checke
 
 A task is idempotent and invisible until it commits. If its inputs have changed meanwhile, the commit is rejected and
 the shard is checked again. A timer also checks a collection when deleted or expired rows can be purged. Small merges
-wait until a shard has been idle for `CALM_S`, as do builds on the segments that they would replace.
+wait until a shard has been idle for `IDLE_S`, as do builds on the segments that they would replace.
 
 A merged segment is indexed before it replaces its inputs, which serve reads until then, so indexed data never falls
 back to a scan. Deletes that arrive meanwhile stay in the manifest, because the new segment records up to which position
@@ -76,15 +76,15 @@ from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.protocols.contracts import CompactTask, Data
 from elanus.nodes.task_cost import build_s, merge_s
 
-CALM_S: Final = 1.0
+IDLE_S: Final = 1.0
 RETRY_S: Final = 1.0
 NO_MEMORY_RETRY_S: Final = 60.0
 """Retry interval for work that fits in no data node's memory, even when split."""
-LOOKS_MAX: Final = 8
+CHECKS_MAX: Final = 8
 """Collections checked concurrently."""
 TASKS_MAX: Final = 4096
 """At this many tasks, most of them waiting for a data node, no further collections are checked."""
-SEGMENTS_ASKED_MAX: Final = 1024
+OUTPUT_SEGMENTS_MAX: Final = 1024
 """Maximum number of output segments of a manual compaction."""
 BUILD_FAILURES_MAX: Final = 1024
 """Build failures to remember; a forgotten build is retried."""
@@ -150,7 +150,7 @@ class BackgroundScheduler:
         self._ids = ids
         self._guard = elected(placement.term)
         self._workers = workers
-        self._looking: set[int] = set()
+        self._checking: set[int] = set()
         self._tasks: dict[int, list[_Task]] = {}
         self._task_count = 0
         self._limits = limits
@@ -160,7 +160,7 @@ class BackgroundScheduler:
         """When each collection that awaits a look last changed, oldest first."""
         self._timers: dict[int, tuple[float, Job]] = {}
         """When a collection next has space to reclaim, and the task that marks it then."""
-        self._loop = Loop(context.runtime, "background work", self._begin_looks, LoopSchedule(), context.events)
+        self._loop = Loop(context.runtime, "background work", self._start_checks, LoopSchedule(), context.events)
         self._compactions = ManualCompactions(limits.segment_bytes_max)
         self._settled = SettledShards(limits.deleted_ratio_min)
         self._failures: dict[tuple[int, int], str] = {}
@@ -184,18 +184,18 @@ class BackgroundScheduler:
         self._loop.wake()
 
     # --- the loop ---------------------------------------------------------------------------------------------------
-    async def _begin_looks(self) -> None:
-        while len(self._looking) < LOOKS_MAX and self._task_count < TASKS_MAX:
-            collection_id = next((one for one in self._dirty if one not in self._looking), None)
+    async def _start_checks(self) -> None:
+        while len(self._checking) < CHECKS_MAX and self._task_count < TASKS_MAX:
+            collection_id = next((one for one in self._dirty if one not in self._checking), None)
             if collection_id is None:
                 break
             marked_s = self._dirty.pop(collection_id)
-            self._looking.add(collection_id)
-            self._runtime.tasks.spawn(self._look(collection_id, marked_s), name="background look")
+            self._checking.add(collection_id)
+            self._runtime.tasks.spawn(self._check_collection(collection_id, marked_s), name="background look")
 
-    async def _look(self, collection_id: int, marked_s: float) -> None:
+    async def _check_collection(self, collection_id: int, marked_s: float) -> None:
         """Start the work that the collection needs, and schedule another check if some must wait."""
-        calm, again = self._runtime.clock.monotonic_s() - marked_s >= CALM_S, False
+        calm, again = self._runtime.clock.monotonic_s() - marked_s >= IDLE_S, False
         try:
             collection = self._existing(collection_id)
             if collection is None:
@@ -208,11 +208,11 @@ class BackgroundScheduler:
             for vchannel in collection.vchannels:
                 try:
                     with isolate_errors(self._runtime.tasks, f"background look at {vchannel}"):
-                        again |= await self._look_at_shard(collection, vchannel, calm)
+                        again |= await self._check_shard(collection, vchannel, calm)
                 except ElanusError as error:
                     again |= self._failed(collection_id, vchannel, error)
         finally:
-            self._looking.discard(collection_id)
+            self._checking.discard(collection_id)
             self._loop.wake()
         if again:
             self._mark_later(collection_id, marked_s)
@@ -238,7 +238,7 @@ class BackgroundScheduler:
         if collection_id not in self._dirty:
             self._runtime.tasks.spawn(mark(), name="background retry")
 
-    async def _look_at_shard(self, collection: Collection, vchannel: str, calm: bool) -> bool:
+    async def _check_shard(self, collection: Collection, vchannel: str, calm: bool) -> bool:
         """Start the work that can run on a shard now. Return whether to check again even without a change."""
         state = await self._placement.shard_as_seen(vchannel)
         if state is None:
@@ -296,7 +296,7 @@ class BackgroundScheduler:
         """Start index builds. Return whether any is delayed because of growing rows."""
         tasks = self._tasks.get(collection.collection_id, ())
         building = {(segment_id, task.index_id) for task in tasks for segment_id in task.segment_ids}
-        lacking = self._lacking(collection, manifest.segments)
+        lacking = self._missing_indexes(collection, manifest.segments)
         wanted = [one for one in lacking if (one[0].segment_id, one[1].index_id) not in building]
         waiting = await self._awaiting_rows(collection, manifest.vchannel, wanted)
         for entry, definition in wanted:
@@ -304,7 +304,7 @@ class BackgroundScheduler:
                 self._begin_build(collection, manifest.vchannel, entry, definition)
         return bool(waiting)
 
-    def _lacking(self, collection: Collection, entries: Sequence[SegmentEntry]) -> list[_MissingIndex]:
+    def _missing_indexes(self, collection: Collection, entries: Sequence[SegmentEntry]) -> list[_MissingIndex]:
         """Return the missing indexes, except those whose build has failed."""
         found = plan_builds(entries, collection.built_indexes, collection.schema, self._limits.index_rows_min)
         return [one for one in found if not self.build_failure(one[0].segment_id, one[1].index_id)]
@@ -462,12 +462,12 @@ class BackgroundScheduler:
     async def _add_index(self, collection_id: int, vchannel: str, segment_id: int, file: IndexFile) -> None:
         definitions = self._definitions(collection_id)
         if all(known.index_id != file.index_id for known in definitions):
-            self._workers.give_up(vchannel, (file.file,))
+            self._workers.abandon_files(vchannel, (file.file,))
             return
         edit = ShardEdit(vchannel, add_index(segment_id, file, definitions))
         outcome = await self._manifests.commit((edit,), (self._guard,))
         if isinstance(outcome, EditRefusal):
-            self._workers.give_up(vchannel, (file.file,))
+            self._workers.abandon_files(vchannel, (file.file,))
         self._events.info("index.built", shard=vchannel, segment=segment_id, refused=isinstance(outcome, EditRefusal))
 
     def _note_failure(self, vchannel: str, segment_id: int, index_id: int, reason: str) -> None:
@@ -549,7 +549,9 @@ class BackgroundScheduler:
         if collection is None or manifest is None:
             return merged
         passing = self._compactions.replaced_in_next_pass(merge, merged.outputs, manifest)
-        wanted = self._lacking(collection, [entry for entry in merged.outputs if entry.segment_id not in passing])
+        wanted = self._missing_indexes(
+            collection, [entry for entry in merged.outputs if entry.segment_id not in passing]
+        )
         if not any(entry.indexes for entry in merged.inputs):
             waiting = await self._awaiting_rows(collection, vchannel, wanted)
             wanted = [one for one in wanted if one not in waiting]
@@ -580,7 +582,7 @@ class BackgroundScheduler:
         outcome = await self._manifests.commit((edit,), (self._guard,))
         if isinstance(outcome, EditRefusal):
             files = [file for entry in outputs for file in (entry.scalars, *(index.file for index in entry.indexes))]
-            self._workers.give_up(merge.vchannel, files)
+            self._workers.abandon_files(merge.vchannel, files)
             return ()
         self._events.info("segments.compacted", shard=merge.vchannel, inputs=len(merged.inputs), outputs=len(outputs))
         return outputs
@@ -621,10 +623,10 @@ class BackgroundScheduler:
                 like._replace(inputs=inputs, clustered_by=clustered_by or inputs[0].clustered_by) for inputs in plans
             ]
         size = sum(entry.size_bytes for merge in merges for entry in merge.inputs)
-        if bytes_max < self._limits.segment_bytes_max and size // bytes_max > SEGMENTS_ASKED_MAX:
-            least = -(-size // SEGMENTS_ASKED_MAX) // MIB + 1
+        if bytes_max < self._limits.segment_bytes_max and size // bytes_max > OUTPUT_SEGMENTS_MAX:
+            least = -(-size // OUTPUT_SEGMENTS_MAX) // MIB + 1
             raise BadParameterError(
-                f"target_size makes more than {SEGMENTS_ASKED_MAX} segments; take at least {least} MB"
+                f"target_size makes more than {OUTPUT_SEGMENTS_MAX} segments; take at least {least} MB"
             )
         if merges:
             self._compactions.add(collection.collection_id, compaction_id, merges, clusters=key is not None)

@@ -78,10 +78,10 @@ class TaskSlots:
                 call = begin(self._peers.data[node_id], token)
                 return await self._peers.call_while_member(self._runtime.tasks, node_id, call)
             except (UnavailableError, ReplyLostError) as error:
-                self._give_up_attempt((vchannel, *others), token)
+                self._abandon_attempt((vchannel, *others), token)
                 self._events.warning("task.node_failed", node=node_id, error=error.message)
             except ElanusError:
-                self._give_up_attempt((vchannel, *others), token)
+                self._abandon_attempt((vchannel, *others), token)
                 raise
             finally:
                 lane.running[node_id] -= 1
@@ -123,14 +123,14 @@ class TaskSlots:
         if file is None or is_readable(file):
             return file
         # Built by a node of another release. Accepting it would cause endless rebuilds.
-        self.give_up(vchannel, (file.file,))
+        self.abandon_files(vchannel, (file.file,))
         raise IndexBuildError(f"the coordinator does not read version {file.version} of {file.resolved_type} files")
 
-    def _give_up_attempt(self, vchannels: Iterable[str], token: str) -> None:
+    def _abandon_attempt(self, vchannels: Iterable[str], token: str) -> None:
         for vchannel in vchannels:
             self._given_up(vchannel, token)
 
-    def give_up(self, vchannel: str, files: Iterable[FileRef]) -> None:
+    def abandon_files(self, vchannel: str, files: Iterable[FileRef]) -> None:
         """Report a task's files as garbage because their commit was permanently rejected."""
         for token in {paths.token_of(file.key) for file in files}:
             if token is not None:

@@ -122,7 +122,7 @@ class ShardDdl:
         self._term = term
         self._manifests = context.manifests
         self._is_in_doubt = False
-        self._aside: dict[int, str] = {}
+        self._deferred: dict[int, str] = {}
         """The failure reason for each collection with an intent that was set aside."""
 
     async def begin(self, intent_id: int, body: Body, also: Transaction | None = None) -> None:
@@ -133,7 +133,7 @@ class ShardDdl:
         """
         if self._is_in_doubt:
             raise UnavailableError("the coordinator is stepping down; it is safe to retry")
-        reason = "" if isinstance(body, DropCollection) else self._aside.get(collection_of(body), "")
+        reason = "" if isinstance(body, DropCollection) else self._deferred.get(collection_of(body), "")
         if reason:
             raise RequestError(
                 f"an earlier change of the collection cannot be finished, it can only be dropped: {reason}"
@@ -160,7 +160,7 @@ class ShardDdl:
         """Reject further DDL and step down, because the catalog's state is unknown."""
         self._is_in_doubt = True
         with suppress(UnavailableError):  # Leadership has already ended.
-            self._context.runtime.tasks.spawn(_give_up(), name="give up the lead")
+            self._context.runtime.tasks.spawn(_end_leadership(), name="give up the lead")
 
     async def finish_all(self) -> None:
         """Complete the intents that earlier leaders left open, in order."""
@@ -170,7 +170,7 @@ class ShardDdl:
             except ElanusError as error:
                 if error.action is Action.FENCED:
                     raise
-                await self._roll_back_or_set_aside(stored.record, error.message)
+                await self._roll_back_or_defer(stored.record, error.message)
 
     async def _run_to_completion(self, intent: Intent) -> None:
         """Run an intent to completion, retrying after transient errors."""
@@ -216,7 +216,7 @@ class ShardDdl:
         return known is not None and known.record.state is CollectionState.CREATED
 
     # --- intents that cannot complete -------------------------------------------------------------------------------
-    async def _roll_back_or_set_aside(self, intent: Intent, reason: str) -> None:
+    async def _roll_back_or_defer(self, intent: Intent, reason: str) -> None:
         """Roll an intent back, or set it aside."""
         events, fields = self._context.events, {"intent": intent.kind, "collection": intent.collection_id}
         try:
@@ -231,7 +231,7 @@ class ShardDdl:
             reason = f"{reason}; the rollback also failed: {error.message}"
         events.error("ddl.set_aside", **fields, error=reason)
         if intent.collection_id:
-            self._aside[intent.collection_id] = reason
+            self._deferred[intent.collection_id] = reason
 
     async def _roll_back(self, intent: Intent) -> bool:
         """Roll an intent back. Return False if its kind does not support rollback."""
@@ -255,7 +255,7 @@ class ShardDdl:
         )
         for vchannel in collection.vchannels:
             with suppress(ChannelNotAvailableError):  # The node never learned of the collection.
-                await self._tell(msgspec.structs.replace(change, vchannel=vchannel))
+                await self._apply_on_owner(msgspec.structs.replace(change, vchannel=vchannel))
         await self._commit(intent, create(DroppedCollection(collection_id=collection.collection_id)))
 
     async def _roll_back_schema(self, intent: Intent, schema: CollectionSchema) -> None:
@@ -279,7 +279,7 @@ class ShardDdl:
         await self._run_to_completion(back)
 
     # --- steps ------------------------------------------------------------------------------------------------------
-    async def _tell(self, change: ShardChange) -> Position:
+    async def _apply_on_owner(self, change: ShardChange) -> Position:
         """Have the shard's owner log and apply the change."""
         return await self._owners.ask(
             pchannel_of(change.vchannel), lambda owner: owner.apply_change(change, self._term)
@@ -289,7 +289,7 @@ class ShardDdl:
         """Log the change in every shard's WAL and return its positions."""
 
         async def log(vchannel: str) -> Position:
-            return await self._tell(
+            return await self._apply_on_owner(
                 msgspec.structs.replace(change, vchannel=vchannel, intent_id=intent.intent_id, intent=encode(intent))
             )
 
@@ -535,7 +535,7 @@ def _restored(manifest: Manifest, position: Position, timestamp: int, intent_id:
     )
 
 
-async def _give_up() -> None:
+async def _end_leadership() -> None:
     """End the leadership by raising FencedError in its task scope (`base.runtime.task_scope`)."""
     raise FencedError("the catalog's state is unknown; the next leader will reload it")
 

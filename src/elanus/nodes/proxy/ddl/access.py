@@ -70,7 +70,9 @@ class AccessCalls:
         check_password(request.password)
         user = user_of(await self._coordinator.policy(), request.user)
         old_hash = "" if user is None else user.password_hash
-        if not (request.is_reset and user) and not await self._aside(matches, request.old_password, old_hash):
+        if not (request.is_reset and user) and not await self._run_password_job(
+            matches, request.old_password, old_hash
+        ):
             raise WrongPasswordError(request.user)
         change = ChangePassword(
             user=request.user,
@@ -83,9 +85,9 @@ class AccessCalls:
 
     async def _hashed(self, password: str) -> str:
         salt = bytes.fromhex(self._runtime.random.token() + self._runtime.random.token())
-        return await self._aside(hash_password, password, salt)
+        return await self._run_password_job(hash_password, password, salt)
 
-    async def _aside(self, function: Callable[[str, V], T], password: str, known: V) -> T:
+    async def _run_password_job(self, function: Callable[[str, V], T], password: str, known: V) -> T:
         async with self._passwords:
             return await self._runtime.compute.run_aside(function, password, known)
 

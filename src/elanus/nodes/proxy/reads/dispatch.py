@@ -23,9 +23,9 @@ from elanus.nodes.proxy.ddl.names import (
 from elanus.nodes.proxy.reads.facets import FacetReader
 from elanus.nodes.proxy.reads.highlights import AnySearch, highlighted, search_highlighted
 from elanus.nodes.proxy.reads.hybrid import HybridReader
-from elanus.nodes.proxy.reads.legacy_iterator import LegacyIteratorReader, asks_for_range_page
+from elanus.nodes.proxy.reads.legacy_iterator import LegacyIteratorReader, is_range_page_request
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.reads.search_iterator import IteratorReader, asks_for_page
+from elanus.nodes.proxy.reads.search_iterator import IteratorReader, is_page_request
 from elanus.nodes.proxy.shard_router import ShardRouter
 
 
@@ -77,8 +77,8 @@ class ReadDispatcher:
     async def _search(self, request: SearchRequest) -> SearchReply:
         if request.aggregation:
             return await self._facets.search(request)
-        if asks_for_page(request):
+        if is_page_request(request):
             return await self._pages.search(request)
-        if asks_for_range_page(request):
+        if is_range_page_request(request):
             return await self._range_pages.search(request)
         return await self._reader.search(request)

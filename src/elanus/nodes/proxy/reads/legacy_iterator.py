@@ -60,7 +60,7 @@ class LegacyIteratorReader:
         return reply
 
 
-def asks_for_range_page(request: SearchRequest) -> bool:
+def is_range_page_request(request: SearchRequest) -> bool:
     """Return whether the request comes from a legacy search iterator."""
     return iterates(request.params)
 

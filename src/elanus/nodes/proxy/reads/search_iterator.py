@@ -41,16 +41,16 @@ from elanus.nodes.proxy.reads.search_plan import SearchPlan, query_bytes, search
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.search.merging.reduce import empty_hits, key_ranks
 
-STRETCH_ROWS: Final = TOP_K_MAX
+WINDOW_ROWS: Final = TOP_K_MAX
 """Ranking positions fetched at once; more if that many rows tie."""
-STRETCH_GROWTH: Final = 8
+WINDOW_GROWTH: Final = 8
 KEPT_BYTES_MAX: Final = 64 * MIB
 """Total size of all cached stretches."""
 _NAME: Final = re.compile("[0-9a-f]{16}-([0-9a-f]{1,11})")
 """An iterator token. The last part is its start time in hex; a longer one cannot be a valid time."""
 
 
-class Stretch(NamedTuple):
+class RankingWindow(NamedTuple):
     """The ranking at `timestamp`, from position `start` on.
 
     `is_last`: nothing follows. `bound`: every row up to this score is in this stretch or an earlier one; None before
@@ -69,7 +69,7 @@ class Stretch(NamedTuple):
         """The position after the last row."""
         return self.start + len(self.scores)
 
-    def cut(self, start: int, end: int) -> Stretch:
+    def cut(self, start: int, end: int) -> RankingWindow:
         """Return the part of the stretch within positions [start, end)."""
         first, last = (min(max(place - self.start, 0), len(self.scores)) for place in (start, end))
         return self._replace(
@@ -77,19 +77,19 @@ class Stretch(NamedTuple):
         )
 
 
-class StretchCache:
+class RankingWindowCache:
     """An LRU cache of the latest stretch of each ranking."""
 
     def __init__(self) -> None:
-        self._kept: OrderedDict[bytes, Stretch] = OrderedDict()
+        self._kept: OrderedDict[bytes, RankingWindow] = OrderedDict()
         self._bytes = 0
 
-    def before(self, key: bytes, place: int) -> Stretch | None:
+    def before(self, key: bytes, place: int) -> RankingWindow | None:
         """Return the cached stretch, unless it starts after `place`."""
         found = self._kept.get(key)
         return None if found is None or found.start > place else found
 
-    def keep(self, key: bytes, stretch: Stretch) -> None:
+    def keep(self, key: bytes, stretch: RankingWindow) -> None:
         """Cache a stretch, replacing the ranking's previous one."""
         old = self._kept.pop(key, None)
         self._bytes += _size(stretch) - (0 if old is None else _size(old))
@@ -98,7 +98,7 @@ class StretchCache:
             self._bytes -= _size(self._kept.popitem(last=False)[1])
 
 
-def _size(stretch: Stretch) -> int:
+def _size(stretch: RankingWindow) -> int:
     return stretch.keys.nbytes + stretch.scores.nbytes
 
 
@@ -109,7 +109,7 @@ class IteratorReader:
         self._runtime = runtime
         self._reader = reader
         self._routes = routes
-        self._stretches = StretchCache()
+        self._stretches = RankingWindowCache()
 
     async def search(self, request: SearchRequest) -> SearchReply:
         """Return the next batch and the position at which the following one starts."""
@@ -127,7 +127,7 @@ class IteratorReader:
             check_search_count(ranker, 1)
             check_model(entry, ranker)
         begin, name = plan.iterator.place, plan.iterator.token or self._new_name()
-        begun_ms = begun_at(name) or physical_ms(fresh.at_timestamp) or self._runtime.clock.now_ms()
+        begun_ms = start_time_ms(name) or physical_ms(fresh.at_timestamp) or self._runtime.clock.now_ms()
         if request.ids is not None:
             request, places = await self._reader.with_stored_vectors(entry, request, plan, fresh, begun_ms)
             if not len(places):
@@ -150,10 +150,10 @@ class IteratorReader:
 
     async def _places(
         self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, identity: bytes, begin: int, end: int
-    ) -> Stretch:
+    ) -> RankingWindow:
         """Return positions [begin, end) of the ranking, or fewer at its end."""
         known = self._stretches.before(_at(identity, read.at_timestamp), begin)
-        known = known or Stretch(0, empty_hits(1).keys, np.empty(0, np.float32), read.at_timestamp)
+        known = known or RankingWindow(0, empty_hits(1).keys, np.empty(0, np.float32), read.at_timestamp)
         while known.end < end and not known.is_last:
             more = await self._following(entry, plan, _pinned(read, known.timestamp), known.bound)
             kept = known.cut(begin, end)
@@ -164,25 +164,25 @@ class IteratorReader:
 
     async def _following(
         self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, bound: float | None
-    ) -> Stretch:
+    ) -> RankingWindow:
         """Fetch the rows strictly worse than `bound`, best first, without splitting a tie."""
         assert read.vector is not None
         radius, inner = beyond(plan, bound)
-        count = STRETCH_ROWS
+        count = WINDOW_ROWS
         while True:
             vector = msgspec.structs.replace(read.vector, k=count, radius=radius, range_filter=inner)
             asked = msgspec.structs.replace(read, vector=vector, limit=count, output_field_ids=())
             hits = (await self._reader.searched(entry, [asked], one_timestamp=True))[0]
-            found = Stretch(0, hits.keys, hits.scores, hits.read_timestamp, is_last=True, bound=bound)
+            found = RankingWindow(0, hits.keys, hits.scores, hits.read_timestamp, is_last=True, bound=bound)
             if len(hits.scores) < count:
                 return found
             whole = int((hits.scores != hits.scores[-1]).sum())
             if whole:
                 return found.cut(0, whole)._replace(is_last=False, bound=float(hits.scores[whole - 1]))
-            count *= STRETCH_GROWTH
+            count *= WINDOW_GROWTH
             read = _pinned(read, hits.read_timestamp)
 
-    async def _with_fields(self, entry: CollectionEntry, read: ShardRead, found: Stretch) -> Hits:
+    async def _with_fields(self, entry: CollectionEntry, read: ShardRead, found: RankingWindow) -> Hits:
         """Return the rows as hits with their output fields, which stretches do not store."""
         hits = Hits(
             counts=np.array([len(found.scores)]),
@@ -217,7 +217,7 @@ class IteratorReader:
         return msgspec.structs.replace(reply, iterator_token=name, iterator_last_bound=float(place))
 
 
-def asks_for_page(request: SearchRequest) -> bool:
+def is_page_request(request: SearchRequest) -> bool:
     """Return whether this is a server-side (v2) iterator request. Legacy clients iterate with range searches."""
     return request.params.get("search_iter_v2", "").lower() == "true"
 
@@ -242,7 +242,7 @@ def beyond(plan: SearchPlan, bound: float | None) -> tuple[float | None, float |
     return (FLOAT32_MAX if radius is None else radius), (following if near is None else max(near, following))
 
 
-def begun_at(name: str) -> int:
+def start_time_ms(name: str) -> int:
     """Return the iterator's start time in Unix milliseconds, or 0 if another release issued the token."""
     found = _NAME.fullmatch(name)
     return 0 if found is None else int(found.group(1), 16)

@@ -110,7 +110,7 @@ class PartialUpserter:
             entry = await self._routes.renewed(request, entry)
         places = places_of(patch.victims, found)
         if patch.condition is not None:
-            patch, places = patch.meeting(patch.condition, places, found)
+            patch, places = patch.where_condition_holds(patch.condition, places, found)
         keys = patch.keys_at(places)
         if not len(keys):
             return _Draft(None, patch.rows, keys, found.read_timestamp)
@@ -204,7 +204,7 @@ class Patch:
         sent = {name: column.take(rows) for name, column in self.sent.items()}
         return replace(self, sent=sent, rows=self.rows[rows], fresh_keys=fresh_keys)
 
-    def meeting(self, condition: WriteCondition, places: Rows, found: QueryResult) -> tuple[Patch, Rows]:
+    def where_condition_holds(self, condition: WriteCondition, places: Rows, found: QueryResult) -> tuple[Patch, Rows]:
         """Return the patch for the rows that meet the condition, and their positions in `found`."""
         name = condition.field
         stored = found.fields.get(self.entry.fields[name].field_id)

@@ -28,7 +28,7 @@ QUICK := tests/test_architecture.py tests/base tests/expr tests/quotas tests/row
 # Which extended tests run; `make test-long` lifts the restriction.
 TIER := extended and not soak
 
-.PHONY: help setup lock demo serve lint types check check-console test-console screenshots test properties ci test-long test-extended test-drills test-timed \
+.PHONY: help setup lock demo serve lint types check check-console check-workflows test-console screenshots test properties ci test-long test-extended test-drills test-timed \
 	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest \
 	test-older-client test-versions test-integrations test-cluster test-brokers test-windows test-kubernetes docs docs-reference bench sim sim-hunt clean
 
@@ -73,6 +73,9 @@ check: lint types ## Format, lint, strict types, import order and quick unit tes
 check-console: $(READY_NODE) ## Types, lint and format of the console's scripts and styles; needs Node.js 20
 	@npm run --silent --prefix tools/console check
 
+check-workflows: ## Lint the GitHub workflows; needs actionlint
+	@PATH="$$PATH:.services/actionlint/bin" actionlint
+
 test: $(READY_DEV) ## All tests that need neither root nor system packages
 	@$(PY) -m pytest $(WORKERS) --durations=10 -m "not extended"
 
@@ -82,7 +85,8 @@ properties: $(READY_DEV) ## Search for new examples that break a property; other
 ci: lint types check-console docs test-extended test-timed test-concurrent test-older-client test-versions test-integrations ## What CI runs after `make test`: extended tests, a cluster, brokers, the wheel
 
 test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, and an install on a bare system: hours
-	@$(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare
+	@.venv/bin/uv pip install --quiet --python $(PY) atheris || echo "The coverage-guided fuzzers will be skipped."
+	@PYTEST_ADDOPTS="-o faulthandler_timeout=7200" $(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare
 	@CI=1 $(PY) tools/test_brokers.py --clusters
 	@$(PY) tools/check_wheel.py --all
 	@if tests/kubernetes/build_guest.sh --check; then $(MAKE) test-kubernetes; fi

@@ -20,7 +20,7 @@ ROLES = ("coordinator", "streaming", "query", "data")
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=[pytest.mark.extended, pytest.mark.soak]) for n in range(1, 40))]
+    "seed", [0, 1, 2, *(pytest.param(n, marks=[pytest.mark.extended, pytest.mark.soak]) for n in range(3, 40))]
 )
 def test_all_roles_are_replaced_at_once_without_a_failed_call(seed: int) -> None:
     """As in `helm upgrade`, each role rolls independently of the others. The client retries nothing."""

@@ -63,6 +63,7 @@ FAULT_S: Final = 60.0
 PLACEMENTS_MAX: Final = 8
 """Collections reconciled concurrently."""
 CLEANUP_S: Final = 60.0
+ORPHAN_RETRY_S: Final = 1.0
 RESCAN_S: Final = 3600.0
 """Interval between directory rescans, which find files from writers that were paused."""
 DEFAULT_DATABASE_ID: Final = 1
@@ -175,9 +176,8 @@ class Leader:
         self.context.runtime.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
         self._placement_loop.start()
         if self._adopts:
-            Loop(self.context.runtime, "tidying", self._clean_up, LoopSchedule(CLEANUP_S), self.context.events).start(
-                at_once=True
-            )
+            for name, step in (("tidying", self._clean_up), ("orphaned segments", self._release_orphans)):
+                Loop(self.context.runtime, name, step, LoopSchedule(CLEANUP_S), self.context.events).start(at_once=True)
         self._mark_all()
         self._leave = self.peers.changes.subscribe(self._mark_all)
 
@@ -289,8 +289,13 @@ class Leader:
             for pchannel in self.pchannels:
                 self._channel_opened(pchannel)
         await collect_expired(context.runtime, context.objects)
-        await self.placement.release_orphans()
         self._no_dropped_left = self._no_dropped_left or await self.collector.collect_dropped()
+
+    async def _release_orphans(self) -> None:
+        """Release orphaned segments promptly, since a draining query node waits until it holds none."""
+        backoff = Backoff(self.context.runtime.random, ORPHAN_RETRY_S, CLEANUP_S)
+        while not await self.placement.release_orphans():
+            await self.context.runtime.clock.sleep(backoff.next_s())
 
     async def reconcile(self, collection_id: int) -> None:
         """Run one placement round for a collection, and schedule another if work remains."""

@@ -180,22 +180,23 @@ class Placement:
             return
         self.held[node_id] = NodeSegments({one: LoadedSegment(size_bytes) for one, size_bytes in status.sizes.items()})
 
-    async def release_orphans(self) -> None:
+    async def release_orphans(self) -> bool:
         """Release orphaned segments: loaded under an earlier leader, or dropped while their node was unreachable.
 
-        Called periodically. A segment must be orphaned in two consecutive calls, because a freshly loaded one looks
-        orphaned until the node's reply arrives. Nothing is released until every loaded collection is being served.
+        Return whether there were none. A segment must be orphaned in two consecutive calls, since a freshly loaded one
+        looks orphaned until the node's reply arrives. Nothing is released until every loaded collection is served.
         """
-        strangers: set[tuple[int, int]] = set()
+        orphans: set[tuple[int, int]] = set()
         for node_id, node in list(self._peers.query.items()):
             status = await self._peers.call_while_member(self._tasks, node_id, node.status())
-            strangers |= {(node_id, segment_id) for segment_id in status.segments}
-        strangers -= self._wanted()
+            orphans |= {(node_id, segment_id) for segment_id in status.segments}
+        orphans -= self._wanted()
         if all(self._is_served(collection_id) for collection_id in self._catalog.loads):
-            for node_id in sorted({node_id for node_id, _ in strangers & self._orphans}):
-                here = strangers & self._orphans
+            for node_id in sorted({node_id for node_id, _ in orphans & self._orphans}):
+                here = orphans & self._orphans
                 await self._release_at(node_id, tuple(sorted(one for at, one in here if at == node_id)))
-        self._orphans = strangers
+        self._orphans = orphans
+        return not orphans
 
     def _wanted(self) -> set[tuple[int, int]]:
         """Return the (node, segment) pairs that were requested or are awaiting release."""

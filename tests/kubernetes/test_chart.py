@@ -212,7 +212,8 @@ class TestCluster:
         """LVS in NAT mode, with round robin over two proxies."""
         virtual = f"-t {GUEST}:{GUEST_PORTS['lvs']}"
         release.scale("proxy", 2)
-        cluster.ssh(f"ipvsadm -A {virtual} -s rr")
+        # Unless IPVS keeps its connections tracked, kube-proxy's firewall drops the replies as invalid.
+        cluster.ssh(f"sysctl -qw net.ipv4.vs.conntrack=1; ipvsadm -A {virtual} -s rr")
         try:
             for pod in release.pods("proxy"):
                 address = release.kubectl("get", "pod", pod, "-o", "jsonpath={.status.podIP}")

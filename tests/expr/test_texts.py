@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 
+import pyarrow as pa
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.expr import FilterError, evaluate, parse_filter
 from elanus.expr.errors import UnknownFunctionError
+from elanus.expr.operators.like import LikeShape, compile_like, compile_regex
 from elanus.expr.parsing.parser import NESTING_MAX, parse
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
@@ -305,3 +308,21 @@ def test_no_text_raises_anything_but_filter_error(text: str) -> None:
     with suppress(FilterError):
         parsed = parse_filter(text, SCHEMA, {"x": [1, "a"]})
         assert len(evaluate(parsed, SOURCE, chance=SeededRandom(0))) == SOURCE.row_count
+
+
+@given(st.text("ab.\\*(é\n -]", max_size=4), st.lists(st.text("ab.\\*(é\n -]", max_size=6), max_size=8))
+def test_plain_regex_is_a_substring_search(text: str, values: list[str]) -> None:
+    found = compile_regex(re.escape(text)).matches(pa.array(values, pa.large_string()))
+    assert found.tolist() == [text in value for value in values]
+
+
+def test_patterns_that_take_quadratic_time_are_refused() -> None:
+    long = "b" * 65_535
+    assert compile_regex(long).shape is compile_like(f"%{long}%").shape is LikeShape.INFIX
+    assert compile_like(f"{long[:9000]}_%x").shape is LikeShape.GENERAL
+    assert compile_regex("|".join(map(str, range(5000)))).shape is LikeShape.REGEX
+    for pattern in (f"{long}.", "b{1000}" * 5, "x|" + "b{2,900}" * 5):
+        with pytest.raises(FilterError, match="at most 4096 characters"):
+            compile_regex(pattern)
+    with pytest.raises(FilterError, match="at most 4096 characters"):
+        compile_like(f"%{long}_%")

@@ -21,6 +21,13 @@ import pyarrow.compute as pc
 from elanus.expr.errors import FilterError
 from elanus.model.columns import Mask
 
+PATTERN_POSITIONS_MAX: Final = 4096
+"""Limits the partial matches that RE2 may have to advance for each byte of a text. Plain text needs no limit."""
+
+_PLAIN_TEXT: Final = re.compile(r"(?:[^\\.+*?()|\[\]{}^$]|\\[ -/:-@\[-`{-~])++")
+"""A regular expression without operators; its punctuation may be escaped."""
+_ESCAPE: Final = re.compile(r"\\(.)")
+_REPEAT_COUNT: Final = re.compile(r"[{,](\d{1,4})(?=,?\})")
 _SIMPLE_ESCAPE: Final = re.compile(r"\\([%_])")
 _TRAILING_BACKSLASHES: Final = re.compile(r"\\*\Z")
 
@@ -80,13 +87,24 @@ def compile_like(pattern: str) -> LikePattern:
 
 
 def compile_regex(pattern: str) -> LikePattern:
-    """Compile the pattern of `=~`. Raises FilterError if RE2 rejects it."""
+    """Compile the pattern of `=~`. Raises FilterError if it is too long, or RE2 rejects it."""
+    if _PLAIN_TEXT.fullmatch(pattern):
+        return LikePattern(LikeShape.INFIX, _ESCAPE.sub(r"\1", pattern))
+    for alternative in pattern.split("|"):
+        _check_positions(len(alternative) + sum(map(int, _REPEAT_COUNT.findall(alternative))), pattern)
     try:
         pc.match_substring_regex(pa.array([""], pa.large_string()), pattern)
     except pa.ArrowInvalid as error:
         reason = str(error).partition(": ")[2] or str(error)
         raise FilterError(f"invalid regex pattern {pattern[:64]}: {reason[:128]}") from error
     return LikePattern(LikeShape.REGEX, pattern)
+
+
+def _check_positions(count: int, pattern: str) -> None:
+    if count > PATTERN_POSITIONS_MAX:
+        raise FilterError(
+            f"pattern is too complex: {pattern[:64]}; use at most {PATTERN_POSITIONS_MAX} characters, counting repeats"
+        )
 
 
 def _backslashes(text: str) -> int:
@@ -100,6 +118,7 @@ def _has_wildcard(body: str) -> bool:
 
 
 def _general(pattern: str) -> LikePattern:
+    _check_positions(len(pattern.partition("%")[2]), pattern)  # Before the first `%`, there is one partial match.
     pieces: list[str] = []
     escaped = False
     for byte in pattern.encode():

@@ -56,7 +56,8 @@ _SCHEMA = CollectionSchema(
 )
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _UPGRADE = (
-    f"GET {direct_frames.TARGET} HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: {direct_frames.PROTOCOL}\r\n\r\n"
+    f"GET {direct_frames.TARGET} HTTP/1.1\r\nhost: x\r\n"
+    f"connection: upgrade\r\nupgrade: {direct_frames.PROTOCOL}\r\n\r\n"
 ).encode()
 _LOOP_STEPS = 6
 

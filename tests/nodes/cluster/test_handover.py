@@ -9,6 +9,7 @@ from typing import Any, cast
 
 import pytest
 
+from elanus.model.requests import CollectionRequest
 from elanus.nodes.streaming import flush_policy
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.invariants import check_all
@@ -68,3 +69,19 @@ def test_owner_flushes_a_long_wal_before_it_leaves(
         assert await client.ids() == list(range(50))
 
     play_cluster(scenario, ClusterOptions(pchannel_count=1), check=check_all)
+
+
+def test_uncached_collection_is_served_after_a_slow_failover_of_the_coordinator() -> None:
+    async def scenario(world: ClusterWorld) -> None:
+        client = Client(cast("Any", world), "c")
+        await client.create()
+        await client.insert(rows(range(3)))
+        await cast("Any", world.proxy).invalidate(0)
+        world.cut(world.active, "meta")  # so that it cannot revoke its lease
+        await world.kill(world.active)
+        described, found = await asyncio.gather(
+            world.proxy.describe_collection(CollectionRequest(collection="c")), client.ids()
+        )
+        assert (described.name, found) == ("c", [0, 1, 2])
+
+    play_cluster(scenario, ClusterOptions(coordinators=2, lease_s=10.0), check=check_all)

@@ -13,9 +13,11 @@ from typing import Any
 import msgspec
 import numpy as np
 import pyarrow as pa
+import pytest
 
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.tasks import LoopTasks
 from elanus.functions.contract import Services
 from elanus.model.channel import Position, pchannel_name, vchannel_name
 from elanus.model.columns import NUMPY_DTYPES, Batch, Column, arrow_type
@@ -572,7 +574,8 @@ class Bench:
         oracle = Oracle(self.clock)
         self.node = FakeStreaming(oracle)
         self.coordinator = FakeCoordinator(oracle, self.node)
-        runtime = Runtime(self.clock, self.random, None, None, None)  # type: ignore[arg-type]
+        self.tasks = LoopTasks(lambda name, error: pytest.fail(f"{name}: {error}"))
+        runtime = Runtime(clock=self.clock, random=self.random, tasks=self.tasks, compute=None, files=None)  # type: ignore[arg-type]
         self.nodes = {1: self.node}
         self.services = Services(runtime)
         self.proxy = Proxy(runtime, self.coordinator, self.nodes, services=self.services)

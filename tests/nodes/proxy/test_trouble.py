@@ -231,7 +231,7 @@ def test_description_older_than_invalidation_is_not_cached() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR))
         slow = SlowCoordinator(bench)
-        cache = CollectionCache(slow, bench.services)
+        cache = CollectionCache(slow, bench.services, bench.tasks)
         request = CollectionRequest(collection="c")
         asking = asyncio.ensure_future(cache.get(request))
         await asyncio.sleep(0)

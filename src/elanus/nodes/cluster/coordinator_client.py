@@ -29,7 +29,6 @@ from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.protocols.transport import NotOfferedError, Transport
 
 RETRY_DEADLINE_S: Final = 5.0
-"""Default retry deadline. Also the maximum for calls whose callers can fall back on cached data."""
 PAUSE_S: Final = 0.1
 
 
@@ -51,10 +50,7 @@ class _LeaderClient:
 
     def _call(self, name: str, traits: Traits) -> Callable[..., Awaitable[Any]]:
         async def call(*positional: Any, **named: Any) -> Any:
-            patience_s = (
-                min(RETRY_DEADLINE_S, self._retry_deadline_s) if traits.has_substitute else self._retry_deadline_s
-            )
-            end_s = self._clock.monotonic_s() + patience_s
+            end_s = self._clock.monotonic_s() + self._retry_deadline_s
             while True:
                 cached = found = self._found
                 try:

@@ -34,13 +34,11 @@ class Traits:
     """The properties of an RPC.
 
     `lasts`: it may take hours and gets a matching timeout. `spills`: its reply may exceed one message.
-    `has_substitute`: the caller can fall back on an older result, so the call fails fast.
     """
 
     effect: Effect = Effect.REFUSED
     lasts: bool = False
     spills: bool = False
-    has_substitute: bool = False
 
     @property
     def reads(self) -> bool:
@@ -56,17 +54,15 @@ class Traits:
 _ATTRIBUTE: Final = "__call_traits__"
 
 
-def call(
-    effect: Effect, *, lasts: bool = False, spills: bool = False, has_substitute: bool = False
-) -> Callable[[F], F]:
+def call(effect: Effect, *, lasts: bool = False, spills: bool = False) -> Callable[[F], F]:
     """Return a decorator that attaches these traits to a method."""
-    traits = Traits(effect, lasts, spills, has_substitute)
+    traits = Traits(effect, lasts, spills)
 
-    def said(method: F) -> F:
+    def attach(method: F) -> F:
         setattr(method, _ATTRIBUTE, traits)
         return method
 
-    return said
+    return attach
 
 
 reads: Final = call(Effect.NOTHING)

@@ -300,7 +300,7 @@ class Coordinator(Definitions, BackupKeeping, StoreHealth, StoreMonitoring, Prot
     One is active at a time; standbys reject every call.
     """
 
-    @call(Effect.NOTHING, has_substitute=True)
+    @reads
     async def describe(self, request: CollectionRequest) -> CollectionView: ...
     @reads
     async def segments(self, collection_id: int) -> tuple[SegmentInfo, ...]: ...

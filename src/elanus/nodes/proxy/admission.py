@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from elanus.base.errors import ElanusError, ReplyLostError, UnavailableError
+from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB, NAME_LENGTH_MAX
 from elanus.base.runtime.interfaces import Clock
 from elanus.model.errors import DeniedError
@@ -99,11 +99,10 @@ class CallAdmission:
         if known is not None and _refusal(quota, target, known) is None:
             return known
         try:
-            known = await self._cache.fetch(target)
-        except (UnavailableError, ReplyLostError):
-            if known is None:
-                return None
+            known = await self._cache.try_fetch(target) or known
         except ElanusError:
+            return None
+        if known is None:
             return None
         if refusal := _refusal(quota, target, known):
             raise refusal

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from elanus.base.errors import OutcomeUnknownError, UnavailableError
+from elanus.base.runtime.interfaces import Tasks
 from elanus.functions.contract import Services
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
@@ -17,6 +19,7 @@ from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.names import located
 
 COLLECTION_COUNT_MAX: Final = 4096
+TRY_FETCH_S_MAX: Final = 5.0
 
 Key = tuple[str, str] | int
 
@@ -24,7 +27,8 @@ Key = tuple[str, str] | int
 class CollectionCache:
     """Implements `contracts.ProxyCache`."""
 
-    def __init__(self, coordinator: Coordinator, services: Services) -> None:
+    def __init__(self, coordinator: Coordinator, services: Services, tasks: Tasks) -> None:
+        self._tasks = tasks
         self._coordinator = coordinator
         self._services = services
         self._entries: dict[Key, CollectionEntry] = {}
@@ -41,13 +45,20 @@ class CollectionCache:
         return self._entries.get(key_of(request)) or await self.fetch(request)
 
     async def fetch(self, request: CollectionRequest) -> CollectionEntry:
-        """Fetch a fresh entry from the coordinator and cache it."""
+        """Fetch a fresh entry from the coordinator and cache it. Waits for a coordinator's failover."""
         generation = self._generation
         view = await self._coordinator.describe(located(request.about_same(CollectionRequest)))
         entry = CollectionEntry(view, self._services)
         if generation == self._generation:
             self._keep(key_of(request), entry)
         return entry
+
+    async def try_fetch(self, request: CollectionRequest) -> CollectionEntry | None:
+        """Like `fetch`, but return None if no coordinator responds soon. For callers that can do without."""
+        try:
+            return await self._tasks.timeout(TRY_FETCH_S_MAX, self.fetch(request))
+        except (TimeoutError, UnavailableError, OutcomeUnknownError):
+            return None
 
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection (0: all collections)."""

@@ -73,7 +73,7 @@ class Proxy(Frontend, ProxyCache):
         self._coordinator = coordinator
         self.access = PolicyCache(runtime.clock, coordinator)
         self.files: StoredFiles | None = None
-        self._cache = cache = CollectionCache(coordinator, services)
+        self._cache = cache = CollectionCache(coordinator, services, runtime.tasks)
         self._admission = CallAdmission(runtime.clock, cache, limits)
         routes = ShardRouter(runtime.clock, cache, streaming_nodes, patience_s)
         ids, reader = IdSource(coordinator), Reader(runtime, routes)

@@ -182,10 +182,7 @@ class ShardRouter:
 
     async def _newest(self, request: CollectionRequest, entry: CollectionEntry) -> CollectionEntry:
         """Fetch a fresh entry. If no coordinator responds, return the old one: the shard may recover in place."""
-        try:
-            return await self._cache.fetch(request)
-        except (UnavailableError, ReplyLostError):
-            return entry
+        return await self._cache.try_fetch(request) or entry
 
     async def write_all(
         self, request: CollectionRequest, entry: CollectionEntry, writes: Sequence[ShardWrite]

@@ -180,6 +180,7 @@ async def main(folder: str, action: str, index_type: str) -> None:
     entry = msgspec.json.decode(sys.stdin.readline(), type=SegmentEntry)
     library()
     initialize_thread(1)
+    pa.set_memory_pool(pa.system_memory_pool())  # as in a server; Arrow's own pool keeps freed pages
     # The first pass absorbs the libraries' own allocations; the second measures the segment.
     for _ in range(2):
         loaded = None

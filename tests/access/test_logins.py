@@ -106,7 +106,7 @@ def test_flood_of_password_changes_delays_login_by_one_check() -> None:
     async def main() -> None:
         _, checks = logins()
         clock = SimpleNamespace(now_ms=lambda: 0, monotonic_s=lambda: 0.0)
-        runtime: Any = SimpleNamespace(compute=checks, clock=clock, memory=MemoryBudget())
+        runtime: Any = SimpleNamespace(compute=checks, clock=clock, memory=MemoryBudget(), tasks=None)
         policy = Policy(users=(User(name="ada", password_hash=FIRST_POLICY.users[0].password_hash),))
         coordinator: Any = SimpleNamespace(policy=partial(asyncio.sleep, 0, policy))
         proxy = Proxy(runtime, coordinator, {})

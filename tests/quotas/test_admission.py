@@ -31,7 +31,7 @@ class Cache:
         is_known = request.collection_id == 5 or (request.database, request.collection) == ("shop", "books")
         return self.entry if is_known else None
 
-    async def fetch(self, request: Any) -> Any:
+    async def try_fetch(self, request: Any) -> Any:
         raise CollectionNotFoundError(request.database, request.collection)
 
 

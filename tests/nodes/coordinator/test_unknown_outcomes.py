@@ -94,3 +94,17 @@ def test_snapshot_that_failed_to_store_does_not_exist() -> None:
         assert [one.name for one in await world.proxy.list_snapshots(named)] == ["s"]
 
     run(scenario)
+
+
+def test_owner_that_missed_a_partitions_creation_finds_it_in_the_catalog() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        (shard,) = world.process.streaming.shards()
+        before = set(shard.partition_ids)
+        await client.create_partition("p")
+        shard.partition_ids = before  # as after a take-over between the record's flush and the catalog's commit
+        await client.insert(rows([1]), partition="p")
+        assert await client.ids() == [1]
+
+    play(scenario)

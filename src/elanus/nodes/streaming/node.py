@@ -41,7 +41,7 @@ from elanus.meta.records import (
 )
 from elanus.meta.store import Transaction
 from elanus.model.channel import Position, pchannel_of
-from elanus.model.errors import ChannelNotAvailableError, UnsupportedError
+from elanus.model.errors import ChannelNotAvailableError, PartitionNotFoundError, UnsupportedError
 from elanus.model.health import Condition, ConditionKind
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
@@ -343,7 +343,22 @@ class StreamingNode:
     async def write(self, write: ShardWrite) -> WriteReply:
         await self.backpressure.wait_for_memory()
         await self._ensure_schema(write.vchannel, write.schema_version)
+        try:
+            return await self._channels.of_shard(write.vchannel).channel.write(write)
+        except PartitionNotFoundError:
+            await self._adopt_partitions(write.vchannel)
         return await self._channels.of_shard(write.vchannel).channel.write(write)
+
+    async def _adopt_partitions(self, vchannel: str) -> None:
+        """Add the catalog's partitions that the shard lacks.
+
+        An owner that took over while a partition was being created skips its record if that is already flushed, and
+        may have read the catalog before it had the partition.
+        """
+        shard = self._channels.of_shard(vchannel).channel.shard(vchannel)
+        stored = await fetch(self._storage.meta, Collection, collection_key(shard.manifest.collection_id))
+        if stored is not None:
+            shard.partition_ids |= {one.partition_id for one in stored.record.partitions} - shard.dropped_partitions
 
     async def _ensure_schema(self, vchannel: str, version: int) -> None:
         """Fetch a newer schema from the catalog if the WAL has not delivered it.

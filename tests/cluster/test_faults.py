@@ -350,8 +350,10 @@ def test_every_worker_loses_its_cache_directory(trial: Trial) -> None:
         for role in ("streaming", "query", "data"):
             process = cluster.of(role)[0]
             process.kill()
-            for path in sorted((cluster.folder / "cache" / process.name).rglob("*"), reverse=True):
-                path.rmdir() if path.is_dir() else path.unlink()
+            cache = cluster.folder / "cache" / process.name
+            if cache.exists():  # Moved, not deleted: a kernel's compiler may still be writing there.
+                cache.rename(cache.with_name(f"lost {process.name} {time.monotonic_ns()}"))
+                cache.mkdir()
             cluster.revive()
             time.sleep(1.0)
 

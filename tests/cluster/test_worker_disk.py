@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -86,7 +85,7 @@ def test_workers_need_only_one_disposable_writable_directory(tmp_path: Path, etc
         client.close()
         for process in processes.values():
             process.kill()
-        subprocess.run(["rm", "-rf", str(tmp_path / "cache")], check=True)
+        (tmp_path / "cache").rename(tmp_path / "lost")  # A kernel's compiler may still be writing there.
         for role in processes:
             (tmp_path / "cache" / role).mkdir(parents=True)
         client = start(processes)

@@ -11,15 +11,18 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from subprocess import PIPE, STDOUT
 
 ROOT = Path(__file__).resolve().parents[1]
 WINE = ROOT / ".services" / "wine"
 RUN_S_MAX = 1500.0
+OUTPUT_S_MAX = 2.0
 PYTEST = ("-m", "pytest", "--tb=short", "--durations=8", "--disable-plugin-autoload", "-p", "elanus.testing.plugin")
 """If pytest found our plugin by itself, it would rewrite the assertions of the whole package, which takes seconds."""
 END_TO_END = "tests/portability/test_end_to_end.py"
@@ -44,20 +47,25 @@ GROUPS = {
 def run(name: str, command: Sequence[str | Path]) -> bool:
     """Run a command, print its output at the end, and return whether it succeeded.
 
-    The output goes to a file. A pipe would stay open until the last descendant has ended, and a Windows process whose
-    parent exits while creating it stays suspended for ever.
+    It waits for the process, not for the end of its output: a Windows process whose parent exits while creating it
+    stays suspended for ever, and holds the pipe open.
     """
-    began = time.monotonic()
-    with tempfile.TemporaryFile("a+b") as output:
-        try:
-            done = subprocess.run(command, cwd=ROOT, input=b"", stdout=output, stderr=output, timeout=RUN_S_MAX)
-            outcome = f"exit code {done.returncode}"
-        except subprocess.TimeoutExpired:
-            outcome = "no end"
-        output.seek(0)
-        sys.stdout.buffer.write(
-            output.read() + f"== {name}: {outcome} after {time.monotonic() - began:.0f} s\n".encode()
-        )
+    began, output = time.monotonic(), list[bytes]()
+    process = subprocess.Popen(command, cwd=ROOT, stdin=PIPE, stdout=PIPE, stderr=STDOUT, bufsize=0)
+    assert process.stdin is not None and process.stdout is not None
+    process.stdin.close()
+    chunks = iter(partial(process.stdout.read, 1 << 16), b"")
+    reader = threading.Thread(target=output.extend, args=(chunks,), daemon=True)
+    reader.start()
+    try:
+        outcome = f"exit code {process.wait(RUN_S_MAX)}"
+    except subprocess.TimeoutExpired:
+        process.kill()
+        outcome = "no end"
+    reader.join(OUTPUT_S_MAX)
+    sys.stdout.buffer.write(
+        b"".join(output) + f"== {name}: {outcome} after {time.monotonic() - began:.0f} s\n".encode()
+    )
     sys.stdout.flush()
     return outcome == "exit code 0"
 

@@ -15,6 +15,7 @@ import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
@@ -89,12 +90,19 @@ class Program:
 
     def path(self, target: Target, *, in_package: bool = False) -> Path | None:
         """Return the program's file in its package or in the user's cache; None if there is no such cache."""
-        package = Path(import_module(self.source.rpartition(".")[0]).__path__[0])
+        cache = self._package / "__pycache__" if in_package else cache_directory()
+        return Path(cache, f"{self.name}-{self._source_digest}", target.name) if cache else None
+
+    @property
+    def _package(self) -> Path:
+        return Path(import_module(self.source.rpartition(".")[0]).__path__[0])
+
+    @cached_property
+    def _source_digest(self) -> str:
         digest = hashlib.sha256(f"{SYSTEM.code_triple} {OBJECT_HEADER_BYTES}".encode())
-        for file in (file for folder in (Path(__file__).parent, package) for file in sorted(folder.glob("*.py"))):
+        for file in (file for folder in (Path(__file__).parent, self._package) for file in sorted(folder.glob("*.py"))):
             digest.update(file.read_bytes())
-        cache = package / "__pycache__" if in_package else cache_directory()
-        return Path(cache, f"{self.name}-{digest.hexdigest()[:16]}", target.name) if cache else None
+        return digest.hexdigest()[:16]
 
 
 def pack(code: bytes, entries: Mapping[str, tuple[int, str]]) -> bytes:

@@ -246,6 +246,22 @@ def test_a_retry_does_not_send_finished_batches_again(server: ModelServer) -> No
     with_models(work, server.origin, calls_max=1)
 
 
+def test_no_call_outlives_a_failed_request(server: ModelServer) -> None:
+    """One batch is refused while the other still waits for its answer. The retry pays only for the refused one."""
+
+    async def work(models: Models) -> None:
+        params = {"provider": "openai", "model_name": "m", "url": server.origin, "max_client_batch_size": "1"}
+        texts = pa.array(["a", "b"], pa.large_string())
+        server.faults += [Fault(late_s=0.3), Fault(404, "no such model")]
+        with pytest.raises(RequestError, match="no such model"):
+            await models.embedder(params, VECTOR).embed(texts)
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+        await models.embedder(params, VECTOR).embed(texts)
+        assert len(server.calls) == 3
+
+    with_models(work, server.origin)
+
+
 @pytest.mark.parametrize("scheme", ["http://", ""])
 def test_the_proxy_gets_its_password(server: ModelServer, monkeypatch: pytest.MonkeyPatch, scheme: str) -> None:
     """The server acts as the proxy, and answers by itself."""

@@ -11,6 +11,7 @@ import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
+from functools import partial
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
@@ -19,6 +20,7 @@ import msgspec
 from elanus.base.errors import OverloadedError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.tasks import run_concurrently
 from elanus.base.telemetry.metrics import METRICS
 from elanus.functions.providers.http import HttpAnswer, Post, ProviderHttpClient
 from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError
@@ -179,18 +181,14 @@ def _message(text: str) -> str:
 
 
 async def run_bounded(count: int, at_once: int, ask: Callable[[int], Awaitable[T]]) -> list[T]:
-    """Run `ask(0)` to `ask(count - 1)`, at most `at_once` concurrently. No new call starts after an error."""
+    """Run `ask(0)` to `ask(count - 1)`, at most `at_once` concurrently.
+
+    After an error, no new call starts, and the error is raised when the running calls have ended.
+    """
     answers: dict[int, T] = {}
-    waiting = list(reversed(range(count)))
 
-    async def work() -> None:
-        while waiting:
-            number = waiting.pop()
-            try:
-                answers[number] = await ask(number)
-            except BaseException:
-                waiting.clear()
-                raise
+    async def run(number: int) -> None:
+        answers[number] = await ask(number)
 
-    await asyncio.gather(*(work() for _ in range(min(count, at_once))))
+    await run_concurrently((partial(run, number) for number in range(count)), min(count, at_once))
     return [answers[number] for number in range(count)]

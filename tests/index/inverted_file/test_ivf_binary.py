@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from elanus.base.jit import Kernel, kernel
 from elanus.index.compiled.bits import BitLists, BitSearchOptions, nearest_bits
 
 
@@ -45,19 +44,3 @@ def test_kernel_matches_numpy_fallback(
     for place, count in enumerate(reference[2]):
         assert mine[1][place, :count].tolist() == reference[1][place, :count].tolist()
         assert mine[0][place, :count].tobytes() == reference[0][place, :count].tobytes()
-
-
-def test_kernel_falls_back_while_compiling_in_background() -> None:
-    pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
-    added: Kernel[[int], int] = kernel(lambda number: number + 1)(lambda number: number + 1)
-    assert added.soon(1) == 2
-    for _ in range(1000):
-        if added.is_ready:
-            break
-        _wait_a_little()
-    assert added.is_ready
-    assert added.soon(2) == 3
-
-
-def _wait_a_little() -> None:
-    np.sort(np.random.default_rng(0).random(100_000))

@@ -17,6 +17,7 @@ import pytest
 from pymilvus import DataType, MilvusClient, MilvusException
 
 import elanus
+from elanus.app import embedded_link
 from tests.app.test_embedded import eventually, folder, helper_pid, is_gone, short_lives  # noqa: F401
 from tests.support.certificates import Authority
 from tests.support.servers import LocalServer
@@ -131,3 +132,23 @@ def test_an_async_client_restarts_an_embedded_server(folder: Path) -> None:  # n
 
     asyncio.run(work())
     assert eventually(lambda: is_gone(helper_pid(folder)))
+
+
+def test_an_async_client_waits_for_the_exit_of_an_embedded_server(
+    folder: Path,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The killed server refuses connections while its presence connection still looks open."""
+
+    async def work() -> None:
+        client = await elanus.connect_async(folder)
+        await create_notes(client)
+        await client.insert("notes", {"id": 1, "vector": [1, 1]})
+        killed, looks_open, is_open = helper_pid(folder), [True, True], embedded_link.is_open
+        os.kill(killed, 9)
+        assert eventually(lambda: is_gone(killed))
+        monkeypatch.setattr(embedded_link, "is_open", lambda link: looks_open.pop() if looks_open else is_open(link))
+        assert await client.query("notes", output_fields=["count(*)"]) == [{"count(*)": 1}]
+        await client.close()
+
+    asyncio.run(work())

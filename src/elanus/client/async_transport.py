@@ -13,6 +13,8 @@ from elanus.http.direct_frames import CLOSING, RESPONSE
 
 CONNECTIONS_MAX: Final = 64
 """Further concurrent calls wait for a connection."""
+EXIT_PAUSES_S: Final = (0.01, 0.05, 0.25, 1.0)
+"""Between attempts to connect to an embedded server that may be exiting. `grpc.aio` would not restart it."""
 _BUFFER_BYTES: Final = 1024 * 1024
 _ACCEPTED: Final = b"HTTP/1.1 101 "
 
@@ -97,7 +99,7 @@ class AsyncConnectionPool:
                 return status_error(status, body) if status else body
         return None
 
-    async def _open(self, deadline_s: float | None) -> _Connection | Exception | None:
+    async def _open(self, deadline_s: float | None, attempt: int = 0) -> _Connection | Exception | None:
         """Return a new connection, or else the call's outcome."""
         connector = self._connector
         if connector.is_declined():
@@ -109,6 +111,9 @@ class AsyncConnectionPool:
             async with asyncio.timeout(timeout_s):
                 connection = await self._upgrade(timeout_s)
         except OSError as error:
+            if attempt < len(EXIT_PAUSES_S) and connector.may_be_exiting(error):
+                await asyncio.sleep(EXIT_PAUSES_S[attempt])
+                return await self._open(deadline_s, attempt + 1)
             connector.record_failure(error)
             return None
         connector.record(is_accepted=connection is not None)

@@ -71,6 +71,13 @@ class Connector:
         if not (self.is_accepted or self._embedded is not None or isinstance(error, ConnectionRefusedError)):
             self.record(is_accepted=False)
 
+    def may_be_exiting(self, error: OSError) -> bool:
+        """Return whether a failure to connect may mean that `ensure_server` will restart the server shortly.
+
+        The sockets of a killed process close one by one, so it can refuse connections while it still seems alive.
+        """
+        return self._embedded is not None and isinstance(error, ConnectionError)
+
     def final_error(self, route: Route, error: OSError) -> Exception | None:
         """Return the error to raise for a call whose connection failed, or None if the call can be resent.
 

@@ -45,7 +45,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
 )
 from elanus.nodes.coordinator.jobs.manual_compaction import ManualCompactions, Merge
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
-from elanus.nodes.data.memory import TaskMemory
+from elanus.nodes.data.memory import ROOM_VALID_S, WAIT_S_MAX, TaskMemory
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data
 from elanus.nodes.query import node as query_node
@@ -428,6 +428,30 @@ def test_tasks_wait_for_memory_and_oversized_ones_are_rejected() -> None:
         shares[0] = 0.7
         await small
         await _hold(TaskMemory(runtime.clock, MemoryBudget()), 1 << 60)
+
+    virtual(scenario)
+
+
+def test_a_backlog_of_oversized_tasks_waits_only_once() -> None:
+    async def scenario(runtime: Runtime) -> None:
+        clock, used = runtime.clock, [500]
+        memory = TaskMemory(clock, MemoryBudget(1000, clock, lambda: used[0]))
+
+        async def refused_after_s(size_bytes: int) -> float:
+            began_s = clock.monotonic_s()
+            with pytest.raises(TooLargeError):
+                await _hold(memory, size_bytes)
+            return clock.monotonic_s() - began_s
+
+        assert [await refused_after_s(size) for size in (500, 700, 301)] == pytest.approx([WAIT_S_MAX, 0, 0])
+        used[0] = 700
+        await clock.sleep(1)  # until the budget measures again
+        assert await refused_after_s(250) == pytest.approx(WAIT_S_MAX), "it would have fitted a moment ago"
+        await clock.sleep(ROOM_VALID_S)
+        assert await refused_after_s(500) == pytest.approx(WAIT_S_MAX)
+        used[0] = 100
+        await clock.sleep(1)
+        await _hold(memory, 500)
 
     virtual(scenario)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from math import inf
 from typing import Final
 
 from elanus.base.errors import TooLargeError
@@ -14,6 +15,8 @@ from elanus.base.runtime.interfaces import Clock
 POLL_S: Final = 1.0
 WAIT_S_MAX: Final = 60.0
 """How long a large task waits for memory that no other task holds, such as growing rows, to be freed."""
+ROOM_VALID_S: Final = 600.0
+"""How long the outcome of such a wait holds for later tasks. Otherwise each of a backlog would wait in turn."""
 LARGE_SHARE: Final = 1 / 16
 """A task below this share of the budget is never refused, so that work is not split into ever smaller parts."""
 SCRATCH_SHARE_MAX: Final = 1 / 6
@@ -27,20 +30,27 @@ class TaskMemory:
         self._clock = clock
         self._budget = budget
         self._running = 0
+        self._room_bytes, self._room_seen_s = 0, -inf
+        """The most memory that was free while the last refused task waited, and when it was refused."""
 
     @asynccontextmanager
     async def reserve(self, consumer: Consumer, size_bytes: int, scratch_bytes: int = 0) -> AsyncIterator[None]:
         """Wait until a task fits, and hold its memory during the block. Raises TooLargeError if a large task cannot
         expect to fit; the coordinator then splits it. `scratch_bytes` is needed on top, however the task is split."""
-        budget, waited_s = self._budget, 0.0
+        budget, waited_s, room_bytes = self._budget, 0.0, 0
         usable_bytes = BACKGROUND_SHARE * budget.limit_bytes
         is_large = size_bytes > LARGE_SHARE * budget.limit_bytes
         size_bytes += min(scratch_bytes, int(SCRATCH_SHARE_MAX * budget.limit_bytes))
         if 0 < usable_bytes < size_bytes:
             raise self._refusal(size_bytes)
         while not budget.make_room(size_bytes, BACKGROUND_SHARE):
-            if is_large and waited_s >= WAIT_S_MAX and not self._running:
-                raise self._refusal(size_bytes)
+            now_s, room_bytes = self._clock.monotonic_s(), max(room_bytes, self._free_bytes())
+            if is_large and not self._running:
+                if waited_s >= WAIT_S_MAX:
+                    self._room_bytes, self._room_seen_s = room_bytes, now_s
+                    raise self._refusal(size_bytes)
+                if size_bytes > self._room_bytes and now_s < self._room_seen_s + ROOM_VALID_S:
+                    raise self._refusal(size_bytes)
             await self._clock.sleep(POLL_S)
             waited_s += POLL_S
         self._running += 1
@@ -50,6 +60,8 @@ class TaskMemory:
         finally:
             self._running -= 1
 
+    def _free_bytes(self) -> int:
+        return int(BACKGROUND_SHARE * self._budget.limit_bytes) - self._budget.used_bytes()
+
     def _refusal(self, size_bytes: int) -> TooLargeError:
-        free_bytes = int(BACKGROUND_SHARE * self._budget.limit_bytes) - self._budget.used_bytes()
-        return TooLargeError(f"a task takes {size_bytes // MIB} MB of memory; {free_bytes // MIB} MB are free")
+        return TooLargeError(f"a task takes {size_bytes // MIB} MB of memory; {self._free_bytes() // MIB} MB are free")

@@ -268,15 +268,18 @@ class FileCache:
     async def _make_room(self, wanted: Sequence[CachedFile[Any]]) -> None:
         while True:
             needed = sum(file.size_bytes for file in wanted if file not in self._near and file.value is None)
-            leaving = [file for file in self._near if file in file.files.leaving]
             lacking = self.resident_bytes + needed - self.bytes_max
             others = any(file not in wanted for file in self._near)
-            if not any(file in leaving for file in wanted) and (lacking <= 0 or not others):
+            if not any(map(self._is_leaving, wanted)) and (lacking <= 0 or not others):
                 return
-            if lacking > sum(file.size_bytes for file in leaving) and self._evict_one(wanted):
+            leaving_bytes = sum(file.size_bytes for file in self._near if self._is_leaving(file))
+            if lacking > leaving_bytes and self._evict_one(wanted):
                 continue
             self._changed.clear()
             await self._changed.wait()
+
+    def _is_leaving(self, file: CachedFile[Any]) -> bool:
+        return file in self._near and file in file.files.leaving
 
     def _evict_one(self, wanted: Sequence[CachedFile[Any]]) -> bool:
         """Evict one file that is not in `wanted`. Return False if none is evictable."""

@@ -19,7 +19,7 @@ from elanus.app.server.telemetry import Telemetry
 from elanus.base.errors import ElanusError, suppress_transient
 from elanus.base.jit import CompileListener
 from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
-from elanus.base.process.memory_budget import MemoryBudget
+from elanus.base.process.memory_budget import RECLAIM_SHARE, MemoryBudget
 from elanus.base.process.memory_usage import HeapGrowth, server_memory_bytes
 from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TIME_SLICE_S, set_time_slice
 from elanus.base.runtime.deferred_removal import keep_removing
@@ -101,10 +101,11 @@ class Host:
 
     def _check_memory(self) -> None:
         """React to memory pressure even while no request arrives, and return freed memory to the OS."""
-        runtime = self.runtime
-        runtime.memory.start_reclaim()
-        if self._heap.is_trim_due(runtime.memory.unexplained_bytes, runtime.clock.monotonic_s()):
-            runtime.tasks.spawn(self._trim_heap(), name="trim heap")
+        memory, now_s = self.runtime.memory, self.runtime.clock.monotonic_s()
+        memory.start_reclaim()
+        is_under_pressure = memory.used_share() > RECLAIM_SHARE
+        if self._heap.is_trim_due(memory.unexplained_bytes, now_s, is_under_pressure=is_under_pressure):
+            self.runtime.tasks.spawn(self._trim_heap(), name="trim heap")
 
     async def _trim_heap(self) -> None:
         with suppress_transient():

@@ -17,6 +17,7 @@ from elanus.base.platform import SYSTEM
 POOL_PROCESSES_MAX: Final = 256
 TRIM_BYTES_MIN: Final = 16 * MIB
 TRIM_INTERVAL_S: Final = 2.0
+TRIM_INTERVAL_S_MAX: Final = 60.0
 
 
 class ProcessTable:
@@ -52,16 +53,21 @@ def server_memory_bytes() -> int:
 
 class HeapGrowth:
     """Decides when to return free heap pages to the OS: when the memory that no consumer accounts for has grown since
-    the last time. That covers whatever was freed, without a call from each place that frees."""
+    the last time. That covers whatever was freed, without a call from each place that frees.
+
+    Memory that was still in use at that trim shows no growth when it is freed later. So the heap is also trimmed
+    periodically, and as often as allowed under memory pressure.
+    """
 
     def __init__(self) -> None:
         self._lowest_bytes = 0
         self._trimmed_s = float("-inf")
 
-    def is_trim_due(self, unexplained_bytes: int, now_s: float) -> bool:
+    def is_trim_due(self, unexplained_bytes: int, now_s: float, *, is_under_pressure: bool = False) -> bool:
         """Return whether to trim now. If so, assume that the caller does."""
         self._lowest_bytes = min(self._lowest_bytes, unexplained_bytes)
-        if unexplained_bytes < self._lowest_bytes + TRIM_BYTES_MIN or now_s < self._trimmed_s + TRIM_INTERVAL_S:
+        is_urgent = is_under_pressure or unexplained_bytes >= self._lowest_bytes + TRIM_BYTES_MIN
+        if now_s < self._trimmed_s + (TRIM_INTERVAL_S if is_urgent else TRIM_INTERVAL_S_MAX):
             return False
         self._lowest_bytes, self._trimmed_s = unexplained_bytes, now_s
         return True

@@ -15,6 +15,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
+from elanus.nodes.coordinator.jobs.garbage_collector import DROPPED_MAX
 from tests.endurance.soak.real import RealServer
 from tests.endurance.soak.workload import Sample, Soak, grown, tenths
 
@@ -36,6 +37,14 @@ def draw(samples: Sequence[Sample], path: Path, unit: str) -> None:
     figure.savefig(path, dpi=90)
 
 
+async def soak(server: RealServer, round_count: int) -> list[Sample]:
+    """Fill the catalog's tombstones to their limit, which would take longer than the warm-up, and run the workload."""
+    for _ in range(DROPPED_MAX):
+        await server.create("dropped")
+        await server.drop("dropped")
+    return await Soak(server).run(round_count)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=60.0)
@@ -43,7 +52,7 @@ def main() -> int:
     given = parser.parse_args()
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
     with tempfile.TemporaryDirectory() as folder, closing(RealServer(Path(folder), ROUND_S)) as server:
-        samples = asyncio.run(Soak(server).run(max(10, int(60 * given.minutes / ROUND_S))))
+        samples = asyncio.run(soak(server, max(10, int(60 * given.minutes / ROUND_S))))
     for name, (early, late) in tenths(samples).items():
         print(f"{name:16}{early:16,.1f} -> {late:16,.1f}  {'GROWS' if name in grown(samples) else 'flat'}")
     if given.plot:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from itertools import product
 
 import msgspec
@@ -147,6 +148,7 @@ SCHEMA = schema_of(enable_analyzer="true", enable_match="True")
         ),
         ("text_match(text, 'a', threshold=1)", "is not supported, it takes 2"),
         ("phrase_match(text, 'a', -1)", '"slop" should not be a negative interger. "slop" passed: -1'),
+        pytest.param(f"phrase_match(text, '{'w ' * 257}')", "has a term more than 256 times", id="repeats"),
         ("phrase_match(text, 'a', a)", '"slop" expression passed: a'),
         ("phrase_match(text, 'a', 4294967296)", '"slop" exceeds the range of "uint32"'),
         ("text_match_fuzzy(text, 'a', max_edit_distance=1)", "text_match_fuzzy is not supported yet"),
@@ -220,3 +222,17 @@ def test_index_serves_only_its_own_analyzer() -> None:
     changed = msgspec.structs.replace(MATCHED, type_params={**MATCHED.type_params, "analyzer_params": "{}"})
     ids = {word_indexes(CollectionSchema("c", (field,)))[0].index_id for field in (MATCHED, changed)}
     assert len(ids) == 2
+
+
+@pytest.mark.parametrize("slop", [0, 1, 2**32 - 1])
+def test_a_long_phrase_needs_memory_for_one_term_at_a_time(slop: int) -> None:
+    texts = ["w " * 3000] * 8
+    occurrences, test = Occurrences.of(ANALYZER.tokens(texts)), phrase(ANALYZER, "w " * 256, slop)
+    tracemalloc.start()
+    try:
+        found = test.passing(occurrences, occurrences.spans(test.terms))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert found.all()
+    assert peak_bytes < 256 * len(occurrences.texts)

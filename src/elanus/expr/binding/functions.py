@@ -6,6 +6,7 @@ the error that Milvus reports when the filter runs.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from typing import Final, NamedTuple, Protocol
@@ -37,6 +38,8 @@ SAMPLE_MARGIN: Final = 1e-10
 _NOT_SERVED: Final = frozenset(("text_match_fuzzy",))
 SHOULD_MATCH_MAX: Final = 1000
 SLOP_MAX: Final = (1 << 32) - 1
+PHRASE_REPEATS_MAX: Final = 256
+"""Each repeat of a term in a phrase costs another pass over that term's occurrences."""
 
 
 class Binder(Protocol):
@@ -208,7 +211,10 @@ def _phrase_match(binder: Binder, node: parse_tree.Call) -> Term:
         if given > SLOP_MAX:
             raise FilterError(f'"slop" exceeds the range of "uint32". "slop" expression passed: {source}')
         slop = given
-    return Predicate(MatchText(operand, analyzer, phrase(analyzer, text, slop)))
+    test = phrase(analyzer, text, slop)
+    if max(Counter(test.terms).values(), default=0) > PHRASE_REPEATS_MAX:
+        raise FilterError(f"phrase_match: the phrase has a term more than {PHRASE_REPEATS_MAX} times; shorten it")
+    return Predicate(MatchText(operand, analyzer, test))
 
 
 def _text_arguments(binder: Binder, node: parse_tree.Call) -> tuple[Operand, Analyzer, str]:

@@ -43,40 +43,46 @@ class PhraseQuery(NamedTuple):
 def texts_with_phrase_numpy(stands: PhraseOccurrences, asked: PhraseQuery, text_count: int) -> Uints8:
     """NumPy fallback of `texts_with_phrase`.
 
-    It looks for the leftmost occurrence of a match: one from which every term occurs within `slop` positions.
+    A key is a shifted position within its text's own range of `width` numbers. Term by term, it narrows the intervals
+    of keys at which a matching window can start, so each term's occurrences are read once.
     """
-    found = _shared(stands, asked, text_count)
-    last = int(asked.places.max())
-    width = max((int(positions.max()) for _, positions in found if len(positions)), default=0) + last + asked.slop + 1
-    keys = [
-        texts.astype(np.int64) * width + (positions.astype(np.int64) + (last - place))
-        for (texts, positions), place in zip(found, asked.places.tolist(), strict=True)
-    ]
+    last, slop = int(asked.places.max()), asked.slop
+    width = int(np.iinfo(stands.positions.dtype).max) + last + slop + 1
     mask = np.zeros(text_count, np.uint8)
-    if not all(map(len, keys)):
-        return mask
-    for first in keys if asked.slop else keys[:1]:
-        left = first
-        for other in keys:
-            if other is not first and len(left):
-                nearest = other[np.minimum(np.searchsorted(other, left), len(other) - 1)]
-                left = left[(nearest >= left) & (nearest - left <= asked.slop)]
-        mask[left // width] = 1
+    starts: _Intervals | None = None
+    for begin, end, place in zip(asked.begins.tolist(), asked.ends.tolist(), asked.places.tolist(), strict=True):
+        texts, positions = stands.texts[begin:end], stands.positions[begin:end]
+        if starts is not None:
+            chosen = _inside(texts, distinct(starts.highs // width).astype(texts.dtype), text_count)
+            texts, positions = texts[chosen], positions[chosen]
+        if not len(texts):
+            return mask
+        own = _window_starts(texts.astype(np.int64) * width + positions + (last - place), slop)
+        starts = own if starts is None else _intersection(starts, own)
+    assert starts is not None
+    mask[starts.highs // width] = 1
     return mask
 
 
-def _shared(
-    stands: PhraseOccurrences, asked: PhraseQuery, text_count: int
-) -> list[tuple[npt.NDArray[Any], npt.NDArray[Any]]]:
-    """Return each term's texts and positions, narrowed to roughly the texts that contain all terms."""
-    found: list[tuple[npt.NDArray[Any], npt.NDArray[Any]]] = []
-    for begin, end in zip(asked.begins.tolist(), asked.ends.tolist(), strict=True):
-        held, positions = stands.texts[begin:end], stands.positions[begin:end]
-        if found:
-            chosen = _inside(held, distinct(found[-1][0]), text_count)
-            held, positions = held[chosen], positions[chosen]
-        found.append((held, positions))
-    return found
+class _Intervals(NamedTuple):
+    """Ascending, disjoint intervals [lows, highs]."""
+
+    lows: Ints64
+    highs: Ints64
+
+
+def _window_starts(keys: Ints64, slop: int) -> _Intervals:
+    """Return where a window of `slop` further positions can start so that it holds one of the ascending keys."""
+    is_gap = np.diff(keys) > slop
+    return _Intervals(keys[np.concatenate(([True], is_gap))] - slop, keys[np.concatenate((is_gap, [True]))])
+
+
+def _intersection(left: _Intervals, right: _Intervals) -> _Intervals:
+    firsts = np.searchsorted(right.highs, left.lows)
+    counts = np.searchsorted(right.lows, left.highs, side="right") - firsts
+    met = _concatenated_ranges(firsts, counts)
+    lows, highs = repeat_in_chunks(left.lows, counts), repeat_in_chunks(left.highs, counts)
+    return _Intervals(np.maximum(lows, right.lows[met]), np.minimum(highs, right.highs[met]))
 
 
 def _inside(held: npt.NDArray[Any], texts: npt.NDArray[Any], text_count: int) -> Ints64:
@@ -89,7 +95,10 @@ def _inside(held: npt.NDArray[Any], texts: npt.NDArray[Any], text_count: int) ->
         mask[texts] = True
         return np.flatnonzero(mask.take(held))
     firsts = np.searchsorted(held, texts)
-    counts = np.searchsorted(held, texts, side="right") - firsts
+    return _concatenated_ranges(firsts, np.searchsorted(held, texts, side="right") - firsts)
+
+
+def _concatenated_ranges(firsts: Ints64, counts: Ints64) -> Ints64:
     ends = np.cumsum(counts)
     return np.asarray(np.arange(int(ends[-1]) if len(ends) else 0) + repeat_in_chunks(firsts - ends + counts, counts))
 

@@ -110,9 +110,9 @@ def test_timeout_excludes_request_preparation(server: ModelServer) -> None:
         return {"Authorization": f"Bearer {KEY}"}
 
     async def main() -> int:
-        door = ProviderHttpClient(SystemClock(), 1)
+        client = ProviderHttpClient(SystemClock(), 1)
         post = Post(f"{server.origin}/v1/embeddings", {}, {"input": ["a"], "model": "m"}, sign)
-        return (await door.post(post, 0.5, len)).status
+        return (await client.post(post, 0.5, len)).status
 
     assert asyncio.run(main()) == 200
 

@@ -34,7 +34,7 @@ def lists_of(rows: int, width: int, seed: int) -> BitLists:
 def test_kernel_matches_numpy_fallback(
     rows: int, width: int, seed: int, k: int, list_count: int, is_jaccard: bool, share: float | None
 ) -> None:
-    pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
+    pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy fallbacks")
     lists, random = lists_of(rows, width, seed), np.random.default_rng(seed)
     keep = np.empty(0, np.uint8) if share is None else (random.random(rows) < share).view(np.uint8)
     queries = np.concatenate((lists.vectors[:2], np.zeros_like(lists.vectors[:1]), lists.vectors[-1:]))

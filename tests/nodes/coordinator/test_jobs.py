@@ -446,7 +446,7 @@ def test_a_backlog_of_oversized_tasks_waits_only_once() -> None:
         assert [await refused_after_s(size) for size in (500, 700, 301)] == pytest.approx([WAIT_S_MAX, 0, 0])
         used[0] = 700
         await clock.sleep(1)  # until the budget measures again
-        assert await refused_after_s(250) == pytest.approx(WAIT_S_MAX), "it would have fitted a moment ago"
+        assert await refused_after_s(250) == pytest.approx(WAIT_S_MAX), "it fitted during the previous wait"
         await clock.sleep(ROOM_VALID_S)
         assert await refused_after_s(500) == pytest.approx(WAIT_S_MAX)
         used[0] = 100
@@ -535,7 +535,7 @@ def test_manual_compaction_includes_output_of_running_merge(composed: Any) -> No
         await world.settle()
         (whole,) = (await _segments(client)).values()
         assert whole.row_count == 300
-        assert node.merge_count == 2, "whoever asked last finds it done"
+        assert node.merge_count == 2, "the last caller finds it done"
         for reply in asked:
             state = await client.proxy.compaction_state(reply.compaction_id)
             assert (state.state, state.failed) == (CompactionStatus.COMPLETED, 0)

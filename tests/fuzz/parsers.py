@@ -22,6 +22,7 @@ NAMES = (
     "http2",
     "direct",
     "wal_record",
+    "wal_record_head",
     "manifest",
     "index_file",
     "backup",

@@ -30,7 +30,7 @@ from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.model.types import DataType, Metric
 from elanus.model.wal_records import WriteRecord
 from elanus.text.patterns import compiled_pattern
-from elanus.wal.records import decode_record, encode_record
+from elanus.wal.records import decode_record, encode_record, peek_record
 from elanus.wire.rest.parse_body import body_of
 from elanus.wire.rest.paths import PATHS
 from tests.fuzz.rest_requests import RestRequests
@@ -201,6 +201,7 @@ TARGETS = {
     "http2": Target(lambda data: _loop().run_until_complete(_serve(_PREFACE + data)), _http2_frames),
     "direct": Target(_direct_frames, _direct_requests),
     "wal_record": Target(decode_record, _wal_records),
+    "wal_record_head": Target(lambda data: peek_record(memoryview(data)), _wal_records),
     "manifest": Target(lambda data: records.decode(Manifest, data, "manifest"), _manifests),
     "index_file": Target(_index_trailer, _index_trailers),
     "backup": Target(

@@ -23,7 +23,7 @@ from elanus.model.wal_records import (
     WriteRecord,
 )
 from elanus.wal import records
-from elanus.wal.records import RECORD_VERSION, decode_record, encode_record
+from elanus.wal.records import RECORD_VERSION, decode_record, encode_record, peek_record
 
 STORED = Path(__file__).parent / "records"
 SHARD = "elanus-dml_0_7v0"
@@ -51,6 +51,13 @@ def test_a_stored_record_is_read(kind: str, version: int) -> None:
     """An example is written once, by `encode_record`, when its kind or version is new."""
     found = decode_record((STORED / str(version) / f"{kind}.arrow").read_bytes())
     assert repr(found) == repr(EXAMPLES[kind]) == repr(decode_record(encode_record(EXAMPLES[kind])))
+
+
+@pytest.mark.parametrize("kind", EXAMPLES)
+def test_peek_returns_the_record_without_its_rows(kind: str) -> None:
+    expected = WriteRecord(SHARD, 5, 1) if kind == "write" else EXAMPLES[kind]
+    for data in ((STORED / "1" / f"{kind}.arrow").read_bytes(), encode_record(EXAMPLES[kind])):
+        assert peek_record(memoryview(data)) == expected
 
 
 class HeadWithoutDefinitions(msgspec.Struct):
@@ -98,6 +105,7 @@ def test_short_record_reads_like_one_written_by_arrow(seed: int, monkeypatch: py
     table = pa.ipc.open_stream(short).read_all()
     table.validate(full=True)
     assert table.equals(pa.ipc.open_stream(usual).read_all())
+    assert peek_record(memoryview(short)) == peek_record(memoryview(usual)) == WriteRecord(SHARD, 1 << 60, 2)
     ours = decode_record(short)
     assert isinstance(ours, WriteRecord)
     assert replace(ours, batch=None, partition_ids=None, delete_keys=None) == WriteRecord(

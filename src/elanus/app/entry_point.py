@@ -6,6 +6,7 @@ ignores every signal for which it has no handler, so a SIGTERM during those impo
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -20,9 +21,13 @@ EXIT_BY_SIGNAL = 128
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run `app.cli.main`. Stop signals are left alone if `arguments` is given, since the caller owns the process."""
+    """Run `app.cli.main`. If `arguments` is given, the caller owns the process, its signals and its collector."""
     if arguments is None:
         _exit_on_stop_signals(sys.argv[1] if sys.argv[1:] else "")
+        gc.disable()  # Imports leave no garbage worth the search.
+        import_module("elanus.app.cli")
+        gc.freeze()
+        gc.enable()
     import_module("elanus.app.cli").main(arguments)
 
 

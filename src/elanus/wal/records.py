@@ -8,6 +8,7 @@ A release that does not know DDL records reads them as empty writes to a missing
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +22,8 @@ from elanus.wal.short_stream import short_stream
 
 RECORD_VERSION: Final = 1
 _HEAD_KEY: Final = b"elanus.record"
+_HEAD_START: Final = re.compile(rb"[\x80-\x8f]\xa7version")
+"""A MessagePack map and its first key. No user data precedes it in a record."""
 _PARTITION: Final = "partition"
 _SHORT_HEAD_BYTES_MAX: Final = 1024
 """Longer heads differ too much in length for `short_stream` to cache their schema messages."""
@@ -105,13 +108,7 @@ def _decoded(data: bytes | memoryview) -> Record:
         batches = list(reader)
     for batch in batches:
         batch.validate()  # Checks buffer sizes only, in constant time for each column.
-    if head.version != RECORD_VERSION:
-        raise CorruptedError(f"log record of version {head.version}, this program reads {RECORD_VERSION}")
-    if head.change is not None:
-        return ChangeRecord(head.vchannel, head.timestamp, head.change)
-    if head.definition is not None:
-        return DefinitionRecord(head.vchannel, head.timestamp, head.definition)
-    return WriteRecord(
+    return _ddl_record(head) or WriteRecord(
         head.vchannel,
         head.timestamp,
         head.schema_version,
@@ -119,6 +116,31 @@ def _decoded(data: bytes | memoryview) -> Record:
         _keys(head),
         head.delete_partition_id,
     )
+
+
+def peek_record(data: memoryview) -> Record:
+    """Like `decode_record`, but several times as fast, and a write comes without its rows and deletes."""
+    found = _HEAD_START.search(data)
+    if found is None:
+        raise CorruptedError("log record does not decode: it has no head")
+    start = found.start()
+    size_bytes = int.from_bytes(data[start - 4 : start], "little")  # A FlatBuffers string follows its length.
+    try:
+        head = _DECODER.decode(data[start : start + size_bytes])
+    except (msgspec.DecodeError, InvariantError, ValueError) as error:
+        raise CorruptedError(f"log record does not decode: {error}") from error
+    return _ddl_record(head) or WriteRecord(head.vchannel, head.timestamp, head.schema_version)
+
+
+def _ddl_record(head: _Head) -> ChangeRecord | DefinitionRecord | None:
+    """Return the record unless it is a write. Raises CorruptedError if its version is unknown."""
+    if head.version != RECORD_VERSION:
+        raise CorruptedError(f"log record of version {head.version}, this program reads {RECORD_VERSION}")
+    if head.change is not None:
+        return ChangeRecord(head.vchannel, head.timestamp, head.change)
+    if head.definition is not None:
+        return DefinitionRecord(head.vchannel, head.timestamp, head.definition)
+    return None
 
 
 def _rows(record: pa.RecordBatch | None, row_count: int) -> tuple[Batch | None, Any]:

@@ -95,7 +95,8 @@ def test_many_collections_share_the_budget(peaks: list[int]) -> None:
 
 
 @pytest.mark.slow
-def test_replay_fits_in_less_memory_than_the_run(peaks: list[int]) -> None:
+@pytest.mark.parametrize("eager_shards_max", [0, 64])
+def test_replay_fits_in_less_memory_than_the_run(peaks: list[int], eager_shards_max: int) -> None:
     async def scenario(world: World) -> None:
         kept, dropped = Client(world, "kept"), Client(world, "dropped")
         for client in (kept, dropped):
@@ -108,7 +109,7 @@ def test_replay_fits_in_less_memory_than_the_run(peaks: list[int]) -> None:
         expected = await kept.values()
         assert max(peaks) > BUDGET_BYTES
         peaks.clear()
-        world.parts = roles_with(BUDGET_BYTES)
+        world.parts = roles_with(BUDGET_BYTES, eager_shards_max=eager_shards_max)
         for power_seed in (1, 2):
             await world.crash(power_seed)
             assert await kept.values() == expected

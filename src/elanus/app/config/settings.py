@@ -221,6 +221,14 @@ class LogSettings(Section, frozen=True, kw_only=True):
         float,
         Meta(ge=1.0, description="A shard that has pinned the WAL for this many seconds is flushed, even if busy."),
     ] = 3600.0
+    eager_shards_max: Annotated[
+        int,
+        Meta(
+            ge=0,
+            description="A channel with more shards than this opens before they are recovered from the WAL. They are "
+            "recovered in the background, and at once when a request needs them.",
+        ),
+    ] = 64
     skip_records: Annotated[
         str,
         Meta(

@@ -146,6 +146,7 @@ class Roles:
             log_bytes_max=settings.log.bytes_max,
             log_obsolete_bytes_max=settings.log.obsolete_bytes_max,
             log_age_s_max=settings.log.age_s_max,
+            eager_shards_max=settings.log.eager_shards_max,
             skipped_records=frozenset(settings.log.skip_records.replace(",", " ").split()),
         )
         node = self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)

@@ -32,6 +32,8 @@ from elanus.objects.remote import StoreRefusesError
 
 STOP_S_MAX = 9.0
 SAME_SIGNAL_S = 0.5  # terminals and supervisors signal both a process and its group
+STARTUP_GC_THRESHOLD = 50_000
+"""New objects between two garbage collections during start-up, where most of them belong to the catalog and stay."""
 EXIT_FAILED = 1
 EXIT_WRONG_SETTINGS = 2  # argparse's code for invalid flags; restarting would not help
 EXIT_IN_USE = 3
@@ -213,7 +215,12 @@ async def _start_unless_stopped(start: Start, settings: Settings, asked: asyncio
     """Start and return the server, or return None if a stop is requested first."""
     starting = asyncio.ensure_future(start(settings))
     asking = asyncio.create_task(asked.wait())
-    await asyncio.wait((starting, asking), return_when=asyncio.FIRST_COMPLETED)
+    thresholds = gc.get_threshold()
+    gc.set_threshold(STARTUP_GC_THRESHOLD)
+    try:
+        await asyncio.wait((starting, asking), return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        gc.set_threshold(*thresholds)
     asking.cancel()
     if starting.done():
         return starting.result()

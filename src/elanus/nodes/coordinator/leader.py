@@ -230,9 +230,11 @@ class Leader:
 
     def _channel_opened(self, pchannel: str) -> None:
         """Scan a channel's shards for orphans: it is open under the current term, so former owners are fenced."""
+        if not self._adopts:
+            return
         for collection_id, known in self.catalog.collections.items():
             vchannels = [one for one in known.record.vchannels if pchannel_of(one) == pchannel]
-            if vchannels and self._adopts:
+            if vchannels:
                 self.collector.schedule_scan(vchannels)
                 self.mark(collection_id)
 

@@ -76,6 +76,7 @@ from elanus.model.wal_records import (
     WriteRecord,
 )
 from elanus.nodes.protocols.contracts import Coordinator, ShardWrite, WriteReply
+from elanus.nodes.streaming.deferred_shard import DeferredShard
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
 from elanus.nodes.streaming.usage import GrowingUsage, LogMeter
@@ -161,6 +162,8 @@ class Channel:
         self.log_is_shared = log_is_shared
         self.term = 0
         self.shards: dict[str, Shard] = {}
+        self.deferred: dict[str, DeferredShard] = {}
+        """The shards that are not in `shards` yet. They pin the whole WAL."""
         self.stamps = TimestampAllocator(runtime.clock, coordinator)
         self.applied = ORIGIN
         self.usage = GrowingUsage()
@@ -495,13 +498,18 @@ class Channel:
             self._defined = max(self._defined, record.definition.number)
             self._keep_definition(record.definition.number, before)
             return
+        if isinstance(record, ChangeRecord) and record.change.intent:
+            self._keep_definition(record.change.intent_id, before)
+        if record.vchannel not in self.deferred:
+            self.apply_to_shard(record, position, before)
+
+    def apply_to_shard(self, record: WriteRecord | ChangeRecord, position: Position, before: Position) -> None:
+        """Do the shard's part of `apply`. `before` is the position of the channel's preceding record."""
         shard = self.shards.get(record.vchannel)
         if shard is not None and not shard.pins_log:
             # The shard has no record since it last pinned the WAL, so it needs nothing below this one.
             shard.replay_after = max(shard.replay_after, before)
         if isinstance(record, ChangeRecord):
-            if record.change.intent:
-                self._keep_definition(record.change.intent_id, before)
             if shard is None and record.change.kind == ChangeKind.CREATE:
                 shard = self.add(self._node.new_shard(record.change, before))
             if shard is not None and position > shard.manifest.flushed_through:

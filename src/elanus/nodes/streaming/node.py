@@ -7,7 +7,8 @@
 2. Open the WAL, which fences appends from all lower terms. Before the first append, a meta store transaction confirms
    the term, because this node may have been so slow that it already has a successor.
 3. Read the shards' manifests and replay the WAL above each one's `flushed_through`. New timestamps are above all that
-   were seen. Only then accept writes.
+   were seen. Only then accept writes. If the channel has many shards, each is recovered by the first call that needs
+   it, or in the background (`recovery`).
 
 If an append fails so that the WAL must be reopened, the coordinator writes a higher term and assigns the channel again.
 If this node has held every term since it loaded the shards, they stay in memory: they hold exactly what was applied,
@@ -21,15 +22,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from typing import Final
 
 import msgspec
 
 from elanus.base.errors import (
+    ElanusError,
     FencedError,
     QuarantinedError,
     UnavailableError,
 )
 from elanus.base.process.memory_budget import Consumer
+from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.telemetry.events import Events
 from elanus.base.telemetry.profile import Span, record_apart
 from elanus.meta.catalog import fetch, fetch_channel, owns, run
@@ -79,6 +83,8 @@ from elanus.nodes.streaming.usage_report import wal_usage
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.search.execute import SegmentExecutor
 from elanus.wal.log import Log, SharedLog
+
+RECOVERY_RETRY_S: Final = 5.0
 
 
 class StreamingNode:
@@ -142,6 +148,33 @@ class StreamingNode:
                 await self._open(owned, term)
             self._channels[pchannel] = owned
             self._policy.written(owned, list(owned.channel.shards.values()))
+            if owned.channel.deferred:
+                self._storage.runtime.tasks.spawn(self._recover_in_background(owned), name=f"recover {pchannel}")
+
+    async def _recover(self, vchannel: str) -> None:
+        """Recover the shard if it is deferred. Every call that names a shard starts with this."""
+        owned = self._channels.get(pchannel_of(vchannel))
+        if owned is not None and owned.channel.deferred:
+            shard = await self.recovery.load_shard(owned.channel, vchannel)
+            if shard is not None:
+                self._policy.written(owned, [shard])
+
+    async def _recover_in_background(self, owned: OpenChannel) -> None:
+        """Recover a channel's deferred shards one by one, retrying those that fail, and then truncate its WAL."""
+        channel, runtime = owned.channel, self._storage.runtime
+        while True:
+            for vchannel in list(channel.deferred):
+                if channel.is_closed:
+                    return
+                try:
+                    with isolate_errors(runtime.tasks, f"recovery of {vchannel}"):
+                        await self._recover(vchannel)
+                except ElanusError as error:
+                    self._events.warning("shard.recovery_failed", shard=vchannel, error=error.message)
+            if not channel.deferred:
+                self._truncator.start(owned)
+                return
+            await runtime.clock.sleep(RECOVERY_RETRY_S)
 
     async def _promote(self, owned: OpenChannel, term: int) -> None:
         """Promote a follower to owner. On failure, drop the channel's shards."""
@@ -175,6 +208,7 @@ class StreamingNode:
         await self._forget(pchannel)
         owned = self._new_channel(pchannel)
         channel = owned.channel
+        await self.recovery.list_shards(channel)
         await self.recovery.load_shards(channel)
         channel.applied = record.replay_from.record.position
         follower = self._log.follow(pchannel, channel.applied)
@@ -272,7 +306,9 @@ class StreamingNode:
         if followed and replay_from > channel.applied:
             raise UnavailableError(f"{channel.pchannel}: this follower was overtaken")
         if owned.owner is None and not followed:
-            await self.recovery.load_shards(channel)
+            await self.recovery.list_shards(channel)
+            if len(channel.deferred) <= self._limits.eager_shards_max:
+                await self.recovery.load_shards(channel)
             await self.recovery.replay(channel, replay_from, lambda shard: self._flusher.flush(shard, guard, term))
         else:
             await self.recovery.catch_up(channel, max(replay_from, channel.applied))
@@ -329,6 +365,7 @@ class StreamingNode:
 
     # --- writes and reads -------------------------------------------------------------------------------------------
     async def apply_change(self, change: ShardChange, coordinator_term: int) -> Position:
+        await self._recover(change.vchannel)
         self._terms.accept(coordinator_term)
         reply = await self._channels.of_shard(change.vchannel).channel.change(change)
         return reply.position
@@ -342,7 +379,7 @@ class StreamingNode:
 
     async def write(self, write: ShardWrite) -> WriteReply:
         await self.backpressure.wait_for_memory()
-        await self._ensure_schema(write.vchannel, write.schema_version)
+        await self._prepare_shard(write.vchannel, write.schema_version)
         try:
             return await self._channels.of_shard(write.vchannel).channel.write(write)
         except PartitionNotFoundError:
@@ -360,12 +397,13 @@ class StreamingNode:
         if stored is not None:
             shard.partition_ids |= {one.partition_id for one in stored.record.partitions} - shard.dropped_partitions
 
-    async def _ensure_schema(self, vchannel: str, version: int) -> None:
-        """Fetch a newer schema from the catalog if the WAL has not delivered it.
+    async def _prepare_shard(self, vchannel: str, version: int) -> None:
+        """Recover the shard, and fetch a newer schema from the catalog if the WAL has not delivered it.
 
         A follower may be lagging. An owner that took over during a DDL operation skips its record, which is already
         flushed, and the catalog gets the schema only later.
         """
+        await self._recover(vchannel)
         shard = self._channels.of_shard(vchannel).channel.shard(vchannel)
         if version > shard.schema.version:
             stored = await fetch(self._storage.meta, Collection, collection_key(shard.manifest.collection_id))
@@ -375,7 +413,7 @@ class StreamingNode:
     async def search(self, read: ShardRead) -> Hits:
         if read.profiled:
             return await with_profile(self._profile(read), self.search(shard_read(read, profiled=False)))
-        await self._ensure_schema(read.vchannel, read.schema_version)
+        await self._prepare_shard(read.vchannel, read.schema_version)
         return await self._channels.of_shard(read.vchannel).delegator.search(read)
 
     def repeat(self, read: ShardRead) -> PreparedShardRead | None:
@@ -385,7 +423,7 @@ class StreamingNode:
     async def query(self, read: ShardRead) -> QueryResult:
         if read.profiled:
             return await with_profile(self._profile(read), self.query(shard_read(read, profiled=False)))
-        await self._ensure_schema(read.vchannel, read.schema_version)
+        await self._prepare_shard(read.vchannel, read.schema_version)
         return await self._channels.of_shard(read.vchannel).delegator.query(read)
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
@@ -399,13 +437,14 @@ class StreamingNode:
     async def _read(self, read: ShardRead, asking: QueryNodeCaller) -> Hits | QueryResult:
         if read.profiled:
             return await with_profile(self._profile(read), self._read(shard_read(read, profiled=False), asking))
-        await self._ensure_schema(read.vchannel, read.schema_version)
+        await self._prepare_shard(read.vchannel, read.schema_version)
         delegator = self._channels.of_shard(read.vchannel).delegator
         if read.vector is None:
             return await delegator.query(read, asking)
         return await delegator.search(read, asking)
 
     async def set_target(self, target: ShardTarget) -> None:
+        await self._recover(target.manifest.vchannel)
         self._terms.accept(target.coordinator_term)
         owned = self._channels.of_shard(target.manifest.vchannel)
         if owned.following is not None:
@@ -423,6 +462,7 @@ class StreamingNode:
             shard.serve(target)
 
     async def status(self, vchannel: str) -> ShardStatus:
+        await self._recover(vchannel)
         status = self._channels.of_shard(vchannel).channel.shard(vchannel).status()
         return msgspec.structs.replace(status, is_sealing=self._scheduler.is_flushing(vchannel))
 
@@ -430,6 +470,8 @@ class StreamingNode:
         owned = self._channels.get(pchannel)
         if owned is None or owned.following is not None:
             raise ChannelNotAvailableError(pchannel)
+        for vchannel in list(owned.channel.deferred):
+            await self._recover(vchannel)
         for vchannel, shard in owned.channel.shards.items():
             if not shard.dropped:
                 self._flusher.keep_moment(vchannel, timestamp)
@@ -461,6 +503,7 @@ class StreamingNode:
 
     # --- sealing ----------------------------------------------------------------------------------------------------
     async def flush(self, vchannel: str) -> FlushReply:
+        await self._recover(vchannel)
         if self._channels.of_shard(vchannel).following is not None:
             raise ChannelNotAvailableError(vchannel)
         shard = self._channels.of_shard(vchannel).channel.shard(vchannel)

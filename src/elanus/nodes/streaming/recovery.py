@@ -3,14 +3,20 @@
 Replay flushes as it goes when growing rows exceed their share of the memory budget, so a store opens with less memory
 than it was written with. Such a flush is an ordinary one: if the process dies again, the next replay skips what it
 committed.
+
+A channel with many shards opens before they are recovered. Its replay only sorts their records by shard, without
+decoding the rows, and each shard is recovered when it is first needed. A shard whose records are too large to be kept
+for later is recovered during the replay.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Final
 
 from elanus.base.errors import CorruptedError, ElanusError, FencedError
+from elanus.base.limits import GIB, MIB
 from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.tasks import run_concurrently
@@ -22,16 +28,23 @@ from elanus.meta.records import COLLECTIONS, LOADS, Collection, CollectionState,
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.model.segment import Manifest
-from elanus.model.wal_records import ChangeKind, ChangeRecord, Record
+from elanus.model.wal_records import ChangeKind, ChangeRecord, DefinitionRecord, Record
 from elanus.nodes.crash_journal import CrashJournal, JobCrashedError, Trail
 from elanus.nodes.streaming.channel import Channel, record_name
+from elanus.nodes.streaming.deferred_shard import DeferredShard
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.flush_policy import largest_shards
 from elanus.nodes.streaming.limits import GROWING_SHARE_FLUSH
 from elanus.nodes.streaming.shard import Shard
 from elanus.objects.store import ObjectNotFoundError
 from elanus.wal.log import Log
-from elanus.wal.records import decode_record
+from elanus.wal.records import decode_record, peek_record
+
+DEFERRED_SHARD_BYTES_MAX: Final = MIB
+"""The records kept for one deferred shard. Applying them blocks the event loop."""
+DEFERRED_SHARE_MAX: Final = 0.1
+"""Records are kept only from the start of the WAL, up to this share of the memory budget: they pin the buffers that
+they were read into, and become growing rows without a flush."""
 
 Flush = Callable[[Shard], Awaitable[object]]
 
@@ -50,37 +63,52 @@ class ChannelRecovery:
         self._budget.track(Consumer.REPLAY, lambda: sum(channel.usage.total_bytes for channel in self._replaying))
 
     # --- manifests --------------------------------------------------------------------------------------------------
-    async def load_shards(self, channel: Channel) -> None:
-        """Load the channel's shards from their manifests.
-
-        Reads of loaded collections wait for the coordinator's target.
-        """
+    async def list_shards(self, channel: Channel) -> None:
+        """Add the channel's shards in the catalog to `channel.deferred`."""
         meta = self._storage.meta
-        manifests = Manifests(self._storage.runtime, meta, self._storage.objects)
         load_keys = {item.key for item in await meta.range(LOADS)}
         # A record contains its channels' names verbatim, so those of other channels need not be decoded.
         name = channel.pchannel.encode()
         collections = [stored(Collection, item).record for item in await meta.range(COLLECTIONS) if name in item.value]
-        wanted = {
-            vchannel: collection
+        channel.deferred = {
+            vchannel: DeferredShard(collection, load_key(collection.collection_id) in load_keys)
             for collection in collections
             for vchannel in collection.vchannels
             if collection.state is CollectionState.CREATED and pchannel_of(vchannel) == channel.pchannel
         }
-        shards: dict[str, Shard] = {}
 
-        async def read(vchannel: str) -> None:
-            shards[vchannel] = await self._read_shard(manifests, wanted[vchannel], vchannel)
+    async def load_shards(self, channel: Channel) -> None:
+        """Recover all deferred shards."""
+        await run_concurrently([partial(self.load_shard, channel, vchannel) for vchannel in channel.deferred])
 
-        await run_concurrently(partial(read, vchannel) for vchannel in wanted)
-        for vchannel, collection in wanted.items():
-            shard = shards[vchannel]
-            shard.partition_ids.update(partition.partition_id for partition in collection.partitions)
-            shard.expect(load_key(collection.collection_id) in load_keys and not shard.quarantine)
-            channel.add(shard)
+    async def load_shard(self, channel: Channel, vchannel: str) -> Shard | None:
+        """Recover a deferred shard from its manifest and the records kept for it.
 
-    async def _read_shard(self, manifests: Manifests, collection: Collection, vchannel: str) -> Shard:
+        Return None if another caller was faster, or the channel has closed. Reads of a loaded collection wait for the
+        coordinator's target.
+        """
+        deferred = channel.deferred.get(vchannel)
+        if deferred is None:
+            return None
+        shard = await self._read_shard(deferred.collection, vchannel)
+        if vchannel not in channel.deferred or channel.is_closed:
+            return None
+        records = [(decode_record(data), position, before) for before, position, data in deferred.records]
+        del channel.deferred[vchannel]
+        shard.partition_ids.update(partition.partition_id for partition in deferred.collection.partitions)
+        shard.expect(deferred.is_loaded and not shard.quarantine)
+        channel.add(shard)
+        channel.stamps.raise_floor(shard.manifest.timestamp_max)
+        if records:
+            with self.crashes.trail() as trail:
+                for record, position, before in records:
+                    assert not isinstance(record, DefinitionRecord)
+                    _apply_recorded(trail, channel, record, partial(channel.apply_to_shard, record, position, before))
+        return shard
+
+    async def _read_shard(self, collection: Collection, vchannel: str) -> Shard:
         """Return the shard as its manifest has it; empty and quarantined if the manifest is damaged."""
+        manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
         try:
             head = await manifests.read(vchannel)
         except (CorruptedError, ObjectNotFoundError) as error:
@@ -119,7 +147,7 @@ class ChannelRecovery:
             channel.apply(decode_record(data), position, data.nbytes)
 
     async def replay(self, channel: Channel, after: Position, flush: Flush) -> None:
-        """Apply the WAL above `after` to freshly loaded shards, within the memory budget.
+        """Apply the WAL above `after` to freshly listed shards, within the memory budget.
 
         Raises FencedError if a flush finds that the channel has a new owner.
         """
@@ -130,7 +158,10 @@ class ChannelRecovery:
         try:
             with self.crashes.trail() as trail:
                 async for position, data in self._log.read(channel.pchannel, after):
-                    _apply_recorded(trail, channel, decode_record(data), position, data.nbytes)
+                    if channel.deferred and await self._defer(channel, position, data):
+                        continue
+                    record = decode_record(data)
+                    _apply_recorded(trail, channel, record, partial(channel.apply, record, position, data.nbytes))
                     if not self._is_over_budget(channel.usage.total_bytes - unreleased_bytes):
                         continue
                     for shard in largest_shards(channel.shards.values(), channel.usage.total_bytes // 2):
@@ -144,6 +175,22 @@ class ChannelRecovery:
                     unreleased_bytes = channel.usage.frozen_bytes
         finally:
             self._replaying.remove(channel)
+
+    async def _defer(self, channel: Channel, position: Position, data: memoryview) -> bool:
+        """Apply a record if that needs no shard in memory, and return whether it did."""
+        head = peek_record(data)
+        deferred = channel.deferred.get(head.vchannel)
+        if deferred is not None:
+            deferred.size_bytes += data.nbytes
+            allowed = DEFERRED_SHARE_MAX * (self._budget.limit_bytes or GIB) / len(self._replaying)
+            if deferred.size_bytes > DEFERRED_SHARD_BYTES_MAX or channel.log_meter.total_bytes > allowed:
+                await self.load_shard(channel, head.vchannel)
+                return False
+            deferred.records.append((channel.applied, position, data))
+        elif not isinstance(head, DefinitionRecord):
+            return False
+        channel.apply(head, position, data.nbytes)
+        return True
 
     def _is_over_budget(self, own_bytes: int) -> bool:
         """Return whether growing rows exceed their share, and a channel with `own_bytes` holds enough to matter."""
@@ -173,16 +220,16 @@ class ChannelRecovery:
         }
 
 
-def _apply_recorded(trail: Trail, channel: Channel, record: Record, position: Position, size_bytes: int) -> None:
-    """Apply a record, unless it has killed the process before: then quarantine its shard."""
+def _apply_recorded(trail: Trail, channel: Channel, record: Record, apply: Callable[[], None]) -> None:
+    """Call `apply`, but first quarantine the record's shard if the record has killed the process before."""
     if record.vchannel in channel.shards and not channel.skips(record):
         try:
             with trail.step(f"the replay of the WAL record {record_name(record)}"):
-                channel.apply(record, position, size_bytes)
+                apply()
             return
         except JobCrashedError as error:
             channel.quarantine(record, error.message)
-    channel.apply(record, position, size_bytes)
+    apply()
 
 
 def _replay_after(pointer: ShardPointer) -> Position:

@@ -23,6 +23,8 @@ class WalTruncator:
     async def truncate(self, owned: OpenChannel) -> None:
         """Advance the start of replay over what committed manifests cover, then truncate the WAL below it."""
         channel, meta = owned.channel, self._storage.meta
+        if channel.deferred:
+            return
         async with owned.truncating:
             position = replay_position(list(channel.shards.values()), channel.applied)
             if channel.kept_definitions:

@@ -36,12 +36,13 @@ class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
     loaded_bytes_max: int = 1 << 60
     retention_ms: int = 300_000
     compacts: bool = True
+    eager_shards_max: int = 64
 
     def settings(self) -> Settings:
         """Return the `Settings` used to create the roles."""
         return Settings(
             storage=StorageSettings(free_bytes_min=0),
-            log=LogSettings(pchannel_count=self.pchannel_count),
+            log=LogSettings(pchannel_count=self.pchannel_count, eager_shards_max=self.eager_shards_max),
             segment=SegmentSettings(
                 flush_bytes_max=self.growing_bytes_max,
                 flush_idle_s=self.growing_idle_s,

@@ -87,7 +87,7 @@ class Cluster:
         self._is_stopped = False
         self._chance = random.Random(f"{plan.seed} shape")
         self._settings = Settings(
-            log=LogSettings(pchannel_count=plan.pchannel_count),
+            log=LogSettings(pchannel_count=plan.pchannel_count, eager_shards_max=plan.eager_shards_max),
             segment=SegmentSettings(
                 flush_bytes_max=plan.growing_bytes_max,
                 flush_idle_s=plan.growing_idle_s,

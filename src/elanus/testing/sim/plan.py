@@ -64,7 +64,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     `controls_access` makes a cluster's proxies track users and privileges, although the run's clients need none.
     `log_on_broker` puts a cluster's log on a message broker instead of the object store. `mirrors` is the number of
     read workers of a standalone server. `installs` changes the release of a cluster's hosts.
-    `on_windows` gives a standalone server's disk the rules of Windows.
+    `on_windows` gives a standalone server's disk the rules of Windows. `eager_shards_max` is the setting.
     """
 
     seed: int
@@ -82,10 +82,13 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     mirrors: int = 0
     on_windows: bool = False
     installs: tuple[Install, ...] = ()
+    eager_shards_max: int = 64
 
 
 INDEXED_EVERY: Final = 8
 """One in this many seeds indexes its segments, which costs a few milliseconds per index."""
+DEFERRED_EVERY: Final = 5
+"""One in this many seeds opens channels before their shards are recovered."""
 _CHEAP: Final = ("", "upsert", "patch", "delete", "insert", "query")
 _COSTLY: Final = ("flush", "compact", "balance")
 """Operations that each cause dozens of messages in a cluster."""
@@ -240,6 +243,8 @@ SHAPES: Final[Mapping[str, Shape]] = {
 def plan_of(seed: int, shape: str) -> Plan:
     """Return the plan for a seed."""
     plan = SHAPES[shape].draw(seed)
+    if seed % DEFERRED_EVERY == 0:
+        plan = msgspec.structs.replace(plan, eager_shards_max=0)
     return plan if seed % INDEXED_EVERY else indexed(plan)
 
 

@@ -6,8 +6,8 @@ at a recall@10 is interpolated between the two values of ef around it. Elanus's 
 serialization, and its search is the planner's, with exact scores.
 
 `--large` uses 1,000,000 generated vectors of 768 dimensions, whose codes exceed any CPU cache, and adds the embedded
-store zvec. It takes hours of CPU time, 8 GB of memory and 25 GB of disk. `--avx2` hides AVX-512 from Elanus and faiss;
-the other libraries have no such switch.
+store zvec. It takes 8 GB of memory, 25 GB of disk and hours of CPU time, or one with `--ef-construction 40`. `--avx2`
+hides AVX-512 from Elanus and faiss; the other libraries have no such switch.
 """
 
 from __future__ import annotations
@@ -54,14 +54,14 @@ Searcher = Callable[[int], Callable[[np.ndarray], Any]]
 # --- the systems ----------------------------------------------------------------------------------------------------
 
 
-def build_elanus(library: Any, vectors: np.ndarray, path: Path, threads: int) -> None:
+def build_elanus(library: Any, vectors: np.ndarray, path: Path, threads: int, ef: int) -> None:
     from elanus.index.contract import ResolvedIndex
     from elanus.index.scan import faiss_kernels
     from elanus.index.vectors import OwnVectors
     from elanus.model.types import Metric
 
     faiss_kernels.LONG_BYTES = 1 << 62  # At the lowest priority, the build would starve on a busy machine.
-    resolved = ResolvedIndex("HNSW", Metric.COSINE, {"M": M, "efConstruction": EF_CONSTRUCTION}, True)
+    resolved = ResolvedIndex("HNSW", Metric.COSINE, {"M": M, "efConstruction": ef}, True)
     with path.open("wb") as file:
         file.writelines(library.build(resolved, vectors.view(OwnVectors), threads))
 
@@ -80,10 +80,10 @@ def open_elanus(library: Any, vectors: np.ndarray, path: Path) -> Searcher:
     return at
 
 
-def build_faiss(library: Any, vectors: np.ndarray, path: Path, threads: int) -> None:
+def build_faiss(library: Any, vectors: np.ndarray, path: Path, threads: int, ef: int) -> None:
     library.omp_set_num_threads(threads)
     index = library.IndexHNSWFlat(vectors.shape[1], M, library.METRIC_INNER_PRODUCT)
-    index.hnsw.efConstruction = EF_CONSTRUCTION
+    index.hnsw.efConstruction = ef
     index.add(vectors)
     library.write_index(index, str(path))
 
@@ -98,9 +98,9 @@ def open_faiss(library: Any, vectors: np.ndarray, path: Path) -> Searcher:
     return at
 
 
-def build_hnswlib(library: Any, vectors: np.ndarray, path: Path, threads: int) -> None:
+def build_hnswlib(library: Any, vectors: np.ndarray, path: Path, threads: int, ef: int) -> None:
     index = library.Index("ip", vectors.shape[1])
-    index.init_index(len(vectors), M, EF_CONSTRUCTION)
+    index.init_index(len(vectors), M, ef)
     index.add_items(vectors, num_threads=threads)
     index.save_index(str(path))
 
@@ -116,8 +116,8 @@ def open_hnswlib(library: Any, vectors: np.ndarray, path: Path) -> Searcher:
     return at
 
 
-def build_symphony(library: Any, vectors: np.ndarray, path: Path, threads: int) -> None:
-    index = library.SymqgIndex(vectors.shape[1], max_degree=2 * M, ef_construction=EF_CONSTRUCTION)
+def build_symphony(library: Any, vectors: np.ndarray, path: Path, threads: int, ef: int) -> None:
+    index = library.SymqgIndex(vectors.shape[1], max_degree=2 * M, ef_construction=ef)
     index.add(vectors, num_threads=threads)
     index.save(str(path))
 
@@ -127,9 +127,9 @@ def open_symphony(library: Any, vectors: np.ndarray, path: Path) -> Searcher:
     return lambda ef: lambda query: index.search(query, K, ef, num_threads=1)[0]
 
 
-def build_zvec(library: Any, vectors: np.ndarray, path: Path, threads: int) -> None:
+def build_zvec(library: Any, vectors: np.ndarray, path: Path, threads: int, ef: int) -> None:
     library.init(query_threads=1, optimize_threads=threads)
-    graph = library.HnswIndexParam(metric_type=library.MetricType.COSINE, m=M, ef_construction=EF_CONSTRUCTION)
+    graph = library.HnswIndexParam(metric_type=library.MetricType.COSINE, m=M, ef_construction=ef)
     column = library.VectorSchema("v", library.DataType.VECTOR_FP32, vectors.shape[1], index_param=graph)
     table = library.create_and_open(str(path), library.CollectionSchema(name="graph", vectors=column))
     for start in range(0, len(vectors), ZVEC_BATCH):
@@ -158,7 +158,7 @@ class System(NamedTuple):
 
     module: str
     requirement: str | None
-    build: Callable[[Any, np.ndarray, Path, int], None]
+    build: Callable[[Any, np.ndarray, Path, int, int], None]
     open: Callable[[Any, np.ndarray, Path], Searcher]
 
 
@@ -185,11 +185,11 @@ def library_of(name: str) -> Any:
     return import_module(system.module)
 
 
-def build(name: str, folder: Path, path: Path, threads: int) -> None:
+def build(name: str, folder: Path, path: Path, threads: int, ef: int) -> None:
     """Build a graph, and write its CPU time and peak memory next to it."""
     library, vectors = library_of(name), np.load(folder / "vectors.npy")
     cpu_s = time.process_time()
-    SYSTEMS[name].build(library, vectors, path, threads)
+    SYSTEMS[name].build(library, vectors, path, threads, ef)
     cpu_s = time.process_time() - cpu_s
     # Unlike `ru_maxrss`, this does not include the parent's peak.
     peak_mib = int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
@@ -291,12 +291,12 @@ class Contender:
 def enter(name: str, folder: Path, options: argparse.Namespace) -> Contender:
     """Build or reuse a system's graph, start its process and measure its recall. Raises EOFError if it fails."""
     context = multiprocessing.get_context("spawn")
-    path = folder / f"{name}{'-avx2' if options.avx2 else ''}-{options.threads}.graph"
+    path = folder / f"{name}{'-avx2' if options.avx2 else ''}-{options.threads}-{options.ef_construction}.graph"
     if not (name in options.reuse and path.with_suffix(".json").exists()):
         path.with_suffix(".json").unlink(missing_ok=True)
         if path.is_dir():
             shutil.rmtree(path)
-        builder = context.Process(target=build, args=(name, folder, path, options.threads))
+        builder = context.Process(target=build, args=(name, folder, path, options.threads, options.ef_construction))
         builder.start()
         builder.join()
         if builder.exitcode:
@@ -335,6 +335,7 @@ def main() -> int:
     parser.add_argument("--rows", type=int, help="use only this many rows")
     parser.add_argument("--avx2", action="store_true", help="hide AVX-512 from Elanus and faiss")
     parser.add_argument("--threads", type=int, default=1, help="the threads of a build")
+    parser.add_argument("--ef-construction", type=int, default=EF_CONSTRUCTION)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--reuse", nargs="+", default=[], choices=SYSTEMS, help="keep these graphs of an earlier run")
     parser.add_argument("--folder", type=Path, default=CACHE / "graph-kernel")

@@ -95,7 +95,7 @@ def test_many_collections_share_the_budget(peaks: list[int]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("eager_shards_max", [0, 64])
+@pytest.mark.parametrize("eager_shards_max", [0, 32])
 def test_replay_fits_in_less_memory_than_the_run(peaks: list[int], eager_shards_max: int) -> None:
     async def scenario(world: World) -> None:
         kept, dropped = Client(world, "kept"), Client(world, "dropped")

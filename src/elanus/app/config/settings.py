@@ -228,7 +228,7 @@ class LogSettings(Section, frozen=True, kw_only=True):
             description="A channel with more shards than this opens before they are recovered from the WAL. They are "
             "recovered in the background, and at once when a request needs them.",
         ),
-    ] = 64
+    ] = 32
     skip_records: Annotated[
         str,
         Meta(

@@ -174,7 +174,9 @@ async def gather_all(calls: Sequence[Awaitable[None]]) -> None:
 DEFAULT_CONCURRENCY: Final = 4
 
 
-async def run_concurrently(steps: Iterable[Callable[[], Awaitable[None]]], at_once: int = DEFAULT_CONCURRENCY) -> None:
+async def run_concurrently(
+    steps: Iterable[Callable[[], Awaitable[object]]], at_once: int = DEFAULT_CONCURRENCY
+) -> None:
     """Run all steps, `at_once` at a time. After a failure, start no more, wait for those in flight, and raise."""
     waiting, has_failed = iter(steps), False
 

@@ -44,7 +44,7 @@ class StreamingLimits(msgspec.Struct, frozen=True):
     """So is one that has pinned the WAL for this long."""
     hidden_rows_min: int = 4096
     """A growing segment with this many replaced or deleted rows is flushed once they are half of its rows."""
-    eager_shards_max: int = 64
+    eager_shards_max: int = 32
     """A channel with more shards opens before they are recovered (`recovery`)."""
     skipped_records: frozenset[str] = frozenset()
     """See `Channel.skipped_records`."""

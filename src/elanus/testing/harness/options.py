@@ -36,7 +36,7 @@ class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
     loaded_bytes_max: int = 1 << 60
     retention_ms: int = 300_000
     compacts: bool = True
-    eager_shards_max: int = 64
+    eager_shards_max: int = 32
 
     def settings(self) -> Settings:
         """Return the `Settings` used to create the roles."""

@@ -82,7 +82,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     mirrors: int = 0
     on_windows: bool = False
     installs: tuple[Install, ...] = ()
-    eager_shards_max: int = 64
+    eager_shards_max: int = 32
 
 
 INDEXED_EVERY: Final = 8

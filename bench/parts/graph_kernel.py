@@ -310,6 +310,7 @@ def enter(name: str, folder: Path, options: argparse.Namespace) -> Contender:
         contender.recalls[ef] = recall_of(contender.ask(ef, 0, JUDGED)[0], folder)
         if contender.recalls[ef] >= max(RECALLS):
             break
+    contender.ask(ef, JUDGED, 2 * JUDGED)  # So that no round pays for the first access to a page of a mapped file.
     print(name, *(f"ef {ef}: {recall:.3f}" for ef, recall in contender.recalls.items()), sep="  ", flush=True)
     return contender
 

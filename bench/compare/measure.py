@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import shutil
 import statistics
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -33,6 +34,7 @@ SCREEN_QUERIES = 500
 SCREEN_SLACK = 0.03
 WARM_QUERIES = 1000
 START_S_MAX = 120.0
+SAMPLE_S = 0.25
 REST_S = 3.0
 
 
@@ -58,6 +60,7 @@ class Measures(msgspec.Struct, frozen=True, kw_only=True):
     ready_s: float | None = None
     filled_s: float | None = None
     """Seconds from the first insert until indexed and loaded, since some systems index during inserts."""
+    indexing_mib: float | None = None
     loaded_mib: float | None = None
     disk_mib: float | None = None
     ef: int | None = None
@@ -153,14 +156,34 @@ def _fill(one: Contender, data: Dataset) -> Figures:
     }
 
 
+@contextmanager
+def _sampled_memory(server: Server) -> Iterator[list[float]]:
+    """Yield a list that receives the server's PSS in MiB, a few times a second, until the block ends."""
+    samples, ended = [server.pss_mib()], threading.Event()
+
+    def sample() -> None:
+        while not ended.wait(SAMPLE_S):
+            samples.append(server.pss_mib())
+
+    thread = threading.Thread(target=sample)
+    thread.start()
+    try:
+        yield samples
+    finally:
+        ended.set()
+        thread.join()
+
+
 def _become_ready(one: Contender, data: Dataset) -> Figures:
     server, run = one.server, one.asker.run
-    ready_s = run(server, client.make_ready, one.client)
+    with _sampled_memory(server) as samples:
+        ready_s = run(server, client.make_ready, one.client)
     counted = run(server, client.count, one.client)
     if counted != len(data.vectors):
         raise RuntimeError(f"{counted} rows counted after {len(data.vectors)} were inserted")
     run(server, client.search_singly, one.ask(), data.queries[-WARM_QUERIES:])
-    return {"ready_s": ready_s, "loaded_mib": server.pss_mib(run(server, client.shared_mib, one.client))}
+    loaded_mib = server.pss_mib(run(server, client.shared_mib, one.client))
+    return {"ready_s": ready_s, "indexing_mib": max(samples), "loaded_mib": loaded_mib}
 
 
 def _answers(one: Contender, ask: client.Ask, queries: Floats) -> Ints:

@@ -146,6 +146,7 @@ LINES: tuple[tuple[str, str, Callable[[float], str]], ...] = (
     ("  server CPU, ms per 1000 rows", "insert_cpu_ms_per_1000", lambda value: f"{value:.1f}"),
     ("last insert to indexed and loaded, s", "ready_s", _seconds),
     ("first insert to indexed and loaded, s", "filled_s", _seconds),
+    ("peak memory while indexing, MiB PSS", "indexing_mib", _whole),
     ("memory after 1,000 queries, MiB PSS", "loaded_mib", _whole),
     ("disk usage, MiB", "disk_mib", _whole),
     ("ef chosen", "ef", _whole),

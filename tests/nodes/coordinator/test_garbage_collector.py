@@ -25,6 +25,7 @@ from elanus.meta.records import (
 from elanus.meta.store import Delete, Put
 from elanus.model.channel import ORIGIN, pchannel_of
 from elanus.model.segment import SegmentEntry
+from elanus.nodes.coordinator import leader
 from elanus.nodes.coordinator.jobs import garbage_collector
 from elanus.nodes.coordinator.jobs.garbage_collector import FencingState, files_of
 from elanus.nodes.data.node import DataNode
@@ -33,9 +34,9 @@ from elanus.objects import paths
 from elanus.objects.checksums import read_verified
 from elanus.objects.store import Content, ObjectStore
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
-from elanus.testing.harness.standalone import outcome
+from elanus.testing.harness.standalone import Options, World, outcome
 from elanus.testing.invariants import check_all
-from tests.nodes.node_calls import Client, rows
+from tests.nodes.node_calls import Client, rows, run
 
 SHARD = "elanus-dml_0_7v0"
 
@@ -44,16 +45,16 @@ def client_of(world: ClusterWorld) -> Client:
     return Client(cast("Any", world), "c")
 
 
-async def unnamed(world: ClusterWorld) -> list[str]:
+async def unnamed(world: ClusterWorld | World) -> list[str]:
     """Return the files that neither a shard's current manifest nor the previous one references."""
-    runtime = world.process.runtime
+    runtime, objects = world.process.runtime, world.process.objects if isinstance(world, World) else world.objects
     named: set[str] = set()
     for stored in await fetch_all(world.meta, ShardPointer, SHARDS):
         for ref in (stored.record.file, stored.record.previous):
             if ref is not None:
-                manifest = decode(Manifest, await read_verified(runtime, world.objects, ref), ref.key)
+                manifest = decode(Manifest, await read_verified(runtime, objects, ref), ref.key)
                 named |= {ref.key} | files_of(manifest)
-    return [key for key in await world.objects.list(paths.COLLECTIONS_PREFIX) if key not in named]
+    return [key for key in await objects.list(paths.COLLECTIONS_PREFIX) if key not in named]
 
 
 # --- fencing tokens in file names ---
@@ -105,6 +106,29 @@ def test_orphans_of_crashed_flush_are_collected(codec: bool) -> None:
         assert await client.ids() == list(range(120))
 
     play_cluster(scenario, ClusterOptions(codec=codec, compacts=False), check=check_all)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("listed_max", [1, 0], ids=["listed at once", "shard by shard"])
+def test_standalone_collects_orphans_after_a_crash(listed_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader, "LISTED_COLLECTIONS_MAX", listed_max)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        for key in range(3):
+            await client.insert(rows([key]))
+            flushing = asyncio.ensure_future(outcome(client.flush()))
+            while not await unnamed(world):
+                assert not flushing.done(), "the flush committed before its files were seen"
+                await asyncio.sleep(0)
+            await world.crash()
+            flushing.cancel()
+            await world.sleep(5)
+            assert await unnamed(world) == []
+        assert await client.ids() == [0, 1, 2]
+
+    run(scenario, Options(compacts=False, eager_shards_max=0))
 
 
 class Hesitant(DataNode):

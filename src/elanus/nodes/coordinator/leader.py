@@ -66,6 +66,8 @@ CLEANUP_S: Final = 60.0
 ORPHAN_RETRY_S: Final = 1.0
 RESCAN_S: Final = 3600.0
 """Interval between directory rescans, which find files from writers that were paused."""
+LISTED_COLLECTIONS_MAX: Final = 1000
+"""A standalone server with more collections does not list all files before it serves; see `garbage_collector`."""
 DEFAULT_DATABASE_ID: Final = 1
 
 
@@ -105,6 +107,8 @@ class Leader:
         self.term = lead.term
         self.guard = elected(self.term)
         self._adopts = limits.adopts or lead.is_renewed
+        self._scans_shards = self._adopts
+        """Whether orphaned files are found shard by shard, rather than by one listing at the start."""
         names = tuple(pchannel_name(number) for number in range(limits.pchannel_count))
         self.channels = ChannelAssigner(context, peers, self.term, names, self._adopts)
         self.catalog = Catalog(context.meta)
@@ -161,9 +165,10 @@ class Leader:
         """Assign the channels, complete open intents and start all loops."""
         self.node_groups.start()
         await self.pins.start()
+        self._scans_shards |= len(self.catalog.collections) > LISTED_COLLECTIONS_MAX
         if self._adopts:
             await self.placement.start()
-        else:
+        if not self._scans_shards:
             await self.collector.start(self.catalog)
         await self.channels.start(self._channel_moved, self._channel_opened)
         self.snapshots.start()
@@ -175,8 +180,11 @@ class Leader:
         self.disk_quotas.start()
         self.context.runtime.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
         self._placement_loop.start()
-        if self._adopts:
-            for name, step in (("tidying", self._clean_up), ("orphaned segments", self._release_orphans)):
+        for name, step, is_needed in (
+            ("tidying", self._clean_up, self._scans_shards),
+            ("orphaned segments", self._release_orphans, self._adopts),
+        ):
+            if is_needed:
                 Loop(self.context.runtime, name, step, LoopSchedule(CLEANUP_S), self.context.events).start(at_once=True)
         self._mark_all()
         self._leave = self.peers.changes.subscribe(self._mark_all)
@@ -230,7 +238,7 @@ class Leader:
 
     def _channel_opened(self, pchannel: str) -> None:
         """Scan a channel's shards for orphans: it is open under the current term, so former owners are fenced."""
-        if not self._adopts:
+        if not self._scans_shards:
             return
         for collection_id, known in self.catalog.collections.items():
             vchannels = [one for one in known.record.vchannels if pchannel_of(one) == pchannel]

@@ -33,7 +33,8 @@ from a backup: that is, if it has no catalog, or if a file name has a higher ter
 knows. A term counts only once the channel has opened under it, which fails if the WAL is newer than the meta store.
 
 A standalone server is simpler: before it opens any channel, every file comes from an earlier process. So one scan at
-startup finds all garbage, including directories of unknown collections.
+startup finds all garbage, including directories of unknown collections. With many collections that scan would delay the
+first request by seconds, so the server then works as a cluster does.
 """
 
 from __future__ import annotations

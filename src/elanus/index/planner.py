@@ -129,9 +129,9 @@ def plan_vector_search(
             index.row_count == len(vectors) and index.metric is request.metric,
             "the index does not match the vectors or the metric",
         )
-    codes = codes_of(index)
+    coded, codes = index, codes_of(index)
     if request.params.get(EXACT) and not isinstance(index, CompleteIndex):
-        index = None
+        index = None  # Its codes may still speed up the scan.
     if index is None and not isinstance(vectors, Vectors):
         return VectorSearchPlan(scored_cost_us(vectors, request.queries), partial(_search_column, vectors, mask))
     if mask is not None:
@@ -139,7 +139,7 @@ def plan_vector_search(
         mask = None if mask.count == len(vectors) else mask
     if isinstance(index, CompleteIndex):
         return VectorSearchPlan(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
-    best = _plan_kernel(index, vectors, request, mask) or _plan_top_k(index, vectors, request, mask, codes)
+    best = _plan_kernel(coded, vectors, request, mask) or _plan_top_k(index, vectors, request, mask, codes)
     if "radius" not in request.params:
         return best
     if "range_filter" not in request.params:
@@ -361,7 +361,7 @@ class _KernelPlan:
         """Search, by the general path while the kernel is being compiled."""
         index, vectors, mask = self.index, self.vectors, self.mask
         if not KERNEL.entries:
-            return _plan_top_k(index, vectors, request, mask, None).run(request)
+            return _plan_top_k(None if request.params.get(EXACT) else index, vectors, request, mask, None).run(request)
         if self.walked is None:
             note_scan(SQ8_SCAN, len(request.queries), vectors, mask)
         else:
@@ -386,6 +386,8 @@ def _plan_kernel(
     if passing <= k or not isinstance(vectors, Vectors):
         return None
     graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
+    if params.get(EXACT):
+        return _plan_kernel_scan(index, graph, vectors, request, mask)
     rank = k * len(vectors) / passing
     if _is_nearly_all(mask):
         ef, per_rank = index.ef_for(k, None, params), 1.0

@@ -12,13 +12,14 @@ from hypothesis import strategies as st
 
 from elanus.index import registry
 from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask
+from elanus.index.effort import BACKGROUND, plan_search
 from elanus.index.file import map_with_refine_vectors, read_trailer
 from elanus.index.graphs import hnsw
 from elanus.index.graphs.hnsw import HnswIndex
 from elanus.index.native import graph
 from elanus.index.native.builder import build_graph
 from elanus.index.native.graph import KERNEL, KERNEL_ROWS_MIN, KernelGraph, Widths
-from elanus.index.planner import VectorSearch, plan_vector_search, search_planned
+from elanus.index.planner import EXACT, VectorSearch, VectorSearchPlan, plan_vector_search, search_planned
 from elanus.index.scan.brute_force import search_exact
 from elanus.index.scan.faiss_kernels import faiss_metric, library
 from elanus.index.scan.refine import quantizer
@@ -250,6 +251,21 @@ def test_graph_is_well_formed_and_faiss_can_walk_it(threads: int) -> None:
         assert len(rows) == 1 or (own[:, 0] >= 0).all()
     asked = library().IndexRefineSearchParameters(k_factor=2, base_index_params=hnsw.hnsw_search_parameters(64))
     assert recall_of(refined.search(queries, K, params=asked)[1], vectors, queries, Metric.L2) > 0.95
+
+
+@pytest.mark.parametrize("metric", [Metric.L2, Metric.COSINE])
+def test_exact_search_reads_only_the_index(metric: Metric, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Recall sampling would otherwise keep a second copy of the vectors in memory."""
+    (vectors, queries), index = drawn(), loaded(usual(metric))
+    requests = [VectorSearch(query[None], K, metric, {EXACT: True, BACKGROUND: True, "ef": K}) for query in queries]
+
+    def recall(plan: VectorSearchPlan) -> float:
+        return recall_of(np.concatenate([plan.run(one).rows for one in requests]), vectors, queries, metric)
+
+    assert recall(plan_search(index, Vectors(np.zeros_like(vectors)), requests[0], None)) == 1
+    plan = plan_search(index, Vectors(vectors), requests[0], None)
+    monkeypatch.setattr(KERNEL, "entries", {})
+    assert recall(plan) == 1
 
 
 def test_faiss_serves_until_the_kernel_is_ready_and_plans_then_switch(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,8 +6,7 @@ from typing import Final
 
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import CompleteIndex, IndexType, RowMask, SearchParams, VectorIndex
-from elanus.index.native.graph import KERNEL, KernelSearchable
-from elanus.index.planner import EXACT, VectorSearch, VectorSearchPlan, plan_vector_search
+from elanus.index.planner import EXACT, VectorSearch, VectorSearchPlan, plan_kernel, plan_vector_search
 from elanus.index.scan.refine import CANDIDATES
 from elanus.index.vectors import Vectors
 
@@ -38,18 +37,16 @@ def plan_search(
 ) -> VectorSearchPlan:
     """Plan like `planner.plan_vector_search`, for a search that may have the parameters `EFFORT` and `BACKGROUND`."""
     params = request.params
-    if BACKGROUND in params and params.get(EXACT) and not _scans_without_numba(index):
-        index = None  # A scan of the index's codes would load a compiler, which a measurement is not worth.
+    if BACKGROUND in params and params.get(EXACT) and not isinstance(index, CompleteIndex):
+        # The graph kernel's scan does not page in the vectors. Other scans of an index's codes would load a compiler,
+        # which a measurement is not worth.
+        by_kernel = None if "radius" in params else plan_kernel(index, vectors, request, mask)
+        return by_kernel or plan_vector_search(None, vectors, request, mask)
     if index is None or EFFORT not in params:
         return plan_vector_search(index, vectors, request, mask)
     params = scaled_params(index, request.k, params)
     plan = plan_vector_search(index, vectors, VectorSearch(request.queries, request.k, request.metric, params), mask)
     return VectorSearchPlan(plan.cost_us, lambda one: plan.run(VectorSearch(one.queries, one.k, one.metric, params)))
-
-
-def _scans_without_numba(index: VectorIndex | None) -> bool:
-    has_kernel = isinstance(index, KernelSearchable) and index.kernel_graph is not None and bool(KERNEL.entries)
-    return has_kernel or isinstance(index, CompleteIndex)
 
 
 def scaled_params(index: VectorIndex, k: int, params: SearchParams) -> SearchParams:

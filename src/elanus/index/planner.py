@@ -129,9 +129,9 @@ def plan_vector_search(
             index.row_count == len(vectors) and index.metric is request.metric,
             "the index does not match the vectors or the metric",
         )
-    coded, codes = index, codes_of(index)
+    codes = codes_of(index)
     if request.params.get(EXACT) and not isinstance(index, CompleteIndex):
-        index = None  # Its codes may still speed up the scan.
+        index = None
     if index is None and not isinstance(vectors, Vectors):
         return VectorSearchPlan(scored_cost_us(vectors, request.queries), partial(_search_column, vectors, mask))
     if mask is not None:
@@ -139,7 +139,7 @@ def plan_vector_search(
         mask = None if mask.count == len(vectors) else mask
     if isinstance(index, CompleteIndex):
         return VectorSearchPlan(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
-    best = _plan_kernel(coded, vectors, request, mask) or _plan_top_k(index, vectors, request, mask, codes)
+    best = plan_kernel(index, vectors, request, mask) or _plan_top_k(index, vectors, request, mask, codes)
     if "radius" not in request.params:
         return best
     if "range_filter" not in request.params:
@@ -375,10 +375,13 @@ class _KernelPlan:
         return found
 
 
-def _plan_kernel(
+def plan_kernel(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
 ) -> VectorSearchPlan | None:
-    """Plan a top-k search by the graph kernel's walk or by a scan; return None if the kernel cannot serve the index."""
+    """Plan a top-k search by the graph kernel's walk or by a scan; return None if the kernel cannot serve the index.
+
+    Its scores may differ from those of a scan of `vectors` by rounding.
+    """
     if not isinstance(index, KernelSearchable) or index.kernel_graph is None or not KERNEL.is_possible:
         return None
     k, params, count = request.k, request.params, len(request.queries)

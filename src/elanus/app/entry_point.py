@@ -24,7 +24,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Run `app.cli.main`. If `arguments` is given, the caller owns the process, its signals and its collector."""
     if arguments is None:
         _exit_on_stop_signals(sys.argv[1] if sys.argv[1:] else "")
-        gc.disable()  # Imports leave no garbage worth the search.
+        gc.disable()  # Imported objects stay, so collecting among them only takes time.
         import_module("elanus.app.cli")
         gc.freeze()
         gc.enable()

@@ -12,6 +12,7 @@ for later is recovered during the replay.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Final
 
@@ -94,16 +95,16 @@ class ChannelRecovery:
         if vchannel not in channel.deferred or channel.is_closed:
             return None
         records = [(decode_record(data), position, before) for before, position, data in deferred.records]
-        del channel.deferred[vchannel]
         shard.partition_ids.update(partition.partition_id for partition in deferred.collection.partitions)
         shard.expect(deferred.is_loaded and not shard.quarantine)
-        channel.add(shard)
         channel.stamps.raise_floor(shard.manifest.timestamp_max)
-        if records:
-            with self.crashes.trail() as trail:
-                for record, position, before in records:
-                    assert not isinstance(record, DefinitionRecord)
-                    _apply_recorded(trail, channel, record, partial(channel.apply_to_shard, record, position, before))
+        with self.crashes.trail() if records else nullcontext(Trail(self.crashes, None)) as trail:
+            # Nothing may raise from here on: the shard would be served, and its WAL truncated, without its records.
+            del channel.deferred[vchannel]
+            channel.add(shard)
+            for record, position, before in records:
+                assert not isinstance(record, DefinitionRecord)
+                _apply_recorded(trail, channel, record, partial(channel.apply_to_shard, record, position, before))
         return shard
 
     async def _read_shard(self, collection: Collection, vchannel: str) -> Shard:

@@ -64,7 +64,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     `controls_access` makes a cluster's proxies track users and privileges, although the run's clients need none.
     `log_on_broker` puts a cluster's log on a message broker instead of the object store. `mirrors` is the number of
     read workers of a standalone server. `installs` changes the release of a cluster's hosts.
-    `on_windows` gives a standalone server's disk the rules of Windows. `eager_shards_max` is the setting.
+    `on_windows` gives a standalone server's disk the rules of Windows. `eager_shards_max` is the `log` setting.
     """
 
     seed: int

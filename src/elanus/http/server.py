@@ -75,9 +75,13 @@ class Server:
 
     async def stop(self, grace_s: float) -> None:
         """Stop accepting connections, let requests in flight finish within `grace_s`, then abort the rest."""
+        host = self._host
+        # asyncio leaks a connection whose listener closes between the accept and the set-up, which takes a turn of the
+        # loop. After a timer, this task resumes behind every such set-up and ahead of the next accept.
+        await _short_sleep(host.loop)
         for server in self._listening:
             server.close()
-        host = self._host
+        await _short_sleep(host.loop)  # until the last connections have registered
         host.age_s_max = None
         for connection in tuple(host.connections):
             connection.retire()

@@ -303,8 +303,8 @@ def _post_filter(
             return _order_ties(answer, request.metric)
         left = replace(request, queries=request.queries[pending])
         reach = _wider(index, request, reach, float(counts[~done].mean()))
-        is_dearer = _index_us(index, vectors, left, reach) >= _exact_us(vectors, left, mask)
-        if is_dearer or len(pending) * reach.width > 2 * WIDTH_ENTRIES_MAX:
+        costs_more = _index_us(index, vectors, left, reach) >= _exact_us(vectors, left, mask)
+        if costs_more or len(pending) * reach.width > 2 * WIDTH_ENTRIES_MAX:
             break
     _answer_exactly(answer, pending, vectors, request, mask)
     return _order_ties(answer, request.metric)

@@ -128,9 +128,9 @@ class Standalone:
 
     def _start_read_worker(self, host: Host) -> None:
         if not host.is_up and self.host.is_up and self.world.origin:
-            host.begin().start(self._mirror(host, self.world.origin), host.name)
+            host.begin().start(self._run_read_worker(host, self.world.origin), host.name)
 
-    async def _mirror(self, host: Host, origin: str) -> None:
+    async def _run_read_worker(self, host: Host, origin: str) -> None:
         runtime = replace(host.runtime(self._worker_exit), files=self.host.disk)
 
         name = runtime.random.token()

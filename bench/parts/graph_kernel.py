@@ -6,8 +6,8 @@ at a recall@10 is interpolated between the two values of ef around it. Elanus's 
 serialization, and its search is the planner's, with exact scores.
 
 `--large` uses 1,000,000 generated vectors of 768 dimensions, whose codes exceed any CPU cache, and adds the embedded
-store zvec. It takes 8 GB of memory, 25 GB of disk and hours of CPU time, or one with `--ef-construction 40`. `--avx2`
-hides AVX-512 from Elanus and faiss; the other libraries have no such switch.
+store zvec. It takes 10 GB of memory, 25 GB of disk and hours of CPU time; Elanus, faiss and zvec alone take half an
+hour with `--ef-construction 40`. `--avx2` hides AVX-512 from Elanus and faiss; the other libraries have no such switch.
 """
 
 from __future__ import annotations

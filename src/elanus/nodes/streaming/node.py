@@ -152,7 +152,7 @@ class StreamingNode:
                 self._storage.runtime.tasks.spawn(self._recover_in_background(owned), name=f"recover {pchannel}")
 
     async def _recover(self, vchannel: str) -> None:
-        """Recover the shard if it is deferred. Every call that names a shard starts with this."""
+        """Recover the shard if it is deferred. Every contract call that names a shard starts with this."""
         owned = self._channels.get(pchannel_of(vchannel))
         if owned is not None and owned.channel.deferred:
             shard = await self.recovery.load_shard(owned.channel, vchannel)

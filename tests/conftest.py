@@ -59,8 +59,8 @@ def has_extended_tests(module: Path) -> bool:
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Skip modules without extended tests when only those are selected."""
     is_module = collection_path.name.startswith("test_") and collection_path.suffix == ".py"
-    wanted = config.option.markexpr
-    only_extended = wanted.startswith("extended") and " or " not in wanted
+    requested = config.option.markexpr
+    only_extended = requested.startswith("extended") and " or " not in requested
     return True if is_module and only_extended and not has_extended_tests(collection_path) else None
 
 
@@ -71,9 +71,9 @@ def mark_unsampled_cases(items: list[pytest.Item]) -> None:
         if (sampled := item.get_closest_marker("sampled")) and item.get_closest_marker("extended"):
             cases.setdefault((item.nodeid.partition("[")[0], sampled.args[0]), []).append(item)
     for (_, count), group in cases.items():
-        kept = {len(group) * number // count for number in range(count)}
+        retained = {len(group) * number // count for number in range(count)}
         for position, item in enumerate(group):
-            if position not in kept:
+            if position not in retained:
                 item.add_marker(pytest.mark.soak)
 
 
@@ -135,8 +135,8 @@ def serve(tmp_path: Path) -> Iterator[Callable[..., LocalServer]]:
     """Yield a function that starts servers, by default in the test's own directory, and kill them afterwards."""
     started: list[LocalServer] = []
 
-    def start(*flags: str, folder: Path | None = None) -> LocalServer:
-        started.append(LocalServer(folder or tmp_path / "data", *flags))
+    def start(*flags: str, directory: Path | None = None) -> LocalServer:
+        started.append(LocalServer(directory or tmp_path / "data", *flags))
         return started[-1].wait_ready()
 
     yield start

@@ -291,8 +291,8 @@ def test_no_imports_inside_functions() -> None:
     wrong = []
     for module in modules():
         allowed = set(LAZY_IMPORTS.get(module.path, ()))
-        for folder, names in LAZY_IMPORT_FOLDERS.items():
-            allowed |= names if module.path.startswith(folder) else set()
+        for directory, names in LAZY_IMPORT_FOLDERS.items():
+            allowed |= names if module.path.startswith(directory) else set()
         for line, name, inner in third_party_imports(module):
             if inner and name.split(".")[0] not in allowed:
                 wrong.append(f"{module.path}:{line}: imports {name} inside a function")
@@ -303,9 +303,9 @@ def test_libraries_stay_in_their_wrappers() -> None:
     wrong = []
     for module in modules():
         for line, name, _ in third_party_imports(module):
-            places = WRAPPERS.get(name.split(".")[0])
-            if places is not None and not module.path.startswith(("testing/", *places)):
-                wrong.append(f"{module.path}:{line}: {name} belongs in {', '.join(places) or 'no module'}")
+            positions = WRAPPERS.get(name.split(".")[0])
+            if positions is not None and not module.path.startswith(("testing/", *positions)):
+                wrong.append(f"{module.path}:{line}: {name} belongs in {', '.join(positions) or 'no module'}")
     faults(*wrong)
 
 
@@ -453,12 +453,12 @@ def test_no_versions_or_vague_words_in_names() -> None:
 
 def test_error_class_names_are_unique() -> None:
     """Errors are sent between processes by class name."""
-    places: dict[str, list[str]] = {}
+    positions: dict[str, list[str]] = {}
     for module in modules():
         for node in module.nodes:
             if isinstance(node, ast.ClassDef) and node.name.endswith("Error"):
-                places.setdefault(node.name, []).append(f"{module.path}:{node.lineno}")
-    faults(*(f"{name} stands in {' and '.join(found)}" for name, found in places.items() if len(found) > 1))
+                positions.setdefault(node.name, []).append(f"{module.path}:{node.lineno}")
+    faults(*(f"{name} stands in {' and '.join(found)}" for name, found in positions.items() if len(found) > 1))
 
 
 def test_every_setting_is_used() -> None:
@@ -469,7 +469,9 @@ def test_every_setting_is_used() -> None:
 
 
 def test_every_constant_is_used() -> None:
-    files = [file.relative_to(ROOT) for folder in ("src", "tests", "bench") for file in (ROOT / folder).rglob("*.py")]
+    files = [
+        file.relative_to(ROOT) for directory in ("src", "tests", "bench") for file in (ROOT / directory).rglob("*.py")
+    ]
     read = Counter(
         word
         for file in files

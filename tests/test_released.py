@@ -87,7 +87,7 @@ def refusal(now: inspect.Signature, then: inspect.Signature) -> str:
     try:
         now.bind(**{one.name: 0 for one in named if one.default is one.empty})
         now.bind(**{one.name: 0 for one in named})
-        places = now.bind(*in_order, **{one.name: 0 for one in named if one.kind is one.KEYWORD_ONLY}).arguments
+        positions = now.bind(*in_order, **{one.name: 0 for one in named if one.kind is one.KEYWORD_ONLY}).arguments
     except TypeError as error:
         return str(error)
-    return "" if all(places.get(name) == name for name in in_order) else f"the order is {list(now.parameters)}"
+    return "" if all(positions.get(name) == name for name in in_order) else f"the order is {list(now.parameters)}"

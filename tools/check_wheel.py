@@ -45,10 +45,10 @@ def interpreters() -> Iterator[tuple[str, str]]:
                 break
 
 
-def build(folder: str) -> Path:
+def build(directory: str) -> Path:
     """Build the wheel and check its contents."""
-    run(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "-w", folder, ROOT, cwd=folder)
-    (wheel,) = Path(folder).glob("*.whl")
+    run(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "-w", directory, ROOT, cwd=directory)
+    (wheel,) = Path(directory).glob("*.whl")
     names = zipfile.ZipFile(wheel).namelist()
     if not wheel.name.endswith("-py3-none-any.whl"):
         raise SystemExit(f"{wheel.name} is not a pure-Python wheel")
@@ -64,30 +64,30 @@ def build(folder: str) -> Path:
 
 def use(wheel: Path, interpreter: str) -> Iterator[str]:
     """Install into a fresh environment and run the demo with each client, yielding a line per run."""
-    with tempfile.TemporaryDirectory() as folder:
-        run(interpreter, "-m", "venv", "env", cwd=folder)
-        scripts = Path(folder) / "env" / "bin"
+    with tempfile.TemporaryDirectory() as directory:
+        run(interpreter, "-m", "venv", "env", cwd=directory)
+        scripts = Path(directory) / "env" / "bin"
         for requirement in PYMILVUS:
-            run("sh", ROOT / "tools" / "install.sh", scripts / "python", wheel, requirement, cwd=folder)
-            shown = run(scripts / "elanus", "demo", cwd=folder)
+            run("sh", ROOT / "tools" / "install.sh", scripts / "python", wheel, requirement, cwd=directory)
+            shown = run(scripts / "elanus", "demo", cwd=directory)
             if "How to go on" not in shown:
                 raise SystemExit(f"the demo of the installed wheel ended early:\n{shown}")
-            if (said := run(scripts / "python", "-c", EMBEDDED, cwd=folder).strip()) != "[]":
-                raise SystemExit(f"a new store without a server said {said}")
-            yield f"{requirement}: {run(scripts / 'elanus', '--version', cwd=folder).strip()} runs its demo"
-        if run(scripts / "python", "-c", COMPILED, cwd=folder).strip() != "True":
+            if (output := run(scripts / "python", "-c", EMBEDDED, cwd=directory).strip()) != "[]":
+                raise SystemExit(f"a new store without a server said {output}")
+            yield f"{requirement}: {run(scripts / 'elanus', '--version', cwd=directory).strip()} runs its demo"
+        if run(scripts / "python", "-c", COMPILED, cwd=directory).strip() != "True":
             raise SystemExit("kernels of the installed wheel are not compiled: DISKANN and sparse vectors are slow")
 
 
 def main() -> None:
     """Check the wheel, exiting with a message on failure."""
-    with tempfile.TemporaryDirectory() as folder:
-        wheel = build(folder)
+    with tempfile.TemporaryDirectory() as directory:
+        wheel = build(directory)
         sys.stdout.write(f"{wheel.name}: {wheel.stat().st_size} bytes\n")
         found = list(interpreters())
         for version, interpreter in found if sys.argv[1:] == ["--all"] else found[-1:]:
-            for said in use(wheel, interpreter):
-                sys.stdout.write(f"Python {version}, {said}\n")
+            for output in use(wheel, interpreter):
+                sys.stdout.write(f"Python {version}, {output}\n")
                 sys.stdout.flush()
 
 

@@ -29,18 +29,18 @@ def vectors(table: pa.Table) -> np.ndarray:
 
 def choose(packages: pa.Table, queries: pa.Table) -> np.ndarray:
     """Return the sample's row numbers in ascending order."""
-    data, asked = vectors(packages), vectors(queries)
-    scores = asked @ data.T
+    data, request = vectors(packages), vectors(queries)
+    scores = request @ data.T
     nearest = np.unique(np.argpartition(-scores, NEAREST_PER_QUERY, axis=1)[:, :NEAREST_PER_QUERY])
     others = np.setdiff1d(np.arange(len(packages)), nearest)
     filling = np.random.default_rng(SEED).choice(others, ROWS - len(nearest), replace=False)
     return np.sort(np.concatenate([nearest, filling]))
 
 
-def main(folder: str) -> None:
-    """Read the two full files in `folder` and write the two sample files."""
-    packages = pq.read_table(f"{folder}/debian_packages.parquet", columns=COLUMNS)
-    queries = pq.read_table(f"{folder}/debian_queries.parquet")
+def main(directory: str) -> None:
+    """Read the two full files in `directory` and write the two sample files."""
+    packages = pq.read_table(f"{directory}/debian_packages.parquet", columns=COLUMNS)
+    queries = pq.read_table(f"{directory}/debian_queries.parquet")
     sample = packages.take(pa.array(choose(packages, queries)))
     sample = sample.set_column(4, "depends", pc.cast(sample["depends"], pa.int32()))
     TARGET.mkdir(parents=True, exist_ok=True)

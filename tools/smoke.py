@@ -83,9 +83,9 @@ ANALYZERS = [
 ]
 
 
-def expect(found: object, wanted: object, what: object = "") -> None:
-    if found != wanted:
-        raise AssertionError(f"{what}: {found!r} instead of {wanted!r}")
+def expect(found: object, requested: object, what: object = "") -> None:
+    if found != requested:
+        raise AssertionError(f"{what}: {found!r} instead of {requested!r}")
 
 
 def count(client: MilvusClient, name: str, condition: str = "") -> int:

@@ -29,10 +29,10 @@ def run_tests(*arguments: str, **variables: str) -> int:
 
 def test_the_log(*arguments: str) -> int:
     """Run the WAL tests on one broker of each kind."""
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder, ExitStack() as stack:
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory, ExitStack() as stack:
         brokers = {}
         for variable, script in BROKERS.items():
-            brokers[variable] = Broker(script, Path(folder) / script, free_port(Broker.PORTS_EACH))
+            brokers[variable] = Broker(script, Path(directory) / script, free_port(Broker.PORTS_EACH))
             stack.callback(brokers[variable].kill)
         for broker in brokers.values():
             broker.wait_ready()

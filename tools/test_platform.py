@@ -73,12 +73,12 @@ def run(name: str, command: Sequence[str | Path]) -> bool:
 def travel(windows: Sequence[str | Path]) -> bool:
     """Copy a store from Linux to Wine and back, with each system checking and extending it."""
     script = "tests/portability/travelling_store.py"
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         stops = (("Linux", [sys.executable], ""), ("Wine", windows, "Z:"), ("Linux", [sys.executable], ""))
         for stop, (system, python, drive) in enumerate(stops):
             if stop:
-                shutil.copytree(f"{folder}/{stop - 1}", f"{folder}/{stop}")
-            if not run(f"a store on {system}", [*python, script, f"{drive}{folder}/{stop}", str(stop)]):
+                shutil.copytree(f"{directory}/{stop - 1}", f"{directory}/{stop}")
+            if not run(f"a store on {system}", [*python, script, f"{drive}{directory}/{stop}", str(stop)]):
                 return False
     return True
 

@@ -145,19 +145,19 @@ def _beside_kernel(figures: Measures, kernel: Kernel | None) -> Measures:
     return msgspec.structs.replace(figures, kernel_cpu_ms=kernel_cpu_ms, batch_cpu_to_kernel=ratio)
 
 
-def _write(found: report.Report, folder: Path) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
+def _write(found: report.Report, directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
     stem = found.heading.at.replace(":", "").replace("+0000", "Z")
     page = report.text(found)
     for name in (stem, "latest"):
-        (folder / f"{name}.txt").write_text(page)
-        report.write_json(found, folder / f"{name}.json")
-    if plot.draw(found, folder / f"{stem}.png"):
-        shutil.copy(folder / f"{stem}.png", folder / "latest.png")
+        (directory / f"{name}.txt").write_text(page)
+        report.write_json(found, directory / f"{name}.json")
+    if plot.draw(found, directory / f"{stem}.png"):
+        shutil.copy(directory / f"{stem}.png", directory / "latest.png")
     else:
         _say(f"no plot: matplotlib is not installed: {INSTALL}")
     sys.stdout.write(page)
-    _say(f"written to {folder}/{stem}.txt, .json and .png")
+    _say(f"written to {directory}/{stem}.txt, .json and .png")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -186,8 +186,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     finally:
         shutil.rmtree(work, ignore_errors=True)
     by_name = {each.name: each for each in measured}
-    wanted = report.goals(by_name["elanus"], by_name.get("milvus"), seen) if "elanus" in by_name else ()
-    _write(report.Report(report.heading(data, measured, notes), tuple(measured), tuple(seen), wanted), options.out)
+    requested = report.goals(by_name["elanus"], by_name.get("milvus"), seen) if "elanus" in by_name else ()
+    _write(report.Report(report.heading(data, measured, notes), tuple(measured), tuple(seen), requested), options.out)
     return 1 if any(each.fault for each in measured) else 0
 
 

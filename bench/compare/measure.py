@@ -107,15 +107,15 @@ def milliseconds(timed: client.Timed, percentile: float) -> float:
 @contextmanager
 def _started(system: System, plan: Plan, asker: ClientProcess) -> Iterator[tuple[Server, Launch, float]]:
     """Start the system on a new directory. Yield the server, its launch and the seconds until it responded."""
-    folder = plan.work / system.name
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
-    launch = system.launch(folder)
+    directory = plan.work / system.name
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(parents=True)
+    launch = system.launch(directory)
     asker.begin(client.first_answer, system.client(launch.port), START_S_MAX)
     with launch.start() as server:
         answered_at_s = asker.result(server)
         yield server, launch, answered_at_s - server.started_at_s
-    shutil.rmtree(folder, ignore_errors=True)
+    shutil.rmtree(directory, ignore_errors=True)
 
 
 @contextmanager
@@ -197,9 +197,9 @@ def choose_ef(one: Contender, data: Dataset, recall_min: float) -> tuple[int, fl
     """
     queries = data.queries[data.timed]
     for ef in EF_LADDER:
-        ask = client.Ask(one.client, ef)
-        if data.recall(_answers(one, ask, queries[:SCREEN_QUERIES])) >= recall_min - SCREEN_SLACK:
-            reached = data.recall(_answers(one, ask, queries))
+        call = client.Ask(one.client, ef)
+        if data.recall(_answers(one, call, queries[:SCREEN_QUERIES])) >= recall_min - SCREEN_SLACK:
+            reached = data.recall(_answers(one, call, queries))
             if reached >= recall_min:
                 return ef, reached
     raise RecallOutOfReach(f"recall {recall_min} not reached with ef {EF_LADDER[-1]}")

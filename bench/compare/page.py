@@ -89,9 +89,9 @@ def put(page: Path, text: str) -> None:
     """Replace the text between the page's two marker comments."""
     begin, end = "<!-- python -m bench --docs -->", "<!-- end -->"
     before = page.read_text()
-    after, places = re.subn(f"{begin}.*?{end}", lambda _: f"{begin}\n{text}\n{end}", before, flags=re.DOTALL)
-    if places != 1:
-        raise ValueError(f"{page} has {places} places between {begin} and {end}, not one")
+    after, positions = re.subn(f"{begin}.*?{end}", lambda _: f"{begin}\n{text}\n{end}", before, flags=re.DOTALL)
+    if positions != 1:
+        raise ValueError(f"{page} has {positions} places between {begin} and {end}, not one")
     page.write_text(after)
 
 

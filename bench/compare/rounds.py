@@ -123,8 +123,8 @@ def _search_in_calls(one: Contender, queries: Floats, span_s: float) -> tuple[fl
     calls = max(2, round(span_s / float(first.seconds[0])))
     before_s = server.cpu_s()
     timed = run(server, client.search_in_calls, one.ask(), queries, CALL_QUERIES, calls)
-    asked = calls * CALL_QUERIES
-    return asked / float(timed.seconds.sum()), (server.cpu_s() - before_s) * 1000 / asked
+    request = calls * CALL_QUERIES
+    return request / float(timed.seconds.sum()), (server.cpu_s() - before_s) * 1000 / request
 
 
 def figures(one: Contender, data: Dataset, *, judged: bool) -> dict[str, float | int | None]:

@@ -35,9 +35,9 @@ FIRST_EF = 64
 class Worker:
     """The methods that the benchmark calls."""
 
-    def __init__(self, name: str, work: str, folder: str, port: str, server_pid: str) -> None:
+    def __init__(self, name: str, work: str, directory: str, port: str, server_pid: str) -> None:
         self._work = Path(work)
-        self._store = STORES[name](folder, int(port))
+        self._store = STORES[name](directory, int(port))
         self._store.server_pid = int(server_pid)
         self._queries = np.load(self._work / "queries.npy")
         self._vectors = np.asarray(np.load(self._work / "vectors.npy", mmap_mode="r"))

@@ -56,7 +56,7 @@ def queries(texts: Sequence[str], terms: int) -> list[str]:
     return found
 
 
-async def elanus(texts: Sequence[str], folder: str) -> tuple[Ask, Callable[[], Awaitable[None]]]:
+async def elanus(texts: Sequence[str], directory: str) -> tuple[Ask, Callable[[], Awaitable[None]]]:
     """Index the texts in Elanus. Return a search function and a function that stops it."""
     from elanus.index.compiled.postings import best_rows
     from elanus.model.columns import Column
@@ -70,7 +70,7 @@ async def elanus(texts: Sequence[str], folder: str) -> tuple[Ask, Callable[[], A
     text = FieldSchema(0, "text", DataType.VARCHAR, type_params={"max_length": "9999", "enable_analyzer": "true"})
     terms = FieldSchema(0, "terms", DataType.SPARSE_FLOAT_VECTOR)
     counted = FunctionSchema(0, "count", 1, input_field_names=("text",), output_field_names=("terms",))
-    world = World(RealBackend(folder), Options())
+    world = World(RealBackend(directory), Options())
     await world.start()
     client = Client(world)
     schema = CollectionSchema(name="c", fields=(key, text, terms), functions=(counted,))
@@ -87,11 +87,11 @@ async def elanus(texts: Sequence[str], folder: str) -> tuple[Ask, Callable[[], A
     await client.wait_indexed()
     await client.load()
 
-    async def ask(words: str) -> np.ndarray:
-        asked = np.array([words], object)
+    async def call(words: str) -> np.ndarray:
+        requested = np.array([words], object)
         request = SearchRequest(
             collection="c",
-            queries=asked,
+            queries=requested,
             query_type=DataType.VARCHAR,
             params={"topk": str(K)},
             consistency=STRONG,
@@ -99,16 +99,16 @@ async def elanus(texts: Sequence[str], folder: str) -> tuple[Ask, Callable[[], A
         return (await world.proxy.search(request)).scores
 
     while not best_rows.is_ready:  # The kernel is compiled once per installation.
-        await ask(texts[0])
+        await call(texts[0])
         await world.sleep(0.1)
-    return ask, world.stop
+    return call, world.stop
 
 
-def tantivy_index(texts: Sequence[str], schema: Any, folder: str) -> Any:
+def tantivy_index(texts: Sequence[str], schema: Any, directory: str) -> Any:
     """Index the texts as the field `body` of one segment on disk, and return a searcher."""
     import tantivy
 
-    index = tantivy.Index(schema, folder)
+    index = tantivy.Index(schema, directory)
     writer = index.writer(heap_size=1_000_000_000, num_threads=1)
     for text in texts:
         writer.add_document(tantivy.Document(body=text))
@@ -118,16 +118,16 @@ def tantivy_index(texts: Sequence[str], schema: Any, folder: str) -> Any:
     return index.searcher()
 
 
-def tantivy(texts: Sequence[str], folder: str) -> Ask:
+def tantivy(texts: Sequence[str], directory: str) -> Ask:
     """Index the texts in tantivy, and return a search function for lower-case words."""
     import tantivy
 
     builder = tantivy.SchemaBuilder()
     builder.add_text_field("body", stored=False, tokenizer_name="default", index_option="freq")
     schema = builder.build()
-    searcher = tantivy_index(texts, schema, folder)
+    searcher = tantivy_index(texts, schema, directory)
 
-    async def ask(words: str) -> np.ndarray:
+    async def call(words: str) -> np.ndarray:
         clauses = [
             (tantivy.Occur.Should, tantivy.Query.term_query(schema, "body", word, index_option="freq"))
             for word in words.split()
@@ -135,7 +135,7 @@ def tantivy(texts: Sequence[str], folder: str) -> Ask:
         found = searcher.search(tantivy.Query.boolean_query(clauses), K, count=False)
         return np.array([score for score, _ in found.hits])
 
-    return ask
+    return call
 
 
 def bm25s(texts: Sequence[str]) -> Ask:
@@ -148,34 +148,34 @@ def bm25s(texts: Sequence[str]) -> Ask:
     retriever = bm25s.BM25(k1=1.2, b=0.75, method="lucene")
     retriever.index(words_of(list(texts)), show_progress=False)
 
-    async def ask(words: str) -> np.ndarray:
+    async def call(words: str) -> np.ndarray:
         return np.asarray(retriever.retrieve(words_of([words]), k=K, show_progress=False, n_threads=0)[1][0])
 
-    return ask
+    return call
 
 
-async def _cpu_ms(systems: Mapping[str, Ask], asked: Sequence[str]) -> dict[str, float]:
+async def _cpu_ms(systems: Mapping[str, Ask], request: Sequence[str]) -> dict[str, float]:
     """Return each system's best CPU ms per query. The systems take turns, so all see the same machine load."""
     best = dict.fromkeys(systems, float("inf"))
     for _ in range(ROUNDS):
-        for name, ask in systems.items():
+        for name, call in systems.items():
             began_s = time.process_time()
-            for one in asked:
-                await ask(one)
-            best[name] = min(best[name], (time.process_time() - began_s) * 1000 / len(asked))
+            for one in request:
+                await call(one)
+            best[name] = min(best[name], (time.process_time() - began_s) * 1000 / len(request))
     return best
 
 
-async def measure(count: int, folder: str) -> bool:
+async def measure(count: int, directory: str) -> bool:
     """Print the indexing and query rates. Return whether Elanus searches as fast as tantivy."""
     texts = documents(count)
     began_s = time.process_time()
-    ours, stop = await elanus(texts, folder)
+    ours, stop = await elanus(texts, directory)
     systems = {"elanus": ours}
     made_s = {"elanus": time.process_time() - began_s}
     for name in ("tantivy", "bm25s"):
         began_s = time.process_time()
-        systems[name] = tantivy(texts, tempfile.mkdtemp(dir=folder)) if name == "tantivy" else bm25s(texts)
+        systems[name] = tantivy(texts, tempfile.mkdtemp(dir=directory)) if name == "tantivy" else bm25s(texts)
         made_s[name] = time.process_time() - began_s
     sys.stdout.write(f"{count} documents: " + _figures({n: count / s for n, s in made_s.items()}, "documents/s") + "\n")
     # Keep the other systems' objects out of garbage collections during Elanus's queries.
@@ -183,11 +183,11 @@ async def measure(count: int, folder: str) -> bool:
     gc.freeze()
     met = True
     for terms in TERM_COUNTS:
-        asked = queries(texts, terms)
-        for one in asked[:20]:
+        request = queries(texts, terms)
+        for one in request[:20]:
             # tantivy stores each length in one byte, so its scores are off by a few percent.
             np.testing.assert_allclose(await ours(one), await systems["tantivy"](one), rtol=0.1)
-        ms = await _cpu_ms(systems, asked)
+        ms = await _cpu_ms(systems, request)
         sys.stdout.write(
             f"  {terms:2} terms: {_figures({name: 1000 / value for name, value in ms.items()}, 'queries/s')}\n"
         )
@@ -208,8 +208,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     require("tantivy", "bm25s")
     met = True
     for count in options.rows:
-        with tempfile.TemporaryDirectory(prefix="bench-texts-") as folder:
-            met &= asyncio.run(measure(count, str(Path(folder))))
+        with tempfile.TemporaryDirectory(prefix="bench-texts-") as directory:
+            met &= asyncio.run(measure(count, str(Path(directory))))
     return 0 if met else 1
 
 

@@ -35,9 +35,9 @@ CLIENTS = 2
 class Shape:
     """A running cluster."""
 
-    def __init__(self, folder: Path, query: int, streaming: int, data: int, settings: Sequence[str]) -> None:
-        self.log = folder / "up.log"
-        words = ["--folder", str(folder / "cluster"), "--port", "0", "--query", str(query)]
+    def __init__(self, directory: Path, query: int, streaming: int, data: int, settings: Sequence[str]) -> None:
+        self.log = directory / "up.log"
+        words = ["--folder", str(directory / "cluster"), "--port", "0", "--query", str(query)]
         words += ["--streaming", str(streaming), "--data", str(data), "--coordinators", "1", "--processes", "1"]
         words += ["--set", "log.pchannel_count=4"]
         words += ["--set", "compute.serving_threads=1", "--set", "segment.flush_bytes_max=33554432"]
@@ -75,8 +75,8 @@ def _found(pattern: str, text: str) -> str:
 @contextmanager
 def shape(query: int, streaming: int, data: int = 1, settings: Sequence[str] = ()) -> Iterator[Shape]:
     """Yield a running cluster of this shape. `settings` are arguments of `--set`."""
-    with tempfile.TemporaryDirectory(prefix="elanus-scaling-", dir=Path.cwd()) as folder:
-        made = Shape(Path(folder), query, streaming, data, settings)
+    with tempfile.TemporaryDirectory(prefix="elanus-scaling-", dir=Path.cwd()) as directory:
+        made = Shape(Path(directory), query, streaming, data, settings)
         try:
             yield made
         finally:
@@ -94,13 +94,13 @@ def _insert(uri: str, first: int, count: int, dim: int) -> None:
         client.insert("a", [{"id": start + row, "vector": data[row]} for row in range(BATCH)])
 
 
-def _search(uri: str, dim: int, seconds: float, together: Barrier, done: Synchronized[int]) -> None:
+def _search(uri: str, dim: int, seconds: float, combined: Barrier, done: Synchronized[int]) -> None:
     from pymilvus import MilvusClient
 
     client = MilvusClient(uri, timeout=60)
     dice, count = np.random.default_rng(), 0
     client.search("a", [dice.random(dim, np.float32)], limit=10)
-    together.wait()
+    combined.wait()
     until = time.time() + seconds
     while time.time() < until:
         client.search("a", [dice.random(dim, np.float32)], limit=10)
@@ -151,8 +151,8 @@ def measure(query: int, streaming: int, options: argparse.Namespace) -> None:
         time.sleep(5.0)
         before = cluster.cpu_s()
         context = multiprocessing.get_context("spawn")
-        done, together = context.Value("i", 0), context.Barrier(2 * CLIENTS)
-        _all(_search, [(cluster.uri, options.dim, options.seconds, together, done)] * (2 * CLIENTS))
+        done, combined = context.Value("i", 0), context.Barrier(2 * CLIENTS)
+        _all(_search, [(cluster.uri, options.dim, options.seconds, combined, done)] * (2 * CLIENTS))
         _row(name, done.value / options.seconds, "queries/s", done.value, before, cluster.cpu_s())
 
 

@@ -68,20 +68,20 @@ def batches(row_count: int, dimension: int) -> Iterator[dict[str, Any]]:
         yield {"id": keys, "topic": topics, "price": random.random(len(keys)), "vector": vectors}
 
 
-def fill(client: MilvusClient, given: argparse.Namespace) -> None:
+def fill(client: MilvusClient, provided: argparse.Namespace) -> None:
     """Create the collections, and wait until the large one is indexed and loaded."""
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("topic", DataType.INT64)
     schema.add_field("price", DataType.DOUBLE)
-    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=given.dimension)
-    for number in range(given.collections - 1):
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=provided.dimension)
+    for number in range(provided.collections - 1):
         client.create_collection(f"small_{number}", schema=schema)
     client.create_collection("big", schema=schema)
-    elanus.write(client, "big", batches(given.rows, given.dimension))
+    elanus.write(client, "big", batches(provided.rows, provided.dimension))
     client.flush("big")
     indexes = client.prepare_index_params()
-    indexes.add_index("vector", index_type=given.index, metric_type="L2")
+    indexes.add_index("vector", index_type=provided.index, metric_type="L2")
     client.create_index("big", indexes)
     client.load_collection("big")
 
@@ -137,10 +137,10 @@ def latency_ratio(tab: Tab, client: MilvusClient, dimension: int) -> float:
     return statistics.median(ratios)
 
 
-def run(server: LocalServer, given: argparse.Namespace) -> list[str]:
+def run(server: LocalServer, provided: argparse.Namespace) -> list[str]:
     """Print the figures, and return those that exceed their bounds."""
     client = MilvusClient(server.uri)
-    fill(client, given)
+    fill(client, provided)
     with chromium() as browser:
         tab = Tab(browser, server.uri)
         tab.open("/import")
@@ -155,7 +155,7 @@ def run(server: LocalServer, given: argparse.Namespace) -> list[str]:
         frame_ms = tab.page.evaluate(PAN)
         print(f"\nA frame while panning, without a GPU: {frame_ms:.0f} ms", flush=True)
         meter.check("a frame", frame_ms, FRAME_MS_MAX)
-        ratio = latency_ratio(tab, client, given.dimension)
+        ratio = latency_ratio(tab, client, provided.dimension)
         print(f"Search latency with the overview open, relative to none: {ratio:.3f}")
         meter.check("search latency", ratio, LATENCY_RATIO_MAX)
         return meter.exceeded + tab.errors
@@ -167,11 +167,11 @@ def main() -> None:
     parser.add_argument("--collections", type=int, default=1000)
     parser.add_argument("--dimension", type=int, default=128)
     parser.add_argument("--index", default="AUTOINDEX", help="FLAT saves the time to build one")
-    given = parser.parse_args()
+    provided = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="elanus-console-") as directory:
         server = LocalServer(Path(directory), anew=True)
         try:
-            problems = run(server.wait_ready(), given)
+            problems = run(server.wait_ready(), provided)
         finally:
             server.kill()
     sys.exit("\n".join(problems) or 0)

@@ -34,9 +34,9 @@ CGROUPS = (
 )
 
 
-def make(folder: Path, rows: int, dimension: int) -> None:
+def make(directory: Path, rows: int, dimension: int) -> None:
     """Write the vectors, the queries and the true neighbours, unless they exist."""
-    if (folder / "truth.npy").exists():
+    if (directory / "truth.npy").exists():
         return
     random = np.random.default_rng(7)
     centres = random.normal(size=(CENTRES, LATENT)).astype(np.float32)
@@ -47,8 +47,8 @@ def make(folder: Path, rows: int, dimension: int) -> None:
         values = latent.astype(np.float32) @ lift
         return np.asarray(values + 0.05 * random.normal(size=values.shape), np.float32)
 
-    folder.mkdir(parents=True, exist_ok=True)
-    vectors = np.lib.format.open_memmap(folder / "vectors.npy", "w+", np.float32, (rows, dimension))
+    directory.mkdir(parents=True, exist_ok=True)
+    vectors = np.lib.format.open_memmap(directory / "vectors.npy", "w+", np.float32, (rows, dimension))
     for start in range(0, rows, BLOCK):
         vectors[start : start + BLOCK] = some(min(BLOCK, rows - start))
     queries = some(QUERIES)
@@ -57,26 +57,26 @@ def make(folder: Path, rows: int, dimension: int) -> None:
         block = np.asarray(vectors[start : start + BLOCK])
         scores[:, start : start + BLOCK] = 2 * queries @ block.T - (block * block).sum(axis=1)
     best = np.argpartition(-scores, K, axis=1)[:, :K]
-    np.save(folder / "queries.npy", queries)
-    np.save(folder / "truth.npy", best)
+    np.save(directory / "queries.npy", queries)
+    np.save(directory / "truth.npy", best)
 
 
-def build(folder: Path, threads: int) -> dict[str, Any]:
+def build(directory: Path, threads: int) -> dict[str, Any]:
     """Build the index file. Runs in a child process."""
     from elanus.index import registry
     from elanus.model.schema import FieldSchema
     from elanus.model.types import DataType
 
-    vectors = np.load(folder / "vectors.npy", mmap_mode="r")
+    vectors = np.load(directory / "vectors.npy", mmap_mode="r")
     field = FieldSchema(100, "v", DataType.FLOAT_VECTOR, type_params={"dim": str(vectors.shape[1])})
     resolved = registry.resolve({"index_type": "DISKANN", "metric_type": "L2"}, field)
     began_s, began_cpu_s = time.perf_counter(), time.process_time()
     parts = registry.build(resolved, np.asarray(vectors), threads)
     took_s, cpu_s = time.perf_counter() - began_s, time.process_time() - began_cpu_s
-    with open(folder / "index", "wb") as file:
+    with open(directory / "index", "wb") as file:
         for part in parts:
             file.write(part)
-    return {"build_s": took_s, "build_cpu_s": cpu_s, "file_bytes": (folder / "index").stat().st_size}
+    return {"build_s": took_s, "build_cpu_s": cpu_s, "file_bytes": (directory / "index").stat().st_size}
 
 
 def limited(extra_bytes: int) -> str:
@@ -94,15 +94,15 @@ def limited(extra_bytes: int) -> str:
     return "no memory cgroup can be made here: not limited"
 
 
-def search(folder: Path, list_size: int) -> dict[str, Any]:
+def search(directory: Path, list_size: int) -> dict[str, Any]:
     """Search the index one query at a time. Runs in a child process."""
     from elanus.base.runtime.system import local_files
     from elanus.index import registry
 
-    queries, truth = np.load(folder / "queries.npy"), np.load(folder / "truth.npy")
-    data_bytes = (folder / "vectors.npy").stat().st_size
+    queries, truth = np.load(directory / "queries.npy"), np.load(directory / "truth.npy")
+    data_bytes = (directory / "vectors.npy").stat().st_size
     files = local_files()
-    path = str(folder / "index")
+    path = str(directory / "index")
     registry.INDEX_TYPES["DISKANN"]
     idle = resident()
     limit = limited(data_bytes // 4)
@@ -114,7 +114,7 @@ def search(folder: Path, list_size: int) -> dict[str, Any]:
     began_s = time.perf_counter()
     index.search(queries[:1], K, None, params)
     first_ms = (time.perf_counter() - began_s) * 1000
-    before = file.piece_count
+    before = file.chunk_count
     times = np.empty(len(queries))
     rows = np.empty((len(queries), K), np.int64)
     cpu_s = time.process_time()
@@ -134,7 +134,7 @@ def search(folder: Path, list_size: int) -> dict[str, Any]:
         "growth_anonymous_mib": (now["RssAnon"] - idle["RssAnon"]) / 2**20,
         "growth_mapped_mib": (now["RssFile"] - idle["RssFile"]) / 2**20,
         "recall_at_10": float(np.mean(hits)) / K,
-        "reads_by_query": (file.piece_count - before) / len(queries),
+        "reads_by_query": (file.chunk_count - before) / len(queries),
         "first_query_ms": first_ms,
         "mean_ms": float(times.mean()),
         "p99_ms": float(np.quantile(times, 0.99)),
@@ -146,8 +146,8 @@ def _child(step: str, options: argparse.Namespace) -> dict[str, Any]:
     words = [sys.executable, "-m", "bench.parts.diskann", "--step", step, "--rows", str(options.rows)]
     words += ["--dim", str(options.dim), "--search-list", str(options.search_list)]
     environment = {**os.environ, "OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
-    told = subprocess.run(words, stdout=subprocess.PIPE, check=True, cwd=ROOT, env=environment, text=True)
-    found: dict[str, Any] = json.loads(told.stdout.splitlines()[-1])
+    message = subprocess.run(words, stdout=subprocess.PIPE, check=True, cwd=ROOT, env=environment, text=True)
+    found: dict[str, Any] = json.loads(message.stdout.splitlines()[-1])
     return found
 
 
@@ -160,15 +160,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--rebuild", action="store_true", help="build again although the index is there")
     parser.add_argument("--step", choices=("build", "search"), help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)
-    folder = CACHE / f"disk-{options.rows}x{options.dim}"
+    directory = CACHE / f"disk-{options.rows}x{options.dim}"
     if options.step == "build":
-        sys.stdout.write(json.dumps(build(folder, len(os.sched_getaffinity(0)))) + "\n")
+        sys.stdout.write(json.dumps(build(directory, len(os.sched_getaffinity(0)))) + "\n")
         return 0
     if options.step == "search":
-        sys.stdout.write(json.dumps(search(folder, options.search_list)) + "\n")
+        sys.stdout.write(json.dumps(search(directory, options.search_list)) + "\n")
         return 0
-    make(folder, options.rows, options.dim)
-    if options.rebuild or not (folder / "index").exists():
+    make(directory, options.rows, options.dim)
+    if options.rebuild or not (directory / "index").exists():
         sys.stdout.write(json.dumps(_child("build", options), indent=1) + "\n")
     found = _child("search", options)
     sys.stdout.write(json.dumps(found, indent=1) + "\n")

@@ -97,31 +97,31 @@ class Chance:
 
 def made_columns(row_count: int) -> dict[str, Any]:
     """Return seeded random columns."""
-    chance = np.random.default_rng(7)
+    rng = np.random.default_rng(7)
     words = pa.array([f"{chr(97 + number % 26)}{number:06d}-package" for number in range(50_000)], pa.large_string())
-    numbers = chance.integers(0, 1000, row_count).tolist()
+    numbers = rng.integers(0, 1000, row_count).tolist()
     documents = [
         b'{"k":{"n":%d,"m":"abc"},"color":"c%d","price":%d.5,"tags":["a","b"]}' % (number, number % 10, number * 3)
         for number in numbers
     ]
-    lengths = chance.integers(0, 8, row_count)
+    lengths = rng.integers(0, 8, row_count)
     offsets = np.concatenate(([0], np.cumsum(lengths)))
     return {
         "id": np.arange(row_count),
-        "a": chance.integers(0, 1_000_000, row_count),
-        "s": words.take(pa.array(chance.integers(0, len(words), row_count))),
+        "a": rng.integers(0, 1_000_000, row_count),
+        "s": words.take(pa.array(rng.integers(0, len(words), row_count))),
         "j": pa.array(documents, pa.large_binary()),
-        "t": pa.LargeListArray.from_arrays(pa.array(offsets), pa.array(chance.integers(0, 100, int(offsets[-1])))),
+        "t": pa.LargeListArray.from_arrays(pa.array(offsets), pa.array(rng.integers(0, 100, int(offsets[-1])))),
     }
 
 
 def made_cases() -> list[Case]:
     """Return the five filters."""
-    wanted = sorted(random.Random(3).sample(range(1_000_000), 100))
-    listed = ", ".join(map(str, wanted))
+    requested = sorted(random.Random(3).sample(range(1_000_000), 100))
+    listed = ", ".join(map(str, requested))
     return [
         Case("comparison", "a < 500000", "a < 500000", lambda table: pc.less(table["a"], 500_000)),
-        Case("in 100", f"a in [{listed}]", f"a in ({listed})", lambda table: pc.is_in(table["a"], pa.array(wanted))),
+        Case("in 100", f"a in [{listed}]", f"a in ({listed})", lambda table: pc.is_in(table["a"], pa.array(requested))),
         Case("like 'x%'", "s like 'x%'", "s like 'x%'", lambda table: pc.starts_with(table["s"], "x")),
         Case("json path", 'j["k"]["n"] > 500', "(j->'k'->>'n')::BIGINT > 500", None),
         Case("array_contains", "array_contains(t, 7)", "list_contains(t, 7)", None),
@@ -175,11 +175,11 @@ def measured(columns: dict[str, Any], cases: list[Case]) -> dict[str, Figures]:
                 segment.column(field_id)
             masking = MaskContext(MaskCache(), Chance())
 
-            asked = partial(row_mask, segment, filter_, Visibility(20), masking)
+            request = partial(row_mask, segment, filter_, Visibility(20), masking)
 
-            firsts.append(milliseconds(asked))
-            agains.append(best(asked))
-            hits = asked().count
+            firsts.append(milliseconds(request))
+            agains.append(best(request))
+            hits = request().count
         query = f"select id from rows where {case.sql}"
         counted = database.execute(f"select count(*) from rows where {case.sql}").fetchone()
         assert counted is not None and counted[0] == hits, f"{case.name}: {hits} rows, DuckDB says {counted}"
@@ -196,18 +196,18 @@ def measured(columns: dict[str, Any], cases: list[Case]) -> dict[str, Figures]:
 
 def through_server(columns: dict[str, Any], cases: list[Case]) -> dict[str, tuple[float, float]]:
     """Time `count(*)` through pymilvus on a flushed collection: the first call, and the best later one."""
-    with tempfile.TemporaryDirectory() as folder:
-        launch = SERVERS["elanus"].launch(Path(folder))
+    with tempfile.TemporaryDirectory() as directory:
+        launch = SERVERS["elanus"].launch(Path(directory))
         with launch.start() as server:
             client = connected(server, launch.port)
             fill(client, columns)
             found = {}
             for case in cases:
 
-                def asked(text: str = case.text) -> Any:
+                def request(text: str = case.text) -> Any:
                     return client.query("bench", text, output_fields=["count(*)"])
 
-                found[case.name] = (milliseconds(asked, time.perf_counter), best(asked, time.perf_counter))
+                found[case.name] = (milliseconds(request, time.perf_counter), best(request, time.perf_counter))
             client.close()
             return found
 

@@ -147,8 +147,8 @@ def open_zvec(library: Any, vectors: np.ndarray, path: Path) -> Searcher:
     table = library.open(str(path))
 
     def search(ef: int, query: np.ndarray) -> list[int]:
-        asked = library.Query(field_name="v", vector=query[0], param=library.HnswQueryParam(ef=ef))
-        return [int(hit.id) for hit in table.query(asked, topk=K, output_fields=[])]
+        request = library.Query(field_name="v", vector=query[0], param=library.HnswQueryParam(ef=ef))
+        return [int(hit.id) for hit in table.query(request, topk=K, output_fields=[])]
 
     return lambda ef: lambda query: search(ef, query)
 
@@ -185,9 +185,9 @@ def library_of(name: str) -> Any:
     return import_module(system.module)
 
 
-def build(name: str, folder: Path, path: Path, threads: int, ef: int) -> None:
+def build(name: str, directory: Path, path: Path, threads: int, ef: int) -> None:
     """Build a graph, and write its CPU time and peak memory next to it."""
-    library, vectors = library_of(name), np.load(folder / "vectors.npy")
+    library, vectors = library_of(name), np.load(directory / "vectors.npy")
     cpu_s = time.process_time()
     SYSTEMS[name].build(library, vectors, path, threads, ef)
     cpu_s = time.process_time() - cpu_s
@@ -196,12 +196,12 @@ def build(name: str, folder: Path, path: Path, threads: int, ef: int) -> None:
     path.with_suffix(".json").write_text(json.dumps({"cpu_s": cpu_s, "peak_mib": peak_mib}))
 
 
-def serve(pipe: Connection, name: str, folder: Path, path: Path) -> None:
+def serve(pipe: Connection, name: str, directory: Path, path: Path) -> None:
     """Answer each (ef, first query, count) with the rows found and the microseconds per query."""
-    queries = np.load(folder / "queries.npy")[:, None]
-    searcher = SYSTEMS[name].open(library_of(name), np.load(folder / "vectors.npy", mmap_mode="r"), path)
-    while asked := pipe.recv():
-        ef, first, count = asked
+    queries = np.load(directory / "queries.npy")[:, None]
+    searcher = SYSTEMS[name].open(library_of(name), np.load(directory / "vectors.npy", mmap_mode="r"), path)
+    while request := pipe.recv():
+        ef, first, count = request
         search, some = searcher(ef), list(queries[first : first + count])
         for query in queries[:WARMING]:  # Another process has had the caches.
             search(query)
@@ -231,27 +231,29 @@ def prepare(options: argparse.Namespace) -> Path:
     """Write the vectors, the queries and each judged query's k-th best score, unless they exist."""
     if options.large:
         rows, dimension = options.rows or LARGE[0], LARGE[1]
-        folder = Path(options.folder, f"generated-{rows}x{dimension}")
+        directory = Path(options.folder, f"generated-{rows}x{dimension}")
     else:
         cli = import_module("bench.compare.cli")
         source = options.data or (cli.FULL_DATA if cli.FULL_DATA.exists() else cli.SAMPLE)
-        folder = Path(options.folder, f"{source.stem}-{options.rows or 'all'}")
-    if not (folder / "kth.npy").exists():
+        directory = Path(options.folder, f"{source.stem}-{options.rows or 'all'}")
+    if not (directory / "kth.npy").exists():
         data = None if options.large else load(source, options.rows)
         vectors, queries = generated(rows, dimension) if data is None else (data.vectors, data.queries)
         best = np.full((len(queries[:JUDGED]), K), -np.inf, np.float32)
         for start in range(0, len(vectors), BLOCK):
             scores = np.concatenate((best, queries[:JUDGED] @ vectors[start : start + BLOCK].T), axis=1)
             best = np.partition(scores, -K, axis=1)[:, -K:]
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
         for name, array in (("vectors", vectors), ("queries", queries), ("kth", best.min(axis=1))):
-            np.save(folder / f"{name}.npy", array)
-    return folder
+            np.save(directory / f"{name}.npy", array)
+    return directory
 
 
-def recall_of(found: Sequence[Any], folder: Path) -> float:
+def recall_of(found: Sequence[Any], directory: Path) -> float:
     """Return the share of hits that are as similar as the true k-th best. A repeated row counts once."""
-    vectors, queries, kth = (np.load(folder / f"{name}.npy", mmap_mode="r") for name in ("vectors", "queries", "kth"))
+    vectors, queries, kth = (
+        np.load(directory / f"{name}.npy", mmap_mode="r") for name in ("vectors", "queries", "kth")
+    )
     hits = 0
     for query, least, rows in zip(queries, kth, found, strict=False):
         unique = np.unique(np.asarray(rows, np.int64))
@@ -278,36 +280,36 @@ class Contender:
 
     def time(self, first: int) -> None:
         """Run one round. Time is interpolated against the logarithm of the share of missed rows."""
-        for wanted, times in self.times.items():
-            below = [ef for ef, recall in self.recalls.items() if recall < wanted]
-            above = [ef for ef, recall in self.recalls.items() if recall >= wanted]
+        for requested, times in self.times.items():
+            below = [ef for ef, recall in self.recalls.items() if recall < requested]
+            above = [ef for ef, recall in self.recalls.items() if recall >= requested]
             if above:
                 around = [ef for ef in below if ef < above[0]][-1:] + above[:1]
                 missed = [-math.log(1.00001 - self.recalls[ef]) for ef in around]
                 spent = [self.ask(ef, first, TIMED)[1] for ef in around]
-                times.append(float(np.interp(-math.log(1 - wanted), missed, spent)))
+                times.append(float(np.interp(-math.log(1 - requested), missed, spent)))
 
 
-def enter(name: str, folder: Path, options: argparse.Namespace) -> Contender:
+def enter(name: str, directory: Path, options: argparse.Namespace) -> Contender:
     """Build or reuse a system's graph, start its process and measure its recall. Raises EOFError if it fails."""
     context = multiprocessing.get_context("spawn")
-    path = folder / f"{name}{'-avx2' if options.avx2 else ''}-{options.threads}-{options.ef_construction}.graph"
+    path = directory / f"{name}{'-avx2' if options.avx2 else ''}-{options.threads}-{options.ef_construction}.graph"
     if not (name in options.reuse and path.with_suffix(".json").exists()):
         path.with_suffix(".json").unlink(missing_ok=True)
         if path.is_dir():
             shutil.rmtree(path)
-        builder = context.Process(target=build, args=(name, folder, path, options.threads, options.ef_construction))
+        builder = context.Process(target=build, args=(name, directory, path, options.threads, options.ef_construction))
         builder.start()
         builder.join()
         if builder.exitcode:
             raise EOFError
     pipe, theirs = context.Pipe()
-    context.Process(target=serve, args=(theirs, name, folder, path), daemon=True).start()
+    context.Process(target=serve, args=(theirs, name, directory, path), daemon=True).start()
     theirs.close()
     size_bytes = sum(file.stat().st_size for file in (path, *path.rglob("*")) if file.is_file())
     contender = Contender(pipe, json.loads(path.with_suffix(".json").read_text()), size_bytes)
     for ef in EFS:
-        contender.recalls[ef] = recall_of(contender.ask(ef, 0, JUDGED)[0], folder)
+        contender.recalls[ef] = recall_of(contender.ask(ef, 0, JUDGED)[0], directory)
         if contender.recalls[ef] >= max(RECALLS):
             break
     contender.ask(ef, JUDGED, 2 * JUDGED)  # So that no round pays for the first access to a page of a mapped file.
@@ -341,17 +343,17 @@ def main() -> int:
     parser.add_argument("--reuse", nargs="+", default=[], choices=SYSTEMS, help="keep these graphs of an earlier run")
     parser.add_argument("--folder", type=Path, default=CACHE / "graph-kernel")
     options = parser.parse_args()
-    folder = prepare(options)
+    directory = prepare(options)
     os.environ |= dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), "1")
     os.environ |= WITHOUT_AVX512 if options.avx2 else {}
     names = options.systems or [name for name in SYSTEMS if options.large or name != "zvec"]
     contenders: dict[str, Contender] = {}
     for name in names:
         try:
-            contenders[name] = enter(name, folder, options)
+            contenders[name] = enter(name, directory, options)
         except (EOFError, ConnectionError):
             print(name, "failed and is left out", flush=True)
-    starts = max(1, len(np.load(folder / "queries.npy")) // TIMED)
+    starts = max(1, len(np.load(directory / "queries.npy")) // TIMED)
     for number in range(options.rounds):
         for contender in list(contenders.values())[:: -1 if number % 2 else 1]:
             contender.time((starts - 1 - number) % starts * TIMED)

@@ -58,7 +58,7 @@ def write_file(path: Path, rows: int, dimension: int) -> None:
             writer.write_batch(pa.record_batch([pa.array(keys), texts, vectors], schema=kinds))
 
 
-def by_job(url: str, folder: Path, dimension: int) -> Callable[[], float | None]:
+def by_job(url: str, directory: Path, dimension: int) -> Callable[[], float | None]:
     """Start a bulk import of the file in the server's store."""
     client = MilvusClient(url, timeout=CALL_S_MAX)
     schema = client.create_schema()
@@ -69,23 +69,23 @@ def by_job(url: str, folder: Path, dimension: int) -> Callable[[], float | None]
     job = bulk_import(url=url, collection_name=NAME, files=[[f"import/{NAME}.parquet"]]).json()["data"]["jobId"]
 
     def memory_mib() -> float | None:
-        told = get_import_progress(url=url, job_id=job).json()["data"]
-        if told["state"] == "Failed":
-            raise RuntimeError(told["reason"])
-        return None if told["state"] == "Completed" else 0.0
+        message = get_import_progress(url=url, job_id=job).json()["data"]
+        if message["state"] == "Failed":
+            raise RuntimeError(message["reason"])
+        return None if message["state"] == "Completed" else 0.0
 
     return memory_mib
 
 
-def by_command(url: str, folder: Path, dimension: int) -> Callable[[], float | None]:
+def by_command(url: str, directory: Path, dimension: int) -> Callable[[], float | None]:
     """Start `elanus import`, which also creates the collection."""
-    arguments = ("import", str(folder / "data/objects/import" / f"{NAME}.parquet"), "--to", url, "--into", NAME)
-    said = (folder / "import.log").open("w")
-    command = subprocess.Popen((sys.executable, "-m", "elanus", *arguments, "--yes"), stdout=said, stderr=said)
+    arguments = ("import", str(directory / "data/objects/import" / f"{NAME}.parquet"), "--to", url, "--into", NAME)
+    output = (directory / "import.log").open("w")
+    command = subprocess.Popen((sys.executable, "-m", "elanus", *arguments, "--yes"), stdout=output, stderr=output)
 
     def memory_mib() -> float | None:
         if command.poll():
-            raise RuntimeError((folder / "import.log").read_text())
+            raise RuntimeError((directory / "import.log").read_text())
         return own_memory_mib(command.pid) if command.returncode is None else None
 
     return memory_mib
@@ -95,17 +95,17 @@ WAYS = {"job": by_job, "command": by_command}
 """Each starts an import and returns a function that gives the importer's memory in MiB, or None once it is done."""
 
 
-def measure(folder: Path, way: str, rows: int, dimension: int, *, index: bool) -> Cost:
+def measure(directory: Path, way: str, rows: int, dimension: int, *, index: bool) -> Cost:
     """Import a file into a fresh server."""
-    file = folder / "data/objects/import" / f"{NAME}.parquet"
-    launch = SERVERS["elanus"].launch(folder)
+    file = directory / "data/objects/import" / f"{NAME}.parquet"
+    launch = SERVERS["elanus"].launch(directory)
     with launch.start() as server:
         first_answer(Milvus(launch.port), START_S_MAX)
         file.parent.mkdir(exist_ok=True)
         write_file(file, rows, dimension)
         url = f"http://127.0.0.1:{launch.port}"
         began_s, command_mib, server_mib = time.perf_counter(), 0.0, 0.0
-        look = WAYS[way](url, folder, dimension)
+        look = WAYS[way](url, directory, dimension)
         while (held_mib := look()) is not None:
             command_mib, server_mib = max(command_mib, held_mib), max(server_mib, server.own_memory_mib())
             time.sleep(LOOK_S)
@@ -127,8 +127,8 @@ def make_ready(url: str, rows: int, server: Server) -> float:
         client.create_index(NAME, params, sync=False)
     client.flush(NAME)
     while True:
-        told = client.describe_index(NAME, "vector")
-        if int(told["indexed_rows"]) == rows and not int(told["pending_index_rows"]):
+        message = client.describe_index(NAME, "vector")
+        if int(message["indexed_rows"]) == rows and not int(message["pending_index_rows"]):
             return server_mib
         server_mib = max(server_mib, server.own_memory_mib())
         time.sleep(LOOK_S)
@@ -148,8 +148,8 @@ def main() -> int:
         print(f"{way:<8}" + "".join(f"{head:>14}" for head in heads))
         costs = []
         for rows in options.rows:
-            with TemporaryDirectory(dir=ROOT / "bench") as folder:
-                cost = measure(Path(folder), way, rows, options.dimension, index=options.index)
+            with TemporaryDirectory(dir=ROOT / "bench") as directory:
+                cost = measure(Path(directory), way, rows, options.dimension, index=options.index)
             costs.append(cost)
             rate, memory = rows / cost.import_s, f"{cost.command_mib:>14,.0f}{cost.server_mib:>14,.0f}"
             print(f"{'':<8}{rows:>14,}{rate:>14,.0f}{cost.ready_s:>14.1f}{memory}", flush=True)

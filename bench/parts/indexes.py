@@ -214,7 +214,7 @@ def _timed(search: Callable[[np.ndarray], np.ndarray], queries: np.ndarray) -> t
     best = float("inf")
     for _ in range(2):
         began_s = time.thread_time()
-        rows = np.concatenate([search(queries[place : place + 1]) for place in range(len(queries))])
+        rows = np.concatenate([search(queries[position : position + 1]) for position in range(len(queries))])
         best = min(best, time.thread_time() - began_s)
     return rows, len(queries) / best
 
@@ -228,9 +228,9 @@ def measure(entry: Entry, world: World) -> Figures:
     """Measure Elanus's index, then faiss's."""
     data_type = DataType.BINARY_VECTOR if world.is_binary else DataType.FLOAT_VECTOR
     field = FieldSchema(100, "v", data_type, type_params={"dim": str(world.dimension)})
-    given = {"index_type": entry.index_type, "metric_type": str(world.metric)}
-    given |= {name: str(value) for name, value in entry.params.items()}
-    resolved = registry.resolve(registry.validate_definition(given, field), field)
+    provided = {"index_type": entry.index_type, "metric_type": str(world.metric)}
+    provided |= {name: str(value) for name, value in entry.params.items()}
+    resolved = registry.resolve(registry.validate_definition(provided, field), field)
     faiss.omp_set_num_threads(CORES)
     began_s = time.process_time()
     parts = registry.build(resolved, world.values, CORES) if resolved.needs_file else []
@@ -303,14 +303,14 @@ def table(found: list[Figures], rows: int, dimension: int) -> str:
         f"{'build s':>9}{'bare':>7}{'disk B/row':>11}{'mem B/row':>10}   filtered: share recall q/s",
     ]
     for one in found:
-        for place, point in enumerate(one.points):
+        for position, point in enumerate(one.points):
             effort = " ".join(f"{name}={value:g}" for name, value in point.params.items())
-            line = f"{one.name if not place else '':<13}{effort:<34}{point.recall:>7.3f}{point.rate:>8.0f}"
+            line = f"{one.name if not position else '':<13}{effort:<34}{point.recall:>7.3f}{point.rate:>8.0f}"
             if point.bare_rate is not None:
                 line += f"{point.bare_recall:>7.3f}{point.bare_rate:>8.0f}{point.ratio:>6.2f}"
             else:
                 line += f"{'-':>7}{'-':>8}{'-':>6}"
-            if not place:
+            if not position:
                 bare = "-" if one.bare_build_s is None else f"{one.bare_build_s:.1f}"
                 line += f"{one.build_s:>9.1f}{bare:>7}{one.disk_bytes_per_row:>11.0f}{one.memory_bytes_per_row:>10.0f}"
                 line += "   " + "; ".join(f"{s} {r:.3f} {q:.0f}" for s, (r, q) in one.filtered.items())
@@ -328,9 +328,9 @@ def draw(found: list[Figures], path: Path, heading: str) -> bool:
     from matplotlib import pyplot
 
     figure, panel = pyplot.subplots(figsize=(11, 7))
-    for place, one in enumerate(found):
-        colour = f"C{place % 10}"
-        style = {"color": colour, "marker": "o" if place < 10 else "s"}
+    for position, one in enumerate(found):
+        colour = f"C{position % 10}"
+        style = {"color": colour, "marker": "o" if position < 10 else "s"}
         panel.plot([p.recall for p in one.points], [p.rate for p in one.points], label=one.name, **style)
         bare = [(p.bare_recall, p.bare_rate) for p in one.points if p.bare_rate is not None]
         panel.plot(*zip(*bare, strict=True), color=colour, linestyle=":", alpha=0.6) if bare else None
@@ -377,21 +377,21 @@ def choice(prog: str, description: str) -> Choice:
     return Choice(names, options.out, data, worlds)
 
 
-def earlier(kept: Path, kind: type[T]) -> list[T]:
+def earlier(retained: Path, kind: type[T]) -> list[T]:
     """Return the results of earlier runs with the same number of rows."""
-    return msgspec.json.decode(kept.read_bytes(), type=list[kind]) if kept.exists() else []  # type: ignore[valid-type]
+    return msgspec.json.decode(retained.read_bytes(), type=list[kind]) if retained.exists() else []  # type: ignore[valid-type]
 
 
 def main() -> int:
     """Measure the chosen indexes."""
     chosen = choice("bench.parts.indexes", "Every vector index beside faiss.")
     vectors = chosen.data.vectors
-    kept = chosen.out / f"indexes-{len(vectors)}.json"
-    figures = {one.name: one for one in earlier(kept, Figures)}
+    retained = chosen.out / f"indexes-{len(vectors)}.json"
+    figures = {one.name: one for one in earlier(retained, Figures)}
     for entry in filter(chosen.takes, entries()):
         sys.stderr.write(f"bench: measuring {entry.name}\n")
         figures[entry.name] = measure(entry, chosen.world(entry))
-        kept.write_bytes(msgspec.json.format(msgspec.json.encode(list(figures.values()))))
+        retained.write_bytes(msgspec.json.format(msgspec.json.encode(list(figures.values()))))
     found = [figures[entry.name] for entry in entries() if entry.name in figures]
     page = table(found, len(vectors), int(vectors.shape[1]))
     sys.stdout.write(page)

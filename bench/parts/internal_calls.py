@@ -75,8 +75,8 @@ async def _measure(address: str) -> None:
 def main() -> None:
     """Start the serving process, measure, and stop it."""
     context = multiprocessing.get_context("spawn")
-    listen, tell = context.Pipe(duplex=False)
-    process = context.Process(target=_serve, args=(tell,), daemon=True)
+    listen, notify = context.Pipe(duplex=False)
+    process = context.Process(target=_serve, args=(notify,), daemon=True)
     process.start()
     uvloop.run(_measure(listen.recv()))
     process.kill()

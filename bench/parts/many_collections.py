@@ -44,8 +44,8 @@ class Costs(NamedTuple):
 class Subject:
     """A server on `folder` and its client."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         vectors = np.random.default_rng(0).random((ROW_COUNT, DIMENSION)).tolist()
         self._rows = [{"id": key, "vector": vector} for key, vector in enumerate(vectors)]
         self.count = 0
@@ -54,10 +54,10 @@ class Subject:
     def start(self) -> None:
         """Start the server and wait until it listens."""
         (port,) = free_ports(1)
-        command = [sys.executable, "-m", "elanus", "serve", "--data", str(self._folder / "data"), "--processes", "1"]
+        command = [sys.executable, "-m", "elanus", "serve", "--data", str(self._directory / "data"), "--processes", "1"]
         command += ["--port", str(port), "--metrics-port", "-1"]
-        log = self._folder / "server.log"
-        self.server = Server(command, log, os.environ, self._folder)
+        log = self._directory / "server.log"
+        self.server = Server(command, log, os.environ, self._directory)
         deadline_s = time.monotonic() + START_S_MAX
         while b" serves " not in log.read_bytes():
             self.server.check_alive()

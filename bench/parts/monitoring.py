@@ -44,8 +44,8 @@ PLAIN_DIM: Final = 12
 
 async def search_cost(server: Standalone, settings: Settings) -> None:
     """Print the CPU time of a search without any metrics, and what the call counters and the observer add to it."""
-    chance, proxy, caller = np.random.default_rng(5), server.roles.proxy, Caller()
-    vectors = (chance.standard_normal((ROWS, PLAIN_DIM)) @ chance.standard_normal((PLAIN_DIM, DIM))).astype(np.float32)
+    rng, proxy, caller = np.random.default_rng(5), server.roles.proxy, Caller()
+    vectors = (rng.standard_normal((ROWS, PLAIN_DIM)) @ rng.standard_normal((PLAIN_DIM, DIM))).astype(np.float32)
     client = Client(SimpleNamespace(proxy=proxy, sleep=asyncio.sleep), NAME, (ID, WIDE_VECTOR))
     await client.create(index_type="HNSW", metric="COSINE")
     await client.insert([{"id": row, "vector": vector} for row, vector in enumerate(vectors)])
@@ -63,11 +63,13 @@ async def search_cost(server: Standalone, settings: Settings) -> None:
     gc.freeze()
     for turn in range(ROUNDS):
         request = requests[turn % len(requests)]
-        await bare.answer("Search", request, caller)  # The first run of a query is slower: its vectors are not cached.
-        for place in chance.permutation(len(dispatchers)).tolist():
+        await bare.handle_bytes(
+            "Search", request, caller
+        )  # The first run of a query is slower: its vectors are not cached.
+        for position in rng.permutation(len(dispatchers)).tolist():
             began_s = time.process_time()
-            await dispatchers[place].answer("Search", request, caller)
-            times_us[turn, place] = 1e6 * (time.process_time() - began_s)
+            await dispatchers[position].handle_bytes("Search", request, caller)
+            times_us[turn, position] = 1e6 * (time.process_time() - began_s)
     assert metrics.client_requests()["Search"].errors == 0
     search_us = np.median(times_us[:, 0])
     print(f"search without metrics: {search_us:.0f} us")
@@ -107,9 +109,9 @@ def histogram_cost() -> None:
 async def main() -> None:
     """Measure and print."""
     histogram_cost()
-    with TemporaryDirectory() as folder:
+    with TemporaryDirectory() as directory:
         settings = Settings(
-            storage=StorageSettings(data=folder),
+            storage=StorageSettings(data=directory),
             server=ServerSettings(port=0, metrics_port=-1),
             monitoring=MonitoringSettings(recall_sample_ratio=0),
         )

@@ -141,16 +141,16 @@ async def run(url: str, options: argparse.Namespace) -> None:
     )
     log, bare = await bandwidth(runtime, store, options.seconds)
     best = max(bare.values())
-    told = ", ".join(f"{parallel} in flight {found:.0f}" for parallel, found in bare.items())
-    print(f"high load   log {log:.0f} MB/s, bare puts {told} MB/s: {100 * log / best:.0f} % (goal 70)", flush=True)
+    message = ", ".join(f"{parallel} in flight {found:.0f}" for parallel, found in bare.items())
+    print(f"high load   log {log:.0f} MB/s, bare puts {message} MB/s: {100 * log / best:.0f} % (goal 70)", flush=True)
     took_s, get_s = await recovery(runtime, store, options.slots)
     print(f"recovery    {options.slots} slots in {took_s:.1f} s; one after another {options.slots * get_s:.1f} s")
     await runtime.stop_tasks()
     runtime.close()
 
 
-def start_radosgw(folder: Path) -> str:
-    """Start a gateway with a bucket and return its URL. Its process ids are in `folder`/*.pid."""
+def start_radosgw(directory: Path) -> str:
+    """Start a gateway with a bucket and return its URL. Its process ids are in `directory`/*.pid."""
     import boto3  # Installed with moto in the dev extra.
 
     ports = []
@@ -159,7 +159,7 @@ def start_radosgw(folder: Path) -> str:
             probe.bind(("127.0.0.1", 0))
             ports.append(str(probe.getsockname()[1]))
     subprocess.run(
-        [ROOT / "tools/one_node_radosgw.sh", folder, *ports], check=True, timeout=120, stdout=subprocess.DEVNULL
+        [ROOT / "tools/one_node_radosgw.sh", directory, *ports], check=True, timeout=120, stdout=subprocess.DEVNULL
     )
     os.environ |= {
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{ports[0]}",

@@ -47,12 +47,12 @@ def main() -> None:
     call = search_call(vectors[:1], 10)
     rates: dict[int, list[float]] = {count: [] for count in COUNTS}
     memory: dict[int, list[float]] = {count: [] for count in COUNTS}
-    with TemporaryDirectory(prefix="elanus-processes-") as folder:
-        with served(Path(folder), 1) as (_, port):
+    with TemporaryDirectory(prefix="elanus-processes-") as directory:
+        with served(Path(directory), 1) as (_, port):
             fill(port, vectors)
         for _ in range(ROUNDS):
             for count in COUNTS:
-                with served(Path(folder), count) as (server, port), ExitStack() as groups:
+                with served(Path(directory), count) as (server, port), ExitStack() as groups:
                     for number, pid in enumerate(serving(server, count)):
                         groups.enter_context(held(f"elanus-bench-{number}", pid, SHARE))
                     rates[count].append(searches_s(port, call, CONNECTIONS * count))
@@ -112,14 +112,14 @@ def searches_s(port: int, call: Call, connections: int) -> float:
     counts = [0] * connections
     until_s = time.monotonic() + WARM_S + SECONDS
 
-    def ask(number: int) -> None:
+    def request(number: int) -> None:
         channel, send = sender(port, call)
         while time.monotonic() < until_s:
             send(0)
             counts[number] += 1
         channel.close()
 
-    threads = [threading.Thread(target=ask, args=(number,)) for number in range(connections)]
+    threads = [threading.Thread(target=request, args=(number,)) for number in range(connections)]
     for thread in threads:
         thread.start()
     time.sleep(WARM_S)

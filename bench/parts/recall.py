@@ -120,9 +120,9 @@ class Experiment:
             while high > 1.06 * low + 1:
                 middle = (low + high) // 2
                 low, high = (low, middle) if await meets(middle, target) else (middle, high)
-            asked = {"target_recall": target}
-            recall, ratio = (await self._recalls(asked)).mean(), await self._cost_ratio(asked, {knob: high})
-            profile = (await self._proxy.explain(self._request(self._held_out[:1], asked))).profile
+            request = {"target_recall": target}
+            recall, ratio = (await self._recalls(request)).mean(), await self._cost_ratio(request, {knob: high})
+            profile = (await self._proxy.explain(self._request(self._held_out[:1], request))).profile
             chosen = [one.details.get("params", {}).get(knob, "scan") for one in profile.named("vector_search")]
             lines.append(
                 f"target {target}: recall {recall:.4f} by {knob} {chosen}, {ratio:.2f} x the cost of {knob} {high}"
@@ -131,20 +131,20 @@ class Experiment:
 
     async def _cost_ratio(self, *settings: dict[str, Any]) -> float:
         seconds = np.zeros((ROUNDS, 2))
-        for turn, place in np.ndindex(ROUNDS, 2):
-            requests = [self._request(query[None], settings[place]) for query in self._held_out[:TIMED_QUERIES]]
+        for turn, position in np.ndindex(ROUNDS, 2):
+            requests = [self._request(query[None], settings[position]) for query in self._held_out[:TIMED_QUERIES]]
             started_s = time.thread_time()
             for request in requests:
                 await self._proxy.search(request)
-            seconds[turn, place] = time.thread_time() - started_s
+            seconds[turn, position] = time.thread_time() - started_s
         return float(np.median(seconds[:, 0] / seconds[:, 1]))
 
 
-async def run_case(name: str, vectors: np.ndarray, given: argparse.Namespace, world: World) -> None:
+async def run_case(name: str, vectors: np.ndarray, provided: argparse.Namespace, world: World) -> None:
     """Build the case's index and print its results."""
     index, knob, params = CASES[name]
-    learning, held_out, rows = np.split(vectors, [given.learn, given.learn + given.held_out])
-    rows = rows[: given.rows]
+    learning, held_out, rows = np.split(vectors, [provided.learn, provided.learn + provided.held_out])
+    rows = rows[: provided.rows]
     field = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": str(rows.shape[1])})
     client = Client(world, fields=(ID, field, VALUE))
     cast("Proxy", world.proxy).recall.sampling = RecallSampling(0.0)
@@ -160,7 +160,7 @@ async def run_case(name: str, vectors: np.ndarray, given: argparse.Namespace, wo
     for filter in FILTERS:
         experiment = Experiment(world, rows, held_out, filter)
         print(f"{name}, {len(rows):,} rows, filter {filter!r}\n  {await experiment.interval(params)}", flush=True)
-        if given.learn:
+        if provided.learn:
             print(*(f"  {line}" for line in await experiment.targets(knob, learning)), sep="\n", flush=True)
 
 
@@ -171,12 +171,12 @@ def main() -> None:
     parser.add_argument("--learn", type=int, default=2000, help="queries to learn from; 0 skips the targets")
     parser.add_argument("--held-out", type=int, default=2000, help="queries to measure on")
     parser.add_argument("--rows", type=int, help="rows to store (default: all others)")
-    given = parser.parse_args()
-    column = pq.read_table(given.data, columns=["embedding"])["embedding"].combine_chunks()
+    provided = parser.parse_args()
+    column = pq.read_table(provided.data, columns=["embedding"])["embedding"].combine_chunks()
     vectors = np.random.default_rng(0).permutation(np.asarray(column.flatten(), np.float32).reshape(len(column), -1))
     vectors /= np.linalg.norm(vectors, axis=1, keepdims=True)
-    for name in given.cases:
-        play(partial(run_case, name, vectors, given), Options(growing_bytes_max=1 << 30))
+    for name in provided.cases:
+        play(partial(run_case, name, vectors, provided), Options(growing_bytes_max=1 << 30))
 
 
 if __name__ == "__main__":

@@ -66,8 +66,8 @@ def relevance(questions: Sequence[str], tags: Sequence[str]) -> np.ndarray:
         for word in held:
             holders.setdefault(word, []).append(package)
     found = np.zeros((len(questions), len(tags)))
-    for question, asked in enumerate(words(questions)):
-        weights = {word: np.log(len(tags) / len(holders[word])) for word in sorted(asked) if word in holders}
+    for question, request in enumerate(words(questions)):
+        weights = {word: np.log(len(tags) / len(holders[word])) for word in sorted(request) if word in holders}
         for word, weight in weights.items():
             found[question, holders[word]] += weight / sum(weights.values())
     return found
@@ -132,26 +132,26 @@ def first(reply: SearchReply, question_count: int) -> np.ndarray:
     """Return each question's first K hits. Missing hits are -1, which selects a relevance of zero."""
     found = np.full((question_count, K), -1)
     keys = np.split(np.asarray(reply.keys.values), np.cumsum(reply.counts)[:-1])
-    for place, own in enumerate(keys):
-        found[place, : len(own)] = own[:K]
+    for position, own in enumerate(keys):
+        found[position, : len(own)] = own[:K]
     return found
 
 
-async def answers(packages: pa.Table, questions: pa.Table, folder: str) -> dict[str, np.ndarray]:
+async def answers(packages: pa.Table, questions: pa.Table, directory: str) -> dict[str, np.ndarray]:
     """Return the top hits of each kind of search."""
-    world = World(RealBackend(folder), Options())
+    world = World(RealBackend(directory), Options())
     await world.start()
     await fill(world, packages)
-    asked = {"words": np.array(questions["text"].to_pylist(), object), "meaning": vectors(questions)}
+    request = {"words": np.array(questions["text"].to_pylist(), object), "meaning": vectors(questions)}
     both = HybridSearchRequest(
         collection="c",
-        requests=tuple(search(field, queries, DEPTH) for field, queries in asked.items()),
+        requests=tuple(search(field, queries, DEPTH) for field, queries in request.items()),
         rank_params={"strategy": "rrf", "params": '{"k": 60}', "limit": str(K)},
         consistency=STRONG,
     )
     found = {
-        "vectors (COSINE)": await world.proxy.search(search("meaning", asked["meaning"], K)),
-        "words (BM25)": await world.proxy.search(search("words", asked["words"], K)),
+        "vectors (COSINE)": await world.proxy.search(search("meaning", request["meaning"], K)),
+        "words (BM25)": await world.proxy.search(search("words", request["words"], K)),
         "both (RRF)": await world.proxy.hybrid_search(both),
     }
     await world.stop()
@@ -174,8 +174,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     judged = np.flatnonzero(relevances.any(axis=1))
     # The last column stands for missing hits.
     relevances = np.column_stack((relevances[judged], np.zeros(len(judged))))
-    with tempfile.TemporaryDirectory(prefix="bench-relevance-") as folder:
-        found = asyncio.run(answers(packages, questions.take(judged), folder))
+    with tempfile.TemporaryDirectory(prefix="bench-relevance-") as directory:
+        found = asyncio.run(answers(packages, questions.take(judged), directory))
     lines = [
         f"{len(packages):,} packages of {packages_file}, {len(judged)} questions",
         "",

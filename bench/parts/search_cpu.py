@@ -74,7 +74,7 @@ def searched(port: int, call: Call, callers: int, span_s: float) -> list[float]:
     found: list[float] = []
     numbers = count(random.randrange(KEYS))
 
-    def ask() -> None:
+    def request() -> None:
         channel, send = sender(port, call)
         with channel:
             assert send(0).startswith(SUCCESS)
@@ -85,7 +85,7 @@ def searched(port: int, call: Call, callers: int, span_s: float) -> list[float]:
 
     end_s = [0.0]
     ready = threading.Barrier(callers, lambda: end_s.__setitem__(0, time.perf_counter() + span_s))
-    threads = [threading.Thread(target=ask) for _ in range(callers)]
+    threads = [threading.Thread(target=request) for _ in range(callers)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -115,8 +115,8 @@ def main() -> None:
         parser.error("--beside or --access says what to compare with")
     if not set(options.calls) <= set(CALLS):
         parser.error(f"a call is one of: {', '.join(CALLS)}")
-    chance = np.random.default_rng(5)
-    vectors = (chance.standard_normal((ROWS, PLAIN_DIM)) @ chance.standard_normal((PLAIN_DIM, DIM))).astype(np.float32)
+    rng = np.random.default_rng(5)
+    vectors = (rng.standard_normal((ROWS, PLAIN_DIM)) @ rng.standard_normal((PLAIN_DIM, DIM))).astype(np.float32)
     with ExitStack() as stack:
         flags = ("--set", f"server.transport={options.transport}", *(("--access",) if options.access else ()))
         servers = [start(stack, None, *flags), start(stack, options.beside)]
@@ -128,9 +128,9 @@ def main() -> None:
             call = call_named(kind, servers[0][1], vectors)
             rounds = [[measured(client, *one, call, callers) for one in servers] for _ in range(options.rounds)]
             now, before = np.array(rounds).transpose(1, 2, 0)
-            for place, name in enumerate(("server CPU, ms a call", "median, ms", "calls a second")):
-                low, middle, high = np.percentile(now[place] / before[place], (25, 50, 75))
-                shown = f"{np.median(now[place]):8.2f}{np.median(before[place]):8.2f}"
+            for position, name in enumerate(("server CPU, ms a call", "median, ms", "calls a second")):
+                low, middle, high = np.percentile(now[position] / before[position], (25, 50, 75))
+                shown = f"{np.median(now[position]):8.2f}{np.median(before[position]):8.2f}"
                 print(f"{callers:2} × {kind:9}{name:21}{shown}   {middle:.2f} ({low:.2f} to {high:.2f})", flush=True)
 
 

@@ -91,8 +91,8 @@ class Contender:
     @contextmanager
     def worker(self, collection: str) -> Iterator[Callable[..., Any]]:
         """Start a process for one of the store's collections, and yield a function that calls a `Worker` method."""
-        folder = self.work / f"{self.name}-{collection}"
-        words = map(str, (self.name, self.work, folder, self.port, self.server_pid))
+        directory = self.work / f"{self.name}-{collection}"
+        words = map(str, (self.name, self.work, directory, self.port, self.server_pid))
         with subprocess.Popen(
             [self.python, "-m", "bench.compare.store_worker", *words],
             stdin=subprocess.PIPE,
@@ -158,9 +158,9 @@ def prepare_store(name: str, work: Path, servers: ExitStack) -> Contender:
     )
     contender = Contender(name, python, work)
     if name == "pgvector" or name.endswith("-tcp"):
-        folder = work / f"{name}-server"
-        folder.mkdir()
-        launch: Launch = postgres.launch(folder) if name == "pgvector" else ELANUS.launch(folder)
+        directory = work / f"{name}-server"
+        directory.mkdir()
+        launch: Launch = postgres.launch(directory) if name == "pgvector" else ELANUS.launch(directory)
         if name != "pgvector":
             launch = replace(launch, command=(*launch.command, "--processes", "1"))
         server = servers.enter_context(launch.start())
@@ -194,8 +194,8 @@ def choose_ef(call: Callable[..., Any], data: Dataset, below: int | None, efs: S
     @cache
     def recall(ef: int) -> float:
         found = call("answers", ef, below, len(data.queries))
-        answers = np.array([(keys + [-1] * K)[:K] for keys in found])
-        return data.recall(answers) if below is None else data.filtered_recall(answers, 0)
+        responses = np.array([(keys + [-1] * K)[:K] for keys in found])
+        return data.recall(responses) if below is None else data.filtered_recall(responses, 0)
 
     ef = efs[bisect_left(efs, RECALL_MIN, hi=len(efs) - 1, key=recall)]
     return ef, recall(ef)

@@ -44,15 +44,15 @@ class Data:
     """Clustered vectors, generated in blocks on demand."""
 
     def __init__(self, dimension: int, seed: int) -> None:
-        chance = np.random.default_rng(seed)
+        rng = np.random.default_rng(seed)
         self._seed = seed
-        self._centres = chance.normal(size=(CENTRES, LATENT))
-        self._lift = chance.normal(size=(LATENT, dimension)) / np.sqrt(LATENT)
+        self._centres = rng.normal(size=(CENTRES, LATENT))
+        self._lift = rng.normal(size=(LATENT, dimension)) / np.sqrt(LATENT)
 
     def block(self, number: int, count: int) -> np.ndarray:
         """Return a block of vectors; the same `number` gives the same block."""
-        chance = np.random.default_rng((self._seed, number))
-        latent = self._centres[chance.integers(0, CENTRES, count)] + 0.7 * chance.normal(size=(count, LATENT))
+        rng = np.random.default_rng((self._seed, number))
+        latent = self._centres[rng.integers(0, CENTRES, count)] + 0.7 * rng.normal(size=(count, LATENT))
         return np.asarray(latent @ self._lift, np.float32)
 
 
@@ -150,8 +150,8 @@ def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
     from pymilvus import MilvusClient
 
     with tempfile.TemporaryDirectory(prefix="elanus-tiered-", ignore_cleanup_errors=True) as name, ExitStack() as end:
-        folder = Path(name)
-        store, etcd = start_minio(folder), start_etcd(folder, "--unsafe-no-fsync")
+        directory = Path(name)
+        store, etcd = start_minio(directory), start_etcd(directory, "--unsafe-no-fsync")
         end.callback(store.kill)
         end.callback(etcd.kill)
         urls = ["--meta", f"etcd://127.0.0.1:{etcd.port}/bench", "--store", f"s3://{BUCKET}/bench"]
@@ -166,7 +166,7 @@ def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
             end.callback(group.rmdir)
         running: dict[str, subprocess.Popen[str]] = {}
         for role in ("coordinator", "streaming", "data", "query", "proxy"):
-            words = [sys.executable, "-m", "elanus", "run", role, *urls, "--cache", str(folder / "cache" / role)]
+            words = [sys.executable, "-m", "elanus", "run", role, *urls, "--cache", str(directory / "cache" / role)]
             words += ["--port", "0", "--metrics-port", "-1"]
             words += [word for name, value in settings.items() for word in ("--set", f"{name}={value}")]
             if role == "query" and group is not None:
@@ -175,7 +175,7 @@ def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
             running[role] = subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=environment)
             end.callback(stop, running[role])
         addresses = {role: address(process) for role, process in running.items()}
-        watch = Watch(folder / "cache/query", running["query"].pid)
+        watch = Watch(directory / "cache/query", running["query"].pid)
         end.callback(watch.end)
         client = MilvusClient(f"http://{addresses['proxy']}", timeout=600)
         end.callback(client.close)
@@ -239,10 +239,10 @@ class Figures(NamedTuple):
     recall: float
 
 
-def search(client: Any, name: str, asked: Asked, partition: str | None = None) -> Figures:
+def search(client: Any, name: str, request: Asked, partition: str | None = None) -> Figures:
     """Run every query once, sequentially."""
     times, found = [], []
-    for query, bound in zip(asked.queries, asked.bounds, strict=True):
+    for query, bound in zip(request.queries, request.bounds, strict=True):
         began_s = time.perf_counter()
         partitions = None if partition is None else [partition]
         hits = client.search(name, [query], limit=K, partition_names=partitions, search_params={"params": PARAMS})[0]
@@ -264,8 +264,8 @@ def scenarios(running: Cluster, options: argparse.Namespace) -> Iterator[tuple[s
         f"small_{number}": fill(client, f"small_{number}", Data(options.dim, 2 + number), options, options.small_rows)
         for number in range(options.small)
     }
-    for name, asked in small.items():
-        search(client, name, asked[name])
+    for name, request in small.items():
+        search(client, name, request[name])
     ends = threading.Event()
 
     def search_on() -> None:
@@ -274,7 +274,7 @@ def scenarios(running: Cluster, options: argparse.Namespace) -> Iterator[tuple[s
 
     beside = threading.Thread(target=search_on)
     beside.start()
-    found = [search(client, name, asked[name]) for _ in range(3) for name, asked in small.items()]
+    found = [search(client, name, request[name]) for _ in range(3) for name, request in small.items()]
     ends.set()
     beside.join()
     if found:

@@ -81,12 +81,12 @@ async def run(urls: Sequence[str], options: argparse.Namespace) -> None:
 def services() -> Iterator[tuple[str, list[str]]]:
     """Start an object store and both brokers. Yield the store's URL and the WAL URLs."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name, ExitStack() as stack:
-        folder = Path(name)
-        (folder / "store").mkdir()
-        store = Radosgw(folder / "store")
+        directory = Path(name)
+        (directory / "store").mkdir()
+        store = Radosgw(directory / "store")
         stack.callback(store.kill)
         kafka, pulsar = (
-            Broker(script, folder / script, free_port(Broker.PORTS_EACH)) for script in ("kafka.sh", "pulsar.sh")
+            Broker(script, directory / script, free_port(Broker.PORTS_EACH)) for script in ("kafka.sh", "pulsar.sh")
         )
         for broker in (kafka, pulsar):
             stack.callback(broker.kill)

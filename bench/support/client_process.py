@@ -42,10 +42,10 @@ def _serve(orders: Connection, gates: Mapping[int, Barrier]) -> None:
         except EOFError:
             return
         try:
-            answer = (True, function(*args))
+            response = (True, function(*args))
         except Exception:
-            answer = (False, traceback.format_exc())
-        orders.send(answer)
+            response = (False, traceback.format_exc())
+        orders.send(response)
 
 
 class ClientProcess:
@@ -115,8 +115,8 @@ class Crowd:
     def rate(self, server: Server, ask: client.Ask, queries_file: Path, clients: int, span_s: float) -> float:
         """Return the queries per second of `clients` clients that send single queries for `span_s` seconds."""
         askers = self._askers[:clients]
-        for place, asker in enumerate(askers):
-            asker.begin(client.search_for, ask, queries_file, place * 100, span_s, clients)
+        for position, asker in enumerate(askers):
+            asker.begin(client.search_for, ask, queries_file, position * 100, span_s, clients)
         try:
             return sum(asker.result(server) for asker in askers)
         except (ClientFailed, ServerDied):

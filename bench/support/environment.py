@@ -47,21 +47,21 @@ def require(*names: str) -> None:
 
 def virtual_environment(name: str, *requirements: str) -> Path:
     """Return the directory of a virtual environment with `requirements`, creating it if needed."""
-    folder = CACHE / f"venv-{name}"
-    make = (sys.executable, "-m", "venv", "--clear", str(folder))
-    pip = (str(folder / "bin/python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
-    return _installed(folder, requirements, make, (*pip, *requirements))
+    directory = CACHE / f"venv-{name}"
+    make = (sys.executable, "-m", "venv", "--clear", str(directory))
+    pip = (str(directory / "bin/python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
+    return _installed(directory, requirements, make, (*pip, *requirements))
 
 
-def _installed(folder: Path, wanted: Sequence[str], *commands: Sequence[str]) -> Path:
+def _installed(directory: Path, requested: Sequence[str], *commands: Sequence[str]) -> Path:
     """Run the commands unless the directory already has what is wanted, and return it."""
-    stamp, listed = folder / "ready", " ".join(wanted)
+    stamp, listed = directory / "ready", " ".join(requested)
     if not (stamp.exists() and stamp.read_text() == listed):
-        sys.stderr.write(f"bench: installing {listed} into {folder}\n")
+        sys.stderr.write(f"bench: installing {listed} into {directory}\n")
         for command in commands:
             subprocess.run(command, check=True, stdout=sys.stderr)
         stamp.write_text(listed)
-    return folder
+    return directory
 
 
 def import_from(name: str) -> None:
@@ -74,10 +74,10 @@ def import_from(name: str) -> None:
 
 def conda_environment(name: str, *packages: str) -> Path:
     """Return the directory of a conda-forge environment with `packages`, creating it if needed."""
-    folder = CACHE / f"conda-{name}"
+    directory = CACHE / f"conda-{name}"
     program = next(filter(shutil.which, CONDA), CONDA[0])
-    make = (program, "create", "--yes", "--quiet", "--prefix", str(folder))
-    return _installed(folder, packages, (*make, "--override-channels", "--channel", "conda-forge", *packages))
+    make = (program, "create", "--yes", "--quiet", "--prefix", str(directory))
+    return _installed(directory, packages, (*make, "--override-channels", "--channel", "conda-forge", *packages))
 
 
 def conda_version(name: str, package: str) -> str:

@@ -60,12 +60,12 @@ def sender(port: int, call: Call) -> tuple[grpc.Channel, Callable[[int], bytes]]
 
 def start(stack: ExitStack, source: Path | None, *options: str) -> tuple[Server, int]:
     """Start a server on a temporary directory, from this code or that in `source`. Return it and its port."""
-    folder = Path(stack.enter_context(TemporaryDirectory(prefix="elanus-heavy-")))
+    directory = Path(stack.enter_context(TemporaryDirectory(prefix="elanus-heavy-")))
     (port,) = free_ports(1)
-    options = (*options, "--data", str(folder / "data"), "--port", str(port), "--metrics-port", "-1")
+    options = (*options, "--data", str(directory / "data"), "--port", str(port), "--metrics-port", "-1")
     environment = {} if source is None else {"PYTHONPATH": str(source.resolve())}
     command = (sys.executable, "-m", "elanus", "serve", *options)
-    server = stack.enter_context(Server(command, folder / "server.log", environment, folder))
+    server = stack.enter_context(Server(command, directory / "server.log", environment, directory))
     first_answer(Milvus(port), 60)
     return server, port
 

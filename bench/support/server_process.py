@@ -94,13 +94,13 @@ def own_memory_mib(pid: int) -> float:
     return resident(pid).get("RssAnon", 0) / MIB
 
 
-def disk_mib(folder: Path) -> float:
+def disk_mib(directory: Path) -> float:
     """Return the disk usage of a directory tree in MiB, ignoring files that disappear meanwhile."""
     blocks = 0
-    for place, _, names in os.walk(folder):
+    for position, _, names in os.walk(directory):
         for name in names:
             with contextlib.suppress(FileNotFoundError):
-                blocks += os.lstat(os.path.join(place, name)).st_blocks
+                blocks += os.lstat(os.path.join(position, name)).st_blocks
     return blocks * 512 / MIB
 
 

@@ -65,9 +65,9 @@ class BareIndex:
         recall: dict[int, float] = {}
         for ef in efs:
             began_s = time.process_time()
-            answers = self._search(queries, ef)
+            responses = self._search(queries, ef)
             cpu_ms[ef] = (time.process_time() - began_s) * 1000 / len(queries)
-            recall[ef] = self._data.recall(answers)
+            recall[ef] = self._data.recall(responses)
         return Kernel(cpu_ms, recall)
 
     def search_singly(self, queries: Floats, ef: int, mask: Bools | None = None) -> Timed:
@@ -76,42 +76,42 @@ class BareIndex:
         bits = None if mask is None else np.packbits(mask, bitorder="little")
         selector = None if bits is None else faiss.IDSelectorBitmap(bits)
         seconds = np.empty(len(queries), dtype=np.float32)
-        answers = np.empty((len(queries), K), dtype=np.int64)
+        responses = np.empty((len(queries), K), dtype=np.int64)
         for row in range(len(queries)):
             began_s = time.perf_counter()
-            answers[row] = self._search(queries[row : row + 1], ef, selector)[0]
+            responses[row] = self._search(queries[row : row + 1], ef, selector)[0]
             seconds[row] = time.perf_counter() - began_s
-        return Timed(seconds, answers)
+        return Timed(seconds, responses)
 
     def batch_rate(self, queries: Floats, ef: int, span_s: float) -> float:
         """Return the queries per second in calls of 1,000 queries on all cores."""
         faiss.omp_set_num_threads(CORES)
         block = queries[:1000]
         began_s = time.perf_counter()
-        asked = 0
+        request = 0
         while time.perf_counter() - began_s < span_s:
             self._search(block, ef)
-            asked += len(block)
-        return asked / (time.perf_counter() - began_s)
+            request += len(block)
+        return request / (time.perf_counter() - began_s)
 
     def rate(self, ef: int, threads: int, span_s: float) -> float:
         """Return the single queries per second of concurrent Python threads."""
         barrier = threading.Barrier(threads)
         rates: list[float] = []
 
-        def ask(first: int) -> None:
+        def call(first: int) -> None:
             faiss.omp_set_num_threads(1)
             queries = self._data.queries
             barrier.wait()
             began_s = time.perf_counter()
-            asked = 0
+            request = 0
             while time.perf_counter() - began_s < span_s:
-                at = (first + asked) % len(queries)
+                at = (first + request) % len(queries)
                 self._search(queries[at : at + 1], ef)
-                asked += 1
-            rates.append(asked / (time.perf_counter() - began_s))
+                request += 1
+            rates.append(request / (time.perf_counter() - began_s))
 
-        workers = [threading.Thread(target=ask, args=(each * 100,)) for each in range(threads)]
+        workers = [threading.Thread(target=call, args=(each * 100,)) for each in range(threads)]
         for worker in workers:
             worker.start()
         for worker in workers:

@@ -76,10 +76,10 @@ class Canned(grpc.GenericRpcHandler):  # type: ignore[misc]
     def _fixed(self, method: str) -> Reply:
         reply = self._by_method.get(method, b"")
 
-        async def answer(_request: bytes, _context: object) -> bytes:
+        async def response(_request: bytes, _context: object) -> bytes:
             return reply
 
-        return answer
+        return response
 
 
 async def serve(port: int) -> None:

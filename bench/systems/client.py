@@ -193,16 +193,16 @@ def search_in_calls(ask: Ask, queries: Floats, per_call: int, calls: int) -> Tim
     starts = range(0, len(queries) - per_call + 1, per_call)
     blocks = [queries[at : at + per_call].tolist() for at in starts]
     seconds = np.empty(calls, dtype=np.float32)
-    answers = np.full((len(blocks) * per_call, K), -1, dtype=np.int64)
+    responses = np.full((len(blocks) * per_call, K), -1, dtype=np.int64)
     with ask.client as client:
         client.expect(ask)
         for call in range(calls):
             block = call % len(blocks)
             began_s = time.perf_counter()
-            answer = client.search(blocks[block])
+            response = client.search(blocks[block])
             seconds[call] = time.perf_counter() - began_s
-            answers[block * per_call : (block + 1) * per_call] = _keys(client, answer)
-    return Timed(seconds, answers)
+            responses[block * per_call : (block + 1) * per_call] = _keys(client, response)
+    return Timed(seconds, responses)
 
 
 def search_for(ask: Ask, queries_file: Path, first: int, span_s: float, clients: int) -> float:
@@ -218,11 +218,11 @@ def search_for(ask: Ask, queries_file: Path, first: int, span_s: float, clients:
                 client.search([vector])
             gates[clients].wait(timeout=CALL_S_MAX)
             began_s = time.perf_counter()
-            asked = 0
+            request = 0
             while time.perf_counter() - began_s < span_s:
-                client.search([vectors[(first + asked) % len(vectors)]])
-                asked += 1
-            return asked / (time.perf_counter() - began_s)
+                client.search([vectors[(first + request) % len(vectors)]])
+                request += 1
+            return request / (time.perf_counter() - began_s)
     except Exception:
         traceback.print_exc()
         gates[clients].abort()

@@ -40,23 +40,23 @@ def version() -> str:
     return f"{conda_version('postgres', 'postgresql')} with pgvector {conda_version('postgres', 'pgvector')}"
 
 
-def launch(folder: Path) -> Launch:
+def launch(directory: Path) -> Launch:
     """Create an empty database. PostgreSQL refuses to run as root, so it then runs as `nobody`."""
     programs = conda_environment("postgres", *PROGRAMS) / "bin"
     user = "nobody" if os.getuid() == 0 else None
     if user:
-        closed = [str(each) for each in (*folder.parents, programs) if not each.stat().st_mode & 0o001]
+        closed = [str(each) for each in (*directory.parents, programs) if not each.stat().st_mode & 0o001]
         if closed:
             raise PermissionError(
                 f"PostgreSQL refuses root, and {user} may not enter {closed[-1]}: run as another user"
             )
-        shutil.chown(folder, user)
-    data = folder / "data"
+        shutil.chown(directory, user)
+    data = directory / "data"
     make = (str(programs / "initdb"), "-D", str(data), "-U", "bench", "-A", "trust", "-E", "UTF8", "--no-locale")
-    subprocess.run(make, check=True, cwd=folder, stdout=subprocess.DEVNULL, **as_user(user))
+    subprocess.run(make, check=True, cwd=directory, stdout=subprocess.DEVNULL, **as_user(user))
     (port,) = free_ports(1)
     settings = [word for name, value in SETTINGS.items() for word in ("-c", f"{name}={value}")]
-    return Launch((str(programs / "postgres"), "-D", str(data), "-p", str(port), *settings), port, folder, user=user)
+    return Launch((str(programs / "postgres"), "-D", str(data), "-p", str(port), *settings), port, directory, user=user)
 
 
 class Postgres:
@@ -136,9 +136,9 @@ class Postgres:
         """Set ef, and enable iterative scans, which continue until enough rows pass the filter."""
         self._connection.execute(f"SET hnsw.ef_search = {ask.ef}")
         self._connection.execute("SET hnsw.iterative_scan = strict_order")
-        wanted = ", ".join(("id", *(FIELDS if ask.with_fields else ())))
+        requested = ", ".join(("id", *(FIELDS if ask.with_fields else ())))
         condition = f"WHERE {ask.expression}" if ask.expression else ""
-        self._search = f"SELECT {wanted} FROM {COLLECTION} {condition} ORDER BY vector <=> %s LIMIT {K}"
+        self._search = f"SELECT {requested} FROM {COLLECTION} {condition} ORDER BY vector <=> %s LIMIT {K}"
         self._cursor = self._connection.cursor(binary=True)
 
     def search(self, vectors: list[list[float]]) -> Any:

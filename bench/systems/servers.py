@@ -67,15 +67,15 @@ def _elanus_setup() -> None:
     subprocess.run([server_python(), "-m", "compileall", "-q", str(ROOT / "src")], check=True)
 
 
-def _elanus_launch(folder: Path) -> Launch:
+def _elanus_launch(directory: Path) -> Launch:
     script = Path(server_python()).parent / "elanus"
-    return _serve((str(script),) if script.exists() else (server_python(), "-m", "elanus"), folder)
+    return _serve((str(script),) if script.exists() else (server_python(), "-m", "elanus"), directory)
 
 
-def _serve(command: tuple[str, ...], folder: Path, env: Mapping[str, str] | None = None) -> Launch:
+def _serve(command: tuple[str, ...], directory: Path, env: Mapping[str, str] | None = None) -> Launch:
     port, metrics_port = free_ports(2)
-    options = ("--data", str(folder / "data"), "--host", "127.0.0.1", "--port", str(port))
-    return Launch((*command, "serve", *options, "--metrics-port", str(metrics_port)), port, folder, env or {})
+    options = ("--data", str(directory / "data"), "--host", "127.0.0.1", "--port", str(port))
+    return Launch((*command, "serve", *options, "--metrics-port", str(metrics_port)), port, directory, env or {})
 
 
 def elanus_before(commit: str) -> System:
@@ -89,8 +89,8 @@ def elanus_before(commit: str) -> System:
             subprocess.run(["tar", "-x"], cwd=source, check=True, input=packed)
         subprocess.run([server_python(), "-m", "compileall", "-q", str(source)], check=True)
 
-    def launch(folder: Path) -> Launch:
-        return _serve((server_python(), "-m", "elanus"), folder, {"PYTHONPATH": str(source / "src")})
+    def launch(directory: Path) -> Launch:
+        return _serve((server_python(), "-m", "elanus"), directory, {"PYTHONPATH": str(source / "src")})
 
     return System("before", setup, lambda: f"git {commit}", launch)
 
@@ -126,25 +126,25 @@ def _etcd_settings(client_port: int, peer_port: int) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _milvus_launch(folder: Path) -> Launch:
+def _milvus_launch(directory: Path) -> Launch:
     """Write the configuration with the package's own code, then start its binary directly.
 
     The package's launcher would add a Python process and a wait of a second to what is measured.
     """
     *ports, metrics_port, client_port, peer_port = free_ports(len(MILVUS_ROLES) + 3)
     chosen = {f"{name}_port": port for name, port in zip(MILVUS_ROLES, ports, strict=True)}
-    etcd_file = folder / "etcd.yaml"
+    etcd_file = directory / "etcd.yaml"
     etcd_file.write_text(_etcd_settings(client_port, peer_port))
-    program = f"import milvus; milvus.MilvusServerConfig(data_dir={str(folder)!r}, **{chosen!r}).resolve()"
+    program = f"import milvus; milvus.MilvusServerConfig(data_dir={str(directory)!r}, **{chosen!r}).resolve()"
     subprocess.run([str(CACHE / "venv-milvus/bin/python"), "-c", program], check=True)
     env = {
         "DEPLOY_MODE": "STANDALONE",
         "ETCD_CONFIG_PATH": str(etcd_file),
         "METRICS_PORT": str(metrics_port),
-        "MILVUS_RUN_DIR": str(folder / "run"),
+        "MILVUS_RUN_DIR": str(directory / "run"),
         "LD_LIBRARY_PATH": str(_milvus_bin()),
     }
-    return Launch((str(_milvus_bin() / "milvus"), "run", "standalone"), chosen["proxy_port"], folder, env)
+    return Launch((str(_milvus_bin() / "milvus"), "run", "standalone"), chosen["proxy_port"], directory, env)
 
 
 # --- milvus-lite ----------------------------------------------------------------------------------------------------
@@ -154,19 +154,19 @@ def _lite_setup() -> None:
     virtual_environment("lite", f"milvus-lite=={LITE_VERSION}", f"pymilvus=={PYMILVUS_VERSION}")
 
 
-def _lite_launch(folder: Path) -> Launch:
+def _lite_launch(directory: Path) -> Launch:
     (port,) = free_ports(1)
     program = str(CACHE / "venv-lite/bin/milvus-lite")
-    options = ("--data-dir", str(folder / "data"), "--host", "127.0.0.1", "--port", str(port))
-    return Launch((program, "server", *options), port, folder)
+    options = ("--data-dir", str(directory / "data"), "--host", "127.0.0.1", "--port", str(port))
+    return Launch((program, "server", *options), port, directory)
 
 
 # --- canned answers -------------------------------------------------------------------------------------------------
 
 
-def _canned_launch(folder: Path) -> Launch:
+def _canned_launch(directory: Path) -> Launch:
     (port,) = free_ports(1)
-    return Launch((sys.executable, "-m", "bench.systems.canned", str(port)), port, folder, {"PYTHONPATH": str(ROOT)})
+    return Launch((sys.executable, "-m", "bench.systems.canned", str(port)), port, directory, {"PYTHONPATH": str(ROOT)})
 
 
 def _nothing() -> None:

@@ -47,8 +47,8 @@ class Store:
     lacks: ClassVar[tuple[str, ...]] = ()
     """The cases that it cannot run."""
 
-    def __init__(self, folder: str, port: int) -> None:
-        self.folder, self.name, self.port = folder, Path(folder).name.replace("-", "_"), port
+    def __init__(self, directory: str, port: int) -> None:
+        self.folder, self.name, self.port = directory, Path(directory).name.replace("-", "_"), port
         self.server_pid = 0
         """Another process that does the store's work, if any."""
 

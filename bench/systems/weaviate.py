@@ -47,10 +47,10 @@ def version() -> str:
     return VERSION
 
 
-def launch(folder: Path) -> Launch:
+def launch(directory: Path) -> Launch:
     """Prepare a single-node cluster without telemetry or modules."""
     port = ports_in_a_row(1 + len(PORTS))
-    env = {name: str(port + place) for place, name in enumerate(PORTS, start=1)}
+    env = {name: str(port + position) for position, name in enumerate(PORTS, start=1)}
     env |= {
         "API_BASED_MODULES_DISABLED": "true",
         "AUTHENTICATION_ANONYMOUS_ACCESS_ENABLED": "true",
@@ -60,11 +60,11 @@ def launch(folder: Path) -> Launch:
         "CLUSTER_IN_LOCALHOST": "true",
         "DISABLE_TELEMETRY": "true",
         "GO_PROFILING_DISABLE": "true",
-        "PERSISTENCE_DATA_PATH": str(folder / "data"),
+        "PERSISTENCE_DATA_PATH": str(directory / "data"),
         "RAFT_BOOTSTRAP_EXPECT": "1",
     }
     command = (str(PROGRAM), "--scheme", "http", "--host", "127.0.0.1", "--port", str(port))
-    return Launch(command, port, folder, env)
+    return Launch(command, port, directory, env)
 
 
 class Weaviate:
@@ -97,8 +97,8 @@ class Weaviate:
     def answers(self) -> bool:
         """Return whether the server reports that it is ready."""
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self._port}/v1/.well-known/ready", timeout=5) as answer:
-                return bool(answer.status == 200)
+            with urllib.request.urlopen(f"http://127.0.0.1:{self._port}/v1/.well-known/ready", timeout=5) as response:
+                return bool(response.status == 200)
         except (urllib.error.URLError, ConnectionError, TimeoutError):
             return False
 

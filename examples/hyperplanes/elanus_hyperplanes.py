@@ -25,7 +25,7 @@ from elanus.index.declaration import FLOAT_TYPES, Declaration
 from elanus.index.errors import IndexParameterError
 from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
 from elanus.index.parameters import IntegerParameter
-from elanus.index.vectors import normalised
+from elanus.index.vectors import normalize
 from elanus.model.schema import FieldSchema
 from elanus.model.types import Metric
 
@@ -60,12 +60,12 @@ class HyperplanesIndex:
         """Return the k unmasked rows with the closest signatures, scored by negative Hamming distance."""
         scores = np.full((len(queries), k), -np.inf, np.float32)
         rows = np.full((len(queries), k), -1, np.int64)
-        kept = np.arange(self.row_count) if mask is None else mask.rows
-        for place, signature in enumerate(signatures(normalised(queries), self._planes)):
-            differing = np.bitwise_count(self._signatures[kept] ^ signature).sum(axis=1, dtype=np.int64)
+        retained = np.arange(self.row_count) if mask is None else mask.rows
+        for position, signature in enumerate(signatures(normalize(queries), self._planes)):
+            differing = np.bitwise_count(self._signatures[retained] ^ signature).sum(axis=1, dtype=np.int64)
             best = np.argsort(differing, kind="stable")[:k]
-            rows[place, : len(best)] = kept[best]
-            scores[place, : len(best)] = -differing[best]
+            rows[position, : len(best)] = retained[best]
+            scores[position, : len(best)] = -differing[best]
         return BestRows(scores, rows)
 
     def candidates(self, k: int, params: SearchParams) -> int:
@@ -106,7 +106,7 @@ class Hyperplanes(Declaration):
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
         """Serialize the hyperplanes, the signatures, and the calibrated shortlist length for this data."""
-        values = normalised(vectors)
+        values = normalize(vectors)
         bits, seed = int(resolved.params["bits"]), int(resolved.params["seed"])
         planes = np.random.default_rng(seed).normal(size=(bits, values.shape[1])).astype(np.float32)
         signed = signatures(values, planes)

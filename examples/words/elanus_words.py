@@ -30,5 +30,5 @@ class Words:
 
 def shared_words(query: str, texts: Sequence[str]) -> np.ndarray:
     """Return the fraction of the query's words that each text contains."""
-    asked = set(query.lower().split())
-    return np.array([len(asked.intersection(text.lower().split())) / max(1, len(asked)) for text in texts])
+    request = set(query.lower().split())
+    return np.array([len(request.intersection(text.lower().split())) / max(1, len(request)) for text in texts])

@@ -61,13 +61,13 @@ def grant(privilege: str, object_type: str = "Collection", name: str = "books", 
 READER = after(FIRST_POLICY, user("ada"), role("reader"), GiveRole(user="ada", role="reader"))
 
 
-def random_change(chance: random.Random) -> Any:
-    name, a_role, group = chance.choice(NAMES), chance.choice(ROLES), chance.choice(CUSTOM)
-    privilege, revokes = chance.choice(PRIVILEGE_NAMES), chance.random() < 0.3
-    database, collection = chance.choice(("default", "shop", "*")), chance.choice(("books", "*"))
-    about = chance.choice(("Global", "Collection", "User", "Thing"))
+def random_change(rng: random.Random) -> Any:
+    name, a_role, group = rng.choice(NAMES), rng.choice(ROLES), rng.choice(CUSTOM)
+    privilege, revokes = rng.choice(PRIVILEGE_NAMES), rng.random() < 0.3
+    database, collection = rng.choice(("default", "shop", "*")), rng.choice(("books", "*"))
+    about = rng.choice(("Global", "Collection", "User", "Thing"))
     known = Grant(role=a_role, object_type=about, object_name=collection, privilege=privilege, database=database)
-    return chance.choice(
+    return rng.choice(
         (
             user(name),
             ChangePassword(user=name, old_hash="$2b$x", password_hash="$2b$y", modified_ms=1),
@@ -119,13 +119,13 @@ def somebody_lost(old: Policy, new: Policy) -> bool:
 
 
 def test_policy_stays_consistent_under_random_changes() -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     done = refused = 0
     for _ in range(60):
         policy = FIRST_POLICY
         for _ in range(60):
             try:
-                change = random_change(chance)
+                change = random_change(rng)
                 old, policy = policy, change.applied(policy)
                 assert revokes_access(change) or not somebody_lost(old, policy)
                 done += 1
@@ -208,10 +208,10 @@ def test_privilege_group_expands_to_its_members() -> None:
         ChangeGroup(name="mine", privileges=("Query",), removes=True),
         ChangeWideGrant(role="reader", privilege="mine", collection="books"),
     )
-    rights = Authorizer(policy)
-    assert rights.allows("ada", "Search", "default", "books")
-    assert not rights.allows("ada", "Query", "default", "books")
-    assert not rights.allows("ada", "Search", "default", "films")
+    privileges = Authorizer(policy)
+    assert privileges.allows("ada", "Search", "default", "books")
+    assert not privileges.allows("ada", "Query", "default", "books")
+    assert not privileges.allows("ada", "Search", "default", "films")
     with pytest.raises(ElanusError, match=r"privilege group \[mine\] is used by role \[reader\]"):
         DropGroup(name="mine").applied(policy)
     with pytest.raises(ElanusError, match="same level"):
@@ -219,19 +219,19 @@ def test_privilege_group_expands_to_its_members() -> None:
 
 
 def test_grants_follow_their_collection() -> None:
-    kept = (grant("Search", name="*"), grant("Search", database="shop"), grant("SelectUser", "User"))
-    policy = after(READER, *(ChangeGrant(grant=one) for one in (grant("Search"), *kept)))
-    assert set(without_collection(policy, "default", "books").grants) == {*FIRST_POLICY.grants, *kept}
+    retained = (grant("Search", name="*"), grant("Search", database="shop"), grant("SelectUser", "User"))
+    policy = after(READER, *(ChangeGrant(grant=one) for one in (grant("Search"), *retained)))
+    assert set(without_collection(policy, "default", "books").grants) == {*FIRST_POLICY.grants, *retained}
     moved = with_renamed(policy, ("default", "books"), ("shop", "novels"))
-    assert set(moved.grants) == {*FIRST_POLICY.grants, *kept, grant("Search", name="novels", database="shop")}
+    assert set(moved.grants) == {*FIRST_POLICY.grants, *retained, grant("Search", name="novels", database="shop")}
     assert without_collection(policy, "default", "films") is policy
 
 
 def test_grants_are_found_by_database_and_object() -> None:
-    wanted = (grant("Search"), grant("Insert", name="films"), grant("Query", name="*", database="*"))
-    policy = after(READER, *(ChangeGrant(grant=one) for one in (*wanted, grant("Search", database="shop"))))
-    assert found_grants(policy, GrantFilter(role="reader")) == wanted
-    assert found_grants(policy, GrantFilter(role="reader", object_name="films")) == wanted[1:2]
+    requested = (grant("Search"), grant("Insert", name="films"), grant("Query", name="*", database="*"))
+    policy = after(READER, *(ChangeGrant(grant=one) for one in (*requested, grant("Search", database="shop"))))
+    assert found_grants(policy, GrantFilter(role="reader")) == requested
+    assert found_grants(policy, GrantFilter(role="reader", object_name="films")) == requested[1:2]
     assert len(found_grants(policy, GrantFilter(role="reader", database="*"))) == 4
     with pytest.raises(ElanusError, match="not found the role"):
         found_grants(policy, GrantFilter(role="nobody"))

@@ -52,49 +52,47 @@ def allows(policy: Policy, user: str, privilege: str, database: str, name: str) 
     return False
 
 
-def random_grant(chance: random.Random) -> Grant:
-    name = chance.choice([*PRIVILEGES, *PRIVILEGES, *GROUPS, *CUSTOM, "All", ANY, "Unheard"])
-    object_type = (
-        PRIVILEGES[name].object_type if name in PRIVILEGES else chance.choice(("Global", "Collection", "User"))
-    )
-    role, database, object_name = chance.choice(ROLES), chance.choice(DATABASES), chance.choice(NAMES)
+def random_grant(rng: random.Random) -> Grant:
+    name = rng.choice([*PRIVILEGES, *PRIVILEGES, *GROUPS, *CUSTOM, "All", ANY, "Unheard"])
+    object_type = PRIVILEGES[name].object_type if name in PRIVILEGES else rng.choice(("Global", "Collection", "User"))
+    role, database, object_name = rng.choice(ROLES), rng.choice(DATABASES), rng.choice(NAMES)
     return Grant(role=role, object_type=object_type, object_name=object_name, privilege=name, database=database)
 
 
-def random_policy(chance: random.Random) -> Policy:
+def random_policy(rng: random.Random) -> Policy:
     return Policy(
         users=tuple(
-            User(name=name, password_hash="", roles=tuple(chance.sample(ROLES, chance.randrange(3))))
+            User(name=name, password_hash="", roles=tuple(rng.sample(ROLES, rng.randrange(3))))
             for name in USERS
-            if chance.random() < 0.8
+            if rng.random() < 0.8
         ),
         roles=tuple(Role(name=name) for name in ROLES),
-        grants=tuple(random_grant(chance) for _ in range(chance.randrange(8))),
+        grants=tuple(random_grant(rng) for _ in range(rng.randrange(8))),
         groups=tuple(
-            PrivilegeGroup(name=name, privileges=tuple(chance.sample([*PRIVILEGES, *GROUPS], 2)))
+            PrivilegeGroup(name=name, privileges=tuple(rng.sample([*PRIVILEGES, *GROUPS], 2)))
             for name in CUSTOM
-            if chance.random() < 0.8
+            if rng.random() < 0.8
         ),
     )
 
 
 def test_decisions_match_linear_scan_of_grants() -> None:
-    chance = random.Random(61)
-    answers = {True: 0, False: 0}
+    rng = random.Random(61)
+    responses = {True: 0, False: 0}
     for _ in range(300):
-        policy = random_policy(chance)
-        rights = Authorizer(policy)
+        policy = random_policy(rng)
+        privileges = Authorizer(policy)
         for _ in range(40):
             question = (
-                chance.choice([*USERS, "nobody"]),
-                chance.choice([*PRIVILEGES]),
-                chance.choice(DATABASES[:2]),
-                chance.choice(NAMES),
+                rng.choice([*USERS, "nobody"]),
+                rng.choice([*PRIVILEGES]),
+                rng.choice(DATABASES[:2]),
+                rng.choice(NAMES),
             )
-            answer = rights.allows(*question)
-            assert answer == allows(policy, *question), (policy, question)
-            answers[answer] += 1
-    assert min(answers.values()) > 1000
+            response = privileges.allows(*question)
+            assert response == allows(policy, *question), (policy, question)
+            responses[response] += 1
+    assert min(responses.values()) > 1000
 
 
 def shows_collections(policy: Policy, grant: Grant) -> bool:
@@ -103,10 +101,10 @@ def shows_collections(policy: Policy, grant: Grant) -> bool:
 
 
 def test_listings_show_only_objects_with_grants() -> None:
-    chance = random.Random(62)
+    rng = random.Random(62)
     for _ in range(300):
-        policy = random_policy(chance)
-        rights = Authorizer(policy)
+        policy = random_policy(rng)
+        privileges = Authorizer(policy)
         for user in (*USERS, "nobody"):
             grants = [
                 grant
@@ -115,19 +113,19 @@ def test_listings_show_only_objects_with_grants() -> None:
             ]
             for database in DATABASES[:2]:
                 there = [grant for grant in grants if grant.database in (database, ANY)]
-                assert rights.sees_database(user, database) == (is_almighty(policy, user) or bool(there))
+                assert privileges.sees_database(user, database) == (is_almighty(policy, user) or bool(there))
                 for name in NAMES[:2]:
                     shown = any(shows_collections(policy, one) for one in there if one.object_name in (name, ANY))
-                    assert rights.sees_collection(user, database, name) == (is_almighty(policy, user) or shown)
+                    assert privileges.sees_collection(user, database, name) == (is_almighty(policy, user) or shown)
 
 
 def test_new_user_has_only_public_privileges() -> None:
-    rights = Authorizer(Policy(users=(User(name="ada", password_hash=""),), grants=FIRST_POLICY.grants))
-    assert rights.allows("ada", "DescribeCollection", "shop", "books")
-    assert rights.allows("ada", "IndexDetail", "shop", "books")
-    assert not rights.allows("ada", "Search", "shop", "books")
-    assert not rights.sees_database("ada", "shop")
-    assert not rights.sees_collection("ada", "shop", "books")
+    privileges = Authorizer(Policy(users=(User(name="ada", password_hash=""),), grants=FIRST_POLICY.grants))
+    assert privileges.allows("ada", "DescribeCollection", "shop", "books")
+    assert privileges.allows("ada", "IndexDetail", "shop", "books")
+    assert not privileges.allows("ada", "Search", "shop", "books")
+    assert not privileges.sees_database("ada", "shop")
+    assert not privileges.sees_collection("ada", "shop", "books")
 
 
 def test_every_group_has_known_privileges_only() -> None:

@@ -157,7 +157,7 @@ def test_grpc_enforces_authorization_decisions(loop: asyncio.AbstractEventLoop, 
             return error.code()
         return grpc.StatusCode.OK
 
-    async def ask() -> list[str]:
+    async def call() -> list[str]:
         wrong = []
         async with grpc.aio.insecure_channel(f"127.0.0.1:{served[1]}") as channel:
             for user, token in tokens().items():
@@ -169,7 +169,7 @@ def test_grpc_enforces_authorization_decisions(loop: asyncio.AbstractEventLoop, 
                         wrong.append(f"{name} by {user or 'nobody'}: {got}, not {expected}")
         return wrong
 
-    wrong = loop.run_until_complete(ask())
+    wrong = loop.run_until_complete(call())
     assert not wrong, "\n".join(wrong)
 
 
@@ -202,7 +202,7 @@ def test_rest_enforces_authorization_decisions(loop: asyncio.AbstractEventLoop, 
     server, port = served
     made: set[str] = set()
 
-    def ask() -> list[str]:
+    def call() -> list[str]:
         wrong = []
         connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
         for user, token in tokens().items():
@@ -211,8 +211,8 @@ def test_rest_enforces_authorization_decisions(loop: asyncio.AbstractEventLoop, 
                 headers = {"Authorization": f"Bearer {token}"} if token else {}
                 body = json.dumps(BODY | BODIES.get(path, {}))
                 connection.request("POST", f"/v2/vectordb/{path}", body, headers)
-                answer = connection.getresponse()
-                told = json.loads(answer.read())
+                response = connection.getresponse()
+                message = json.loads(response.read())
                 made.update(server.observed)
                 if user not in USERS:
                     expected = 401
@@ -220,10 +220,10 @@ def test_rest_enforces_authorization_decisions(loop: asyncio.AbstractEventLoop, 
                     expected = 200
                 else:
                     expected = 200 if decision(server.observed[-1], user) else 403
-                if answer.status != expected:
-                    wrong.append(f"{path} ({server.observed}) by {user or 'nobody'}: {answer.status} {told}")
+                if response.status != expected:
+                    wrong.append(f"{path} ({server.observed}) by {user or 'nobody'}: {response.status} {message}")
         return wrong
 
-    wrong = loop.run_until_complete(loop.run_in_executor(None, ask))
+    wrong = loop.run_until_complete(loop.run_in_executor(None, call))
     assert not wrong, "\n".join(wrong)
     assert {"Insert", "Search", "Query", "CreateCredential", "DropCollection"} <= made

@@ -144,8 +144,8 @@ def test_credential_formats() -> None:
     for sent in (token, f"Basic {token}", f"basic {token}", f"Bearer {plain}"):
         assert tuple(credential_of(sent)) == ("ada", "her pass:wörd")
     assert "pass" not in repr(credential_of(token))
-    for sent, told in (("", "missing authorization in header"), ("%%%", "invalid token format")):
-        with pytest.raises(NotAuthenticatedError, match=told):
+    for sent, message in (("", "missing authorization in header"), ("%%%", "invalid token format")):
+        with pytest.raises(NotAuthenticatedError, match=message):
             credential_of(sent)
     with pytest.raises(NotAuthenticatedError) as refused:
         credential_of("Bearer some-key")

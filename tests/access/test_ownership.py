@@ -93,10 +93,10 @@ class Scene:
             if name != "mine":
                 self.secret_ids.add(await self.id_of(name))
                 self.secret_jobs.append(await self.import_into(name))
-        for user, places in (("ada", [("default", name) for name in GRANTED]), ("bob", [("own", "*")])):
+        for user, positions in (("ada", [("default", name) for name in GRANTED]), ("bob", [("own", "*")])):
             await self.proxy.change_policy(CreateRole(role=Role(name=user)))
             await self.proxy.change_policy(CreateUser(user=User(name=user, password_hash="x", roles=(user,))))
-            for database, name in places:
+            for database, name in positions:
                 grant = Grant(role=user, object_type="Global", object_name=name, privilege="All", database=database)
                 await self.proxy.change_policy(ChangeGrant(grant=grant))
         self.hearing = self.world.process.runtime.tasks.spawn(self.proxy.access.refresh_forever(1), name="policy")
@@ -110,7 +110,7 @@ class Scene:
         return await self.proxy.begin_import(ImportRequest(collection=name, groups=(("in/missing.jsonl",),)))
 
     def ask(self, user: str, name: str, request: Any) -> Any:
-        return self.calls.perform(Caller(authorization=user), name, request)
+        return self.calls.handle(Caller(authorization=user), name, request)
 
     async def root_step(self) -> None:
         """Move a name. No secret collection gets a name that Ada was granted, which would be a grant on it."""

@@ -10,22 +10,24 @@ from elanus.model.errors import BadParameterError
 
 
 def test_hash_matches_only_its_password() -> None:
-    kept = hash_password("büro-1", bytes(range(240, 256)))
-    assert matches("büro-1", kept)
-    assert not any(matches(other, kept) for other in ("buro-1", "", "büro-1\0", "büro-1" * 20))
+    retained = hash_password("büro-1", bytes(range(240, 256)))
+    assert matches("büro-1", retained)
+    assert not any(matches(other, retained) for other in ("buro-1", "", "büro-1\0", "büro-1" * 20))
     assert not matches("", "")
 
 
 def test_hash_formats_accepted_from_backups() -> None:
-    kept = hash_password("secret", bytes(16))
-    assert is_hash(kept)
+    retained = hash_password("secret", bytes(16))
+    assert is_hash(retained)
     for head in ("$2a$04$", "$2b$04$", "$2y$04$"):
         for last in "./Oeuz9":
             for rest in "./9z":
                 odd = f"{head}{rest * 21}{last}{rest * 31}"
                 assert is_hash(odd) == (last in ".Oeu")
                 assert not (is_hash(odd) and matches("secret", odd))
-    assert not any(map(is_hash, ("", "secret", kept[:-1], f"{kept}.", kept.replace("$10$", "$31$"), f"{kept}\n")))
+    assert not any(
+        map(is_hash, ("", "secret", retained[:-1], f"{retained}.", retained.replace("$10$", "$31$"), f"{retained}\n"))
+    )
 
 
 def test_root_starts_with_milvus_default_password() -> None:

@@ -26,9 +26,9 @@ def told(address: str, path: str, user: str = "", **body: object) -> tuple[int, 
     connection = http.client.HTTPConnection(address, timeout=60)
     headers = {"Authorization": f"Bearer {user}"} if user else {}
     connection.request("POST", f"/v2/vectordb/{path}", json.dumps(body), headers)
-    answer = connection.getresponse()
+    response = connection.getresponse()
     try:
-        return answer.status, answer.read().decode()
+        return response.status, response.read().decode()
     finally:
         connection.close()
 
@@ -42,11 +42,11 @@ def password_file(tmp_path: Path) -> str:
 
 def test_login_and_revocation_end_to_end(serve: Serve, password_file: str) -> None:
     server = serve("--access", "--set", password_file, "--log-level", "debug", "--metrics-port", "0")
-    root, said = f"root:{ROOT}", []
+    root, output = f"root:{ROOT}", []
     for user, status in (("", 401), ("root:Milvus", 401), (f"root:{WRONG}", 401), (WRONG, 401), (root, 200)):
-        got, answer = told(server.address, "collections/list", user)
-        said.append(answer)
-        assert got == status, (user, answer)
+        got, response = told(server.address, "collections/list", user)
+        output.append(response)
+        assert got == status, (user, response)
 
     client = MilvusClient(server.uri, token=root)
     for name in ("books", "films"):
@@ -60,9 +60,9 @@ def test_login_and_revocation_end_to_end(serve: Serve, password_file: str) -> No
     ada = f"ada:{ADA}"
     assert json.loads(told(server.address, "collections/list", ada)[1])["data"] == ["books"]
     for collection, status in (("books", 200), ("tomes", 200), ("films", 403), ("nowhere", 403)):
-        got, answer = told(server.address, "entities/query", ada, collectionName=collection, filter="id > 0")
-        said.append(answer)
-        assert got == status, (collection, answer)
+        got, response = told(server.address, "entities/query", ada, collectionName=collection, filter="id > 0")
+        output.append(response)
+        assert got == status, (collection, response)
     there, not_there = (
         told(server.address, "collections/get_stats", ada, collectionName=name) for name in ("films", "nowhere")
     )
@@ -82,9 +82,9 @@ def test_login_and_revocation_end_to_end(serve: Serve, password_file: str) -> No
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     for path in ("/metrics", "/healthz"):
         connection.request("GET", path)
-        said.append(connection.getresponse().read().decode())
+        output.append(connection.getresponse().read().decode())
     server.stop()
-    everything = "\n".join((*said, server.errors(), server.announcement))
+    everything = "\n".join((*output, server.errors(), server.announcement))
     for secret in (ROOT, ADA, LATER, WRONG, "$2b$"):
         for written in (secret, b64encode(secret.encode()).decode(), b64encode(f"ada:{secret}".encode()).decode()):
             assert written not in everything

@@ -90,13 +90,13 @@ def test_help_explains_every_option() -> None:
 def test_an_option_means_the_same_everywhere() -> None:
     (commands,) = (action for action in parser()._actions if isinstance(action, argparse._SubParsersAction))
     for flag, (setting, _, text) in FLAGS.items():
-        told = [
+        message = [
             (action.dest, str(action.help).split(" (default: ")[0])
             for command_parser in commands.choices.values()
             for action in command_parser._actions
             if flag in action.option_strings and "." in action.dest  # Elsewhere the flag has another meaning.
         ]
-        assert told and set(told) == {(setting, text)}, flag
+        assert message and set(message) == {(setting, text)}, flag
 
 
 @pytest.mark.slow
@@ -203,8 +203,8 @@ def test_probes_of_a_real_server(serve: Serve) -> None:
     assert port is not None
     pymilvus.MilvusClient(server.uri).list_collections()
     for path, expected in (("livez", b"OK"), ("healthz", b"OK"), ("metrics", b"# HELP")):
-        with urllib.request.urlopen(f"http://127.0.0.1:{port[1]}/{path}", timeout=10) as answer:
-            assert expected in answer.read(), path
+        with urllib.request.urlopen(f"http://127.0.0.1:{port[1]}/{path}", timeout=10) as response:
+            assert expected in response.read(), path
     assert server.stop() == 0
 
 

@@ -135,10 +135,10 @@ def test_ingress_matches_nginx_sample(secret: str) -> None:
     assert rest["metadata"]["annotations"]["nginx.ingress.kubernetes.io/service-upstream"] == "true", (
         "connections for gRPC and REST are kept apart"
     )
-    told = {name.rpartition("/")[2]: value for name, value in ingress["metadata"]["annotations"].items()}
-    assert told.pop("backend-protocol") == "GRPC"
+    message = {name.rpartition("/")[2]: value for name, value in ingress["metadata"]["annotations"].items()}
+    assert message.pop("backend-protocol") == "GRPC"
     sample = dict(re.findall(r"^ *(\w+) (\w+?)s?;$", (DEPLOY / "nginx.conf").read_text(), re.M))
-    assert told == {
+    assert message == {
         "proxy-body-size": sample["client_max_body_size"],
         "proxy-connect-timeout": sample["grpc_connect_timeout"],
         "proxy-read-timeout": sample["grpc_read_timeout"],
@@ -166,8 +166,8 @@ def test_security_page_examples_are_valid(tmp_path: Path) -> None:
 def check_pod(pod: dict[str, Any]) -> tuple[str, dict[str, str]]:
     """Check a pod and return its WAL URL and environment variables."""
     (container,) = pod["containers"]
-    given = command_line().parse_args(container["args"])
-    assert given.role in ROLES
+    provided = command_line().parse_args(container["args"])
+    assert provided.role in ROLES
     assert settings_of(container).cluster.meta == SHARED["meta"]
     security = container["securityContext"]
     assert security["readOnlyRootFilesystem"] and not security["allowPrivilegeEscalation"]
@@ -178,7 +178,7 @@ def check_pod(pod: dict[str, Any]) -> tuple[str, dict[str, str]]:
     environment = {entry["name"]: entry.get("value", "of a secret") for entry in container["env"]}
     files = {value.removeprefix("file://") for value in environment.values() if "/secrets/" in value}
     assert {file.rpartition("/")[0] for file in files} <= set(mounts.values())
-    return getattr(given, "cluster.wal"), environment
+    return getattr(provided, "cluster.wal"), environment
 
 
 @pytest.mark.slow
@@ -341,8 +341,8 @@ def test_optional_resources_are_valid_and_refer_to_each_other() -> None:
 
     (job,) = of_kind(documents, "CronJob")
     (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
-    given = command_line().parse_args(container["args"])
-    assert (given.place, given.server, given.keep) == ("s3://backups/e", "http://e:19530", 3)
+    provided = command_line().parse_args(container["args"])
+    assert (provided.place, provided.server, provided.keep) == ("s3://backups/e", "http://e:19530", 3)
 
 
 @pytest.mark.slow
@@ -368,10 +368,10 @@ def test_compose_file_runs_valid_commands_and_publishes_on_loopback(name: str, r
         assert set(service.get("depends_on", ())) <= services.keys()
         if "build" in service:
             assert (DEPLOY / "compose" / service["build"]["context"] / service["build"]["dockerfile"]).is_file()
-            given = command_line().parse_args(service["command"])
-            named = {flags.FLAGS[flag].setting: value for flag, value in flags.given_flags(given).items()}
+            provided = command_line().parse_args(service["command"])
+            named = {flags.FLAGS[flag].setting: value for flag, value in flags.provided_flags(provided).items()}
             chosen = settings.load(None, service.get("environment", {}), named)
             assert chosen.server.host == "0.0.0.0"
             assert chosen.server.stop_grace_s < int(service["stop_grace_period"].removesuffix("s"))
-            found.add(getattr(given, "role", None))
+            found.add(getattr(provided, "role", None))
     assert found == roles

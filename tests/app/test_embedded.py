@@ -28,7 +28,7 @@ import elanus
 from elanus.app import embedded_link
 from elanus.app.cli import main
 from elanus.app.commands import tables
-from elanus.app.embedded_endpoint import runtime_folder
+from elanus.app.embedded_endpoint import runtime_directory
 from elanus.base.errors import ElanusError, InUseError, StorageError
 from elanus.exchange import bulk_import, file_readers
 
@@ -72,8 +72,8 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
             os.kill(helper_pid(path), signal.SIGKILL)
 
 
-def helper_pid(folder: Path) -> int:
-    return int(Path(runtime_folder(os.path.realpath(folder)), "LOCK").read_text())
+def helper_pid(directory: Path) -> int:
+    return int(Path(runtime_directory(os.path.realpath(directory)), "LOCK").read_text())
 
 
 def is_gone(pid: int) -> bool:
@@ -189,7 +189,7 @@ def test_many_processes_share_one_embedded_server(folder: Path) -> None:
 
 
 def test_directory_of_running_server_is_rejected(folder: Path, serve: Callable[..., Any]) -> None:
-    server = serve(folder=folder)
+    server = serve(directory=folder)
     with pytest.raises(InUseError, match=str(server.process.pid)):
         elanus.connect(folder)
 
@@ -197,9 +197,9 @@ def test_directory_of_running_server_is_rejected(folder: Path, serve: Callable[.
 def test_path_that_is_not_a_store_is_rejected(folder: Path) -> None:
     """`server/test_data_directory.py` covers the different kinds of path."""
     folder.write_text("a letter")
-    for asked in (elanus.connect, elanus.address):
+    for request in (elanus.connect, elanus.address):
         with pytest.raises(StorageError, match="is a file"):
-            asked(folder)
+            request(folder)
 
 
 def test_address_works_with_any_client(folder: Path) -> None:
@@ -218,15 +218,15 @@ def test_address_works_with_any_client(folder: Path) -> None:
 
 def test_server_lives_as_long_as_process_that_requested_address(folder: Path) -> None:
     program = "import sys, elanus; print(elanus.address(sys.argv[1]), flush=True); sys.stdin.read()"
-    asking = subprocess.Popen(
+    caller = subprocess.Popen(
         [sys.executable, "-c", program, str(folder)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
-    assert asking.stdout is not None
-    assert asking.stdout.readline().startswith("unix:/")
+    assert caller.stdout is not None
+    assert caller.stdout.readline().startswith("unix:/")
     pid = helper_pid(folder)
     threading.Event().wait(2 * IDLE_EXIT_S)
     assert not is_gone(pid)
-    asking.communicate()
+    caller.communicate()
     assert eventually(lambda: is_gone(pid))
 
 
@@ -257,7 +257,7 @@ def test_bulk_import_of_table_matches_plain_inserts(
         for number, value in enumerate(values):
             row = {"id": number, "value": value, "vector": [number, 0.5], "text": f"the text of {number}"}
             file.write(json.dumps(row) + "\n")
-    files = folder / "objects" / bulk_import.FOLDER
+    files = folder / "objects" / bulk_import.DIRECTORY
 
     def take_in(name: str, handed_over_rows_min: int) -> str:
         monkeypatch.setattr(tables, "BULK_IMPORT_ROWS_MIN", handed_over_rows_min)
@@ -270,11 +270,11 @@ def test_bulk_import_of_table_matches_plain_inserts(
     assert take_in("handed", 1) == sent
     assert os.listdir(files) == []
 
-    client, told = elanus.connect(folder), "the table, among rows 0 to 0: .*1 rows before them are written"
+    client, message = elanus.connect(folder), "the table, among rows 0 to 0: .*1 rows before them are written"
     row = {"id": 100, "value": 0.5, "vector": [0.5, 1.5], "text": "x"}
     monkeypatch.setattr(bulk_import, "FILE_BYTES", 1)
     parts = [pa.RecordBatch.from_pylist([one]) for one in (row, {**row, "vector": [0.5]})]
-    with pytest.raises(ElanusError, match=told):
+    with pytest.raises(ElanusError, match=message):
         bulk_import.bulk_import_batches(client, str(folder / "objects"), "handed", parts, lambda count: None)
     client.drop_collection("handed")
     with pytest.raises(ElanusError, match="handed"):
@@ -289,9 +289,9 @@ def test_bulk_import_of_table_matches_plain_inserts(
 def test_non_path_argument_creates_no_store(uri: str | Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     is_url = uri in ("http://localhost:19530", "unix:/run/s")
-    for asked in (elanus.address,) if is_url else (elanus.connect, elanus.address):
+    for request in (elanus.address,) if is_url else (elanus.connect, elanus.address):
         with pytest.raises(StorageError):
-            asked(uri)
+            request(uri)
     assert not list(tmp_path.iterdir())
 
 

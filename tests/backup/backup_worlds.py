@@ -11,7 +11,7 @@ from elanus.meta.records import BACKUP_POINTS, RESTORES, SHARDS, ShardPointer, d
 from elanus.model.segment import Manifest
 from elanus.nodes.cluster.coordinator_client import active_coordinator
 from elanus.nodes.coordinator.backup.file_pins import EXPIRY_CHECK_S
-from elanus.nodes.protocols.backup import KEPT_S, Backups
+from elanus.nodes.protocols.backup import PIN_TTL_S, Backups
 from elanus.nodes.proxy.backups import StoredFiles
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified
@@ -47,10 +47,10 @@ async def restore_into_world(
     access: bool = False,
 ) -> None:
     """Restore a backup, optionally only these collections of the default database, under new names."""
-    wanted: dict[Name, Name] = {("default", old): ("default", new) for old, new in (names or {}).items()}
+    requested: dict[Name, Name] = {("default", old): ("default", new) for old, new in (names or {}).items()}
     runtime: Runtime = world.process.runtime
     server = server_of(world) if isinstance(world, World) else server_of_cluster(world)
-    await restore(runtime, source, server, await backup_in(source, name), RestoreSelection(wanted, access), silent)
+    await restore(runtime, source, server, await backup_in(source, name), RestoreSelection(requested, access), silent)
 
 
 def server_of_cluster(world: ClusterWorld) -> Backups:
@@ -60,9 +60,9 @@ def server_of_cluster(world: ClusterWorld) -> Backups:
     return StoredFiles(runtime, active_coordinator(runtime.clock, world.meta, transport), world.objects)
 
 
-async def check_no_leftovers(world: World, kept_s: float = KEPT_S) -> None:
+async def check_no_leftovers(world: World, retention_s: float = PIN_TTL_S) -> None:
     """Wait for all pins to expire, then assert that every file is in a shard's current or previous manifest."""
-    await world.sleep(kept_s + 3 * EXPIRY_CHECK_S)
+    await world.sleep(retention_s + 3 * EXPIRY_CHECK_S)
     await world.settle()
     process = world.process
     assert await world.meta.range(BACKUP_POINTS) == await world.meta.range(RESTORES) == []

@@ -65,43 +65,47 @@ def test_snapshots_and_backups_round_trip_through_bucket(bucket: str, serve: Ser
     _posted(server.uri, "snapshots/create", **one)
     job = _posted(server.uri, "jobs/snapshot/export", **one, targetS3Path=f"{bucket}/shared/notes")
     left = _ended(server.uri, "jobs/snapshot/export/describe", job["jobId"])
-    wanted = {"targetCollectionName": "old", "snapshotMetadataURI": left["snapshotMetadataURI"]}
-    job = _posted(server.uri, "jobs/snapshot/restore_external", **wanted)
+    requested = {"targetCollectionName": "old", "snapshotMetadataURI": left["snapshotMetadataURI"]}
+    job = _posted(server.uri, "jobs/snapshot/restore_external", **requested)
     _ended(server.uri, "jobs/snapshot/describe", job["jobId"])
     client.load_collection("old")
     assert client.query("old", "", output_fields=["count(*)"])[0]["count(*)"] == 1998
 
     made = elanus("backup", f"{bucket}/backups", "--from", server.uri)
     assert made.returncode == 0, made.stderr
-    for place in (f"{bucket}/backups", f"{bucket}/shared/notes"):
-        listed = elanus("backups", place, "--verify")
+    for position in (f"{bucket}/backups", f"{bucket}/shared/notes"):
+        listed = elanus("backups", position, "--verify")
         assert listed.returncode == 0 and "default/notes" in listed.stdout, listed.stderr
-    folder = str(tmp_path / "other.db")
-    restored = elanus("restore", f"{bucket}/shared/notes", "--to", folder)
+    directory = str(tmp_path / "other.db")
+    restored = elanus("restore", f"{bucket}/shared/notes", "--to", directory)
     assert restored.returncode == 0, restored.stderr
-    other = embedded.connect(folder)
+    other = embedded.connect(directory)
     assert other.query("notes", "", output_fields=["count(*)"])[0]["count(*)"] == 1998
     other.close()
 
 
 def test_tables_round_trip_through_bucket(bucket: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    folder, local, film = str(tmp_path / "films.db"), tmp_path / "films.csv", f"{bucket}/all tables/year=2024/films.csv"
+    directory, local, film = (
+        str(tmp_path / "films.db"),
+        tmp_path / "films.csv",
+        f"{bucket}/all tables/year=2024/films.csv",
+    )
     local.write_text("id,title\n1,Alien\n2,Ran\n")
     wrong, elsewhere = f"{bucket}/films.txt", "s3://elsewhere/films.csv"
 
-    def said(*words: str) -> str:
+    def output(*words: str) -> str:
         with suppress(SystemExit):
             main([*words])
         return capsys.readouterr().err
 
-    assert "2 rows are in films" in said("import", str(local), "--to", folder, "--yes")
-    assert "2 rows are in" in said("export", "films", film, "--from", folder)
-    assert "1 rows are in" in said("export", "films", film, "--from", folder, "--filter", "id == 2")
-    assert "1 rows are in again" in said("import", film, "--to", folder, "--into", "again", "--yes")
-    assert f"{wrong}: there is no such file" in said("import", wrong, "--to", folder, "--yes")
-    assert f"{wrong}: the file's name has to end in" in said("export", "films", wrong, "--from", folder)
-    assert f"{bucket} names no file" in said("export", "films", bucket, "--from", folder)
-    refused = said("export", "films", elsewhere, "--from", folder)
+    assert "2 rows are in films" in output("import", str(local), "--to", directory, "--yes")
+    assert "2 rows are in" in output("export", "films", film, "--from", directory)
+    assert "1 rows are in" in output("export", "films", film, "--from", directory, "--filter", "id == 2")
+    assert "1 rows are in again" in output("import", film, "--to", directory, "--into", "again", "--yes")
+    assert f"{wrong}: there is no such file" in output("import", wrong, "--to", directory, "--yes")
+    assert f"{wrong}: the file's name has to end in" in output("export", "films", wrong, "--from", directory)
+    assert f"{bucket} names no file" in output("export", "films", bucket, "--from", directory)
+    refused = output("export", "films", elsewhere, "--from", directory)
     assert f"{elsewhere}: " in refused
     left = Path(refused.strip().rpartition(" it is written to ")[2])
     assert left.read_bytes().count(b"\n") == 3

@@ -20,25 +20,25 @@ Serve = Callable[..., LocalServer]
 
 @pytest.mark.extended
 def test_backup_is_restored_into_another_store(serve: Serve, tmp_path: Path) -> None:
-    place, server = str(tmp_path / "backups"), serve()
+    position, server = str(tmp_path / "backups"), serve()
     client = MilvusClient(server.uri)
     client.create_collection("notes", dimension=2, metric_type="L2")
     client.insert("notes", [{"id": key, "vector": [key, 0], "text": f"note {key}"} for key in range(2000)])
-    made = elanus("backup", place, "--from", server.uri)
+    made = elanus("backup", position, "--from", server.uri)
     assert made.returncode == 0, made.stderr
     assert "1 collections" in made.stdout
     client.delete("notes", ids=[1, 2])
-    again = elanus("backup", place, "--from", server.uri, "--keep", "1")
+    again = elanus("backup", position, "--from", server.uri, "--keep", "1")
     assert "1 older ones deleted" in again.stdout, again.stderr
-    listed = elanus("backups", place, "--verify")
+    listed = elanus("backups", position, "--verify")
     assert listed.returncode == 0, listed.stderr
     assert len(listed.stdout.splitlines()) == 1 and "default/notes" in listed.stdout
-    taken = elanus("restore", place, "--to", server.uri)
+    taken = elanus("restore", position, "--to", server.uri)
     assert taken.returncode != 0 and "notes" in taken.stderr
-    folder = str(tmp_path / "other.db")
-    restored = elanus("restore", place, "--to", folder, "--collection", "notes=old")
+    directory = str(tmp_path / "other.db")
+    restored = elanus("restore", position, "--to", directory, "--collection", "notes=old")
     assert restored.returncode == 0, restored.stderr
-    other = embedded.connect(folder)
+    other = embedded.connect(directory)
     assert other.query("old", "", output_fields=["count(*)"])[0]["count(*)"] == 1998
     assert other.search("old", [[5, 0]], limit=1, output_fields=["text"])[0][0]["entity"] == {"text": "note 5"}
     other.close()
@@ -46,7 +46,7 @@ def test_backup_is_restored_into_another_store(serve: Serve, tmp_path: Path) -> 
 
 @pytest.mark.extended
 def test_commands_resume_after_server_is_killed(tmp_path: Path) -> None:
-    place, port = str(tmp_path / "backups"), free_port()
+    position, port = str(tmp_path / "backups"), free_port()
     server = LocalServer(tmp_path / "store", "--port", str(port)).wait_ready()
     client = MilvusClient(server.uri)
     client.create_collection("notes", dimension=256, metric_type="L2")
@@ -54,16 +54,16 @@ def test_commands_resume_after_server_is_killed(tmp_path: Path) -> None:
         rows = [{"id": key, "vector": [key / 1000] * 256} for key in range(start, start + 5000)]
         client.insert("notes", rows)
     client.close()
-    commands = [["backup", place, "--from", server.uri]]
-    commands += [["restore", place, "--to", server.uri, "--collection", f"notes=notes{turn}"] for turn in range(2)]
+    commands = [["backup", position, "--from", server.uri]]
+    commands += [["restore", position, "--to", server.uri, "--collection", f"notes=notes{turn}"] for turn in range(2)]
     try:
         for turn, words in enumerate(commands):
             running = subprocess.Popen([sys.executable, "-m", "elanus", *words], stderr=subprocess.PIPE, text=True)
             time.sleep(1.0 + turn / 4)
             server.kill()
             server = LocalServer(tmp_path / "store", "--port", str(port)).wait_ready()
-            _, said = running.communicate(timeout=120)
-            assert running.returncode == 0, said
+            _, output = running.communicate(timeout=120)
+            assert running.returncode == 0, output
         client = MilvusClient(server.uri)
         assert sorted(client.list_collections()) == ["notes", "notes0", "notes1"]
         for name in client.list_collections():
@@ -75,15 +75,15 @@ def test_commands_resume_after_server_is_killed(tmp_path: Path) -> None:
 
 @pytest.mark.extended
 def test_a_database_is_restored_under_a_new_name(serve: Serve, tmp_path: Path) -> None:
-    place, server = str(tmp_path / "backups"), serve()
+    position, server = str(tmp_path / "backups"), serve()
     MilvusClient(server.uri).create_database("shop", properties={"database.max.collections": 7})
     shop = MilvusClient(server.uri, db_name="shop")
     for name in ("items", "orders"):
         shop.create_collection(name, dimension=2)
     shop.insert("items", [{"id": 1, "vector": [1, 0]}])
     shop.create_alias("items", "current")
-    assert elanus("backup", place, "--from", server.uri).returncode == 0
-    restored = elanus("restore", place, "--to", server.uri, "--database", "shop=copy")
+    assert elanus("backup", position, "--from", server.uri).returncode == 0
+    restored = elanus("restore", position, "--to", server.uri, "--database", "shop=copy")
     assert restored.returncode == 0, restored.stderr
     copy = MilvusClient(server.uri, db_name="copy")
     assert sorted(copy.list_collections()) == ["items", "orders"]
@@ -91,5 +91,5 @@ def test_a_database_is_restored_under_a_new_name(serve: Serve, tmp_path: Path) -
     assert copy.query("current", "id > 0", output_fields=["id"], consistency_level="Strong") == [{"id": 1}]
     assert (
         "no collection in the database none"
-        in elanus("restore", place, "--to", server.uri, "--database", "none").stderr
+        in elanus("restore", position, "--to", server.uri, "--database", "none").stderr
     )

@@ -38,7 +38,7 @@ ONE = SnapshotRequest(collection="c", name="one")
 
 @pytest.fixture(autouse=True)
 def short_keeping(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("KEPT_MS", "JOB_KEPT_MS"):
+    for name in ("PIN_TTL_MS", "JOB_RETENTION_MS"):
         monkeypatch.setattr(file_pins, name, int(1000 * SHORT_S))
 
 
@@ -55,8 +55,8 @@ async def _ended(world: World, job_id: int) -> SnapshotRestoreReply:
         await world.sleep(0.1)
 
 
-async def _exported(world: World, place: str) -> SnapshotExportReply:
-    request = ExportSnapshotRequest(collection="c", name="one", place=place)
+async def _exported(world: World, position: str) -> SnapshotExportReply:
+    request = ExportSnapshotRequest(collection="c", name="one", place=position)
     return await _left(world, await world.proxy.export_snapshot(request))
 
 
@@ -181,8 +181,8 @@ def test_export_resumes_after_crash() -> None:
             await world.crash(power_seed=turn)
             left = await _left(world, await world.proxy.snapshot_export(begun.job_id))
             assert (left.state, left.file) == (SnapshotExportState.COMPLETED, begun.file)
-            wanted = RestoreExternalRequest(new_name=f"d{turn}", file=left.file)
-            job_id = await world.proxy.restore_external_snapshot(wanted)
+            requested = RestoreExternalRequest(new_name=f"d{turn}", file=left.file)
+            job_id = await world.proxy.restore_external_snapshot(requested)
             for _ in range(40 * turn):
                 await world.sleep(0)
             await world.crash(power_seed=turn)

@@ -116,20 +116,20 @@ SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(2
 class History:
     """One writer's operations on its own keys, from which the rows at any timestamp can be recomputed."""
 
-    def __init__(self, client: Client, number: int, chance: random.Random) -> None:
+    def __init__(self, client: Client, number: int, rng: random.Random) -> None:
         self._client = client
         self._keys = range(10 * number, 10 * number + 10)
-        self._chance = chance
+        self._rng = rng
         self._done: list[tuple[int, int, int | None]] = []
 
     async def go_on(self, steps: int) -> None:
         """Run some writes, flushes and merges."""
-        chance, client = self._chance, self._client
+        rng, client = self._rng, self._client
         for _ in range(steps):
-            key = chance.choice(self._keys)
-            match chance.choices(("upsert", "delete", "flush", "compact", "pause"), (50, 25, 5, 3, 17))[0]:
+            key = rng.choice(self._keys)
+            match rng.choices(("upsert", "delete", "flush", "compact", "pause"), (50, 25, 5, 3, 17))[0]:
                 case "upsert":
-                    value = chance.randrange(1_000_000)
+                    value = rng.randrange(1_000_000)
                     self._done.append(((await client.upsert([row(key, value)])).timestamp, key, value))
                 case "delete":
                     self._done.append(((await client.delete_ids([key])).timestamp, key, None))
@@ -138,7 +138,7 @@ class History:
                 case "compact":
                     await client.compact()
                 case _:
-                    await client.world.sleep(chance.random() / 10)
+                    await client.world.sleep(rng.random() / 10)
 
     def values_at(self, timestamp: int) -> dict[int, int]:
         """Return `value` by key at a timestamp, from the acknowledged writes."""
@@ -150,7 +150,7 @@ class History:
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.sampled(1)
 def test_backup_equals_store_at_its_timestamp(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
 
     async def scenario(world: World) -> None:
         client, target = Client(world), MemoryObjectStore()
@@ -159,7 +159,7 @@ def test_backup_equals_store_at_its_timestamp(seed: int) -> None:
         backups: list[Backup] = []
         for _ in range(2):
             writing = [asyncio.ensure_future(one.go_on(25)) for one in writers]
-            for _ in range(chance.randrange(200)):
+            for _ in range(rng.randrange(200)):
                 await asyncio.sleep(0)
             backups.append(await take(world, target))
             await asyncio.gather(*writing)

@@ -136,11 +136,11 @@ def test_damaged_messages(world: World, verb: str) -> None:
     for _ in range(150):
         sent = damaged(data, dice)
         try:
-            answer = world.send_bytes(verb, sent)
+            response = world.send_bytes(verb, sent)
         except grpc.RpcError as error:
             assert error.code() in REQUEST_ERRORS, (sent, error)
             continue
-        assert b"service internal error" not in answer, (verb, sent)
+        assert b"service internal error" not in response, (verb, sent)
 
 
 def test_text_that_is_not_utf8(world: World) -> None:

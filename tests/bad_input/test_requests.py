@@ -35,8 +35,8 @@ Codes = int | tuple[int, ...]
 def refused(world: World, verb: str, request: Any, codes: Codes, text: str) -> None:
     """Assert that the call fails with one of the codes and the text."""
     status = status_of(world.call(verb, request))
-    wanted = codes if isinstance(codes, tuple) else (codes,)
-    assert status.code in wanted, f"{status.code} {status.reason}"
+    requested = codes if isinstance(codes, tuple) else (codes,)
+    assert status.code in requested, f"{status.code} {status.reason}"
     assert text.lower() in status.reason.lower(), status.reason
     assert status.error_code != 0, "old clients look at error_code"
 

@@ -89,12 +89,14 @@ def test_dropped_while_written_and_read(world: World) -> None:
 def test_recreated_under_the_same_name(world: World) -> None:
     """Each recreated collection starts empty and holds only its own acknowledged rows."""
     crowd = Crowd(world)
-    for life in range(5):
+    for incarnation in range(5):
         world.client.create_collection("phoenix", dimension=DIM)
-        world.client.insert("phoenix", rows(life * 1000, 10 + life))
+        world.client.insert("phoenix", rows(incarnation * 1000, 10 + incarnation))
         strong = {"consistency_level": "Strong"}
         found = world.client.query("phoenix", "id >= 0", output_fields=["id"], limit=100, **strong)
-        assert sorted(row["id"] for row in found) == list(range(life * 1000, life * 1000 + 10 + life))
+        assert sorted(row["id"] for row in found) == list(
+            range(incarnation * 1000, incarnation * 1000 + 10 + incarnation)
+        )
         world.client.drop_collection("phoenix")
     assert not crowd.codes
 

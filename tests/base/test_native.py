@@ -49,12 +49,12 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def run(folder: Path, prepare: str = "") -> str:
+def run(directory: Path, prepare: str = "") -> str:
     """Run the program in a process without a home directory."""
     homes = ("HOME", "LOCALAPPDATA", "XDG_CACHE_HOME", "NUMBA_CACHE_DIR")
     environment = {name: value for name, value in os.environ.items() if name not in homes}
-    paths = os.pathsep.join((str(folder), str(Path(elanus.__file__).parents[1])))
-    environment |= {"TMPDIR": str(folder), "PYTHONPATH": paths}
+    paths = os.pathsep.join((str(directory), str(Path(elanus.__file__).parents[1])))
+    environment |= {"TMPDIR": str(directory), "PYTHONPATH": paths}
     command = [sys.executable, "-c", RUN.format(prepare=prepare)]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=300, env=environment)
     assert ended.returncode == 0, ended.stderr

@@ -16,8 +16,8 @@ from elanus.base import sorted_search
 @pytest.mark.parametrize("count", [0, 3, 50])
 def test_agrees_with_bisect(monkeypatch: pytest.MonkeyPatch, has_kernel: bool, size: int, count: int) -> None:
     monkeypatch.setattr(sorted_search, "_HAS_KERNEL", has_kernel)
-    chance = random.Random(size)
-    texts = ["".join(chance.choices("aé\uffff😀", k=chance.randrange(4))) for _ in range(size + count)]
+    rng = random.Random(size)
+    texts = ["".join(rng.choices("aé\uffff😀", k=rng.randrange(4))) for _ in range(size + count)]
     values, needles = sorted(texts[:size]), texts[size:]
     for kind in (pa.large_string(), pa.large_binary()):
         arrays = pa.array(values, kind), pa.array(needles, kind)

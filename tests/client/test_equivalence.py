@@ -106,8 +106,8 @@ class Calls:
             arguments["timeout"] = 60
         return method, "missing" if self._rarely(0.02) else collection, arguments
 
-    def _rarely(self, chance: float) -> bool:
-        return self._random.random() < chance
+    def _rarely(self, rng: float) -> bool:
+        return self._random.random() < rng
 
     def _shape(self, method: str, collection: str) -> dict[str, Any]:
         names = [*FIELDS[collection], *(["extra"] if collection != "plain" else [])]

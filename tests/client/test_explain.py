@@ -102,9 +102,9 @@ def test_an_embedded_store(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
 
     async def asynchronously() -> tuple[str, Cause]:
         other = await elanus.connect_async(tmp_path / "db")
-        answers = (await other.explain("c", **dense)).operation, (await other.why_not("c", **dense, id=1)).cause
+        responses = (await other.explain("c", **dense)).operation, (await other.why_not("c", **dense, id=1)).cause
         await other.close()
-        return answers
+        return responses
 
     assert asyncio.run(asynchronously()) == ("search", Cause.NOT_FOUND)
 
@@ -119,8 +119,8 @@ def test_an_embedded_store(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
     hybrid = {"search": [{"data": ["fox"], "annsField": "terms"}], "rerank": {"strategy": "rrf"}}
     (tmp_path / "body.json").write_text(json.dumps(hybrid))
     assert printed("explain", "c", "--body", str(tmp_path / "body.json")).startswith("hybrid_search on proxy")
-    answer = printed("why-not", "c", str(BIG), "--like", str(BIG + 1), "--field", "dense", "--filter", "year > 1980")
-    assert answer == f"Row {BIG} fails `year > 1980`: year is 1980.\n"
+    response = printed("why-not", "c", str(BIG), "--like", str(BIG + 1), "--field", "dense", "--filter", "year > 1980")
+    assert response == f"Row {BIG} fails `year > 1980`: year is 1980.\n"
     client.close()
 
 

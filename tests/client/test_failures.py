@@ -164,11 +164,11 @@ def test_pymilvus_retries_a_write_whose_connection_broke(
 def test_a_server_without_the_protocol_is_asked_once(
     server: ScriptedServer, connect: Callable[..., Caller], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked: list[Any] = []
-    monkeypatch.setattr(http1, "_is_direct_upgrade", asked.append)
+    request: list[Any] = []
+    monkeypatch.setattr(http1, "_is_direct_upgrade", request.append)
     caller = connect()
     assert [caller.insert(), caller.insert()] == [1, 1]
-    assert (server.transports, len(asked), caller.client.is_direct) == (["grpc"] * 3, 1, False)
+    assert (server.transports, len(request), caller.client.is_direct) == (["grpc"] * 3, 1, False)
 
 
 def test_a_port_that_speaks_only_http2_is_called_through_grpc(

@@ -57,7 +57,7 @@ def use_facets(client: MilvusClient, name: str) -> None:
     inner = SearchAggregation(
         ["size"], size=3, metrics={"sum": {"sum": "price"}}, top_hits=TopHits(2, [{"price": "desc"}])
     )
-    asked = SearchAggregation(
+    request = SearchAggregation(
         ["brand"],
         size=5,
         metrics={"mean": {"avg": "price"}, "near": {"min": "_score"}},
@@ -65,7 +65,7 @@ def use_facets(client: MilvusClient, name: str) -> None:
         top_hits=TopHits(5),
         sub_aggregation=inner,
     )
-    found = client.search(name, [[0.0, 0.0], [299.0, 0.0]], search_aggregation=asked, output_fields=["price"])
+    found = client.search(name, [[0.0, 0.0], [299.0, 0.0]], search_aggregation=request, output_fields=["price"])
     assert [list(hits) for hits in found] == [[], []]
     for buckets, nearest in zip(found.agg_buckets, (ROWS, ROWS[::-1]), strict=True):
         groups: dict[Any, dict[int, list[dict[str, Any]]]] = {}

@@ -29,10 +29,10 @@ def embedded(texts: Sequence[str]) -> np.ndarray:
 @pytest.mark.slow
 def test_example_answers_from_its_documents(tmp_path: Path) -> None:
     assert len(EXAMPLE.read_text().splitlines()) < 60
-    answers = runpy.run_path(str(EXAMPLE))["Answers"]
+    responses = runpy.run_path(str(EXAMPLE))["Answers"]
     for _ in range(2):
         client = elanus.connect(tmp_path / "answers.db")
-        library = answers(client, embedded)
+        library = responses(client, embedded)
         if not client.query("passages", "id > 0", limit=1):
             library.add([MANUAL, "Warranty ends when the case was opened."])
         assert library.ask("which battery does it need", limit=1) == [MANUAL.split("\n\n")[1]]

@@ -29,12 +29,12 @@ def test_files_of_the_bulk_writer(serve: Callable[..., LocalServer], tmp_path: P
     indexes = MilvusClient.prepare_index_params("vector", index_type="HNSW", metric_type="L2")
     client.create_collection("films", schema=schema, index_params=indexes)
     vectors = np.random.default_rng(1).random((ROWS, 16), np.float32)
-    folder = tmp_path / "data" / "objects" / "import"
-    with LocalBulkWriter(schema=schema, local_path=str(folder), file_type=BulkFileType.PARQUET) as writer:
+    directory = tmp_path / "data" / "objects" / "import"
+    with LocalBulkWriter(schema=schema, local_path=str(directory), file_type=BulkFileType.PARQUET) as writer:
         for number, vector in enumerate(vectors):
             writer.append_row({"id": number, "vector": vector.tolist(), "year": 1900 + number % 100})
         writer.commit()
-        files = [[str(Path(name).relative_to(folder.parent)) for name in group] for group in writer.batch_files]
+        files = [[str(Path(name).relative_to(directory.parent)) for name in group] for group in writer.batch_files]
         reply = bulk_import(url=server.uri, collection_name="films", files=files).json()
         server.kill()
         server = serve()

@@ -20,9 +20,9 @@ def test_a_snapshot_is_made_restored_and_dropped(tmp_path: Path) -> None:
     client.create_snapshot("first", "films", description="ten films")
     client.delete("films", ids=list(range(5)))
     assert client.list_snapshots("films") == ["first"]
-    told = client.describe_snapshot("first", "films")
-    assert (told.name, told.description, told.collection_name) == ("first", "ten films", "films")
-    assert abs(told.create_ts / 1000 - time.time()) < 600
+    message = client.describe_snapshot("first", "films")
+    assert (message.name, message.description, message.collection_name) == ("first", "ten films", "films")
+    assert abs(message.create_ts / 1000 - time.time()) < 600
     pin_id = client.pin_snapshot_data("first", "films", ttl_seconds=60)
     with pytest.raises(MilvusException, match="snapshot is pinned"):
         client.drop_snapshot("first", "films")

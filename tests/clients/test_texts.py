@@ -105,8 +105,8 @@ def test_near_duplicates_are_found_by_their_signatures(client: MilvusClient) -> 
 def test_rest_matches_pymilvus(client: MilvusClient, uri: str) -> None:
     hits = client.search("texts", data=["fox hills"], anns_field="terms", limit=3)
     body = {"collectionName": "texts", "data": ["fox hills"], "annsField": "terms", "limit": 3}
-    answer = posted(uri, "entities/search", body)
-    assert [(one["id"], pytest.approx(one["distance"])) for one in answer["data"]] == [
+    response = posted(uri, "entities/search", body)
+    assert [(one["id"], pytest.approx(one["distance"])) for one in response["data"]] == [
         (hit["id"], hit["distance"]) for hit in hits[0]
     ]
     marking = {"highlight_search_text": True, "pre_tags": ["<b>"], "post_tags": ["</b>"]}
@@ -133,8 +133,8 @@ def test_rest_matches_pymilvus(client: MilvusClient, uri: str) -> None:
     made = posted(uri, "collections/create", {"collectionName": "r", "schema": schema, "indexParams": indexes})
     assert made["code"] == 0, made
     assert posted(uri, "entities/insert", {"collectionName": "r", "data": [{"id": 1, "t": "one word"}]})["code"] == 0
-    asked = {"collectionName": "r", "data": ["word"], "annsField": "s", "consistencyLevel": "Strong"}
-    assert [one["id"] for one in posted(uri, "entities/search", asked)["data"]] == [1]
+    request = {"collectionName": "r", "data": ["word"], "annsField": "s", "consistencyLevel": "Strong"}
+    assert [one["id"] for one in posted(uri, "entities/search", request)["data"]] == [1]
 
 
 def test_text_fields_work_without_pymilvus_3(uri: str) -> None:
@@ -156,13 +156,13 @@ def test_text_fields_work_without_pymilvus_3(uri: str) -> None:
     body = "a long text about foxes " * 10_000
     rows = [{"id": 1, "v": [1, 0], "body": body}, {"id": 2, "v": [2, 0], "body": "short"}]
     assert posted(uri, "entities/insert", {"collectionName": "long", "data": rows})["code"] == 0
-    asked = {"collectionName": "long", "filter": "text_match(body, 'foxes')", "outputFields": ["body"]}
-    assert posted(uri, "entities/query", asked | {"consistencyLevel": "Strong"})["data"] == [{"id": 1, "body": body}]
+    request = {"collectionName": "long", "filter": "text_match(body, 'foxes')", "outputFields": ["body"]}
+    assert posted(uri, "entities/query", request | {"consistencyLevel": "Strong"})["data"] == [{"id": 1, "body": body}]
 
 
 def posted(uri: str, path: str, body: dict[str, Any]) -> Any:
     request = urllib.request.Request(
         f"{uri}/v2/vectordb/{path}", json.dumps(body).encode(), {"Content-Type": "application/json"}
     )
-    with urllib.request.urlopen(request, timeout=30) as answer:
-        return json.loads(answer.read())
+    with urllib.request.urlopen(request, timeout=30) as response:
+        return json.loads(response.read())

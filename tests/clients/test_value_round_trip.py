@@ -187,14 +187,14 @@ def test_values_come_back_in_their_own_rows(server: LocalServer, layout: str) ->
         assert len(found) == count
         for row in found:
             for one in fields:
-                wanted = expected[row["id"]][one.name]
-                wanted = [] if wanted is None and one.kind == "Struct" and not shows_null_structs else wanted
-                assert received(row[one.name], one.kind) == wanted, (row["id"], one.name)
+                requested = expected[row["id"]][one.name]
+                requested = [] if requested is None and one.kind == "Struct" and not shows_null_structs else requested
+                assert received(row[one.name], one.kind) == requested, (row["id"], one.name)
 
     for limit in (7, ROW_COUNT):
-        asked = {"limit": limit, "output_fields": ["*"]}
-        check(list(client.query(layout, "id >= 0", **asked)), limit, shows_null_structs=HAS_NULL_STRUCTS)
-        hits = client.search(layout, [[1.0] * DIMENSION], anns_field="v", **asked)[0]
+        request = {"limit": limit, "output_fields": ["*"]}
+        check(list(client.query(layout, "id >= 0", **request)), limit, shows_null_structs=HAS_NULL_STRUCTS)
+        hits = client.search(layout, [[1.0] * DIMENSION], anns_field="v", **request)[0]
         check([hit["entity"] for hit in hits], limit, shows_null_structs=HAS_NULL_STRUCTS)
         found = rest.data("entities/query", collectionName=layout, filter="id >= 0", limit=limit)
         check(found, limit, shows_null_structs=True)

@@ -50,14 +50,14 @@ def stored(client: MilvusClient, name: str, *fields: str) -> dict[int, Any]:
 def use_conditions(client: MilvusClient, name: str) -> None:
     """Check conditions on sealed and growing rows, with newer and older versions and missing keys."""
     batch = [{"id": key, "version": key} for key in (9, 2, 5, 6, 1)]
-    told = client.upsert(name, batch, write_condition=NEWER)
-    assert (told["ids"], told["succ_index"], told["upsert_count"]) == ([9, 6], [0, 3], 2), told
-    told = client.upsert(name, batch, write_condition=NEWER | {"op": "gte"})
-    assert told["ids"] == [9, 5, 6] and told["succ_index"] == [0, 2, 3], told
+    message = client.upsert(name, batch, write_condition=NEWER)
+    assert (message["ids"], message["succ_index"], message["upsert_count"]) == ([9, 6], [0, 3], 2), message
+    message = client.upsert(name, batch, write_condition=NEWER | {"op": "gte"})
+    assert message["ids"] == [9, 5, 6] and message["succ_index"] == [0, 2, 3], message
     assert stored(client, name, "version") == {key: max(5, key if key in (9, 6) else 5) for key in range(10)}
     for missing, expected in (("skip", []), ("insert", [77])):
-        told = client.upsert(name, [row(77)], write_condition=NEWER | {"on_missing": missing})
-        assert told["ids"] == expected and told["succ_index"] == [0] * len(expected)
+        message = client.upsert(name, [row(77)], write_condition=NEWER | {"on_missing": missing})
+        assert message["ids"] == expected and message["succ_index"] == [0] * len(expected)
     try:
         client.upsert(name, [row(78, 99), row(1, 99)], write_condition=NEWER | {"on_missing": "error"})
     except MilvusException as error:

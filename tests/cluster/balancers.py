@@ -63,7 +63,7 @@ def find_nginx() -> str:
 
 
 def nginx_configuration(
-    upstreams: list[str], port: int, rest_port: int, folder: Path, certificate: Path | None = None
+    upstreams: list[str], port: int, rest_port: int, directory: Path, certificate: Path | None = None
 ) -> str:
     """Return the shipped sample configuration with the test's upstreams, port and paths.
 
@@ -81,7 +81,7 @@ def nginx_configuration(
     assert count == 2, "the sample has the same servers for gRPC and for REST"
     assert "listen 19530" in text, "the sample listens on Milvus's port"
     text = text.replace("listen 19530", f"listen {port}").replace("listen 19580", f"listen {rest_port}")
-    head = f"daemon off;\npid {folder}/nginx.pid;\nerror_log {folder}/error.log info;\n"
+    head = f"daemon off;\npid {directory}/nginx.pid;\nerror_log {directory}/error.log info;\n"
     return head + text
 
 
@@ -101,7 +101,7 @@ def nginx(upstreams: list[str], folder: Path, certificate: Path | None = None, r
         service.process.wait()
 
 
-def self_signed(folder: Path) -> Path:
+def self_signed(directory: Path) -> Path:
     """Create a self-signed `tls.crt` for localhost and its `tls.key` in this directory."""
     if shutil.which("openssl") is None:
         lacking("needs openssl")
@@ -117,6 +117,13 @@ def self_signed(folder: Path) -> Path:
         "-subj",
         "/CN=localhost",
     ]
-    words += ["-addext", "subjectAltName=DNS:localhost", "-keyout", f"{folder}/tls.key", "-out", f"{folder}/tls.crt"]
+    words += [
+        "-addext",
+        "subjectAltName=DNS:localhost",
+        "-keyout",
+        f"{directory}/tls.key",
+        "-out",
+        f"{directory}/tls.crt",
+    ]
     subprocess.run(words, check=True, capture_output=True)
-    return folder / "tls.crt"
+    return directory / "tls.crt"

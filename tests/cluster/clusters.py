@@ -187,8 +187,8 @@ class Cluster:
         """Return the unexpected failures logged since the last call."""
         found = []
         for process in self.processes.values():
-            said = process.said()
-            new, process.heard = said[process.heard :], len(said)
+            output = process.said()
+            new, process.heard = output[process.heard :], len(output)
             marks = [line for line in new.splitlines() if any(mark in line for mark in FAULT_MARKS)]
             found += [f"{process.name}: {line}" for line in marks]
         return found
@@ -230,10 +230,10 @@ def real_cluster(folder: Path, make_store: Callable[[Path], Service], bucket: st
         yield cluster
 
 
-def start_store(folder: Path) -> Service:
+def start_store(directory: Path) -> Service:
     """Start radosgw, or the store in TEST_STORE: `minio` or `moto`."""
     stores = {"radosgw": Radosgw, "minio": start_minio, "moto": start_moto}
-    return stores[os.environ.get("TEST_STORE", "radosgw")](folder)
+    return stores[os.environ.get("TEST_STORE", "radosgw")](directory)
 
 
 def wait_serving(uri: str) -> None:

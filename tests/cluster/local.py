@@ -20,10 +20,10 @@ READY_S_MAX = 60.0
 class Up:
     """A running `elanus up`."""
 
-    def __init__(self, folder: Path, *flags: str, ready: bool = True) -> None:
+    def __init__(self, directory: Path, *flags: str, ready: bool = True) -> None:
         find_etcd()
-        self.log = folder / "up.log"
-        self.folder = folder / "cluster"
+        self.log = directory / "up.log"
+        self.folder = directory / "cluster"
         command = [sys.executable, "-m", "elanus", "up", "--folder", str(self.folder), "--port", "0"]
         command += [] if "--processes" in flags else ["--processes", "1"]  # regardless of the core count
         with self.log.open("wb") as log:
@@ -35,7 +35,7 @@ class Up:
         self.wait_for("proxy 1", "data 1", "query 2", "streaming 2", "coordinator 2")
 
     def wait_for(self, *names: str) -> None:
-        self.wait_until(lambda said: all(f"{name}: Elanus" in said for name in names))
+        self.wait_until(lambda output: all(f"{name}: Elanus" in output for name in names))
 
     def wait_until(self, holds: Callable[[str], bool]) -> None:
         """Wait until the output satisfies `holds`. On timeout, kill the process, which no fixture may own yet."""

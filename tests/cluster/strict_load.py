@@ -68,8 +68,8 @@ class StrictLoad:
         client.delete(self.name, [keys[0]], timeout=CALL_S_MAX)
         self._living.update(keys[1:])
         vectors = [row["vector"] for row in batch[:2]]
-        deleted, kept = client.search(self.name, vectors, limit=1, consistency_level="Strong", timeout=CALL_S_MAX)
-        assert deleted[0]["id"] != keys[0] and kept[0]["id"] == keys[1], (keys, deleted, kept)
+        deleted, retained = client.search(self.name, vectors, limit=1, consistency_level="Strong", timeout=CALL_S_MAX)
+        assert deleted[0]["id"] != keys[0] and retained[0]["id"] == keys[1], (keys, deleted, retained)
         if self.turns["by_grpc"] % FLUSH_EVERY == FLUSH_EVERY - 1:
             client.flush(self.name, timeout=CALL_S_MAX)
 

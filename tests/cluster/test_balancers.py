@@ -137,9 +137,9 @@ def test_nginx_keeps_the_connections_of_grpc_and_rest_apart(tmp_path: Path) -> N
 def listed(connection: http.client.HTTPConnection) -> object:
     """Return the collections listed by the REST API."""
     connection.request("POST", "/v2/vectordb/collections/list", b"{}")
-    answer = json.loads(connection.getresponse().read())
+    response = json.loads(connection.getresponse().read())
     connection.close()
-    return answer["data"]
+    return response["data"]
 
 
 def refusal(channel: grpc.Channel, size: int) -> str:

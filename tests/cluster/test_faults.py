@@ -133,8 +133,8 @@ def test_every_process_serves_health_and_metrics(trial: Trial) -> None:
     for process in trial.cluster.processes.values():
         base = f"http://{trial.cluster.hosts.address(process.name)}:9091"
         for path, word in (("livez", b"OK"), ("healthz", b"OK"), ("metrics", b"elanus_resident_bytes")):
-            with urllib.request.urlopen(f"{base}/{path}", timeout=10) as answer:
-                assert word in answer.read(), f"{process.name} /{path}"
+            with urllib.request.urlopen(f"{base}/{path}", timeout=10) as response:
+                assert word in response.read(), f"{process.name} /{path}"
 
 
 def test_active_coordinator_is_killed(trial: Trial) -> None:

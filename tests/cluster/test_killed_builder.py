@@ -55,14 +55,14 @@ def processes(tmp_path: Path) -> Iterator[dict[str, RoleProcess]]:
         etcd.kill()
 
 
-def _process(name: str, folder: Path, etcd_port: int, store_port: int) -> RoleProcess:
-    cache = folder / "cache" / name
+def _process(name: str, directory: Path, etcd_port: int, store_port: int) -> RoleProcess:
+    cache = directory / "cache" / name
     cache.mkdir(parents=True)
     command = [sys.executable, "-m", "elanus", "run", name.partition("-")[0]]
     command += ["--meta", f"etcd://127.0.0.1:{etcd_port}/cluster", "--store", f"s3://{BUCKET}/cluster"]
     command += ["--cache", str(cache), "--port", "0", "--metrics-port", "-1", "--lease", str(LEASE_S)]
     command += ["--log-level", "info", "--set", "index.build_threads=1"]
-    return RoleProcess(name, command, s3_environment(store_port), folder / f"{name}.log")
+    return RoleProcess(name, command, s3_environment(store_port), directory / f"{name}.log")
 
 
 class Caller:
@@ -175,6 +175,8 @@ def test_another_node_takes_over_killed_index_build(processes: dict[str, RolePro
         (row,) = client.query(name, "", output_fields=["count(*)"], consistency_level="Strong")
         assert row["count(*)"] == count
     client.close()
-    said = {name: process.said() for name, process in processes.items() if name != killed}
-    faults = [line for text in said.values() for line in text.splitlines() if any(mark in line for mark in FAULT_MARKS)]
+    output = {name: process.said() for name, process in processes.items() if name != killed}
+    faults = [
+        line for text in output.values() for line in text.splitlines() if any(mark in line for mark in FAULT_MARKS)
+    ]
     assert not faults, "\n".join(faults[:20])

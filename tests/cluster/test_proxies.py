@@ -61,14 +61,14 @@ class Guarded:
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
     """Run a cluster with two proxies that require TLS and a password."""
-    folder = tmp_path_factory.mktemp("guarded")
-    authority = Authority(folder)
+    directory = tmp_path_factory.mktemp("guarded")
+    authority = Authority(directory)
     server = authority.issue("server")
-    (folder / "password").write_text(f"{ROOT}\n")
+    (directory / "password").write_text(f"{ROOT}\n")
     flags = ("--access", "--tls-certificate", str(server.certificate), "--tls-key", str(server.key))
     shape = ["--coordinators", "1", "--streaming", "1", "--query", "1", "--proxies", "2"]
-    settings = ["--set", f"access.root_password_file={folder}/password", "--set", "log.pchannel_count=1"]
-    up = Up(folder, *flags, *shape, *settings, ready=False)
+    settings = ["--set", f"access.root_password_file={directory}/password", "--set", "log.pchannel_count=1"]
+    up = Up(directory, *flags, *shape, *settings, ready=False)
     try:
         up.wait_for("coordinator 1", "streaming 1", "query 1", "data 1", "proxy 1", "proxy 2")
         yield Guarded(up, authority, flags)
@@ -90,8 +90,8 @@ class Reader:
 
     def answer(self) -> tuple[int, Any]:
         """Return the HTTP status and the result, which is None if the request was denied."""
-        answer = self._connection.getresponse()
-        return answer.status, json.loads(answer.read()).get("data")
+        response = self._connection.getresponse()
+        return response.status, json.loads(response.read()).get("data")
 
 
 @pytest.mark.extended
@@ -125,9 +125,9 @@ def test_proxy_paused_during_revocation_denies_access(guarded: Guarded) -> None:
         sleeper.resume()
     assert asleep.answer()[1] is None, "what came while it slept is what it answers first"
     root.close()
-    told = open_proxy.communicate(timeout=60)
-    assert (open_proxy.returncode, told[0]) == (2, ""), "it does not join"
-    assert "access.enabled is false here and true at the cluster's coordinator" in told[1]
+    message = open_proxy.communicate(timeout=60)
+    assert (open_proxy.returncode, message[0]) == (2, ""), "it does not join"
+    assert "access.enabled is false here and true at the cluster's coordinator" in message[1]
 
 
 def process_of(up: Up, name: str) -> psutil.Process:
@@ -167,11 +167,11 @@ def test_killing_processes_that_share_a_port_fails_no_call(guarded: Guarded) -> 
         page, end_s = "", time.monotonic() + READY_S_MAX
         while not all(f"elanus_up{label} 1\n" in page for label in ("", '{process="2"}', '{process="3"}')):
             assert time.monotonic() < end_s, page
-            with urllib.request.urlopen(f"http://127.0.0.1:{metrics_port}/metrics") as answer:
-                page = answer.read().decode()
+            with urllib.request.urlopen(f"http://127.0.0.1:{metrics_port}/metrics") as response:
+                page = response.read().decode()
         last = psutil.Process(proxy.pid).children()
-        told = proxy.communicate(timeout=60)
-        assert proxy.returncode == 0 and told[1].count("was ended by signal 9; starting it again") == 2, told
+        message = proxy.communicate(timeout=60)
+        assert proxy.returncode == 0 and message[1].count("was ended by signal 9; starting it again") == 2, message
         assert not any(one.is_running() for one in last)
 
 
@@ -203,6 +203,6 @@ def write_and_read(client: MilvusClient, number: int, ends: Event) -> int:
 def names_by_rest(address: str, context: ssl.SSLContext) -> set[str]:
     """Return the collections listed by the REST API."""
     headers = {"Authorization": f"Bearer root:{ROOT}", "Content-Type": "application/json"}
-    asked = urllib.request.Request(f"https://{address}/v2/vectordb/collections/list", b"{}", headers)
-    with urllib.request.urlopen(asked, context=context) as answer:
-        return set(json.load(answer)["data"])
+    request = urllib.request.Request(f"https://{address}/v2/vectordb/collections/list", b"{}", headers)
+    with urllib.request.urlopen(request, context=context) as response:
+        return set(json.load(response)["data"])

@@ -64,16 +64,16 @@ def extend_texts(client: MilvusClient) -> None:
 class RollingCluster:
     """One process per role, with the proxy behind a TCP load balancer."""
 
-    def __init__(self, folder: Path, stack: ExitStack) -> None:
-        etcd = start_etcd(folder, "--unsafe-no-fsync")
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        etcd = start_etcd(directory, "--unsafe-no-fsync")
         stack.callback(etcd.kill)
         self.balancer = TcpBalancer([])
         stack.callback(self.balancer.close)
         self.current: dict[str, RoleProcess] = {}
         self.started: list[RoleProcess] = []
-        self._folder = folder
+        self._directory = directory
         self._stack = stack
-        self._stores = (f"--meta=etcd://127.0.0.1:{etcd.port}/rolling", f"--store=file://{folder}/objects")
+        self._stores = (f"--meta=etcd://127.0.0.1:{etcd.port}/rolling", f"--store=file://{directory}/objects")
 
     def start(self, role: str, package: Path, *flags: str) -> RoleProcess:
         """Start a process of the release in `package`, without waiting for it."""
@@ -81,7 +81,7 @@ class RollingCluster:
         command = [sys.executable, "-m", "elanus", "run", role, *self._stores, *FLAGS, *flags]
         environment = {"PYTHONPATH": str(package.parent), "PYTHONDONTWRITEBYTECODE": ""}
         process = RoleProcess(
-            name, [*command, f"--cache={self._folder}/{name}"], environment, self._folder / f"{name}.log"
+            name, [*command, f"--cache={self._directory}/{name}"], environment, self._directory / f"{name}.log"
         )
         self._stack.callback(process.kill)
         self.started.append(process)

@@ -24,7 +24,7 @@ from tests.support.services import find_etcd, start_etcd
 @pytest.fixture
 def up(tmp_path: Path) -> Iterator[Up]:
     started = Up(tmp_path, "--processes", "2", "--set", "cluster.lease_s=2", "--set", "log.pchannel_count=2")
-    started.wait_until(lambda said: said.count("proxy 1: Elanus") == 2)
+    started.wait_until(lambda output: output.count("proxy 1: Elanus") == 2)
     yield started
     started.process.kill()
 
@@ -95,19 +95,19 @@ def test_managed_etcd_is_restarted(up: Up) -> None:
     client.create_collection("a", 8, consistency_level="Strong")
     (etcd,) = (one for one in psutil.Process(up.process.pid).children() if "elanus" not in one.cmdline())
     etcd.kill()
-    up.wait_until(lambda said: "etcd: ended with code -9; starting again" in said)
+    up.wait_until(lambda output: "etcd: ended with code -9; starting again" in output)
     upsert(client, [{"id": number, "vector": [0.5] * 8} for number in range(50)])
     assert count(client) == 50
     client.close()
     assert up.end() == 0, up.said()
 
 
-def ended_up(folder: Path, *flags: str) -> subprocess.CompletedProcess[str]:
+def ended_up(directory: Path, *flags: str) -> subprocess.CompletedProcess[str]:
     """Run an `elanus up` that is expected to exit before starting anything."""
     find_etcd()
-    ended = elanus("up", "--folder", str(folder / "cluster"), "--port", "0", *flags)
+    ended = elanus("up", "--folder", str(directory / "cluster"), "--port", "0", *flags)
     assert ended.returncode == 2 and not ended.stdout, ended
-    assert not (folder / "cluster").exists()
+    assert not (directory / "cluster").exists()
     return ended
 
 
@@ -143,7 +143,7 @@ def test_a_cluster_waits_for_its_etcd(tmp_path: Path) -> None:
     etcd.pause()
     up = Up(tmp_path, "--meta", f"etcd://127.0.0.1:{etcd.port}/elanus", ready=False)
     try:
-        up.wait_until(lambda said: "starting again" in said)
+        up.wait_until(lambda output: "starting again" in output)
         etcd.resume()
         up.wait_until_ready()
         assert up.end() == 0, up.said()

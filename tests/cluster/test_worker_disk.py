@@ -51,15 +51,15 @@ def etcd(tmp_path: Path) -> Iterator[Service]:
     service.kill()
 
 
-def make(role: str, folder: Path, etcd: Service) -> RoleProcess:
-    cache, objects = folder / "cache" / role, folder / "objects"
+def make(role: str, directory: Path, etcd: Service) -> RoleProcess:
+    cache, objects = directory / "cache" / role, directory / "objects"
     cache.mkdir(parents=True, exist_ok=True)
     objects.mkdir(exist_ok=True)
     command = ["unshare", "--mount", "bash", "-c", READ_ONLY, "bash", sys.executable, "-m", "elanus", "run", role]
     command += ["--meta", f"etcd://127.0.0.1:{etcd.port}/disk", "--store", f"file://{objects}", "--cache", str(cache)]
     command += ["--port", "0", "--metrics-port", "-1", "--lease", "2", "--set", "segment.flush_bytes_max=65536"]
     environment = {"CACHE": str(cache), "OBJECTS": str(objects), "PYTHONDONTWRITEBYTECODE": "1"}
-    return RoleProcess(role, command, environment, folder / f"{role}.log")
+    return RoleProcess(role, command, environment, directory / f"{role}.log")
 
 
 def start(processes: dict[str, RoleProcess]) -> MilvusClient:

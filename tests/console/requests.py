@@ -39,9 +39,11 @@ def send(uri: str, path: str, body: Any = None, token: str = "", headers: Mappin
 
 def rest(uri: str, route: str, body: Any = None, token: str = "") -> Any:
     """Call a REST route, named as the console names it, and return its `data`."""
-    answer = send(uri, f"/{route}" if route.startswith("elanus/") else f"/v2/vectordb/{route}", body or {}, token).json
-    assert answer["code"] == 0, answer
-    return answer.get("data")
+    response = send(
+        uri, f"/{route}" if route.startswith("elanus/") else f"/v2/vectordb/{route}", body or {}, token
+    ).json
+    assert response["code"] == 0, response
+    return response.get("data")
 
 
 @contextmanager

@@ -78,6 +78,6 @@ def test_root_leads_to_the_console_unless_it_is_turned_off(serve: Callable[..., 
     assert b"<title>Elanus</title>" in send(server.uri, "/ui/").body
     assert send(server.uri, "/ui/", headers={"Host": "rebound.example"}).status == 403
 
-    server = serve("--set", "server.console=false", folder=tmp_path / "other")
+    server = serve("--set", "server.console=false", directory=tmp_path / "other")
     assert [send(server.uri, path).status for path in ("/", "/ui/", "/ui/main.js")] == [404] * 3
     assert "server.console" in send(server.uri, "/elanus/demo/load", {}).json["message"]

@@ -194,8 +194,8 @@ def test_demo_searches_and_their_code(uri: str, open_tab: OpenTab) -> None:
         assert [hit["package"] for hit in names["hits"]] == hits
         tab.page.get_by_role("radio", name="curl").check()
         command = tab.page.locator(".code pre").inner_text()
-        answer = subprocess.run(["sh", "-c", f"{command} --noproxy '*'"], capture_output=True, check=True).stdout
-        assert [hit["package"] for hit in json.loads(answer)["data"]] == hits
+        response = subprocess.run(["sh", "-c", f"{command} --noproxy '*'"], capture_output=True, check=True).stdout
+        assert [hit["package"] for hit in json.loads(response)["data"]] == hits
 
     tab.field("Filter").fill("section != 'doc'")
     tab.field("Fusion").select_option("weighted")
@@ -311,8 +311,12 @@ def test_pages_show_every_row_once_in_any_order(uri: str, open_tab: OpenTab) -> 
             tab.button("Next page").click()
             tab.shows(f"{first}–")
             shown += keys_shown(tab)
-        given = sorted((row for row in rows if row[name] is not None), key=lambda row: row[name], reverse=is_descending)
-        expected = [str(row["id"]) for row in (*given, *(row for row in rows if row[name] is None)) if row["id"] != 3]
+        provided = sorted(
+            (row for row in rows if row[name] is not None), key=lambda row: row[name], reverse=is_descending
+        )
+        expected = [
+            str(row["id"]) for row in (*provided, *(row for row in rows if row[name] is None)) if row["id"] != 3
+        ]
         assert shown == expected, name
         expect(tab.button("Next page")).to_be_disabled()
 

@@ -10,7 +10,7 @@ import pytest
 
 from elanus.console import demo
 from elanus.console.layout import NEIGHBOURS, layout, nearest_neighbours
-from elanus.console.reduction import normalized, principal_components, term_weights
+from elanus.console.reduction import normalize, principal_components, term_weights
 
 
 def nearest(points: Any, queries: Any, count: int) -> Any:
@@ -18,20 +18,22 @@ def nearest(points: Any, queries: Any, count: int) -> Any:
     return np.argsort(distances, axis=1)[:, 1 : count + 1]
 
 
-def share_found(wanted: Any, found: Any) -> float:
-    return float(np.mean([np.isin(one, other).mean() for one, other in zip(wanted, found, strict=True)]))
+def share_found(requested: Any, found: Any) -> float:
+    return float(np.mean([np.isin(one, other).mean() for one, other in zip(requested, found, strict=True)]))
 
 
 @pytest.mark.slow
 def test_true_neighbours_stay_far_closer_than_in_a_linear_projection() -> None:
     flat = demo.packages()["embedding"][:3000].combine_chunks().flatten().to_numpy(zero_copy_only=False)
-    vectors = normalized(flat.astype(np.float32).reshape(3000, -1))
+    vectors = normalize(flat.astype(np.float32).reshape(3000, -1))
     queries = np.arange(0, 3000, 10)
-    wanted = nearest(vectors, queries, 10)
+    requested = nearest(vectors, queries, 10)
     features = principal_components(vectors)
-    kept, linear = (share_found(wanted, nearest(one, queries, 50)) for one in (layout(features), features[:, :2]))
-    assert kept > 0.6
-    assert kept > 2 * linear
+    retained, linear = (
+        share_found(requested, nearest(one, queries, 50)) for one in (layout(features), features[:, :2])
+    )
+    assert retained > 0.6
+    assert retained > 2 * linear
 
 
 @pytest.mark.slow
@@ -57,7 +59,7 @@ def test_texts_are_placed_by_the_words_that_they_share() -> None:
 def test_degenerate_vectors_get_coordinates(count: int, value: float) -> None:
     vectors = np.full((count, 2), value, np.float32)
     vectors[::2, 0] *= -1
-    for prepared in (vectors, normalized(vectors)):
+    for prepared in (vectors, normalize(vectors)):
         points = layout(principal_components(prepared))
         assert points.shape == (count, 2)
         assert ((points >= 0) & (points <= 1)).all()

@@ -98,10 +98,12 @@ def test_invalid_rows_fail_an_import_unless_they_are_skipped(uri: str) -> None:
     ],
 )
 def test_unusable_uploads_are_refused_with_the_reason(uri: str, request_body: Any, words: str) -> None:
-    answer = send(uri, "/elanus/files/import", request_body).json
-    assert (answer["code"], words in answer["message"], "elanus-job" in answer["message"]) == (1100, True, False), (
-        answer
-    )
+    response = send(uri, "/elanus/files/import", request_body).json
+    assert (response["code"], words in response["message"], "elanus-job" in response["message"]) == (
+        1100,
+        True,
+        False,
+    ), response
 
 
 @pytest.fixture(scope="module")

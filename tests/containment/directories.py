@@ -50,11 +50,11 @@ class Served:
         return head
 
 
-def serve(folder: Path, steps: Callable[[Served], Awaitable[T]], **storage: Any) -> T:
+def serve(directory: Path, steps: Callable[[Served], Awaitable[T]], **storage: Any) -> T:
     """Start a server on the directory, take the steps and stop it cleanly."""
     settings = Settings(
         server=ServerSettings(host="127.0.0.1", port=0, metrics_port=-1),
-        storage=StorageSettings(data=str(folder), **storage),
+        storage=StorageSettings(data=str(directory), **storage),
         log=LogSettings(pchannel_count=1),
         compaction=CompactionSettings(enabled=False),
     )
@@ -88,7 +88,7 @@ class Template:
 
 def make_template(root: Path) -> Template:
     """Make a store with `c` (C_IDS: indexed, with a delete file and an unflushed row) and `other` (OTHER_IDS)."""
-    folder, earlier = root / "store", root / "earlier"
+    directory, earlier = root / "store", root / "earlier"
 
     async def fill(served: Served, name: str, first: int) -> dict[str, str]:
         client = Client(served, name)
@@ -129,19 +129,19 @@ def make_template(root: Path) -> Template:
 
     async def third_run(served: Served) -> None:
         await Client(served).insert(rows([5000]))
-        older["wal"] = max(folder.glob("wal/*/*.log")).read_bytes()
+        older["wal"] = max(directory.glob("wal/*/*.log")).read_bytes()
         await Client(served, "other").insert(rows([2]))
 
-    older_files = serve(folder, first_run)
-    shutil.copytree(folder, earlier)
+    older_files = serve(directory, first_run)
+    shutil.copytree(directory, earlier)
     older = {kind: (earlier / path).read_bytes() for kind, path in older_files.items()}
     older |= {"metadata": (earlier / "meta.db").read_bytes(), "cluster id": b"0123456789abcdef"}
-    files = serve(folder, second_run)
-    serve(folder, third_run)
-    files["wal"] = str(max(folder.glob("wal/*/*.log")).relative_to(folder))
-    files["checkpoint"] = str(max(folder.glob("objects/catalog/*")).relative_to(folder))
+    files = serve(directory, second_run)
+    serve(directory, third_run)
+    files["wal"] = str(max(directory.glob("wal/*/*.log")).relative_to(directory))
+    files["checkpoint"] = str(max(directory.glob("objects/catalog/*")).relative_to(directory))
     return Template(
-        folder, root / "backup", files | {"metadata": "meta.db", "cluster id": "objects/cluster.object"}, older
+        directory, root / "backup", files | {"metadata": "meta.db", "cluster id": "objects/cluster.object"}, older
     )
 
 

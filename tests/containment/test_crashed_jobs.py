@@ -99,7 +99,7 @@ def test_compaction_is_not_run_again() -> None:
             await client.insert(rows([3]))
             await client.flush()
             await trap.spring_twice(world)
-        assert any(REASON in str(event.fields) for event in world.process.events.kept("background.task_failed"))
+        assert any(REASON in str(event.fields) for event in world.process.events.recent("background.task_failed"))
         assert (await client.segment_count(), await client.count()) == (2, 4)
 
     run(scenario, parts=journaled)

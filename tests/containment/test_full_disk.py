@@ -41,7 +41,7 @@ def fill_disk(disk: Path) -> None:
 
 @pytest.mark.slow
 def test_full_disk_has_a_way_out(template: Template, small_disk: Path) -> None:
-    folder = template.copy(small_disk)
+    directory = template.copy(small_disk)
 
     async def delete(served: Served) -> None:
         fill_disk(small_disk)
@@ -53,12 +53,12 @@ def test_full_disk_has_a_way_out(template: Template, small_disk: Path) -> None:
         assert (await served.server.degraded())[-1].startswith("writes refused")
         fill_disk(small_disk)
         await Client(served).drop()
-        while (folder / template.files["vectors"]).exists():
+        while (directory / template.files["vectors"]).exists():
             await served.sleep(0.1)
 
-    serve(folder, delete, free_bytes_min=4 * MIB)
+    serve(directory, delete, free_bytes_min=4 * MIB)
     fill_disk(small_disk)
-    serve(folder, drop, free_bytes_min=4 * MIB)
+    serve(directory, drop, free_bytes_min=4 * MIB)
 
 
 def test_reserve_is_released_slice_by_slice_and_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,11 +70,11 @@ def test_reserve_is_released_slice_by_slice_and_restored(tmp_path: Path, monkeyp
 
     reserve = DiskReserve(str(tmp_path))
     reserve.refill()
-    assert not reserve.make_room()
+    assert not reserve.free_space()
     assert reserve.held_bytes == stored_bytes() == SLICE_COUNT * SLICE_BYTES
     free_bytes = 0
     for left in (*reversed(range(SLICE_COUNT)), 0):
-        assert reserve.make_room()
+        assert reserve.free_space()
         reserve.refill()
         assert reserve.held_bytes == DiskReserve(str(tmp_path)).held_bytes == stored_bytes() == left * SLICE_BYTES
     free_bytes = 100 * MIB
@@ -86,20 +86,20 @@ def test_reserve_is_released_slice_by_slice_and_restored(tmp_path: Path, monkeyp
 def test_degraded_server_answers_200_and_says_why(
     template: Template, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    folder = template.copy(tmp_path)
+    directory = template.copy(tmp_path)
     flags = ("--metrics-port", "0", "--set", f"storage.free_bytes_min={2**60}", "--set", "log.pchannel_count=1")
-    server = LocalServer(folder, *flags).wait_ready()
+    server = LocalServer(directory, *flags).wait_ready()
     try:
-        flip(folder / template.files["vectors"])
+        flip(directory / template.files["vectors"])
         key = template.files["vectors"].removeprefix("objects/")
         assert [problem["path"] for problem in problems(capsys, server.uri)] == [key]
-        with urllib.request.urlopen(f"http://127.0.0.1:{server.announcement.rpartition(' ')[2]}/healthz") as answer:
-            status, health = answer.status, answer.read().decode()
+        with urllib.request.urlopen(f"http://127.0.0.1:{server.announcement.rpartition(' ')[2]}/healthz") as response:
+            status, health = response.status, response.read().decode()
         code, text = run_command(capsys, "status", server.uri)
         assert (status, code) == (200, 0)
-        for said in (health, text):
-            assert f"quarantined: collection default.c: {key}" in said and "writes refused: disk limit" in said
+        for output in (health, text):
+            assert f"quarantined: collection default.c: {key}" in output and "writes refused: disk limit" in output
         assert json.loads(run_command(capsys, "status", server.uri, "--json")[1])["health"] == "degraded"
-        assert run_command(capsys, "check", folder)[0] == 3
+        assert run_command(capsys, "check", directory)[0] == 3
     finally:
         assert server.stop() == 0

@@ -91,6 +91,6 @@ def test_damaged_snapshot_does_not_stop_the_start() -> None:
         DAMAGES["flipped"](disk_of(world), path_of(world, key))
         await world.restart()
         assert await client.ids() == [1]
-        assert [key in event.fields["error"] for event in world.process.events.kept("file.damaged")] == [True]
+        assert [key in event.fields["error"] for event in world.process.events.recent("file.damaged")] == [True]
 
     play(scenario)

@@ -114,7 +114,7 @@ class Reader:
     def _run(self, command: str) -> str:
         program, *words = shlex.split(command, comments=True)
         if program == "elanus" and words[0] == "serve":
-            self._server = self._serve(*words[1:], folder=Path(f"data-{self._server.address}").absolute())
+            self._server = self._serve(*words[1:], directory=Path(f"data-{self._server.address}").absolute())
             return self._server.announcement
         if program == "elanus":
             done = elanus(*words)

@@ -96,12 +96,12 @@ class Housekeeper:
         before = self.guests.get(name, frozenset((None,)))
         changed = frozenset(map(after, before))
         self.guests[name] = before | changed
-        answered = self.attempt(verb, call)
-        if answered:
+        responded = self.attempt(verb, call)
+        if responded:
             self.guests[name] = changed
             if changed == {None}:
                 del self.guests[name]
-        return answered
+        return responded
 
     def attempt(self, verb: str, call: Callable[[], object]) -> bool:
         try:

@@ -84,9 +84,9 @@ class Ledger:
         """Keys that may hold a row."""
         return [key for key, outcomes in self.possible.items() if outcomes != {None}]
 
-    def differences(self, seen: Mapping[int, int], asked: Iterable[int]) -> list[str]:
-        """Describe every key in `asked` or `seen` whose observed outcome is impossible."""
-        keys = set(asked) | set(seen)
+    def differences(self, seen: Mapping[int, int], request: Iterable[int]) -> list[str]:
+        """Describe every key in `request` or `seen` whose observed outcome is impossible."""
+        keys = set(request) | set(seen)
         return [
             f"key {key}: seen {seen.get(key)}, possible {sorted(map(str, self.of(key)))}"
             for key in sorted(keys)

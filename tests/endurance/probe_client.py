@@ -79,9 +79,9 @@ class Prober:
             self.fault(f"count of kind {kind}: {found}, not {expected}")
 
     def keys(self) -> None:
-        asked = self.dice.sample(range(STILL_COUNT), 40) + self.dice.sample(self.moving.tolist(), 20)
-        found = self.ask(ids=asked, output_fields=["version"])
-        self.judge("keys", [row["pk"] for row in found], asked)
+        request = self.dice.sample(range(STILL_COUNT), 40) + self.dice.sample(self.moving.tolist(), 20)
+        found = self.ask(ids=request, output_fields=["version"])
+        self.judge("keys", [row["pk"] for row in found], request)
         self.judge_versions(found)
 
     def everything(self) -> None:
@@ -104,20 +104,20 @@ class Prober:
             self.newest[row["pk"]] = row["version"]
 
     def exact(self) -> None:
-        asked = np.array(self.dice.sample(range(STILL_COUNT), 4))
-        data = self.stored[asked]
-        answers = self.search("flat", data, filter=f"kind == {STILL}")
-        for row, hits in enumerate(answers):
+        request = np.array(self.dice.sample(range(STILL_COUNT), 4))
+        data = self.stored[request]
+        responses = self.search("flat", data, filter=f"kind == {STILL}")
+        for row, hits in enumerate(responses):
             distances = ((self.stored - data[row]) ** 2).sum(axis=1)
             expected = np.sort(distances)[:TOP_K]
             ids = [hit["pk"] for hit in hits]
             if len(set(ids)) != TOP_K or not np.allclose(np.sort(distances[ids]), expected, rtol=1e-4, atol=1e-4):
-                self.fault(f"exact search of {asked[row]}: {ids}, right are {np.argsort(distances)[:TOP_K].tolist()}")
+                self.fault(f"exact search of {request[row]}: {ids}, right are {np.argsort(distances)[:TOP_K].tolist()}")
 
     def graph(self) -> None:
-        asked = np.array(self.dice.sample(range(STILL_COUNT), 4) + self.dice.sample(self.moving.tolist(), 2))
-        answers = self.search("graph", vectors(asked), search_params={"params": {"ef": 300}})
-        for key, hits in zip(asked.tolist(), answers, strict=True):
+        request = np.array(self.dice.sample(range(STILL_COUNT), 4) + self.dice.sample(self.moving.tolist(), 2))
+        responses = self.search("graph", vectors(request), search_params={"params": {"ef": 300}})
+        for key, hits in zip(request.tolist(), responses, strict=True):
             ids = [hit["pk"] for hit in hits]
             if len(set(ids)) != len(ids):
                 self.fault(f"graph search of {key}: a row twice: {ids}")
@@ -143,8 +143,8 @@ def main() -> None:
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL + 1)
     prober = Prober(sys.argv[1], int(sys.argv[3]))
     prober.run(float(sys.argv[2]))
-    told = {"faults": prober.faults, "probes": dict(prober.probes), "longest_s": round(prober.longest_s, 3)}
-    sys.stdout.write(json.dumps(told) + "\n")
+    message = {"faults": prober.faults, "probes": dict(prober.probes), "longest_s": round(prober.longest_s, 3)}
+    sys.stdout.write(json.dumps(message) + "\n")
 
 
 if __name__ == "__main__":

@@ -33,21 +33,21 @@ FLAGS = {
 
 def vectors(count: int) -> tuple[np.ndarray, np.ndarray]:
     """Return rows and queries: embeddings of Debian package descriptions if available, otherwise random vectors."""
-    wanted = count + SEARCHES
+    requested = count + SEARCHES
     if DATA.exists():
         import pyarrow.parquet as pq
 
         column = pq.read_table(DATA, columns=["embedding"])["embedding"].combine_chunks()
         stored = np.asarray(column.flatten()).reshape(-1, DIM).astype(np.float32)
-        if len(stored) >= wanted:
-            return stored[:count], stored[count:wanted]
-    made = np.random.default_rng(1).standard_normal((wanted, DIM)).astype(np.float32)
+        if len(stored) >= requested:
+            return stored[:count], stored[count:requested]
+    made = np.random.default_rng(1).standard_normal((requested, DIM)).astype(np.float32)
     return made[:count], made[count:]
 
 
-def fill(folder: Path, kind: str, rows: np.ndarray) -> None:
+def fill(directory: Path, kind: str, rows: np.ndarray) -> None:
     """Make the store and kill its server."""
-    server = LocalServer(folder, *FLAGS[kind], anew=True).wait_ready()
+    server = LocalServer(directory, *FLAGS[kind], anew=True).wait_ready()
     client = MilvusClient(server.uri)
     schema = client.create_schema(auto_id=False)
     schema.add_field("pk", DataType.INT64, is_primary=True)
@@ -73,10 +73,10 @@ def fill(folder: Path, kind: str, rows: np.ndarray) -> None:
     server.kill()
 
 
-def measure(folder: Path, kind: str, queries: np.ndarray) -> dict[str, float]:
+def measure(directory: Path, kind: str, queries: np.ndarray) -> dict[str, float]:
     """Start, search, kill."""
-    server = LocalServer(folder, *FLAGS[kind], anew=True).wait_ready()
-    told = time.monotonic()
+    server = LocalServer(directory, *FLAGS[kind], anew=True).wait_ready()
+    message = time.monotonic()
     client: Any = MilvusClient(server.uri)
     took = []
     first = 0.0
@@ -90,7 +90,7 @@ def measure(folder: Path, kind: str, queries: np.ndarray) -> dict[str, float]:
     server.kill()
     milliseconds = np.array(took[1:]) * 1000
     return {
-        "told s": told - server.started_s,
+        "told s": message - server.started_s,
         "first answer s": first - server.started_s,
         "first search ms": took[0] * 1000,
         "p50 ms": float(np.percentile(milliseconds, 50)),

@@ -44,9 +44,9 @@ def vectors_of(batch: int) -> npt.NDArray[np.float32]:
 class Drill:
     """One store. Batch n has the keys from n * BATCH_ROWS on, and goes to collection n modulo their count."""
 
-    def __init__(self, folder: Path, batch_count: int, collection_count: int, index_type: str) -> None:
+    def __init__(self, directory: Path, batch_count: int, collection_count: int, index_type: str) -> None:
         self.exceeded = False
-        self._folder = folder
+        self._directory = directory
         self._batch_count = batch_count
         self._names = [f"c{number}" for number in range(min(collection_count, batch_count))]
         self._index_type = index_type
@@ -69,7 +69,7 @@ class Drill:
     @contextmanager
     def _server(self, phase: str, budget_mib: int) -> Iterator[MilvusClient]:
         """Run a phase on a server that is watched from its start and killed at the end."""
-        server, peak_bytes = LocalServer(self._folder, "--memory", f"{budget_mib}M", anew=True), 0
+        server, peak_bytes = LocalServer(self._directory, "--memory", f"{budget_mib}M", anew=True), 0
 
         def watch() -> None:
             nonlocal peak_bytes
@@ -142,15 +142,18 @@ def main() -> int:
     parser.add_argument("--memory", type=int, default=600, help="budget in MiB")
     parser.add_argument("--recovery-memory", type=int, default=400, help="budget in MiB after a kill")
     parser.add_argument("--seed", type=int, default=0, help="chooses when the server is killed")
-    given = parser.parse_args()
+    provided = parser.parse_args()
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the server is killed too
-    batch_count, chance = max(2, int(given.gigabytes * 1e9) // (4 * DIMENSION * BATCH_ROWS)), random.Random(given.seed)
+    batch_count, rng = (
+        max(2, int(provided.gigabytes * 1e9) // (4 * DIMENSION * BATCH_ROWS)),
+        random.Random(provided.seed),
+    )
     exceeded = False
-    for collection_count in given.collections:
-        with tempfile.TemporaryDirectory() as folder:
-            drill = Drill(Path(folder), batch_count, collection_count, given.index)
-            drill.run(chance.randrange(1, batch_count), given.memory, given.recovery_memory)
+    for collection_count in provided.collections:
+        with tempfile.TemporaryDirectory() as directory:
+            drill = Drill(Path(directory), batch_count, collection_count, provided.index)
+            drill.run(rng.randrange(1, batch_count), provided.memory, provided.recovery_memory)
             exceeded |= drill.exceeded
     return exceeded
 

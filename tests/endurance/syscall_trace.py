@@ -65,10 +65,10 @@ class Trace:
     writes: list[Event] = field(default_factory=list)
 
 
-def events(folder: Path) -> list[Event]:
+def events(directory: Path) -> list[Event]:
     """Return every successful system call of every thread, in time order."""
     found = []
-    for file in sorted(folder.iterdir()):
+    for file in sorted(directory.iterdir()):
         for line in file.read_text(errors="replace").splitlines():
             match = _LINE.match(line)
             if match is None or int(match["result"]) < 0:
@@ -89,12 +89,12 @@ def unhexed(path: str) -> str:
     return bytes.fromhex(path.replace("\\x", "")).decode() if path.startswith("\\x") else path
 
 
-def read(folder: Path) -> Trace:
-    """Parse the trace in `folder`."""
+def read(directory: Path) -> Trace:
+    """Parse the trace in `directory`."""
     trace = Trace()
     incoming: dict[str, Stream] = {}
     outgoing: dict[str, Stream] = {}
-    for event in events(folder):
+    for event in events(directory):
         if event.name in ("fsync", "fdatasync"):
             trace.syncs.append(event)
         elif not event.path.startswith(_SOCKET):

@@ -44,17 +44,17 @@ class Storm:
             client.close()
 
     def one_life(self, client: MilvusClient, number: int) -> None:
-        life = self.rounds[number]
-        name = f"passing_{number}_{life}"
+        incarnation = self.rounds[number]
+        name = f"passing_{number}_{incarnation}"
         client.create_collection(name, dimension=DIM)
-        vectors = np.random.default_rng(life).standard_normal((3, ROWS, DIM)).astype(np.float32)
+        vectors = np.random.default_rng(incarnation).standard_normal((3, ROWS, DIM)).astype(np.float32)
         for batch, part in enumerate(vectors):
             client.insert(name, [{"id": at + batch * ROWS, "vector": row} for at, row in enumerate(part)])
             client.flush(name)
-        if life % 2:
+        if incarnation % 2:
             client.compact(name)
         client.delete(name, filter="id < 300")
-        if life % 3 == 0:
+        if incarnation % 3 == 0:
             client.release_collection(name)
             client.load_collection(name)
         count = client.query(name, "", output_fields=["count(*)"], consistency_level="Strong")[0]["count(*)"]
@@ -63,8 +63,8 @@ class Storm:
         client.drop_collection(name)
 
 
-def play(folder: Path, seconds: float) -> None:
-    server = LocalServer(folder, *BUSY).wait_ready()
+def play(directory: Path, seconds: float) -> None:
+    server = LocalServer(directory, *BUSY).wait_ready()
     try:
         client = MilvusClient(server.uri)
         client.create_collection(STAYS, dimension=DIM)
@@ -75,12 +75,12 @@ def play(folder: Path, seconds: float) -> None:
             thread.start()
         for thread in threads:
             thread.join()
-        said = server.errors()
+        output = server.errors()
         print(f"\ncollection drill: {storm.rounds.total()} lives, {len(storm.faults)} faults")
         assert not storm.faults, storm.faults
-        assert server.is_alive and " task.failed" not in said and "call.failed" not in said, said[-2000:]
+        assert server.is_alive and " task.failed" not in output and "call.failed" not in output, output[-2000:]
         assert server.stop() == 0
-        server = LocalServer(folder, *BUSY).wait_ready()
+        server = LocalServer(directory, *BUSY).wait_ready()
         wait_empty(server)
     finally:
         server.kill()
@@ -92,9 +92,11 @@ def wait_empty(server: LocalServer) -> None:
     assert client.list_collections() == [STAYS]
     stays = str(client.describe_collection(STAYS)["collection_id"])
     client.close()
-    folder = server.folder / "objects" / "collection"
+    directory = server.folder / "objects" / "collection"
     until = time.monotonic() + EMPTY_S_MAX
-    while left := [path for path in folder.rglob("*") if path.is_file() and path.relative_to(folder).parts[0] != stays]:
+    while left := [
+        path for path in directory.rglob("*") if path.is_file() and path.relative_to(directory).parts[0] != stays
+    ]:
         assert time.monotonic() < until, f"{len(left)} files are left: {left[:3]}"
         time.sleep(0.2)
 

@@ -148,25 +148,25 @@ def test_many_idle_and_slow_connections_do_not_affect_others(
     server = LocalServer(tmp_path / "data", prefix=("sh", "-c", 'ulimit -Sn 1024; exec "$@"', "sh")).wait_ready()
     try:
         fill(server)
-        told = asyncio.run(drill(server, idle))
+        message = asyncio.run(drill(server, idle))
     finally:
         server.kill()
     with capsys.disabled():
-        print(f"\n{told}")
+        print(f"\n{message}")
 
 
-def allowed(wanted: int, capsys: pytest.CaptureFixture[str]) -> int:
+def allowed(requested: int, capsys: pytest.CaptureFixture[str]) -> int:
     """Return the number of idle connections that the descriptor limit allows besides the busy ones."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         # The server reserves a quarter of its descriptors for files.
-        room = int(0.75 * hard) - BUSY - SLOW - SPARE_DESCRIPTORS
-        if room < wanted:
+        free = int(0.75 * hard) - BUSY - SLOW - SPARE_DESCRIPTORS
+        if free < requested:
             with capsys.disabled():
-                print(f"\n{room} idle connections, not {wanted}: the system allows {hard} descriptors")
-            return room
-    return wanted
+                print(f"\n{free} idle connections, not {requested}: the system allows {hard} descriptors")
+            return free
+    return requested
 
 
 def fill(server: LocalServer) -> None:
@@ -199,13 +199,13 @@ async def drill(server: LocalServer, idle: int) -> str:
     given_back_s = time.monotonic() - begun_s
     after = await crowd.measure()
     crowd.leave()
-    told = (
+    message = (
         f"{idle} idle, {BUSY} busy and {SLOW} slow or silent connections: searches took {before} ms, {during} beside "
         f"them, {after} after them (median / 99th percentile / processor); {each_bytes / 1024:.1f} KiB for each idle "
         f"connection, {crowd_bytes / 2**20:.0f} MiB for all; descriptors back after {given_back_s:.2f} s"
     )
-    assert each_bytes < IDLE_BYTES_MAX, told
-    assert crowd_bytes < CROWD_BYTES_MAX, told
-    assert during.processor_s < CPU_RATIO_MAX * max(before.processor_s, after.processor_s), told
-    assert during.high_s < SLOW_PAUSE_S, told
-    return told
+    assert each_bytes < IDLE_BYTES_MAX, message
+    assert crowd_bytes < CROWD_BYTES_MAX, message
+    assert during.processor_s < CPU_RATIO_MAX * max(before.processor_s, after.processor_s), message
+    assert during.high_s < SLOW_PAUSE_S, message
+    return message

@@ -84,28 +84,30 @@ class Drill:
         stop.set()
         for thread in threads:
             thread.join()
-        said = server.errors()
-        self.events.update(re.findall(r"\b(index\.built|segments\.compacted|log\.torn_tail_cut|flush\.failed)\b", said))
-        assert "Traceback" not in said and "task.failed" not in said, said
+        output = server.errors()
+        self.events.update(
+            re.findall(r"\b(index\.built|segments\.compacted|log\.torn_tail_cut|flush\.failed)\b", output)
+        )
+        assert "Traceback" not in output and "task.failed" not in output, output
 
     def wait_for_moment(self) -> None:
         time.sleep(self.dice.uniform(0.2, 2.0))
         if self.dice.random() < 0.4:
             self.moments["random"] += 1
             return
-        wanted = self.dice.choice(("segments/", "index-", "manifests/", ".temporary/", ".log"))
+        requested = self.dice.choice(("segments/", "index-", "manifests/", ".temporary/", ".log"))
         until = time.monotonic() + FILE_WAIT_S_MAX
         before = self.files()
         while time.monotonic() < until:
             new = self.files() - before
-            if any(wanted in name for name in new):
-                self.moments[f"new {wanted.strip('/')}"] += 1
+            if any(requested in name for name in new):
+                self.moments[f"new {requested.strip('/')}"] += 1
                 return
             time.sleep(0.001)
         self.moments["random"] += 1
 
     def files(self) -> set[str]:
-        return {os.path.join(folder, name) for folder, _, names in os.walk(self.folder) for name in (*names, "")}
+        return {os.path.join(directory, name) for directory, _, names in os.walk(self.folder) for name in (*names, "")}
 
     def kill_in_start(self) -> None:
         self.moments["in a start"] += 1
@@ -143,8 +145,8 @@ class Drill:
         )
 
 
-def play(folder: Path, kills: int) -> None:
-    drill = Drill(folder, SEED)
+def play(directory: Path, kills: int) -> None:
+    drill = Drill(directory, SEED)
     try:
         drill.run(kills)
     finally:

@@ -47,9 +47,9 @@ class Store:
     answers: Any
 
 
-def make(folder: Path) -> Store:
+def make(directory: Path) -> Store:
     """Build a store with sealed and indexed rows, a delete file, unflushed writes, a second collection and an alias."""
-    server = LocalServer(folder, *FLAGS).wait_ready()
+    server = LocalServer(directory, *FLAGS).wait_ready()
     client = MilvusClient(server.uri)
     schema = client.create_schema(auto_id=False)
     schema.add_field("pk", DataType.INT64, is_primary=True)
@@ -69,10 +69,10 @@ def make(folder: Path) -> Store:
     client.delete("kept", ids=list(range(100, 120)))
     client.create_collection("empty", dimension=4)
     client.create_alias("kept", "also")
-    answers = ask(client)
+    responses = ask(client)
     client.close()
     assert server.stop() == 0
-    return Store(folder, answers)
+    return Store(directory, responses)
 
 
 def ask(client: MilvusClient) -> Any:
@@ -90,12 +90,12 @@ def ask(client: MilvusClient) -> Any:
     )
 
 
-def outcome(folder: Path, store: Store, name: str) -> tuple[str, str]:
+def outcome(directory: Path, store: Store, name: str) -> tuple[str, str]:
     """Start a server on the damaged copy.
 
     Return the outcome (refused, stopped, error, right or wrong) and the server's output.
     """
-    server = LocalServer(folder, *FLAGS)
+    server = LocalServer(directory, *FLAGS)
     try:
         try:
             server.wait_ready()
@@ -115,7 +115,7 @@ def settled(server: LocalServer, store: Store, name: str) -> tuple[str, str]:
             return "stopped", server.errors()
         try:
             client = client or MilvusClient(server.uri, timeout=5, dedicated=True)
-            answers = ask(client)
+            responses = ask(client)
         except Exception as error:
             last = str(error)
             if tells_of_damage(last + server.errors(), name):
@@ -126,7 +126,7 @@ def settled(server: LocalServer, store: Store, name: str) -> tuple[str, str]:
             if client is not None and not server.is_alive:
                 with contextlib.suppress(Exception):
                     client.close()
-        return ("right" if answers == store.answers else "wrong"), server.errors()
+        return ("right" if responses == store.answers else "wrong"), server.errors()
     return "error", last + server.errors()
 
 
@@ -141,8 +141,8 @@ def damages(path: Path, dice: random.Random) -> dict[str, Callable[[Path], objec
     size = path.stat().st_size
     ways: dict[str, Callable[[Path], object]] = {"gone": lambda file: file.unlink()}
     if size:
-        places = {0, size // 2, size - 1, *(dice.randrange(size) for _ in range(3))}
-        for at in sorted(places):
+        positions = {0, size // 2, size - 1, *(dice.randrange(size) for _ in range(3))}
+        for at in sorted(positions):
             ways[f"flip at {at}"] = lambda file, at=at: flip(file, at)
         cut = dice.randrange(size)
         ways[f"cut at {cut}"] = lambda file: file.write_bytes(file.read_bytes()[:cut])
@@ -194,14 +194,14 @@ def try_damage(store: Store, name: str, way: str, damage: Callable[[Path], objec
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(store.folder, copy)
     damage(copy / name)
-    came, said = outcome(copy, store, name)
+    came, output = outcome(copy, store, name)
     case = f"{name}, {way}"
-    if came in ("refused", "stopped", "error") and not names_the_file(said, name):
-        return came, f"{case}: {came}, but the file is not named: {said[-600:]}"
-    if came == "error" and not tells_of_damage(said, name):
-        return came, f"{case}: neither answers nor ends: {said[-600:]}"
-    if came == "wrong" and not excused(name, said):
-        return came, f"{case}: WRONG answers; {said[-600:]}"
+    if came in ("refused", "stopped", "error") and not names_the_file(output, name):
+        return came, f"{case}: {came}, but the file is not named: {output[-600:]}"
+    if came == "error" and not tells_of_damage(output, name):
+        return came, f"{case}: neither answers nor ends: {output[-600:]}"
+    if came == "wrong" and not excused(name, output):
+        return came, f"{case}: WRONG answers; {output[-600:]}"
     return came, ""
 
 

@@ -42,16 +42,16 @@ SMALL = (
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
     """Mount a small file system."""
-    folder = tmp_path / "disk"
-    folder.mkdir()
+    directory = tmp_path / "disk"
+    directory.mkdir()
     mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", str(folder)], capture_output=True, check=False
+        ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", str(directory)], capture_output=True, check=False
     )
     if mounted.returncode != 0:
         reason = "mounting a tmpfs needs root"
         pytest.fail(reason) if os.environ.get("CI") and os.geteuid() == 0 else pytest.skip(reason)
-    yield folder
-    subprocess.run(["umount", "-l", str(folder)], check=False)
+    yield directory
+    subprocess.run(["umount", "-l", str(directory)], check=False)
 
 
 class Play:

@@ -213,9 +213,9 @@ async def play_all(cutter: BranchingCutter, branches: Branches) -> None:
         await play.check()
         await play.world.stop()
         return
-    place = len(cutter.points) - 1
-    power_seed = SEED * 100_000 + cutter.points[place].number
-    await play.recover(power_seed, again_at=place % 3 * 7 if place % 3 else -1)
+    position = len(cutter.points) - 1
+    power_seed = SEED * 100_000 + cutter.points[position].number
+    await play.recover(power_seed, again_at=position % 3 * 7 if position % 3 else -1)
     await play.check()
     await check_all(play.world)
     await play.world.stop()
@@ -239,7 +239,7 @@ def main() -> None:
         if cutter.happened.is_set():
             raise AssertionError(f"cut at {cutter.points[-1]}") from error
         raise
-    done = sum((Counter(json.loads(told)) for told in branches.told), Counter[str]())
+    done = sum((Counter(json.loads(message)) for message in branches.told), Counter[str]())
     print(f"power drill: {len(cutter.points)} cuts {dict(Counter(map(kind_of, cutter.points)))}; {dict(done)}")
 
 

@@ -126,8 +126,8 @@ class Churn:
         self.done["neighbours"] += 1
 
 
-def play(folder: Path, seconds: float) -> None:
-    server = LocalServer(folder, *BUSY).wait_ready()
+def play(directory: Path, seconds: float) -> None:
+    server = LocalServer(directory, *BUSY).wait_ready()
     try:
         client = MilvusClient(server.uri)
         create(client)
@@ -149,12 +149,12 @@ def play(folder: Path, seconds: float) -> None:
         ]
         for thread in threads:
             thread.start()
-        told = [json.loads(prober.communicate(timeout=seconds + 120)[0]) for prober in probers]
+        message = [json.loads(prober.communicate(timeout=seconds + 120)[0]) for prober in probers]
         churn.stop.set()
         for thread in threads:
             thread.join()
-        report(churn, told, server)
-        assert not [fault for one in told for fault in one["faults"]]
+        report(churn, message, server)
+        assert not [fault for one in message for fault in one["faults"]]
         assert not churn.faults
         assert server.stop() == 0
     finally:
@@ -164,13 +164,13 @@ def play(folder: Path, seconds: float) -> None:
 def report(churn: Churn, told: list[dict[str, Any]], server: LocalServer) -> None:
     probes = sum((Counter(one["probes"]) for one in told), Counter())
     faults = [fault for one in told for fault in one["faults"]] + churn.faults
-    said = server.errors()
-    events = Counter(re.findall(r"(?<![\w.])[a-z]+\.[a-z_]+(?= [a-z]+=)", said))
+    output = server.errors()
+    events = Counter(re.findall(r"(?<![\w.])[a-z]+\.[a-z_]+(?= [a-z]+=)", output))
     print(
         f"\nprobing drill: {probes.total()} probes {dict(probes)}, longest {max(one['longest_s'] for one in told)} s; "
         f"beside them {dict(churn.done)}; server {dict(events)}; {len(faults)} faults"
     )
-    faults += [line for line in said.splitlines() if "failed" in line or "Error" in line]
+    faults += [line for line in output.splitlines() if "failed" in line or "Error" in line]
     for fault in sorted(faults, key=lambda text: ("task.failed" not in text, "failed" not in text))[:20]:
         print("-", fault)
 

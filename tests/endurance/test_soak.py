@@ -36,9 +36,9 @@ NEVER: Final = 1 << 50
 @pytest.fixture(autouse=True)
 def _short_histories(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the bounded histories, so that they fill up during the warm-up."""
-    monkeypatch.setattr(events, "EVENTS_KEPT_MAX", 8)
-    monkeypatch.setattr(manual_compaction, "REPLACED_KEPT_MAX", 8)
-    monkeypatch.setattr(manual_compaction, "ENDED_KEPT_MAX", 8)
+    monkeypatch.setattr(events, "RECENT_EVENTS_MAX", 8)
+    monkeypatch.setattr(manual_compaction, "RETAINED_REPLACED_MAX", 8)
+    monkeypatch.setattr(manual_compaction, "RETAINED_ENDED_MAX", 8)
     monkeypatch.setattr(garbage_collector, "DROPPED_MAX", 1)
     monkeypatch.setattr(garbage_collector, "TRIM_EVERY", 1)
 

@@ -117,16 +117,16 @@ def unsynced(trace: syscall_trace.Trace, streams: list[tuple[str, int]], where: 
     """Return the calls whose response was sent before their bytes were synced."""
     wrong = []
     for key in streams:
-        begun, answered = trace.requests[key], trace.responses[key]
+        begun, responded = trace.requests[key], trace.responses[key]
         synced = any(
             sync.began_s >= write.ended_s
             for sync in trace.syncs
-            if begun < sync.began_s and sync.ended_s < answered and any(part in sync.path for part in where)
+            if begun < sync.began_s and sync.ended_s < responded and any(part in sync.path for part in where)
             for write in trace.writes
-            if write.path == sync.path and begun < write.began_s < answered
+            if write.path == sync.path and begun < write.began_s < responded
         )
         if not synced:
-            wrong.append(f"{key[0]} call {key[1] // 2}: {begun:.6f} to {answered:.6f}")
+            wrong.append(f"{key[0]} call {key[1] // 2}: {begun:.6f} to {responded:.6f}")
     return wrong
 
 
@@ -200,9 +200,9 @@ def again_and_again(writer: Writer, server: LocalServer, stop: threading.Event) 
 @pytest.mark.extended
 def test_each_acknowledgement_follows_a_sync(tmp_path: Path) -> None:
     need_strace()
-    folder = tmp_path / "trace"
-    folder.mkdir()
-    prefix = ("strace", *syscall_trace.FLAGS, "-o", str(folder / "thread"))
+    directory = tmp_path / "trace"
+    directory.mkdir()
+    prefix = ("strace", *syscall_trace.FLAGS, "-o", str(directory / "thread"))
     server = LocalServer(tmp_path / "store", prefix=prefix).wait_ready()
     try:
         client = MilvusClient(server.uri, timeout=60)
@@ -216,7 +216,7 @@ def test_each_acknowledgement_follows_a_sync(tmp_path: Path) -> None:
         assert code == 0, (code, server.errors())
     finally:
         server.kill()
-    trace = syscall_trace.read(folder)
+    trace = syscall_trace.read(directory)
     judge(trace, [one, *many], changes)
 
 

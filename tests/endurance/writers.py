@@ -227,14 +227,14 @@ class Writer:
         self.judge(found, keys, "while writing")
         return True
 
-    def judge(self, found: list[dict[str, Any]], asked: list[int], when: str) -> dict[int, int]:
-        """Check the rows found for `asked` against the ledger, and return their versions."""
+    def judge(self, found: list[dict[str, Any]], request: list[int], when: str) -> dict[int, int]:
+        """Check the rows found for `request` against the ledger, and return their versions."""
         numbers = [self.kind.number(row["pk"]) for row in found]
         twice = [key for key, times in Counter(numbers).items() if times > 1]
         self.faults += [f"{self.kind.name} {when}: key {key} twice" for key in twice]
         self.faults += [f"{self.kind.name} {when}: {text}" for text in wrong_cells(self.kind, found)]
         seen = {key: int(row["version"]) for key, row in zip(numbers, found, strict=True)}
-        self.faults += [f"{self.kind.name} {when}: {text}" for text in self.ledger.differences(seen, asked)]
+        self.faults += [f"{self.kind.name} {when}: {text}" for text in self.ledger.differences(seen, request)]
         return seen
 
     def check(self, client: MilvusClient) -> int:
@@ -247,11 +247,11 @@ class Writer:
         return len(seen)
 
     def check_keys(self, client: MilvusClient, seen: dict[int, int]) -> None:
-        asked = self.dice.sample(sorted(self.ledger.possible), min(200, len(self.ledger.possible)))
-        ids = [self.kind.key(key) for key in asked]
+        request = self.dice.sample(sorted(self.ledger.possible), min(200, len(self.ledger.possible)))
+        ids = [self.kind.key(key) for key in request]
         found = client.query(self.kind.name, ids=ids, output_fields=["version"], **STRONG) if ids else []
-        told = {self.kind.number(row["pk"]): int(row["version"]) for row in found}
-        if told != {key: seen[key] for key in asked if key in seen}:
+        message = {self.kind.number(row["pk"]): int(row["version"]) for row in found}
+        if message != {key: seen[key] for key in request if key in seen}:
             self.faults.append(f"{self.kind.name}: a query by keys and a query by filter disagree")
 
     def check_searches(self, client: MilvusClient, seen: dict[int, int]) -> None:
@@ -260,10 +260,10 @@ class Writer:
             return
         data = vectors(np.array(chosen), np.array([seen[key] for key in chosen]))
         params = {"params": SEARCH_PARAMS[self.kind.index]}
-        answers = client.search(
+        responses = client.search(
             self.kind.name, list(data), limit=5, search_params=params, output_fields=["version"], **STRONG
         )
-        for key, hits in zip(chosen, answers, strict=True):
+        for key, hits in zip(chosen, responses, strict=True):
             ids = [self.kind.number(hit["pk"]) for hit in hits]
             if len(set(ids)) != len(ids):
                 self.faults.append(f"{self.kind.name}: a search returned a row twice: {ids}")

@@ -23,8 +23,8 @@ FILMS = """id;Title;Year;Rating;Comment
 def run(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[str, str]:
     """Run a command that must succeed, and return its standard output and standard error."""
     main(words)
-    said = capsys.readouterr()
-    return said.out, said.err
+    output = capsys.readouterr()
+    return output.out, output.err
 
 
 def fails(capsys: pytest.CaptureFixture[str], *words: str) -> str:
@@ -122,7 +122,7 @@ def test_migrating_a_whole_server(
         assert not client.has_collection("whole_server")
 
         MilvusClient(server.uri, db_name="cinema").drop_collection("films")
-        told = run(capsys, *copy)[1]
-        assert sorted(told.splitlines()) == ["3 rows are in cinema.films.", "3 rows are in whole_server."]
+        message = run(capsys, *copy)[1]
+        assert sorted(message.splitlines()) == ["3 rows are in cinema.films.", "3 rows are in whole_server."]
     finally:
         other.kill()

@@ -17,7 +17,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from elanus.exchange.bulk_import import shared_folder
+from elanus.exchange.bulk_import import shared_directory
 from elanus.exchange.coercion import fit
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.exporting import export
@@ -33,7 +33,7 @@ from elanus.exchange.proposal import (
     survey,
 )
 from elanus.exchange.table_detection import RowFault
-from elanus.exchange.value_parsing import DateOrder, ParseConventions, convert, trimmed
+from elanus.exchange.value_parsing import DateOrder, ParseConventions, convert, trim
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
 
@@ -89,21 +89,21 @@ SPELLINGS: dict[str, Rewrite] = {
 }
 
 
-def taken(*paths: Path, asked: Sequence[str] = (), embed: str = "") -> tuple[Proposal, pa.Table, list[RowFault]]:
+def taken(*paths: Path, request: Sequence[str] = (), embed: str = "") -> tuple[Proposal, pa.Table, list[RowFault]]:
     """Return the proposed schema for the files, the converted rows and the rejected rows."""
     sources = [open_source(str(path), TextFileOptions()) for path in paths]
-    proposal = propose("films", survey(sources, lambda count: None), sources, asked, TextColumns(embed))
+    proposal = propose("films", survey(sources, lambda count: None), sources, request, TextColumns(embed))
     fitted = [
-        fit(source.path, piece, proposal, is_text=source.is_text, is_json=source.is_json)
+        fit(source.path, chunk, proposal, is_text=source.is_text, is_json=source.is_json)
         for source in sources
-        for piece in source.read()
+        for chunk in source.read()
     ]
     return proposal, pa.Table.from_batches([one.batch for one in fitted]), [f for one in fitted for f in one.faults]
 
 
-def save(folder: Path, content: str | bytes, name: str = "films.csv") -> Path:
+def save(directory: Path, content: str | bytes, name: str = "films.csv") -> Path:
     """Write a file with this content."""
-    path = folder / name
+    path = directory / name
     path.write_bytes(content if isinstance(content, bytes) else content.encode())
     return path
 
@@ -154,7 +154,7 @@ def test_ambiguous_values_need_an_explicit_choice(
     path = save(tmp_path, f"id{rows[1]}value\n{rows}")
     with pytest.raises(UnreadableError, match=message):
         taken(path)
-    assert taken(path, asked=[asked])[1]["value"].to_pylist() == expected
+    assert taken(path, request=[asked])[1]["value"].to_pylist() == expected
 
 
 def test_columns_stay_strings_if_numbers_would_lose_data(tmp_path: Path) -> None:
@@ -172,8 +172,8 @@ def test_bad_rows_have_a_line_and_a_column(tmp_path: Path) -> None:
     path = save(tmp_path, 'id,text,year\n1,"two\nlines",1\n2,x\n\n3,y,z\n4,y,5\n')
     fields = '[fields]\nid = {type = "INT64", key = true}\nyear = {type = "INT8"}'
     proposal = read_proposal(f'collection = "c"\n{fields}')
-    (piece,) = open_source(str(path), TextFileOptions()).read()
-    batch, faults = fit(str(path), piece, proposal, is_text=True)
+    (chunk,) = open_source(str(path), TextFileOptions()).read()
+    batch, faults = fit(str(path), chunk, proposal, is_text=True)
     assert batch["id"].to_pylist() == [1, 4]
     assert [str(fault) for fault in faults] == [
         f"{path}, line 4: the row has 2 values, and the header 3",
@@ -246,8 +246,8 @@ def test_json_strings_in_formats_without_json_type(tmp_path: Path) -> None:
         (lines, texts),
     ):
         source = open_source(str(path), TextFileOptions())
-        (piece,) = source.read()
-        batch, _ = fit(source.path, piece, proposal, is_text=False, is_json=source.is_json)
+        (chunk,) = source.read()
+        batch, _ = fit(source.path, chunk, proposal, is_text=False, is_json=source.is_json)
         assert [text and json.loads(text) for text in batch["more"].to_pylist()] == expected
     pq.write_table(pa.Table.from_pylist(rows[:2]), tmp_path / "texts.parquet")
     assert taken(tmp_path / "texts.parquet")[0].fields["more"].type == "JSON"
@@ -297,8 +297,8 @@ NUMBERS = st.floats(-1e12, 1e12, allow_nan=False).map(lambda number: round(numbe
 def test_numbers_with_thousands_separators_round_trip(numbers: list[float], marks: tuple[str, str]) -> None:
     point, group = marks
     texts = [f"{number:,.3f}".replace(",", "#").replace(".", point).replace("#", group) for number in numbers]
-    values, is_right = convert(DataType.DOUBLE, pa.array(texts, pa.large_string()), ParseConventions(point))
-    assert is_right.all() and values.to_pylist() == numbers
+    values, is_valid = convert(DataType.DOUBLE, pa.array(texts, pa.large_string()), ParseConventions(point))
+    assert is_valid.all() and values.to_pylist() == numbers
 
 
 @given(
@@ -307,13 +307,13 @@ def test_numbers_with_thousands_separators_round_trip(numbers: list[float], mark
 )
 def test_timestamps_round_trip(times: list[datetime], form: str) -> None:
     texts = [time.strftime(form.replace("%Y", f"{time.year:04}")) for time in times]
-    values, is_right = convert(DataType.TIMESTAMPTZ, pa.array(texts, pa.large_string()), ParseConventions())
-    assert is_right.all() and [value.replace(tzinfo=None) for value in values.to_pylist()] == times
+    values, is_valid = convert(DataType.TIMESTAMPTZ, pa.array(texts, pa.large_string()), ParseConventions())
+    assert is_valid.all() and [value.replace(tzinfo=None) for value in values.to_pylist()] == times
 
 
 @given(st.text(max_size=20))
 def test_spreadsheet_formulas_stay_strings(text: str) -> None:
-    array = trimmed(pa.array([text], pa.large_string()))
+    array = trim(pa.array([text], pa.large_string()))
     value = array[0].as_py()
     masked = pa.array([f"'{value}" if value and value[0] in "=+-@" else value], pa.large_string())
     assert convert(DataType.VARCHAR, masked, ParseConventions(dates=DateOrder.DAY_FIRST)).values[
@@ -330,13 +330,13 @@ def test_exported_formulas_are_escaped(tmp_path: Path) -> None:
 
 
 def test_leftover_files_are_deleted_when_directory_is_unused(tmp_path: Path) -> None:
-    folder = tmp_path / "handed-over"
-    with shared_folder(str(folder)):
-        (folder / "mine.arrow").touch()
-        with shared_folder(str(folder)):
-            assert [path.name for path in folder.iterdir()] == ["mine.arrow"]
-    with shared_folder(str(folder)):
-        assert list(folder.iterdir()) == []
+    directory = tmp_path / "handed-over"
+    with shared_directory(str(directory)):
+        (directory / "mine.arrow").touch()
+        with shared_directory(str(directory)):
+            assert [path.name for path in directory.iterdir()] == ["mine.arrow"]
+    with shared_directory(str(directory)):
+        assert list(directory.iterdir()) == []
 
 
 def test_importing_elanus_loads_no_heavy_library() -> None:

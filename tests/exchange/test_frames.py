@@ -46,7 +46,7 @@ def vectors(rows: int, width: int, dtype: str) -> pa.Array:
 
 def without_some(values: list[Any], every: int) -> list[Any]:
     """Replace every `every`-th value with null."""
-    return [None if place % every == 0 else value for place, value in enumerate(values)]
+    return [None if position % every == 0 else value for position, value in enumerate(values)]
 
 
 @pytest.mark.parametrize("length", range(1, 9))
@@ -127,7 +127,7 @@ def test_arrays_of_structs(client: MilvusClient) -> None:
     indexes = MilvusClient.prepare_index_params("vector", index_type="FLAT", metric_type="L2")
     indexes.add_index("clips[shape]", index_type="HNSW", metric_type="MAX_SIM_IP")
     client.create_collection("structs", schema=schema, index_params=indexes)
-    clips = [[{"title": f"t{row}", "shape": [row, place]} for place in range(row % 3)] for row in range(90)]
+    clips = [[{"title": f"t{row}", "shape": [row, position]} for position in range(row % 3)] for row in range(90)]
     table = {"id": np.arange(90), "vector": np.zeros((90, 2), np.float32), "clips": clips}
     elanus.write(client, "structs", table)
     assert elanus.read(client, "structs", columns=["clips"]).read_all()["clips"].to_pylist() == clips
@@ -196,11 +196,11 @@ def test_errors_identify_the_invalid_rows(client: MilvusClient, monkeypatch: pyt
 
 def test_auto_ids_and_upsert(client: MilvusClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writing, "REQUEST_ROWS_MAX", 7)
-    given = collection(client, "given", ("id", DataType.INT64, {"is_primary": True, "auto_id": True}), VECTOR)
+    provided = collection(client, "given", ("id", DataType.INT64, {"is_primary": True, "auto_id": True}), VECTOR)
     matrix = np.arange(60, dtype=np.float32).reshape(30, 2)
-    written = elanus.write(client, given, {"vector": matrix})
+    written = elanus.write(client, provided, {"vector": matrix})
     assert written.keys is not None
-    found = {row["id"]: row["vector"] for row in client.query(given, "id > 0", output_fields=["vector"])}
+    found = {row["id"]: row["vector"] for row in client.query(provided, "id > 0", output_fields=["vector"])}
     assert [found[key] for key in written.keys.to_pylist()] == matrix.tolist()
     replaced = collection(client, "replaced", KEY, VECTOR)
     elanus.write(client, replaced, {"id": np.arange(30) % 5, "vector": matrix}, upsert=True)

@@ -37,8 +37,8 @@ def column_of(path: Path, name: str = "x") -> tuple[str, list[Any], str]:
     return proposal.fields[name].type, table[name].to_pylist(), " ".join([note, *source.notes]).strip()
 
 
-def csv_of(folder: Path, cells: list[str], name: str = "x") -> Path:
-    return save(folder, f"id,{name}\n" + "".join(f'{key},"{cell}"\n' for key, cell in enumerate(cells)))
+def csv_of(directory: Path, cells: list[str], name: str = "x") -> Path:
+    return save(directory, f"id,{name}\n" + "".join(f'{key},"{cell}"\n' for key, cell in enumerate(cells)))
 
 
 @pytest.mark.parametrize(
@@ -168,9 +168,9 @@ def test_an_exported_csv_comes_back_exactly(tmp_path_factory: pytest.TempPathFac
     export(table.to_reader(), schema, path, lambda count: None)
     source = open_source(path, TextFileOptions())
     found = survey([source], lambda count: None)
-    (piece,) = source.read()
+    (chunk,) = source.read()
     batch, faults = fit(
-        path, piece, adapt_proposal(schema, propose("c", found, [source], (), TextColumns())), is_text=True
+        path, chunk, adapt_proposal(schema, propose("c", found, [source], (), TextColumns())), is_text=True
     )
     assert (batch.to_pylist(), faults) == (table.to_pylist(), ())
 
@@ -199,8 +199,8 @@ def test_a_damaged_file_is_read_or_reported_in_any_locale(
         path.write_bytes(gzip.compress(text.encode()) if name.endswith(".gz") else text.encode())
     whole, draw, outcomes = path.read_bytes(), random.Random(name), set()
     for attempt in range(16):
-        place = draw.randrange(len(whole))
-        damaged = whole[:place] + (draw.randbytes(2) + whole[place + 2 :] if attempt % 3 else b"")
+        position = draw.randrange(len(whole))
+        damaged = whole[:position] + (draw.randbytes(2) + whole[position + 2 :] if attempt % 3 else b"")
         path.write_bytes(damaged if attempt else whole)
         output = io.BytesIO()
         monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(output, "ascii"))

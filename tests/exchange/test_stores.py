@@ -28,17 +28,17 @@ def test_copying_a_whole_collection(client: MilvusClient) -> None:
     for partition, rows in (("_default", 300), ("other", 30)):
         table = {"vector": np.arange(2 * rows, dtype=np.float32).reshape(rows, 2), "colour": [partition] * rows}
         elanus.write(client, "whole", table, partition=partition)
-    told: list[int] = []
-    assert copy_collection(client, client, "whole", "copy", told.append) == told[-1] == 330
+    message: list[int] = []
+    assert copy_collection(client, client, "whole", "copy", message.append) == message[-1] == 330
     assert elanus.read(client, "copy").read_all().equals(elanus.read(client, "whole").read_all())
     assert elanus.read(client, "copy", partitions=["other"]).read_all().num_rows == 30
     assert client.describe_index("copy", "vector")["M"] == "9"
     with pytest.raises(CopyError, match="collection copy already exists"):
-        copy_collection(client, client, "whole", "copy", told.append)
+        copy_collection(client, client, "whole", "copy", message.append)
     client.release_collection("whole")
     client.drop_index("whole", "vector")
     with pytest.raises(MilvusException, match="index not found"):
-        copy_collection(client, client, "whole", "never", told.append)
+        copy_collection(client, client, "whole", "never", message.append)
     assert not client.has_collection("never")
 
 
@@ -48,7 +48,7 @@ def check(source: TableSource) -> None:
     fields = {name: field.type for name, field in proposal.fields.items()}
     assert fields | {"id": "VARCHAR", "embedding": "FLOAT_VECTOR", "year": "INT64"} == fields
     assert proposal.key[0] == "id"
-    columns = [piece.columns for piece in source.read()]
+    columns = [chunk.columns for chunk in source.read()]
     assert [row for one in columns for row in one["embedding"].to_pylist()] == [[0.5, 1.0], [1.0, 2.0], [3.0, 0.0]]
     assert [year for one in columns for year in one["year"].to_pylist()] == [1990, None, 1992]
 

@@ -272,8 +272,8 @@ def strictly_equal(left: Any, right: Any) -> bool:
 
 def like_bytes(pattern: str) -> re.Pattern[bytes]:
     """Translate a LIKE pattern without backslashes into a regular expression over bytes."""
-    pieces = [b".*" if byte == 37 else b"." if byte == 95 else re.escape(bytes([byte])) for byte in pattern.encode()]
-    return re.compile(b"".join(pieces), re.DOTALL)
+    chunks = [b".*" if byte == 37 else b"." if byte == 95 else re.escape(bytes([byte])) for byte in pattern.encode()]
+    return re.compile(b"".join(chunks), re.DOTALL)
 
 
 def wrap64(value: int) -> int:
@@ -406,10 +406,10 @@ def membership(draw: st.DrawFn) -> Case:
     size = draw(st.sampled_from([4, 4, 40]))
     constants = draw(st.lists(_FIELDS[name], max_size=size))
     negated = draw(st.booleans())
-    wanted = {narrowed(name, constant) for constant in constants}
+    requested = {narrowed(name, constant) for constant in constants}
 
     def truth(row: Row) -> Truth:
-        return None if row[name] is None else (stored(name, row[name]) in wanted) != negated
+        return None if row[name] is None else (stored(name, row[name]) in requested) != negated
 
     return Case(f"{name} {'not in' if negated else 'in'} {literal(constants)}", truth)
 
@@ -557,9 +557,9 @@ def bitwise(draw: st.DrawFn) -> Case:
 Element = tuple[int | None, str | None]
 
 
-def of_part(place: int, passes: Callable[[Any], bool]) -> Callable[[Element], Truth]:
+def of_part(position: int, passes: Callable[[Any], bool]) -> Callable[[Element], Truth]:
     """Return a predicate over one sub-field of an element, UNKNOWN if that is null."""
-    return lambda element: None if element[place] is None else passes(element[place])
+    return lambda element: None if element[position] is None else passes(element[position])
 
 
 @st.composite
@@ -616,7 +616,7 @@ def struct_leaf(draw: st.DrawFn) -> Case:
     text, passes = draw(element_predicate())
     threshold = draw(st.integers(1 if kind == "least" else 0, 3))
     option = f", threshold={threshold}" if kind in ("least", "most", "exact") else ""
-    wanted: dict[str, Callable[[int, int], bool]] = {
+    requested: dict[str, Callable[[int, int], bool]] = {
         "any": lambda found, _: found > 0,
         "all": lambda found, count: found == count,
         "least": lambda found, _: found >= threshold,
@@ -627,7 +627,7 @@ def struct_leaf(draw: st.DrawFn) -> Case:
 
     def truth(row: Row) -> Truth:
         """An element whose predicate is UNKNOWN does not match."""
-        return wanted[kind](sum(passes(element) is True for element in row["st"]), len(row["st"]))
+        return requested[kind](sum(passes(element) is True for element in row["st"]), len(row["st"]))
 
     return Case(f"{call}(st, {text}{option})", truth)
 
@@ -671,7 +671,7 @@ def contains(draw: st.DrawFn) -> Case:
     else:
         name, path = draw(st.sampled_from(["ai", "as_"])), ()
         text, element = name, SMALL if name == "ai" else STRINGS
-    wanted = draw(st.lists(element, max_size=3)) if mode else [draw(element)]
+    requested = draw(st.lists(element, max_size=3)) if mode else [draw(element)]
     prefix = draw(st.sampled_from(["json", "array"]))
 
     def held(value: Any, constant: Any) -> bool:
@@ -680,16 +680,16 @@ def contains(draw: st.DrawFn) -> Case:
         return json_compare(MISSING if value is None else value, "==", constant)
 
     def truth(row: Row) -> Truth:
-        if not wanted:
+        if not requested:
             return mode == "_all"
         if row[name] is None:
             return None
         items = at_path(row[name].value, path) if is_json else row[name]
         items = items if isinstance(items, list) else []
-        found = [any(held(item, constant) for item in items) for constant in wanted]
+        found = [any(held(item, constant) for item in items) for constant in requested]
         return all(found) if mode == "_all" else any(found)
 
-    argument = literal(wanted) if mode else literal(wanted[0])
+    argument = literal(requested) if mode else literal(requested[0])
     call = f"{prefix}_contains{mode}({text}, {argument})"
     return Case(
         call if draw(st.booleans()) else call.replace(f"{prefix}_contains{mode}", f"{prefix}_contains{mode}".upper()),
@@ -718,11 +718,11 @@ def array_leaf(draw: st.DrawFn) -> Case:
 
         return Case(f"array_length({text}) {operator} {constant}", length)
     if kind == "equals":
-        wanted = draw(st.lists(SMALL, min_size=1, max_size=2))
+        requested = draw(st.lists(SMALL, min_size=1, max_size=2))
         symbol = draw(st.sampled_from(["==", "!="]))
         return Case(
-            f"ai {symbol} {literal(wanted)}",
-            lambda row: None if row["ai"] is None else COMPARE[symbol](row["ai"], wanted),
+            f"ai {symbol} {literal(requested)}",
+            lambda row: None if row["ai"] is None else COMPARE[symbol](row["ai"], requested),
         )
     index = draw(st.integers(0, 4))
 

@@ -73,8 +73,8 @@ def test_filters_with_templates_are_bound_once() -> None:
     parsed = filters.parsed_tree.cache_info()
     assert parse_filter("i64 in {x}", SCHEMA, {"x": [1, 3]}) is not first
     assert filters.parsed_tree.cache_info().hits == parsed.hits + 1
-    for kept in (filters.parsed_tree, filters.cached_filter):
-        assert kept.cache_info().maxsize == filters.MEMO_ENTRIES_MAX
+    for retained in (filters.parsed_tree, filters.cached_filter):
+        assert retained.cache_info().maxsize == filters.MEMO_ENTRIES_MAX
     long = {"x": list(range(filters.MEMO_TEXT_CHARACTERS_MAX))}
     assert parse_filter("i64 in {x}", SCHEMA, long) is parse_filter("i64 in {x}", SCHEMA, long)
 
@@ -158,7 +158,7 @@ def test_simple_shapes_avoid_the_general_engine() -> None:
 def test_random_sample_keeps_a_fraction_of_matching_rows() -> None:
     """It keeps at least one row, and draws from the injected random source."""
     source = _integers(1000)
-    for text, kept in [
+    for text, retained in [
         ("random_sample(0.1)", 100),
         ("random_sample(0.75)", 750),
         ("random_sample(0.9999)", 999),
@@ -168,9 +168,9 @@ def test_random_sample_keeps_a_fraction_of_matching_rows() -> None:
         ("pk < 0 and random_sample(0.5)", 0),
     ]:
         parsed = parse_filter(text, SCHEMA)
-        mask = evaluate(parsed, source, chance=SeededRandom(1))
-        assert np.count_nonzero(mask) == kept, text
-        assert mask.tolist() == evaluate(parsed, source, chance=SeededRandom(1)).tolist()
+        mask = evaluate(parsed, source, rng=SeededRandom(1))
+        assert np.count_nonzero(mask) == retained, text
+        assert mask.tolist() == evaluate(parsed, source, rng=SeededRandom(1)).tolist()
         assert parsed.cache_key is None
     with pytest.raises(InvariantError):
         evaluate(parse_filter("random_sample(0.5)", SCHEMA), source)
@@ -308,11 +308,11 @@ def test_no_rows() -> None:
 def test_number_sets_agree_with_python_sets(values: list[int], probes: list[int], base: int) -> None:
     """Direct tables, hashed tables and binary search, at the edges of 64 bits too."""
     near = [base + value % 5000 for value in values]
-    for wanted in (values, near, near + list(range(base, base + 500))):
-        column = np.array(probes + wanted + [value + 1 for value in near], np.int64)
-        members = set(wanted)
+    for requested in (values, near, near + list(range(base, base + 500))):
+        column = np.array(probes + requested + [value + 1 for value in near], np.int64)
+        members = set(requested)
         expected = [value in members for value in column.tolist()]
-        assert NumberSet.of(wanted, "<i8").contains(column).tolist() == expected
+        assert NumberSet.of(requested, "<i8").contains(column).tolist() == expected
     members = {(value * 0x9E3779B97F4A7C15 + base) % 2**64 - 2**63 for value in range(4500)}
     spread = list(members)
     column = np.array(probes + spread[:50], np.int64)

@@ -80,8 +80,8 @@ class IndexedRows(MemorySource):
         field_id = leaf.operand.field_id
         if field_id not in self._built:
             self._built[field_id] = [built(one, self) for one in self._definitions if one.field_id == field_id]
-        asked = (index.lookup(leaf) for index in self._built[field_id])
-        found = next((one for one in asked if one is not None), None)
+        request = (index.lookup(leaf) for index in self._built[field_id])
+        found = next((one for one in request if one is not None), None)
         return None if found is None else replace(found, cost=-1.0)
 
 
@@ -92,9 +92,9 @@ def _check(cases: tuple[Case, ...], rows: list[Row], picks: list[int], order: An
     chosen = np.array([pick % len(rows) for pick in picks], np.int64)
     for case in cases:
         parsed = parse_filter(case.text, SCHEMA)
-        wanted = [case.truth(row) is True for row in rows]
-        assert evaluate(parsed, source).tolist() == wanted
-        assert evaluate(parsed, source, chosen).tolist() == [wanted[row] for row in chosen.tolist()]
+        requested = [case.truth(row) is True for row in rows]
+        assert evaluate(parsed, source).tolist() == requested
+        assert evaluate(parsed, source, chosen).tolist() == [requested[row] for row in chosen.tolist()]
 
 
 @pytest.mark.slow
@@ -155,9 +155,9 @@ def test_index_is_used_for_supported_predicates(index_type: str, name: str, text
     definition = IndexDefinition(0, "", field.field_id, name, {"index_type": index_type, **GRAMS})
     traces: list[list[str]] = [[], []]
     parsed = parse_filter(text, SCHEMA)
-    answers = [
+    responses = [
         evaluate(parsed, source, trace=trace).tolist()
         for source, trace in zip((IndexedRows(rows, [definition]), IndexedRows(rows, [])), traces, strict=True)
     ]
     assert traces == [[index_type], ["scan"]]
-    assert answers[0] == answers[1]
+    assert responses[0] == responses[1]

@@ -43,8 +43,8 @@ def chained(random_: random.Random) -> str:
     kinds = random_.choice((LITERALS, ("1", "2", "30"), ("'x'", "'y'")))
     terms = [TERMS[0].format(name=name, value=random_.choice(kinds)) for _ in range(random_.randint(2, 12))]
     if random_.random() < 0.5:
-        place = random_.randrange(len(terms))
-        terms[place] = random_.choice(TERMS).format(name=random_.choice(("pk", name)), value=random_.choice(kinds))
+        position = random_.randrange(len(terms))
+        terms[position] = random_.choice(TERMS).format(name=random_.choice(("pk", name)), value=random_.choice(kinds))
     text = random_.choice((" or ", " OR ", "||", " ||  ")).join(terms)
     return random_.choice(("{}", "not ({})", "pk > 1 and {}", "{} and pk > 1", "pk > 1 or {}", "({}) == true")).format(
         text

@@ -79,8 +79,8 @@ def packed(members: Sequence[int], *, in_runs: bool) -> bytes:
 @given(SETS, st.lists(INTEGERS, max_size=20), st.booleans())
 def test_bitmaps_contain_exactly_their_members(members: list[int], others: list[int], in_runs: bool) -> None:
     found = RoaringBitmap.of(packed(members, in_runs=in_runs))
-    asked = [*members, *others, *(one + 1 for one in members if one < 2**63 - 1)]
-    assert found.contains(np.array(asked, np.int64)).tolist() == [one in members for one in asked]
+    request = [*members, *others, *(one + 1 for one in members if one < 2**63 - 1)]
+    assert found.contains(np.array(request, np.int64)).tolist() == [one in members for one in request]
 
 
 def test_large_containers() -> None:
@@ -102,9 +102,9 @@ def test_sets_serialized_by_pymilvus() -> None:
         for name in ("bloom", "roaring")
     )
     members = [-(2**63), -7, 3, *range(100, 9000), 2**40]
-    asked = np.array([*members, 4, 99, 2**41], np.int64)
-    assert RoaringBitmap.of(roaring.build_roaring_bitmap(members)).contains(asked).sum() == len(members)
-    assert BloomFilter.of(bloom.build_bloom_filter(members), holds_texts=False).contains(asked[:-3]).all()
+    request = np.array([*members, 4, 99, 2**41], np.int64)
+    assert RoaringBitmap.of(roaring.build_roaring_bitmap(members)).contains(request).sum() == len(members)
+    assert BloomFilter.of(bloom.build_bloom_filter(members), holds_texts=False).contains(request[:-3]).all()
     texts = [f"text {number}" * (number % 9) for number in range(500)]
     found = BloomFilter.of(bloom.build_bloom_filter(texts, 0.0001), holds_texts=True)
     assert found.contains(pa.array(texts, pa.large_string())).all()
@@ -136,8 +136,8 @@ def test_refusals(text: str, data: object, reason: str) -> None:
 @given(SETS.filter(bool), st.data())
 def test_broken_bitmaps_are_refused_or_read(members: list[int], data: st.DataObject) -> None:
     whole = bytearray(packed(members, in_runs=data.draw(st.booleans())))
-    place = data.draw(st.integers(32, len(whole) - 1))
-    whole[place] ^= data.draw(st.integers(1, 255))
+    position = data.draw(st.integers(32, len(whole) - 1))
+    whole[position] ^= data.draw(st.integers(1, 255))
     try:
         found = RoaringBitmap.of(bytes(whole))
     except FilterError:

@@ -56,8 +56,8 @@ class Rows:
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
         """Return the result of the first applicable index."""
-        asked = () if isinstance(leaf, ColumnCompare) else (one.lookup(leaf) for one in self._indexes)
-        found = next((one for one in asked if one is not None), None)
+        request = () if isinstance(leaf, ColumnCompare) else (one.lookup(leaf) for one in self._indexes)
+        found = next((one for one in request if one is not None), None)
         if found is None:
             return None
         return Lookup(found.index_type, -1.0, found.row_estimate, found.mask, found.known, found.is_exact)
@@ -105,7 +105,7 @@ def test_results_match_reference_with_and_without_indexes(
     documents: list[Any], symbol: str, constant: float, definitions: list[IndexDefinition], count: int
 ) -> None:
     source = Rows(documents, tuple(definitions[:count]))
-    for text, wanted in (
+    for text, requested in (
         (f"doc['p'] {symbol} {constant}", [passes(one, symbol, constant) for one in documents]),
         (f"doc['p'] in [{constant}, 1]", [passes(one, "==", constant) or passes(one, "==", 1) for one in documents]),
         (
@@ -115,13 +115,13 @@ def test_results_match_reference_with_and_without_indexes(
         ("doc['p'] == '2'", [isinstance(one, dict) and one.get("p") == "2" for one in documents]),
         (f"doc['other'] == {constant} and doc['p'] is null", [False] * len(documents)),
     ):
-        assert evaluate(parse_filter(text, SCHEMA, casts=CASTS), source).tolist() == wanted, text
+        assert evaluate(parse_filter(text, SCHEMA, casts=CASTS), source).tolist() == requested, text
 
 
 def test_when_the_cast_index_is_used() -> None:
     """The index serves only numeric comparisons at its path, and only in filters with casts enabled."""
     source = Rows([{"p": str(number), "q": str(number)} for number in range(50)], DEFINITIONS[:1])
-    for text, casts, answered_by, count in (
+    for text, casts, served_by, count in (
         ("doc['p'] > 40", CASTS, "INVERTED", 9),
         ("doc['p'] in [1, 2, 99]", CASTS, "INVERTED", 2),
         ("doc['p'] != 3", CASTS, "INVERTED", 49),
@@ -132,7 +132,7 @@ def test_when_the_cast_index_is_used() -> None:
     ):
         trace: list[str] = []
         found = evaluate(parse_filter(text, SCHEMA, casts=casts), source, trace=trace)
-        assert (trace, int(found.sum())) == ([answered_by], count), text
+        assert (trace, int(found.sum())) == ([served_by], count), text
 
 
 def test_casts_are_part_of_the_cache_key() -> None:

@@ -22,10 +22,10 @@ def _check(cases: tuple[Case, ...], rows: list[Row], picks: list[int]) -> None:
 
 def _check_one(case: Case, rows: list[Row], picks: list[int], source: MemorySource) -> None:
     parsed = parse_filter(case.text, SCHEMA)
-    wanted = [case.truth(row) is True for row in rows]
-    assert evaluate(parsed, source).tolist() == wanted
+    requested = [case.truth(row) is True for row in rows]
+    assert evaluate(parsed, source).tolist() == requested
     chosen = np.array([pick % len(rows) for pick in picks], np.int64)
-    expected = [wanted[row] for row in chosen.tolist()]
+    expected = [requested[row] for row in chosen.tolist()]
     assert evaluate(parsed, source, chosen).tolist() == expected
     # A second run uses the cached shreds; a fresh source sees the subset first.
     assert evaluate(parsed, source, chosen).tolist() == expected

@@ -92,7 +92,7 @@ ACCEPTED = [
 @pytest.mark.parametrize("text", ACCEPTED)
 def test_accepted(text: str) -> None:
     """Expressions that Milvus 2.6 accepts parse and run."""
-    assert len(evaluate(parse_filter(text, SCHEMA), SOURCE, chance=SeededRandom(0))) == SOURCE.row_count
+    assert len(evaluate(parse_filter(text, SCHEMA), SOURCE, rng=SeededRandom(0))) == SOURCE.row_count
 
 
 REJECTED = [
@@ -307,7 +307,7 @@ def test_no_text_raises_anything_but_filter_error(text: str) -> None:
         parse(text)
     with suppress(FilterError):
         parsed = parse_filter(text, SCHEMA, {"x": [1, "a"]})
-        assert len(evaluate(parsed, SOURCE, chance=SeededRandom(0))) == SOURCE.row_count
+        assert len(evaluate(parsed, SOURCE, rng=SeededRandom(0))) == SOURCE.row_count
 
 
 @given(st.text("ab.\\*(é\n -]", max_size=4), st.lists(st.text("ab.\\*(é\n -]", max_size=6), max_size=8))

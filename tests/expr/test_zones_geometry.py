@@ -116,8 +116,8 @@ def test_spatial_relations_match_shapely(rows: list[str | None], other: str, rel
 @given(st.lists(st.tuples(*[st.floats(allow_nan=False, allow_infinity=False)] * 2), min_size=1, max_size=12))
 @example([(-0.23082245086945363, 5e-324)])
 def test_coordinates_round_trip_exactly(points: list[tuple[float, float]]) -> None:
-    told = geometry.to_texts(stored([f"POINT({x!r} {y!r})" for x, y in points])).to_pylist()
-    assert [tuple(map(float, text[len("POINT (") : -1].split())) for text in told] == points
+    message = geometry.to_texts(stored([f"POINT({x!r} {y!r})" for x, y in points])).to_pylist()
+    assert [tuple(map(float, text[len("POINT (") : -1].split())) for text in message] == points
 
 
 @given(st.lists(POINTS, max_size=12), POINTS, st.integers(0, 800_000))

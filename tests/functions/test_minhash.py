@@ -30,11 +30,11 @@ def signature_field(dimension: int = 32 * PLACES) -> FieldSchema:
     return FieldSchema(102, "signature", DataType.BINARY_VECTOR, type_params={"dim": str(dimension)})
 
 
-def signatures(texts: Sequence[str], places: int = PLACES, **params: str) -> np.ndarray:
+def signatures(texts: Sequence[str], positions: int = PLACES, **params: str) -> np.ndarray:
     """Return the function's signatures for the texts."""
-    schema = CollectionSchema("c", (TEXT, signature_field(32 * places)))
+    schema = CollectionSchema("c", (TEXT, signature_field(32 * positions)))
     function = FunctionSchema(1, "f", FunctionType.MINHASH, "", ("text",), ("signature",), params)
-    MinHash().check(function, [TEXT], [signature_field(32 * places)])
+    MinHash().check(function, [TEXT], [signature_field(32 * positions)])
 
     async def main() -> np.ndarray:
         runtime = real_runtime(lambda *failure: None)
@@ -56,8 +56,8 @@ def reference(text: str, size: int, *, words: bool, sha1: bool, seed: int) -> li
         for one in shingles
     ]
     drawn, prime, found = twister(seed, 2 * PLACES), 2**61 - 1, []
-    for place in range(PLACES):
-        factor, addend = 1 + drawn[2 * place] % (prime - 1), drawn[2 * place + 1] % prime
+    for position in range(PLACES):
+        factor, addend = 1 + drawn[2 * position] % (prime - 1), drawn[2 * position + 1] % prime
         mixed = [(factor * one + addend) % 2**64 for one in hashes]
         folded = [(one & prime) + (one >> 61) for one in mixed]
         found.append(min((one - prime * (one >= prime)) % 2**32 for one in folded) if hashes else 2**32 - 1)

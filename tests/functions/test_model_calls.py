@@ -149,8 +149,8 @@ def test_retry_after_parsing() -> None:
 def test_query_embeddings_are_cached(server: ModelServer) -> None:
     async def work(models: Models) -> None:
         async def search(*texts: str, **params: str) -> np.ndarray:
-            given = {"provider": "openai", "model_name": "m", "url": server.origin, **params}
-            return await models.embedder(given, VECTOR).embed_queries(pa.array(texts))
+            provided = {"provider": "openai", "model_name": "m", "url": server.origin, **params}
+            return await models.embedder(provided, VECTOR).embed_queries(pa.array(texts))
 
         first = await search("a", "b", "a")
         np.testing.assert_array_equal(first, [direction("a"), direction("b"), direction("a")])
@@ -163,12 +163,12 @@ def test_query_embeddings_are_cached(server: ModelServer) -> None:
 
 
 def test_query_cache_evicts_least_recently_used() -> None:
-    kept, vector = QueryEmbeddingCache(3 * 500), np.zeros(25, np.float32)
+    retained, vector = QueryEmbeddingCache(3 * 500), np.zeros(25, np.float32)
     for name in "abc":
-        kept.keep(name, vector, "")
-    assert kept.find("a") is not None
-    kept.keep("d", vector, "")
-    assert [name for name in "abcd" if kept.find(name) is not None] == ["a", "c", "d"]
+        retained.keep(name, vector, "")
+    assert retained.find("a") is not None
+    retained.keep("d", vector, "")
+    assert [name for name in "abcd" if retained.find(name) is not None] == ["a", "c", "d"]
 
 
 def test_zero_retry_after_does_not_flood_provider(server: ModelServer) -> None:

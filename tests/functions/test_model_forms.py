@@ -47,12 +47,12 @@ def cohere(server: ModelServer, body: Any) -> Any:
 
 def voyageai(server: ModelServer, body: Any) -> Any:
     rows = of_bytes(server, body["input"]) if body["output_dtype"] == "int8" else server.vectors(body["input"])
-    return {"object": "list", "data": [{"embedding": row, "index": place} for place, row in enumerate(rows)]}
+    return {"object": "list", "data": [{"embedding": row, "index": position} for position, row in enumerate(rows)]}
 
 
 def dashscope(server: ModelServer, body: Any) -> Any:
     rows = enumerate(server.vectors(body["input"]["texts"]))
-    return {"output": {"embeddings": [{"text_index": place, "embedding": row} for place, row in rows]}}
+    return {"output": {"embeddings": [{"text_index": position, "embedding": row} for position, row in rows]}}
 
 
 def gemini(server: ModelServer, body: Any) -> Any:
@@ -135,12 +135,12 @@ def test_every_provider_is_covered() -> None:
 
 @pytest.mark.parametrize("provider", list(CASES))
 def test_vectors(provider: str) -> None:
-    path, answer, params, tells = CASES[provider]
-    with serving({path: answer}) as server:
+    path, response, params, tells = CASES[provider]
+    with serving({path: response}) as server:
         vectors, stored, searched = ask(provider, server, VECTOR, params, ENVIRONMENT)
     np.testing.assert_allclose(vectors, [direction(text) for text in TEXTS], atol=1e-6)
-    for calls, tell in zip((stored, searched), tells, strict=True):
-        assert all(tell in json.dumps(call.body) for call in calls)
+    for calls, notify in zip((stored, searched), tells, strict=True):
+        assert all(notify in json.dumps(call.body) for call in calls)
     if provider == "tei":
         assert stored[0].body == {"inputs": TEXTS, "truncate": True, "truncation_direction": "Left", "dimensions": 16}
     elif provider != "bedrock":
@@ -149,8 +149,8 @@ def test_vectors(provider: str) -> None:
 
 @pytest.mark.parametrize("provider", ["cohere", "voyageai"])
 def test_int8_embeddings(provider: str) -> None:
-    path, answer, params, _ = CASES[provider]
-    with serving({path: answer}) as server:
+    path, response, params, _ = CASES[provider]
+    with serving({path: response}) as server:
         vectors = ask(provider, server, INT8, params, ENVIRONMENT)[0]
         assert vectors.dtype == np.int8
         assert vectors.tolist() == of_bytes(server, TEXTS)
@@ -215,8 +215,8 @@ def in_output(server: ModelServer, body: Any) -> Any:
 
 
 def similarities(server: ModelServer, body: Any) -> Any:
-    asked = body["inputs"]
-    return [word_overlap(asked["source_sentence"], text) for text in asked["sentences"]]
+    request = body["inputs"]
+    return [word_overlap(request["source_sentence"], text) for text in request["sentences"]]
 
 
 RANKING: dict[str, tuple[str, Answer]] = {
@@ -232,10 +232,10 @@ RANKING: dict[str, tuple[str, Answer]] = {
 
 @pytest.mark.parametrize("provider", list(RANKING))
 def test_scores(provider: str) -> None:
-    path, answer = RANKING[provider]
+    path, response = RANKING[provider]
     queries, counts = ["a b", "c", "d e"], [3, 0, 2]
     texts = ["a", "b a", "x", "d", "e d"]
-    with serving({path: answer}) as server:
+    with serving({path: response}) as server:
         params = {"provider": provider, "model_name": "m", "endpoint": server.origin, "max_client_batch_size": "2"}
 
         async def work(models: Models) -> np.ndarray:
@@ -243,8 +243,8 @@ def test_scores(provider: str) -> None:
 
         scores = with_models(work, server.origin, environment=ENVIRONMENT)[0]
         assert len(server.calls) == 3
-    asked = ["a b", "a b", "a b", "d e", "d e"]
-    assert scores.tolist() == [word_overlap(query, text) for query, text in zip(asked, texts, strict=True)]
+    request = ["a b", "a b", "a b", "d e", "d e"]
+    assert scores.tolist() == [word_overlap(query, text) for query, text in zip(request, texts, strict=True)]
 
 
 # --- refusals -------------------------------------------------------------------------------------------------------

@@ -54,12 +54,12 @@ def tokenizer() -> Iterator[TokenizerServer]:
 def server(
     models: ModelServer, tokenizer: TokenizerServer, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[LocalServer]:
-    folder = tmp_path_factory.mktemp("models")
-    keys = folder / "keys.toml"
+    directory = tmp_path_factory.mktemp("models")
+    keys = directory / "keys.toml"
     keys.write_text(f'[openai]\napikey = "{KEY}"\n[mine]\napikey = "{KEY}"\n')
     flags = ("--set", f"models.addresses={models.origin}", "--set", f"models.keys_file={keys}")
     flags = (*flags, "--set", f"models.tokenizers={tokenizer.origin}", "--set", "models.timeout_s=20")
-    server = LocalServer(folder / "data", *flags).wait_ready()
+    server = LocalServer(directory / "data", *flags).wait_ready()
     yield server
     assert KEY not in server.errors()
     server.kill()
@@ -73,8 +73,8 @@ def client(server: LocalServer) -> Iterator[MilvusClient]:
 
 
 def embedding(models: ModelServer, **params: Any) -> Function:
-    given = {"provider": "openai", "model_name": "m", "url": f"{models.origin}/v1", **params}
-    return Function("embed", FunctionType.TEXTEMBEDDING, ["text"], ["vector"], params=given)
+    provided = {"provider": "openai", "model_name": "m", "url": f"{models.origin}/v1", **params}
+    return Function("embed", FunctionType.TEXTEMBEDDING, ["text"], ["vector"], params=provided)
 
 
 def create(client: MilvusClient, name: str, function: Function, dimension: int = DIMENSION) -> None:
@@ -94,7 +94,9 @@ def create(client: MilvusClient, name: str, function: Function, dimension: int =
 def texts(client: MilvusClient, models: ModelServer) -> str:
     """Create a collection of the sample texts."""
     create(client, "texts", embedding(models))
-    client.insert("texts", [{"id": place, "text": text, "other": [place, 0]} for place, text in enumerate(TEXTS)])
+    client.insert(
+        "texts", [{"id": position, "text": text, "other": [position, 0]} for position, text in enumerate(TEXTS)]
+    )
     return "texts"
 
 
@@ -132,8 +134,8 @@ def test_rest(server: LocalServer, texts: str) -> None:
             json.dumps({"collectionName": texts, **body}).encode(),
             {"Content-Type": "application/json"},
         )
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as answer:
-            return json.load(answer)
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as response:
+            return json.load(response)
 
     row = {"id": 100, "text": "zebra crossing", "other": [0, 0]}
     assert post("entities/insert", data=[row])["data"]["insertCount"] == 1
@@ -145,7 +147,7 @@ def test_rest(server: LocalServer, texts: str) -> None:
 
 
 def test_failing_provider_rejects_whole_write(client: MilvusClient, models: ModelServer, texts: str) -> None:
-    rows = [{"id": 200 + place, "text": f"word {place}", "other": [0, 0]} for place in range(300)]
+    rows = [{"id": 200 + position, "text": f"word {position}", "other": [0, 0]} for position in range(300)]
     models.faults += [Fault(), *[Fault(503, "busy")] * 20]
     with pytest.raises(MilvusException, match=r"call service failed, openai at .*: 503 busy") as caught:
         client.insert(texts, rows)
@@ -173,9 +175,9 @@ def test_model_is_probed_before_collection_is_created(client: MilvusClient, mode
 
 # --- rerankers ------------------------------------------------------------------------------------------------------
 def reranker(models: ModelServer, queries: list[str], **params: Any) -> Function:
-    given = {"reranker": "model", "provider": "tei", "endpoint": models.origin, "credential": "mine", **params}
-    given["queries"] = queries
-    return Function("rank", FunctionType.RERANK, ["text"], params=given)
+    provided = {"reranker": "model", "provider": "tei", "endpoint": models.origin, "credential": "mine", **params}
+    provided["queries"] = queries
+    return Function("rank", FunctionType.RERANK, ["text"], params=provided)
 
 
 def judged(question: str, keys: list[int]) -> list[tuple[int, float]]:
@@ -234,7 +236,7 @@ def test_remote_grpc_tokenizer(client: MilvusClient, tokenizer: TokenizerServer)
     indexes = client.prepare_index_params()
     indexes.add_index("words", metric_type="BM25")
     client.create_collection("words", schema=schema, index_params=indexes, consistency_level="Strong")
-    client.insert("words", [{"id": place, "text": text} for place, text in enumerate(TEXTS)])
+    client.insert("words", [{"id": position, "text": text} for position, text in enumerate(TEXTS)])
     how = LexicalHighlighter(highlight_search_text=True)
     (hits,) = client.search("words", ["WINE"], anns_field="words", limit=3, highlighter=how)
     marked = "<em>wine</em> and white <em>wine</em>"

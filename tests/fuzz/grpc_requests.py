@@ -56,7 +56,7 @@ class GrpcRequests:
         v = self.values
         collection = v.one(COLLECTIONS)
         fields = self._rest.schemas.get(collection)
-        if fields is None or v.chance(0.4):
+        if fields is None or v.rng(0.4):
             name = v.one(self._calls)
             message = messages().methods[name].request()
             self._fill(message)
@@ -64,7 +64,7 @@ class GrpcRequests:
         name = v.one(("Insert", "Upsert", "Search", "Search", "Query", "Query"))
         message = messages().methods[name].request(collection_name=collection)
         {"Search": self._search, "Query": self._query}.get(name, self._write)(message, fields)
-        if v.chance(0.5):
+        if v.rng(0.5):
             self._mutate(message)
         return name, message
 
@@ -78,20 +78,20 @@ class GrpcRequests:
 
     def _search(self, message: Any, fields: list[Field]) -> None:
         v = self.values
-        message.nq, message.dsl_type, message.dsl = v.one((1, 1, 1, 20)), 1, v.filter(fields) if v.chance(0.3) else ""
+        message.nq, message.dsl_type, message.dsl = v.one((1, 1, 1, 20)), 1, v.filter(fields) if v.rng(0.3) else ""
         vectors = [struct.pack("<8f", *v.value({"dataType": "FloatVector"}, 0.1))] * message.nq
         group = messages().PlaceholderGroup()
         group.placeholders.add(tag="$0", type=_FLOAT_VECTOR, values=vectors)
         message.placeholder_group = group.SerializeToString()
-        params = {"anns_field": "v", "topk": "16384" if v.chance(0.03) else "10", "params": "{}"}
-        if v.chance(0.3):
+        params = {"anns_field": "v", "topk": "16384" if v.rng(0.03) else "10", "params": "{}"}
+        if v.rng(0.3):
             params |= {"iterator": "true", "search_iter_v2": v.one(("true", "false")), "search_iter_batch_size": "5"}
         self._read(message, message.search_params, params, fields)
 
     def _query(self, message: Any, fields: list[Field]) -> None:
         v = self.values
         message.expr = v.filter(fields)
-        if v.chance(0.3):
+        if v.rng(0.3):
             message.expr = f"{v.one(fields)['fieldName']} {v.one(('==', 'in', 'like'))} {{x}}"
             self._mutate(message.expr_template_values["x"])
         self._read(message, message.query_params, {"limit": "10", "iterator": v.one(("true", "false"))}, fields)
@@ -99,15 +99,15 @@ class GrpcRequests:
     def _read(self, message: Any, pairs: Any, params: dict[str, str], fields: list[Field]) -> None:
         v = self.values
         message.output_fields.extend(v.some([field["fieldName"] for field in fields]))
-        if v.chance(0.3):
+        if v.rng(0.3):
             params[v.one(_KEYS)] = v.extreme("")
         for key, value in params.items():
             pairs.add(key=key, value=value)
 
     def _fill(self, message: Any, depth: int = 0) -> None:
         for field in message.DESCRIPTOR.fields:
-            if field.name == "collection_name" or self.values.chance(0.7 / (1 + depth)):
-                self._set(message, field, depth, is_extreme=self.values.chance(0.15))
+            if field.name == "collection_name" or self.values.rng(0.7 / (1 + depth)):
+                self._set(message, field, depth, is_extreme=self.values.rng(0.15))
 
     def _mutate(self, message: Any) -> None:
         """Give one field, at any depth, an extreme value."""
@@ -118,7 +118,7 @@ class GrpcRequests:
             if field.message_type is not None and not field.message_type.GetOptions().map_entry
             for part in (value if field.is_repeated else (value,))
         ]
-        if inner and v.chance(0.7):
+        if inner and v.rng(0.7):
             self._mutate(v.one(inner))
         elif fields := message.DESCRIPTOR.fields:
             self._set(message, v.one(fields), 0, is_extreme=True)
@@ -130,7 +130,7 @@ class GrpcRequests:
                 self._fill(held.add() if field.is_repeated else held, depth + 1)
         elif not field.is_repeated:
             setattr(message, field.name, self._scalar(field, is_extreme))
-        elif len(held) and self.values.chance(0.7):
+        elif len(held) and self.values.rng(0.7):
             held[self.values.random.randrange(len(held))] = self._scalar(field, is_extreme)
         else:
             held.append(self._scalar(field, is_extreme))
@@ -143,7 +143,7 @@ class GrpcRequests:
         if kind == "float":
             return v.one((*FLOATS, math.nan, math.inf))
         if kind == "bool":
-            return v.chance(0.5)
+            return v.rng(0.5)
         if kind == "enum":
             return v.one([value.number for value in field.enum_type.values] + [9999] * is_extreme)
         if field.type == field.TYPE_BYTES:

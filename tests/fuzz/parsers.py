@@ -51,10 +51,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("target", nargs="?", choices=NAMES)
     parser.add_argument("--seconds", type=int, default=60)
-    given = parser.parse_args()
-    if given.target:
-        fuzz(given.target, given.seconds)
-    command = [sys.executable, "-m", "tests.fuzz.parsers", f"--seconds={given.seconds}"]
+    provided = parser.parse_args()
+    if provided.target:
+        fuzz(provided.target, provided.seconds)
+    command = [sys.executable, "-m", "tests.fuzz.parsers", f"--seconds={provided.seconds}"]
     failed = [name for name in NAMES if subprocess.run([*command, name], check=False).returncode]
     sys.exit(f"findings in: {', '.join(failed)}" if failed else 0)
 

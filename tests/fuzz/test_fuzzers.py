@@ -27,15 +27,15 @@ def test_extreme_requests_cause_no_internal_error(tmp_path, seed, count):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_parsers_accept_their_seeds_and_refuse_changed_bytes_with_typed_errors(name):
-    target, chance, accepted = TARGETS[name], random.Random(0), []
+    target, rng, accepted = TARGETS[name], random.Random(0), []
     for seed in target.seeds():
         with suppress(ElanusError):
             target.parse(seed)
             accepted.append(seed)
     assert accepted
     for _ in range(100):
-        changed = bytearray(chance.choice(accepted))
-        changed[chance.randrange(len(changed))] = chance.randrange(256)
+        changed = bytearray(rng.choice(accepted))
+        changed[rng.randrange(len(changed))] = rng.randrange(256)
         target.run(bytes(changed))
 
 

@@ -84,7 +84,7 @@ class Values:
     def one(self, choices: Sequence[T]) -> T:
         return self.random.choice(choices)
 
-    def chance(self, share: float) -> bool:
+    def rng(self, share: float) -> bool:
         return self.random.random() < share
 
     def some(self, choices: Sequence[T], most: int = 3) -> list[T]:
@@ -100,14 +100,14 @@ class Values:
             case float():
                 return self.one(FLOATS)
             case str():
-                return self.one(TEXTS) if self.chance(0.6) else str(self.one(INTEGERS + FLOATS))
+                return self.one(TEXTS) if self.rng(0.6) else str(self.one(INTEGERS + FLOATS))
             case list():
                 return like[:1] * self.one((0, 2, 2, 70)) if len(str(like[:1])) < 2000 else []
         return self.one(({}, None, nested(300)))
 
     def mutated(self, value: Any) -> Any:
         """Return a copy in which one value, at any depth, is extreme."""
-        if not isinstance(value, dict | list) or not value or self.chance(0.1):
+        if not isinstance(value, dict | list) or not value or self.rng(0.1):
             return self.extreme(value)
         copy = value.copy()
         key = self.one(list(value) if isinstance(value, dict) else range(len(value)))
@@ -120,16 +120,16 @@ class Values:
         params: dict[str, Any] = {}
         field = {"fieldName": name, "dataType": kind, "elementTypeParams": params}
         if kind in (*DENSE, "BinaryVector"):
-            params["dim"] = 32_768 if nullable and self.chance(0.1) else 8
+            params["dim"] = 32_768 if nullable and self.rng(0.1) else 8
         elif kind == "Array":
             field["elementDataType"] = self.one(("Int8", "Int64", "Double", "Bool", "VarChar"))
             params |= {"max_capacity": self.one((4, 4096)), "max_length": 64}
         elif kind == "VarChar":
             params["max_length"] = self.one((256, 65_535))
-            if self.chance(0.6):
+            if self.rng(0.6):
                 params |= {"enable_analyzer": True, "enable_match": True, "analyzer_params": self.one(ANALYZERS)}
-        field["nullable"] = nullable or self.chance(0.3)
-        if kind in SCALARS and kind not in ("JSON", "Array") and self.chance(0.2):
+        field["nullable"] = nullable or self.rng(0.3)
+        if kind in SCALARS and kind not in ("JSON", "Array") and self.rng(0.2):
             field["defaultValue"] = self.value(field, 0.2)
         return field
 
@@ -153,7 +153,7 @@ class Values:
     # --- rows -------------------------------------------------------------------------------------------------------
     def value(self, field: Field, extreme_share: float = 0.0) -> Any:
         """Return a value of the field. An extreme one is usually still within the type's range."""
-        kind, is_extreme, number = field["dataType"], self.chance(extreme_share), self.random.randrange(20)
+        kind, is_extreme, number = field["dataType"], self.rng(extreme_share), self.random.randrange(20)
         dimension = field.get("elementTypeParams", {}).get("dim", 8)
         match kind:
             case "Bool":
@@ -187,7 +187,7 @@ class Values:
 
     # --- filters ----------------------------------------------------------------------------------------------------
     def filter(self, fields: Sequence[Field], depth: int = 0) -> str:
-        if depth < 2 and self.chance(0.25):
+        if depth < 2 and self.rng(0.25):
             left, right = self.filter(fields, depth + 1), self.filter(fields, depth + 1)
             return self.one((f"({left}) and ({right})", f"({left}) or ({right})", f"not ({left})"))
         field = self.one([one for one in fields if not is_vector(one)])

@@ -38,7 +38,7 @@ class Served:
             b"/test.Service/Endless": Method(stream=self._endless),
             b"/test.Service/Refuse": Method(self._refuse),
             b"/test.Service/Fail": Method(self._fail),
-            TALK.encode(): Method(answer_each=lambda message: bytes(int(message))),
+            TALK.encode(): Method(handle_each=lambda message: bytes(int(message))),
         }
         self.server = Server(Site(methods, self._respond), report=self.reports.append, limits=limits)
         self.port = 0
@@ -100,8 +100,8 @@ class Served:
         if request.target == "/who":
             return HttpResponse(200, (), request.peer.subject.encode())
         host = dict(request.headers).get(b"host", b"").decode("latin-1")
-        told = f"{request.method} {request.target} {host} {len(request.body)}"
-        return HttpResponse(200, ((b"content-type", b"text/plain"),), told.encode())
+        message = f"{request.method} {request.target} {host} {len(request.body)}"
+        return HttpResponse(200, ((b"content-type", b"text/plain"),), message.encode())
 
 
 @contextmanager
@@ -181,8 +181,8 @@ class RawClient:
         self.socket = socket.create_connection(("127.0.0.1", port), 10)
         self.encoder, self.decoder = Encoder(), Decoder()
         self._data = b""
-        said = b"".join(key.to_bytes(2, "big") + value.to_bytes(4, "big") for key, value in settings)
-        self.socket.sendall(frames.PREFACE + frame(frames.SETTINGS, 0, 0, said))
+        output = b"".join(key.to_bytes(2, "big") + value.to_bytes(4, "big") for key, value in settings)
+        self.socket.sendall(frames.PREFACE + frame(frames.SETTINGS, 0, 0, output))
 
     def __enter__(self) -> RawClient:
         return self

@@ -49,13 +49,13 @@ class DirectClient:
 
 
 def test_requests_may_be_split_anywhere() -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     with serving() as served, closing(DirectClient(served)) as client:
-        for size in (0, 1, 100, 3_000_000, *chance.choices(range(50), k=30)):
-            message = chance.randbytes(size)
+        for size in (0, 1, 100, 3_000_000, *rng.choices(range(50), k=30)):
+            message = rng.randbytes(size)
             data = request(ECHO, message)
             while data:
-                cut = chance.choice((1, 3, 20, 1 + size))
+                cut = rng.choice((1, 3, 20, 1 + size))
                 client.socket.sendall(data[:cut])
                 data = data[cut:]
                 served.until(lambda: True)  # lets the server read this part alone

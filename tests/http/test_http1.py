@@ -18,10 +18,10 @@ def talk(port: int, *parts: bytes) -> bytes:
     with socket.create_connection(("127.0.0.1", port), 10) as client:
         for part in parts:
             client.sendall(part)
-        answer = b""
+        response = b""
         while more := client.recv(65536):
-            answer += more
-        return answer
+            response += more
+        return response
 
 
 def test_one_connection_many_requests() -> None:
@@ -29,8 +29,8 @@ def test_one_connection_many_requests() -> None:
         client = http.client.HTTPConnection("127.0.0.1", served.port, timeout=10)
         for number, body in enumerate((b"", b"abc", bytes(3_000_000))):
             client.request("POST", f"/{number}", body)
-            answer = client.getresponse()
-            assert answer.read().decode() == f"POST /{number} 127.0.0.1:{served.port} {len(body)}"
+            response = client.getresponse()
+            assert response.read().decode() == f"POST /{number} 127.0.0.1:{served.port} {len(body)}"
         client.request("HEAD", "/x")
         assert client.getresponse().read() == b""
         client.request("POST", "/chunked", iter([b"12", b"345"]), encode_chunked=True)
@@ -44,10 +44,10 @@ def test_pipelined_requests_are_answered_in_order() -> None:
     with serving() as served:
         requests = [b"GET /%d HTTP/1.1\r\nhost: h\r\n\r\n" % number for number in range(5)]
         last = b"GET /last HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n"
-        answer = talk(served.port, b"".join(requests) + last)
-    places = [answer.index(b"GET /%d h" % number) for number in range(5)]
-    assert places == sorted(places)
-    assert answer.endswith(b"GET /last h 0")
+        response = talk(served.port, b"".join(requests) + last)
+    positions = [response.index(b"GET /%d h" % number) for number in range(5)]
+    assert positions == sorted(positions)
+    assert response.endswith(b"GET /last h 0")
 
 
 @pytest.mark.parametrize(
@@ -64,9 +64,9 @@ def test_pipelined_requests_are_answered_in_order() -> None:
 )
 def test_refusals(request_bytes: bytes, status: int) -> None:
     with serving(HttpLimits(request_bytes_max=200_000)) as served:
-        answer = talk(served.port, request_bytes)
-    assert answer.startswith(b"HTTP/1.1 %d " % status)
-    assert b"secret" not in answer
+        response = talk(served.port, request_bytes)
+    assert response.startswith(b"HTTP/1.1 %d " % status)
+    assert b"secret" not in response
 
 
 def test_expect_100_continue() -> None:

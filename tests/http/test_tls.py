@@ -99,11 +99,11 @@ def test_bytes_may_come_one_by_one(authority: Authority, server: Pair) -> None:
 
         play(client.do_handshake)
         client.write(b"GET /slow HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
-        answer = b""
+        response = b""
         while part := play(client.read):
             assert isinstance(part, bytes)
-            answer += part
-        assert answer.endswith(b"GET /slow localhost 0")
+            response += part
+        assert response.endswith(b"GET /slow localhost 0")
 
 
 def test_client_certificate_subject_is_reported(authority: Authority, server: Pair, reader: Pair) -> None:
@@ -141,8 +141,8 @@ def test_plaintext_tls_mismatch_fails_fast(authority: Authority, server: Pair) -
     with serving(tls=one_way(server)) as served:
         client = http.client.HTTPConnection("localhost", served.port, timeout=10)
         client.request("POST", "/", bytes(100_000))
-        answer = client.getresponse()
-        assert (answer.status, answer.read()) == (400, b"this port takes TLS alone: use https://\n")
+        response = client.getresponse()
+        assert (response.status, response.read()) == (400, b"this port takes TLS alone: use https://\n")
         client.close()
         with grpc.insecure_channel(f"localhost:{served.port}") as channel, pytest.raises(grpc.RpcError) as refused:
             channel.unary_unary(ECHO)(b"1", timeout=10)

@@ -21,9 +21,9 @@ from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
 from elanus.index.columns.sparse import pack_sparse_queries
-from elanus.index.contract import CompleteIndex, VectorIndex
+from elanus.index.contract import ExactIndex, VectorIndex
 from elanus.index.planner import VectorSearch, search_planned
-from elanus.index.registry import build, file_version, lives_on_disk, load, resolve, validate_definition
+from elanus.index.registry import build, file_version, is_disk_index, load, resolve, validate_definition
 from elanus.index.scan.faiss_kernels import initialize_thread, library
 from elanus.model.channel import ORIGIN
 from elanus.model.columns import Batch, Column
@@ -116,8 +116,8 @@ def queries_of(kind: Kind) -> np.ndarray:
     return np.ascontiguousarray(vectors[:QUERIES])
 
 
-def memory(folder: str) -> tuple[int, int]:
-    """Return the PSS and RSS of this process's allocations and of its mapped files below `folder`.
+def memory(directory: str) -> tuple[int, int]:
+    """Return the PSS and RSS of this process's allocations and of its mapped files below `directory`.
 
     Libraries are excluded, because their share depends on other processes.
     """
@@ -128,7 +128,7 @@ def memory(folder: str) -> tuple[int, int]:
             words = line.split(maxsplit=5)
             if not words[0].endswith(":"):  # the header of a mapping: its address and file
                 name = words[5] if len(words) > 5 else ""
-                counts = not name.startswith("/") or name.startswith(folder)
+                counts = not name.startswith("/") or name.startswith(directory)
             elif counts and words[0] in totals:
                 totals[words[0]] += 1024 * int(words[1])
     return totals["Pss:"], totals["Rss:"]
@@ -138,13 +138,13 @@ async def write(runtime: Runtime, objects: ObjectStore, index_type: str) -> None
     kind = KINDS[index_type]
     schema, vectors = schema_of(kind), vectors_of(kind)
     field = schema.fields[1]
-    given = {"index_type": index_type, "metric_type": kind.metric.value, **kind.params}
-    resolved = resolve(validate_definition(given, field), field)
+    provided = {"index_type": index_type, "metric_type": kind.metric.value, **kind.params}
+    resolved = resolve(validate_definition(provided, field), field)
     texts = pa.array([f"the text of row {row} and some more words" for row in range(ROWS)], pa.large_string())
     columns = {100: Column(np.arange(ROWS)), 101: Column(vectors), 102: Column(texts)}
     data = SegmentData(Batch(ROWS, columns), np.arange(1, ROWS + 1, dtype=np.uint64), None)
-    place = SegmentDestination(1, "by-dev-rootcoord-dml_0_1v0", 7, 1, ORIGIN, "ab")
-    entry = await write_segment(runtime, objects, data, schema, place)
+    position = SegmentDestination(1, "by-dev-rootcoord-dml_0_1v0", 7, 1, ORIGIN, "ab")
+    entry = await write_segment(runtime, objects, data, schema, position)
     file = await write_file(runtime, objects, "index", list(build(resolved, vectors, 1)))
     params = {name: str(value) for name, value in resolved.params.items()}
     index = IndexFile(1, 101, index_type, kind.metric.value, file, params, file_version(index_type))
@@ -157,22 +157,22 @@ async def load_and_search(
     file = entry.indexes[0]
     kind = KINDS[file.resolved_type]
     segment = await open_segment(runtime, objects, entry, schema_of(kind))
-    local = await open_local(runtime, objects, file.file) if lives_on_disk(file.resolved_type) else None
+    local = await open_local(runtime, objects, file.file) if is_disk_index(file.resolved_type) else None
     index = load(await map_verified(runtime, objects, file.file), local)
     for field_id in (100, 101, 102):
         segment.column(field_id)
     for start in range(0, len(queries), 8):
         index.search(queries[start : start + 8], 10, None, kind.thorough)
     # Candidates are rescored from the column, unless the index is exact.
-    exact = index if isinstance(index, CompleteIndex) else None
+    exact = index if isinstance(index, ExactIndex) else None
     params = {} if exact is None else kind.thorough
     search_planned(exact, segment.vectors(101), VectorSearch(queries[:4], 5, kind.metric, params))
     return segment, index
 
 
-async def main(folder: str, action: str, index_type: str) -> None:
+async def main(directory: str, action: str, index_type: str) -> None:
     runtime = real_runtime(lambda name, error: None, cores=1)
-    objects = await open_posix(runtime, folder + "/objects", lambda error: None)
+    objects = await open_posix(runtime, directory + "/objects", lambda error: None)
     if action == "write":
         await write(runtime, objects, index_type)
         return
@@ -186,13 +186,13 @@ async def main(folder: str, action: str, index_type: str) -> None:
         loaded = None
         gc.collect()
         release_memory()
-        before = memory(folder)
+        before = memory(directory)
         loaded = await load_and_search(runtime, objects, entry, queries)
     release_memory()
     if action == "hold":
         print("loaded", flush=True)
         sys.stdin.readline()
-    after = memory(folder)
+    after = memory(directory)
     print(json.dumps([footprint(entry), after[0] - before[0], after[1] - before[1]]), flush=True)
     if action == "hold":
         sys.stdin.readline()

@@ -45,12 +45,12 @@ FIELD = FieldSchema(100, "v", FieldType.FLOAT_VECTOR, type_params={"dim": "24"})
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Install the example and two faulty index types."""
-    folder = tmp_path_factory.mktemp("installed")
+    directory = tmp_path_factory.mktemp("installed")
     names = {"HYPERPLANES": "elanus_hyperplanes:Hyperplanes", "FORGETFUL": "broken:Forgetful"}
     names |= {"FAULTY": "broken:Faulty", "MISSING": "nowhere:Nothing", "MISNAMED": "broken:Faulty"}
-    install(folder, {"elanus_hyperplanes": example("hyperplanes"), "broken": BROKEN}, {"elanus.indexes": names})
-    with on_path(folder):
-        yield folder
+    install(directory, {"elanus_hyperplanes": example("hyperplanes"), "broken": BROKEN}, {"elanus.indexes": names})
+    with on_path(directory):
+        yield directory
 
 
 def test_the_suite_accepts_the_example(installed: Path) -> None:

@@ -125,9 +125,9 @@ def test_other_release_rebuilds_index_file_and_rejects_a_damaged_one(
     keys[1].write_bytes(flipped)
     server = LocalServer(data)
     try:
-        said = f"{keys[1].name.removesuffix('.object')} is damaged"
+        output = f"{keys[1].name.removesuffix('.object')} is damaged"
         until = time.monotonic() + 60
-        while said not in server.errors():
+        while output not in server.errors():
             assert time.monotonic() < until, server.errors()
             time.sleep(0.05)
     finally:

@@ -62,9 +62,9 @@ print(first, total.now(np.ones(3)), told, sum(total.dispatcher().stats.cache_mis
 
 
 def answer(code: str, environment: dict[str, str]) -> str:
-    told = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=300, env=environment)
-    assert told.returncode == 0, told.stderr
-    return told.stdout.strip()
+    message = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=300, env=environment)
+    assert message.returncode == 0, message.stderr
+    return message.stdout.strip()
 
 
 @pytest.fixture

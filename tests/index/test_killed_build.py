@@ -57,5 +57,5 @@ def test_a_build_survives_a_kill(tmp_path: Path, index_type: str) -> None:
         server.kill()
 
 
-def _index_files(folder: Path) -> list[Path]:
-    return [path for path in (folder / "data" / "objects").rglob("index-*") if path.is_file()]
+def _index_files(directory: Path) -> list[Path]:
+    return [path for path in (directory / "data" / "objects").rglob("index-*") if path.is_file()]

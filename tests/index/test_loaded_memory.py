@@ -28,16 +28,16 @@ TYPES = [pytest.param(name, marks=pytest.mark.slow if name in FAST else EXTENDED
 MEASURES = pytest.mark.skipif(not Path("/proc/self/smaps").exists(), reason="needs Linux's /proc/<pid>/smaps")
 
 
-def start(folder: Path, action: str, index_type: str) -> subprocess.Popen[str]:
-    command = [sys.executable, str(PROGRAM), str(folder), action, index_type]
+def start(directory: Path, action: str, index_type: str) -> subprocess.Popen[str]:
+    command = [sys.executable, str(PROGRAM), str(directory), action, index_type]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
 
-def run(folder: Path, action: str, index_type: str, said: str = "") -> str:
-    process = start(folder, action, index_type)
-    answer, _ = process.communicate(said, timeout=300)
+def run(directory: Path, action: str, index_type: str, said: str = "") -> str:
+    process = start(directory, action, index_type)
+    response, _ = process.communicate(said, timeout=300)
     assert process.returncode == 0
-    return answer
+    return response
 
 
 @pytest.fixture(scope="module")
@@ -46,8 +46,8 @@ def written(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], tuple[P
 
     @cache
     def write(index_type: str) -> tuple[Path, str]:
-        folder = tmp_path_factory.mktemp(index_type)
-        return folder, run(folder, "write", index_type)
+        directory = tmp_path_factory.mktemp(index_type)
+        return directory, run(directory, "write", index_type)
 
     return write
 
@@ -62,8 +62,8 @@ def test_every_type_with_a_file_is_measured() -> None:
 def test_the_estimate_is_within_a_fifth_of_what_is_used(
     written: Callable[[str], tuple[Path, str]], index_type: str
 ) -> None:
-    folder, entry = written(index_type)
-    estimated, used, _ = json.loads(run(folder, "load", index_type, entry))
+    directory, entry = written(index_type)
+    estimated, used, _ = json.loads(run(directory, "load", index_type, entry))
     print(f"{index_type}: estimated {estimated / MIB:.1f} MiB, used {used / MIB:.1f} MiB")
     assert 0.8 * used < estimated < 1.2 * used, (estimated, used)
 
@@ -71,8 +71,8 @@ def test_the_estimate_is_within_a_fifth_of_what_is_used(
 @pytest.mark.slow
 @MEASURES
 def test_two_processes_share_what_they_map(written: Callable[[str], tuple[Path, str]]) -> None:
-    folder, entry = written("IVF_FLAT")
-    both = [start(folder, "hold", "IVF_FLAT") for _ in range(2)]
+    directory, entry = written("IVF_FLAT")
+    both = [start(directory, "hold", "IVF_FLAT") for _ in range(2)]
     for process in both:
         assert process.stdin is not None
         process.stdin.write(entry)
@@ -125,7 +125,7 @@ def test_an_index_is_mapped_unless_the_user_says_otherwise(tmp_path: Path) -> No
             schema.add_field(name, kind, dim=16)
         client.create_collection("c", schema=schema, consistency_level="Strong")
         fields = ("lists", "scan", "disk")
-        rows = [{"id": place, "bits": bits[place].tobytes()} for place in range(len(values))]
+        rows = [{"id": position, "bits": bits[position].tobytes()} for position in range(len(values))]
         client.insert("c", [row | dict.fromkeys(fields, values[row["id"]].tolist()) for row in rows])
         client.flush("c")
         indexes = client.prepare_index_params()
@@ -142,9 +142,9 @@ def test_an_index_is_mapped_unless_the_user_says_otherwise(tmp_path: Path) -> No
             for name in fields:
                 assert client.search("c", [values[3].tolist()], limit=1, anns_field=name)[0][0]["id"] == 3
             assert client.search("c", [bits[3].tobytes()], limit=1, anns_field="bits")[0][0]["distance"] == 0
-            wanted = {name: is_mapped and (name, value) != ("disk", "true") for name in KEPT_AS}
+            requested = {name: is_mapped and (name, value) != ("disk", "true") for name in KEPT_AS}
             until = time.monotonic() + 60
-            while _mapped(server.process.pid) != wanted:
+            while _mapped(server.process.pid) != requested:
                 assert time.monotonic() < until, (value, _mapped(server.process.pid))
                 time.sleep(0.1)
             client.release_collection("c")

@@ -117,11 +117,11 @@ BITS = FieldSchema(100, "v", FieldType.BINARY_VECTOR, type_params={"dim": "24"})
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Install the example and further metrics, some of them faulty."""
-    folder = tmp_path_factory.mktemp("installed")
+    directory = tmp_path_factory.mktemp("installed")
     modules = {"elanus_manhattan": example("manhattan"), "others": OTHERS}
-    install(folder, modules, {"elanus.metrics": NAMES, "elanus.indexes": {"COARSE": "others:Coarse"}})
-    with on_path(folder):
-        yield folder
+    install(directory, modules, {"elanus.metrics": NAMES, "elanus.indexes": {"COARSE": "others:Coarse"}})
+    with on_path(directory):
+        yield directory
 
 
 def test_the_suite_accepts_the_example(installed: Path) -> None:
@@ -208,7 +208,7 @@ def test_pymilvus_searches_with_plugin_metric(installed: Path, tmp_path: Path, m
             indexes = client.prepare_index_params()
             indexes.add_index("v", index_type="FLAT", metric_type=metric)
             client.create_collection(name, schema=schema, index_params=indexes, consistency_level="Strong")
-            rows = [{"id": place, "v": row.tolist(), "half": place % 2} for place, row in enumerate(values)]
+            rows = [{"id": position, "v": row.tolist(), "half": position % 2} for position, row in enumerate(values)]
             client.insert(name, rows[:1000])
             client.flush(name)
             client.insert(name, rows[1000:])
@@ -244,6 +244,6 @@ def _check_other_reads(client: MilvusClient, values: np.ndarray, distances: np.n
     met = [hit["id"] for _ in range(3) for hit in pages.next()]
     pages.close()
     assert met == order[:100].tolist()
-    asked = [AnnSearchRequest(query, "v", {"metric_type": "MANHATTAN"}, limit=10) for _ in range(2)]
-    fused = client.hybrid_search("near", asked, WeightedRanker(0.5, 0.5), limit=10)[0]
+    request = [AnnSearchRequest(query, "v", {"metric_type": "MANHATTAN"}, limit=10) for _ in range(2)]
+    fused = client.hybrid_search("near", request, WeightedRanker(0.5, 0.5), limit=10)[0]
     assert [hit["id"] for hit in fused] == order[:10].tolist()

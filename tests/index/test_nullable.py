@@ -43,9 +43,9 @@ def field_of(index_type: str) -> FieldSchema:
     return FieldSchema(1, "v", DataType.FLOAT_VECTOR, type_params={"dim": str(DIMENSION)})
 
 
-def file_of(index_type: str, vectors: Any, given: Bools | None) -> bytes:
+def file_of(index_type: str, vectors: Any, provided: Bools | None) -> bytes:
     resolved = registry.resolve({"index_type": index_type, **TYPES[index_type]}, field_of(index_type))
-    return b"".join(registry.build(resolved, vectors, 1, given))
+    return b"".join(registry.build(resolved, vectors, 1, provided))
 
 
 @cache
@@ -62,13 +62,13 @@ def index_of(index_type: str, which: str) -> tuple[VectorIndex, Data]:
 @pytest.mark.parametrize("index_type", TYPES)
 def test_non_null_vectors_are_found(index_type: str, which: str) -> None:
     """Checked with and without an additional filter."""
-    (index, data), given = index_of(index_type, which), GIVEN[which]
+    (index, data), provided = index_of(index_type, which), GIVEN[which]
     assert (index.row_count, index.dimension) == data.shape
     scores = data.scores(index.metric)
     for passing in (1.0, 0.5):
-        keep = given & (np.random.default_rng(6).random(ROWS) < passing)
-        asked = VectorSearch(data.queries, K, index.metric)
-        found = search_planned(FreeIndex(index), data.column, asked, RowMask.of(keep))
+        keep = provided & (np.random.default_rng(6).random(ROWS) < passing)
+        request = VectorSearch(data.queries, K, index.metric)
+        found = search_planned(FreeIndex(index), data.column, request, RowMask.of(keep))
         assert_well_formed(found, scores, K, index.metric, keep)
         assert (found.rows >= 0).all()
         assert recall_by_score(found, scores, reference_best(scores, K, index.metric, keep), index.metric) >= 0.95
@@ -86,17 +86,17 @@ def test_nulls_do_not_increase_search_cost() -> None:
 @pytest.mark.parametrize("index_type", TYPES)
 def test_very_few_non_null_vectors(index_type: str, count: int) -> None:
     data = data_of(field_of(index_type).data_type).first(50)
-    given = np.zeros(50, np.bool_)
-    given[: 7 * count : 7] = True
-    index = registry.load(memoryview(file_of(index_type, data.stored, given)))
-    found = index.search(data.queries, K, RowMask.of(given), {})
-    assert_well_formed(found, None, K, index.metric, given)
+    provided = np.zeros(50, np.bool_)
+    provided[: 7 * count : 7] = True
+    index = registry.load(memoryview(file_of(index_type, data.stored, provided)))
+    found = index.search(data.queries, K, RowMask.of(provided), {})
+    assert_well_formed(found, None, K, index.metric, provided)
     assert ((found.rows >= 0).sum(axis=1) == count).all()
 
 
 def test_a_build_in_place_gives_the_same_file() -> None:
-    stored, given = data_of(DataType.FLOAT_VECTOR).stored[:500], GIVEN["most"][:500]
-    assert file_of("HNSW", stored.copy().view(OwnVectors), given) == file_of("HNSW", stored, given)
+    stored, provided = data_of(DataType.FLOAT_VECTOR).stored[:500], GIVEN["most"][:500]
+    assert file_of("HNSW", stored.copy().view(OwnVectors), provided) == file_of("HNSW", stored, provided)
 
 
 def test_files_with_nulls_have_a_version_older_releases_reject() -> None:

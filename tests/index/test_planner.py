@@ -30,7 +30,7 @@ from elanus.index.planner import (
 )
 from elanus.index.scan.brute_force import cost_us, search_exact
 from elanus.index.scan.faiss_kernels import library
-from elanus.index.vectors import Vectors, normalised
+from elanus.index.vectors import Vectors, normalize
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 from elanus.testing.conformance.datasets import (
@@ -223,13 +223,13 @@ def test_explicit_search_parameters_give_same_rows_for_any_batch_size(deleted: i
     vectors, queries = data()
     index, column = EvenIndex(vectors, Metric.L2), Vectors(vectors)
     mask = RowMask.of(np.arange(ROWS) >= deleted)
-    asked = VectorSearch(queries, K, Metric.L2, {"ef": K})
-    together = search_planned(index, column, asked, mask)
-    alone = [search_planned(index, column, replace(asked, queries=query[None]), mask) for query in queries]
+    request = VectorSearch(queries, K, Metric.L2, {"ef": K})
+    combined = search_planned(index, column, request, mask)
+    alone = [search_planned(index, column, replace(request, queries=query[None]), mask) for query in queries]
     assert index.asked == [len(queries), *[1] * len(queries)]
-    assert together.rows.tolist() == np.concatenate([one.rows for one in alone]).tolist()
+    assert combined.rows.tolist() == np.concatenate([one.rows for one in alone]).tolist()
     # Without explicit search parameters no recall is implied, so the cheapest plan wins.
-    search_planned(index, column, replace(asked, params={"radius": 1e9}), mask)
+    search_planned(index, column, replace(request, params={"radius": 1e9}), mask)
     assert len(index.asked) == 1 + len(queries)
 
 
@@ -237,22 +237,22 @@ def test_explicit_search_parameters_give_same_rows_for_any_batch_size(deleted: i
 @pytest.mark.parametrize("ef", [10, 20])
 def test_recall_at_given_ef_matches_faiss_hnsw(ef: int) -> None:
     """Batched or not, recall is at least that of faiss's own HNSW graph, which is what Milvus searches."""
-    chance = np.random.default_rng(8)
-    made = chance.normal(size=(2200, 24)) @ chance.normal(size=(24, 128)) + chance.normal(size=(2200, 128))
-    vectors, queries = np.split(normalised(made.astype(np.float32)), [2000])
+    rng = np.random.default_rng(8)
+    made = rng.normal(size=(2200, 24)) @ rng.normal(size=(24, 128)) + rng.normal(size=(2200, 128))
+    vectors, queries = np.split(normalize(made.astype(np.float32)), [2000])
     built = ResolvedIndex("HNSW", Metric.COSINE, {"M": 16, "efConstruction": 60}, True)
     index = registry.load(memoryview(b"".join(registry.build(built, vectors, 1))))
-    column, asked = Vectors(vectors), VectorSearch(queries, K, Metric.COSINE, {"ef": ef})
-    together = search_planned(index, column, asked)
-    alone = [search_planned(index, column, replace(asked, queries=query[None])) for query in queries]
-    assert together.rows.tolist() == np.concatenate([one.rows for one in alone]).tolist()
+    column, request = Vectors(vectors), VectorSearch(queries, K, Metric.COSINE, {"ef": ef})
+    combined = search_planned(index, column, request)
+    alone = [search_planned(index, column, replace(request, queries=query[None])) for query in queries]
+    assert combined.rows.tolist() == np.concatenate([one.rows for one in alone]).tolist()
     plain = library().IndexHNSWFlat(128, 16, library().METRIC_INNER_PRODUCT)
     plain.hnsw.efConstruction = 60
     plain.add(vectors)
     rows = plain.search(queries, K, params=library().SearchParametersHNSW(efSearch=ef))[1]
     truth = search_exact(column, queries, K, Metric.COSINE).rows
     assert 0.6 < recall(rows, truth) < 1
-    assert recall(together.rows, truth) >= recall(rows, truth) - 0.02
+    assert recall(combined.rows, truth) >= recall(rows, truth) - 0.02
 
 
 def test_a_search_without_index_is_exact_and_a_foreign_index_is_refused() -> None:
@@ -291,8 +291,8 @@ def test_range_search_matches_its_definition(
     vectors, queries = data()[0], data()[1][:query_count]
     keep = mask_for("random", share, metric)
     scores = reference_scores(vectors, queries, metric).astype(np.float32)
-    places = np.array([min(1.0, low + width), low])
-    radius, inner = np.quantile(scores, 1 - places if metric.larger_is_better else places)
+    positions = np.array([min(1.0, low + width), low])
+    radius, inner = np.quantile(scores, 1 - positions if metric.larger_is_better else positions)
     params: dict[str, object] = {"radius": float(radius)}
     if not one_sided:
         params["range_filter"] = float(inner)
@@ -391,7 +391,7 @@ def test_recall_holds_when_ten_of_many_rows_pass(index_type: str) -> None:
     if index_type == "SPARSE_INVERTED_INDEX":
         data_type, metric, weak = DataType.SPARSE_FLOAT_VECTOR, Metric.IP, {}
     field = FieldSchema(100, "v", data_type, type_params={"dim": str(data.shape[1])})
-    given = {"index_type": index_type, "metric_type": metric.value, **EXTENDED[index_type]}
-    resolved = registry.resolve(registry.validate_definition(given, field), field)
+    provided = {"index_type": index_type, "metric_type": metric.value, **EXTENDED[index_type]}
+    resolved = registry.resolve(registry.validate_definition(provided, field), field)
     index = registry.load(memoryview(b"".join(registry.build(resolved, data.buildable, 2))))
     check_correlated(Subject(index, data, data.column, weak, weak))

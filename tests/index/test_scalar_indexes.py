@@ -68,16 +68,16 @@ SQUARE = "POLYGON ((2 2, 9 2, 9 9, 2 9, 2 2))"
 @cache
 def columns() -> dict[int, Column]:
     """Return deterministic columns with NULLs, ties, NaN, and empty strings and geometries."""
-    chance = np.random.default_rng(5)
-    valid = chance.random(ROWS) > 0.1
-    words = [f"{chance.choice(['ab', 'é', 'xyz', ''])}{number:04d}{'q' * (number % 3)}" for number in range(700)]
-    many = chance.integers(-(2**40), 2**40, ROWS)
+    rng = np.random.default_rng(5)
+    valid = rng.random(ROWS) > 0.1
+    words = [f"{rng.choice(['ab', 'é', 'xyz', ''])}{number:04d}{'q' * (number % 3)}" for number in range(700)]
+    many = rng.integers(-(2**40), 2**40, ROWS)
     many[:100] = many[0]
-    real = np.round(chance.normal(size=ROWS), 1)
+    real = np.round(rng.normal(size=ROWS), 1)
     real[::50] = np.nan
-    lengths = np.where(valid, chance.integers(0, 5, ROWS), 0)
+    lengths = np.where(valid, rng.integers(0, 5, ROWS), 0)
     bounds = np.concatenate(([0], np.cumsum(lengths)))
-    flat = chance.integers(0, 40, int(bounds[-1])).astype(np.int32)
+    flat = rng.integers(0, 40, int(bounds[-1])).astype(np.int32)
     documents = [
         json.dumps(
             {
@@ -93,20 +93,20 @@ def columns() -> dict[int, Column]:
     ]
     return {
         100: Column(np.arange(ROWS)),
-        101: Column(chance.integers(-3, 60, ROWS).astype(np.int16), valid),
+        101: Column(rng.integers(-3, 60, ROWS).astype(np.int16), valid),
         102: Column(many),
         103: Column(real, valid),
-        104: Column(pa.array(words, pa.large_string()).take(pa.array(chance.integers(0, 700, ROWS))), valid),
+        104: Column(pa.array(words, pa.large_string()).take(pa.array(rng.integers(0, 700, ROWS))), valid),
         105: Column(pa.LargeListArray.from_arrays(pa.array(bounds), pa.array(flat)), valid),
         106: Column(pa.array([text.encode() for text in documents], pa.large_binary()), valid),
-        107: Column(from_texts(pa.array(shapes(chance), pa.large_string()), valid).values, valid),
+        107: Column(from_texts(pa.array(shapes(rng), pa.large_string()), valid).values, valid),
     }
 
 
-def shapes(chance: np.random.Generator) -> list[str]:
+def shapes(rng: np.random.Generator) -> list[str]:
     """Return points, lines and squares, some of them empty."""
     made = []
-    for number, (x, y) in enumerate(chance.uniform(-60, 60, (ROWS, 2)).round(2).tolist()):
+    for number, (x, y) in enumerate(rng.uniform(-60, 60, (ROWS, 2)).round(2).tolist()):
         side = 1 + number % 4
         made.append(
             (
@@ -136,8 +136,8 @@ class Rows:
         """Return the cheapest lookup."""
         if isinstance(leaf, ColumnCompare):
             return None
-        asked = [index.lookup(leaf) for field_id, index in self._indexes if field_id == leaf.operand.field_id]
-        found = min((one for one in asked if one is not None), key=lambda one: one.cost, default=None)
+        request = [index.lookup(leaf) for field_id, index in self._indexes if field_id == leaf.operand.field_id]
+        found = min((one for one in request if one is not None), key=lambda one: one.cost, default=None)
         if found is None or not self._always:
             return found
         return Lookup(found.index_type, -1.0, found.row_estimate, found.mask, found.known, found.is_exact)
@@ -264,17 +264,17 @@ def test_json_paths_beyond_the_limit_are_scanned() -> None:
         0, "", field.field_id, "doc", {"index_type": "INVERTED", "json_cast_type": "JSON", "json_path": "doc"}
     )
     index = load_scalar("INVERTED", memoryview(b"".join(build_scalar(definition, field, column))))
-    answered = 0
+    responded = 0
     for row in (*range(0, len(documents), 50), None):
         path = "doc['common']" if row is None else f"doc['map']['k{row}']"
         leaf: Any = parse_filter(f"{path} == {row or 0}", SCHEMA).root
         lookup = index.lookup(leaf)
         if lookup is not None:
-            answered += 1
-            wanted = [one["common"] == 0 if row is None else one["map"].get(f"k{row}") == row for one in documents]
-            assert lookup.mask().tolist() == wanted
+            responded += 1
+            requested = [one["common"] == 0 if row is None else one["map"].get(f"k{row}") == row for one in documents]
+            assert lookup.mask().tolist() == requested
     assert lookup is not None, "the path that all documents have"
-    assert 0 < answered < len(documents) // 50
+    assert 0 < responded < len(documents) // 50
     none: Any = parse_filter("doc['none'] == 1", SCHEMA).root
     assert index.lookup(none) is None
 

@@ -85,8 +85,8 @@ def test_rows_are_found_with_exact_scores(index_type: str, metric: Metric) -> No
 def test_max_sim_is_an_alias_of_max_sim_cosine() -> None:
     column, queries = data()
     for index_type, params in TYPES.items():
-        given = {"index_type": index_type, "metric_type": "MAX_SIM", **params}
-        assert registry.resolve(registry.validate_definition(given, FIELD), FIELD).metric is Metric.MAX_SIM
+        provided = {"index_type": index_type, "metric_type": "MAX_SIM", **params}
+        assert registry.resolve(registry.validate_definition(provided, FIELD), FIELD).metric is Metric.MAX_SIM
     names = (Metric.MAX_SIM, Metric.MAX_SIM_COSINE)
     scanned = [search_planned(None, column, VectorSearch(queries, K, name)) for name in names]
     found = [index_of("HNSW", name)[0].search(queries, K, None, {}) for name in names]
@@ -105,7 +105,7 @@ def test_disk_index_reads_ranges_of_its_file(tmp_path: Path, in_memory: bool) ->
     opened = files.open(path)
     stored = registry.load(files.map(path), opened, in_memory)
     found = stored.search(queries, K, None, {})
-    assert opened.piece_count > 0
+    assert opened.chunk_count > 0
     assert found.rows.tobytes() == index.search(queries, K, None, {}).rows.tobytes()
 
 

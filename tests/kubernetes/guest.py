@@ -74,12 +74,12 @@ class CommandError(AssertionError):
     """A command exited with an error."""
 
 
-def run(*command: object, given: str | bytes = "") -> str:
-    """Run one of the built tools or a system command, with `given` as its input, and return its output."""
+def run(*command: object, provided: str | bytes = "") -> str:
+    """Run one of the built tools or a system command, with `provided` as its input, and return its output."""
     private = {name: str(STATE / "cache") for name in ("KUBECACHEDIR", "HELM_CACHE_HOME", "HELM_CONFIG_HOME")}
     path = f"{HOME}/tools/bin{os.pathsep}{os.environ['PATH']}"
     environment = {**os.environ, **private, "PATH": path, "KUBECONFIG": str(STATE / "kubeconfig")}
-    words, data = list(map(str, command)), given.encode() if isinstance(given, str) else given
+    words, data = list(map(str, command)), provided.encode() if isinstance(provided, str) else provided
     done = subprocess.run(words, input=data, capture_output=True, env=environment, timeout=2 * WAIT_S_MAX)
     if done.returncode:
         raise CommandError(f"{' '.join(words)}: {(done.stdout + done.stderr).decode(errors='replace')}")
@@ -105,12 +105,12 @@ class Kubernetes:
 
     ports: dict[str, int]
 
-    def ssh(self, command: str, given: str | bytes = "") -> str:
+    def ssh(self, command: str, provided: str | bytes = "") -> str:
         """Run a shell command in the guest."""
         options = ["BatchMode=yes", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=error"]
         login = ["-F", "none", "-i", HOME / "key", "-p", self.ports["ssh"], *(f"-o{one}" for one in options)]
         script = f"set -e; export PATH=/usr/local/bin:/usr/sbin:/usr/bin; {command}"
-        return run("ssh", *login, "-oConnectTimeout=60", "root@127.0.0.1", script, given=given)
+        return run("ssh", *login, "-oConnectTimeout=60", "root@127.0.0.1", script, provided=provided)
 
     def write(self, path: str, content: Any) -> None:
         """Write text, or any other value as JSON, to a file in the guest."""
@@ -223,8 +223,8 @@ def _kept() -> Kubernetes | None:
 @contextmanager
 def kubernetes() -> Iterator[Kubernetes]:
     """Yield the cluster that is being kept running, or else start one and stop it afterwards."""
-    if kept := _kept():
-        yield kept
+    if retained := _kept():
+        yield retained
         return
     shutil.rmtree(STATE, ignore_errors=True)
     STATE.mkdir(mode=0o700)

@@ -60,16 +60,16 @@ def install_elanus(root: Path, package: Path) -> None:
     (root / "etc/passwd").write_text("elanus:x:10001:10001::/home/elanus:/usr/sbin/nologin\n")
 
 
-def build_archive(folder: Path, packages: Mapping[str, Path]) -> bytes:
+def build_archive(directory: Path, packages: Mapping[str, Path]) -> bytes:
     """Return an archive with `pause:1`, and `elanus:TAG` for each tag's package directory."""
-    (folder / "pause").mkdir()
+    (directory / "pause").mkdir()
     subprocess.run(
-        ["gcc", "-static", "-Os", "-xc", "-o", folder / "pause/pause", "-"], input=PAUSE.encode(), check=True
+        ["gcc", "-static", "-Os", "-xc", "-o", directory / "pause/pause", "-"], input=PAUSE.encode(), check=True
     )
-    images = {"pause:1": (folder / "pause", {"User": "65535", "Entrypoint": ["/pause"]})}
+    images = {"pause:1": (directory / "pause", {"User": "65535", "Entrypoint": ["/pause"]})}
     for tag, package in packages.items():
-        install_elanus(folder / tag, package)
-        images[f"elanus:{tag}"] = folder / tag, dockerfile_config()
+        install_elanus(directory / tag, package)
+        images[f"elanus:{tag}"] = directory / tag, dockerfile_config()
     files, manifest = {}, []
     for number, (name, (root, config)) in enumerate(images.items()):
         layer = subprocess.run(["tar", "--numeric-owner", "-cC", root, "."], capture_output=True, check=True).stdout

@@ -31,19 +31,19 @@ class Release:
     def kubectl(self, *words: object) -> str:
         return run("kubectl", "--namespace", self.namespace, *words)
 
-    def helm(self, *words: object, given: str = "") -> str:
-        return run("helm", "--namespace", self.namespace, f"--timeout={WAIT_S_MAX}s", *words, given=given)
+    def helm(self, *words: object, provided: str = "") -> str:
+        return run("helm", "--namespace", self.namespace, f"--timeout={WAIT_S_MAX}s", *words, provided=provided)
 
     def install(self, values: dict[str, Any] | None = None) -> str:
         """Install the chart, and return its notes."""
-        notes = self.helm("install", "elanus", self.chart, *(["-f-"] if values else []), given=json.dumps(values))
+        notes = self.helm("install", "elanus", self.chart, *(["-f-"] if values else []), provided=json.dumps(values))
         self.cluster.publish_name(self.namespace, "elanus")
         self.wait_settled()
         return notes
 
     def upgrade(self, values: dict[str, Any]) -> None:
         """Upgrade the release with these values added to its own."""
-        self.helm("upgrade", "elanus", self.chart, "--reset-then-reuse-values", "-f-", given=json.dumps(values))
+        self.helm("upgrade", "elanus", self.chart, "--reset-then-reuse-values", "-f-", provided=json.dumps(values))
         self.wait_settled()
 
     def test(self) -> str:

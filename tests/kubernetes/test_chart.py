@@ -49,8 +49,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]:
     assert (HOME / "disk.img").exists(), "run `make test-kubernetes`, which builds the guest"
     with kubernetes() as running:
         if "elanus:next" not in running.ssh("ctr -n k8s.io images list -q"):
-            folder = tmp_path_factory.mktemp("images")
-            archive = build_archive(folder, {"0.1.0": PACKAGE, "next": next_release(folder / "source")})
+            directory = tmp_path_factory.mktemp("images")
+            archive = build_archive(directory, {"0.1.0": PACKAGE, "next": next_release(directory / "source")})
             running.ssh("ctr -n k8s.io images import -", archive)
         yield running
 
@@ -66,7 +66,7 @@ def local_volume(cluster: Kubernetes, name: str) -> None:
         "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
     }
     volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec}
-    run("kubectl", "create", "-f-", given=json.dumps(volume))
+    run("kubectl", "create", "-f-", provided=json.dumps(volume))
 
 
 @contextmanager
@@ -203,7 +203,7 @@ class TestCluster:
                 {"service": {"annotations": {"traefik.ingress.kubernetes.io/service.serversscheme": "h2c"}}}
             )
         kind = {"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": {"name": "nginx"}}
-        run("kubectl", "replace", "--force", "-f-", given=json.dumps({**kind, "spec": {"controller": controller}}))
+        run("kubectl", "replace", "--force", "-f-", provided=json.dumps({**kind, "spec": {"controller": controller}}))
         with traefik(cluster, *flags) as uri:
             load = use(uri, authority.certificate)
             load.client.drop_collection(load.name)

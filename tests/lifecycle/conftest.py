@@ -14,8 +14,8 @@ from tests.support.servers import BUSY, LocalServer
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServer]:
     """A server with small segments."""
-    folder: Path = tmp_path_factory.mktemp("life") / "data"
-    running = LocalServer(folder, *BUSY).wait_ready()
+    directory: Path = tmp_path_factory.mktemp("life") / "data"
+    running = LocalServer(directory, *BUSY).wait_ready()
     yield running
     running.kill()
 

@@ -27,13 +27,13 @@ def test_partial_field_load(client: MilvusClient) -> None:
     create(client, "fields")
     with pytest.raises(MilvusException, match="there is no vector index on field"):
         client.load_collection("fields")
-    for wanted, text in (
+    for requested, text in (
         (["v", "n"], "does not contain primary key field id"),
         (["id", "n"], "does not contain vector field"),
         (["id", "v", "nothing"], "nothing"),
     ):
         with pytest.raises(MilvusException, match=text):
-            client.load_collection("fields", load_fields=wanted)
+            client.load_collection("fields", load_fields=requested)
     with pytest.raises(MilvusException, match="collection not loaded"):
         client.refresh_load("fields")
     client.load_collection("fields", load_fields=["id", "v", "n"], skip_load_dynamic_field=True)
@@ -207,7 +207,7 @@ def test_fields_that_are_not_loaded_cannot_be_used(client: MilvusClient) -> None
         assert row == {"id": 3, "v": [3, 0], "n": 3}
         (hits,) = client.search("some", [[3, 0]], limit=1, output_fields=["*"])
         assert set(hits[0]["entity"]) == {"id", "v", "n"}
-        for ask, text in (
+        for call, text in (
             ({"filter": "m == 3"}, "field m is not loaded"),
             ({"filter": "extra == 3"}, "dynamic field is not loaded"),
             ({"filter": "id == 3", "output_fields": ["m"]}, "field m is not loaded"),
@@ -215,7 +215,7 @@ def test_fields_that_are_not_loaded_cannot_be_used(client: MilvusClient) -> None
             ({"filter": "id == 3", "output_fields": ["max(m)"]}, "field m is not loaded"),
         ):
             with pytest.raises(MilvusException, match=text):
-                client.query("some", **ask)
+                client.query("some", **call)
         with pytest.raises(MilvusException, match="field m is not loaded"):
             client.search("some", [[3, 0]], limit=1, group_by_field="m")
         client.refresh_load("some")

@@ -110,8 +110,8 @@ def ids(client: MilvusClient, name: str, filter: str) -> list[int]:
 class Counted:
     """A server whose metrics show how each filter leaf was evaluated."""
 
-    def __init__(self, folder: Path, *flags: str) -> None:
-        self.server = LocalServer(folder, *flags, "--metrics-port", "0").wait_ready()
+    def __init__(self, directory: Path, *flags: str) -> None:
+        self.server = LocalServer(directory, *flags, "--metrics-port", "0").wait_ready()
         port = re.search(r"metrics on port (\d+)", self.server.announcement)
         assert port is not None
         self._url = f"http://127.0.0.1:{port[1]}/metrics"
@@ -162,9 +162,9 @@ def test_index_on_loaded_collection_is_used_immediately_and_can_be_dropped(
         null = {n for n in range(ROWS) if n % 7 == 0} if field in ("word", "tags") else set()
         assert opposite == sorted(set(range(ROWS)) - set(expected[field]) - null)
     both = fresh("number < 20 and kind == 'k1' and word like 'w1%'")
-    wanted = sorted(set(expected["number"]) & set(expected["kind"]) & set(expected["word"]))
+    requested = sorted(set(expected["number"]) & set(expected["kind"]) & set(expected["word"]))
     before = counted.answered()["index"]
-    assert ids(client, "rows", both) == wanted
+    assert ids(client, "rows", both) == requested
     assert counted.answered()["index"] > before
     found = client.search("rows", [[7.0, 1.0]], limit=50, filter=fresh("kind == 'k1'"))[0]
     assert [hit["id"] for hit in found] == sorted(expected["kind"], key=lambda n: (abs(n - 7), n))[:50]

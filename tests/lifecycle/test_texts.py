@@ -104,8 +104,8 @@ def test_run_analyzer(tmp_path: Path) -> None:
     assert client.run_analyzer("The running dogs", english).tokens == ["run", "dog"]
     assert [one.tokens for one in client.run_analyzer(["A b", ""])] == [["a", "b"], []]
     (token,) = client.run_analyzer("the Café", quiet, with_detail=True, with_hash=True).tokens
-    place = {"start_offset": 4, "end_offset": 9, "position": 1, "position_length": 1}
-    assert token.dict == {"token": "café", "hash": crc32("café".encode()), **place}
+    position = {"start_offset": 4, "end_offset": 9, "position": 1, "position_length": 1}
+    assert token.dict == {"token": "café", "hash": crc32("café".encode()), **position}
     create(client)
     assert client.run_analyzer("A-b", collection_name="texts", field_name="text").tokens == ["a", "b"]
     for field, params, message in (
@@ -127,8 +127,8 @@ def test_run_analyzer(tmp_path: Path) -> None:
     request = urllib.request.Request(
         f"{server.uri}/v2/vectordb/common/run_analyzer", json.dumps(body).encode(), {"Content-Type": "application/json"}
     )
-    answer = json.load(urllib.request.urlopen(request, timeout=30))
-    assert [one["token"] for one in answer["data"]["results"][0]["tokens"]] == ["a", "b"]
+    response = json.load(urllib.request.urlopen(request, timeout=30))
+    assert [one["token"] for one in response["data"]["results"][0]["tokens"]] == ["a", "b"]
     client.close()
     server.kill()
 
@@ -181,12 +181,12 @@ def test_search_terms_are_highlighted_in_hits(tmp_path: Path) -> None:
     ]
     with pytest.raises(MilvusException, match='highlight only support with metric type "BM25"'):
         client.hybrid_search("notes", searches[1:], RRFRanker(), limit=2, highlighter=how)
-    for asked, field, refusal in (
+    for request, field, refusal in (
         ([0.5, 0.5], "v", 'highlight only support with metric type "BM25" but was: : invalid parameter'),
         ([0.5, 0.5], "words", "please provide varchar/text for BM25 Function based search, got FloatVector"),
         ("fox", "v", "Search with highlight failed, input field of BM25 annsField not found"),
     ):
         with pytest.raises(MilvusException, match=refusal):
-            client.search("notes", [asked], anns_field=field, limit=5, highlighter=how)
+            client.search("notes", [request], anns_field=field, limit=5, highlighter=how)
     client.close()
     server.kill()

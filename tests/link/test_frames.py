@@ -49,8 +49,8 @@ def test_frames_survive_any_fragmentation(sent: list[Frame], cuts: random.Random
     assert asyncio.run(received(stream, lambda: cuts.choice((1, 14, 15, 16, 1000, SCRATCH_BYTES)))) == sent
 
 
-async def received(stream: bytes, piece: Callable[[], int]) -> list[Frame]:
-    """Return the frames that a connection parses from these bytes, delivered in chunks of size `piece()`."""
+async def received(stream: bytes, chunk: Callable[[], int]) -> list[Frame]:
+    """Return the frames that a connection parses from these bytes, delivered in chunks of size `chunk()`."""
     runtime, taken = real_runtime(lambda name, error: None), list[Frame]()
 
     def take(connection: Connection, kind: FrameKind, method: int, number: int, body: Body) -> None:
@@ -61,9 +61,9 @@ async def received(stream: bytes, piece: Callable[[], int]) -> list[Frame]:
     await asyncio.get_running_loop().create_connection(lambda: connection, sock=one)
     connection.trust()
     while stream:
-        room = connection.get_buffer(-1)
-        length = min(len(room), len(stream), piece())
-        room[:length], stream = stream[:length], stream[length:]
+        free = connection.get_buffer(-1)
+        length = min(len(free), len(stream), chunk())
+        free[:length], stream = stream[:length], stream[length:]
         connection.buffer_updated(length)
     connection.abort()
     await connection.wait_closed()

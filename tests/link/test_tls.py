@@ -18,12 +18,12 @@ from elanus.testing.conformance.transport import Desk, Postman, raised
 from tests.link.test_transport import Loopback, play
 
 
-def certificates(folder: Path, name: str) -> Tls | None:
+def certificates(directory: Path, name: str) -> Tls | None:
     """Create a CA and a certificate for `elanus` with openssl."""
     if shutil.which("openssl") is None:
         pytest.skip("needs openssl")
-    files = {part: folder / f"{name}-{part}.pem" for part in ("ca", "ca-key", "key", "request", "certificate")}
-    extensions = folder / f"{name}.ext"
+    files = {part: directory / f"{name}-{part}.pem" for part in ("ca", "ca-key", "key", "request", "certificate")}
+    extensions = directory / f"{name}.ext"
     extensions.write_text("subjectAltName=DNS:elanus\n")
     key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
     for words in (

@@ -28,7 +28,7 @@ class Harness:
         await self.clock.advance(seconds)
 
 
-def play(kind: str, folder: Path, scenario: Callable[[Harness], Awaitable[None]]) -> None:
+def play(kind: str, directory: Path, scenario: Callable[[Harness], Awaitable[None]]) -> None:
     """Run the scenario on a fresh store of this kind, failing if any task dies."""
 
     async def main() -> None:
@@ -36,7 +36,7 @@ def play(kind: str, folder: Path, scenario: Callable[[Harness], Awaitable[None]]
         clock = ManualClock()
         real = real_runtime(lambda name, error: failures.append(f"{name}: {error!r}"))
         runtime = Runtime(clock, real.random, real.tasks, real.compute, real.files)
-        store = open_memory(runtime) if kind == "memory" else await open_sqlite(runtime, str(folder / "meta.db"))
+        store = open_memory(runtime) if kind == "memory" else await open_sqlite(runtime, str(directory / "meta.db"))
         try:
             await asyncio.wait_for(scenario(Harness(store, clock, runtime)), 20)
         finally:

@@ -41,23 +41,23 @@ def test_memory_history(history: list[Step]) -> None:
 @settings(max_examples=20, deadline=None)
 @given(first=histories(), second=histories())
 def test_sqlite_history_survives_reopening(first: list[Step], second: list[Step]) -> None:
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
 
         async def begin(harness: Harness) -> None:
             reference = await check_history(harness.store, first)
-            kept.extend(sorted(reference.items.values(), key=lambda item: item.key))
+            retained.extend(sorted(reference.items.values(), key=lambda item: item.key))
             revisions.append(reference.revision if reference.log else 0)
 
         async def go_on(harness: Harness) -> None:
             taken = await harness.store.snapshot("")
-            assert list(taken.items) == kept
+            assert list(taken.items) == retained
             assert taken.revision > revisions[0]
             await check_history(harness.store, second)
 
-        kept: list[object] = []
+        retained: list[object] = []
         revisions: list[int] = []
-        play("sqlite", Path(folder), begin)
-        play("sqlite", Path(folder), go_on)
+        play("sqlite", Path(directory), begin)
+        play("sqlite", Path(directory), go_on)
 
 
 def test_leases_outlast_a_sleep_of_the_machine() -> None:

@@ -30,14 +30,14 @@ class RefusingChannel:
         return grpc.ChannelConnectivity.READY
 
     def unary_unary(self, path: str) -> Any:
-        async def answer(_request: bytes, **_: Any) -> bytes:
+        async def response(_request: bytes, **_: Any) -> bytes:
             if path == LEASE_GRANT:
                 return integer(2, 7) + integer(3, 10)
             words = self.words.pop(0) if len(self.words) > 1 else self.words[0]
             headers = grpc.aio.Metadata()
             raise grpc.aio.AioRpcError(grpc.StatusCode.UNKNOWN, headers, headers, f"etcdserver: {words}")
 
-        return answer
+        return response
 
     async def close(self) -> None:
         self.is_closed = True

@@ -89,11 +89,11 @@ async def follow(store: EtcdMetaStore, seen: list[str], after: int) -> None:
 @pytest.mark.parametrize("trouble", ["killed", "paused"])
 def test_outcomes_are_accurate_and_watches_complete_across_outage(own_etcd: Service, trouble: str) -> None:
     async def scenario(harness: Harness) -> None:
-        store, seen, told = harness.store, list[str](), list[tuple[str, str]]()
+        store, seen, message = harness.store, list[str](), list[tuple[str, str]]()
         stop = asyncio.Event()
         after = (await store.snapshot("")).revision
         watching = asyncio.ensure_future(follow(store, seen, after))
-        writers = [asyncio.ensure_future(count_up(store, told, stop))]
+        writers = [asyncio.ensure_future(count_up(store, message, stop))]
         await asyncio.sleep(0.4)
         own_etcd.kill() if trouble == "killed" else own_etcd.pause()
         await asyncio.sleep(3)
@@ -102,11 +102,11 @@ def test_outcomes_are_accurate_and_watches_complete_across_outage(own_etcd: Serv
         stop.set()
         await asyncio.gather(*writers)
         stored = set(await keys(store, "n/"))
-        for key, answer in told:
-            if answer != "unknown":
-                assert (key in stored) == (answer == "yes"), (key, answer)
-        assert sum(answer == "yes" for _, answer in told) > 100
-        assert sum(answer == "yes" for _, answer in told[-20:]) == 20, "it writes again"
+        for key, response in message:
+            if response != "unknown":
+                assert (key in stored) == (response == "yes"), (key, response)
+        assert sum(response == "yes" for _, response in message) > 100
+        assert sum(response == "yes" for _, response in message[-20:]) == 20, "it writes again"
         await put(store, "n/z")
         await watching
         assert seen == [*sorted(stored), "n/z"]

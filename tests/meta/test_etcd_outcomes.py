@@ -42,10 +42,10 @@ def test_disk_full_is_reported_only_for_unstored_keys(tmp_path: Path) -> None:
     service = start_etcd(tmp_path, *SMALL)
 
     async def scenario(harness: Harness) -> None:
-        store, told = harness.store, dict[str, bool]()
-        await asyncio.gather(*(fill(store, f"w{number}", told) for number in range(16)))
-        assert sorted(key for key, is_stored in told.items() if is_stored) == await keys(store, "w")
-        assert not all(told.values())
+        store, message = harness.store, dict[str, bool]()
+        await asyncio.gather(*(fill(store, f"w{number}", message) for number in range(16)))
+        assert sorted(key for key, is_stored in message.items() if is_stored) == await keys(store, "w")
+        assert not all(message.values())
         assert (await store.transact((), (Delete("w0/0"),))).succeeded, "there is room for deletes"
 
     try:
@@ -93,9 +93,9 @@ def test_member_without_quorum_confirms_nothing(tmp_path: Path) -> None:
         assert not (await store.transact((absent("owner"),), ())).succeeded
         for member in others:
             member.pause()
-        asked = [store.transact((mine,), ()), store.transact((), ()), store.get("owner"), store.snapshot("")]
-        for answer in await asyncio.gather(*asked, return_exceptions=True):
-            assert isinstance(answer, UnavailableError), answer
+        request = [store.transact((mine,), ()), store.transact((), ()), store.get("owner"), store.snapshot("")]
+        for response in await asyncio.gather(*request, return_exceptions=True):
+            assert isinstance(response, UnavailableError), response
         for member in others:
             member.resume()
         assert (await store.transact((mine,), ())).succeeded

@@ -106,13 +106,13 @@ def test_kill_loses_no_acknowledged_commit(tmp_path: Path) -> None:
     first = 0
     revision = 0
     for count in (5, 120):
-        answered = kill_after(path, first, count)
+        responded = kill_after(path, first, count)
 
-        async def check(runtime: Runtime, answered: int = answered) -> None:
+        async def check(runtime: Runtime, responded: int = responded) -> None:
             nonlocal first, revision
             store = await open_sqlite(runtime, str(path))
             newest = await store.get("newest")
-            assert newest is not None and answered <= int(newest.value) <= answered + 1
+            assert newest is not None and responded <= int(newest.value) <= responded + 1
             for item in await store.range("n/"):
                 number = int(item.value[: len(item.value) // 20])
                 assert item.value == b"%d" % number * 20 and int(newest.value) - 50 < number <= int(newest.value)
@@ -168,19 +168,19 @@ def test_commits_are_synced(tmp_path: Path) -> None:
 def filled(*, crashed: bool) -> Iterator[tuple[Path, list[Item]]]:
     """Yield a store of several pages, as left by a close or a crash."""
     with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        kept: list[Item] = []
+        directory = Path(name)
+        retained: list[Item] = []
 
         async def fill(harness: Harness) -> None:
             for number in range(8):
                 puts = [Put(f"key/{number}/{n}", bytes([n]) * 150) for n in range(20)]
                 await harness.store.transact((), (*puts, Delete(f"key/{number - 1}/3")))
-            kept.extend(await harness.store.range(""))
+            retained.extend(await harness.store.range(""))
             if crashed:
-                shutil.copytree(folder, folder / "copy", ignore=shutil.ignore_patterns("copy"))
+                shutil.copytree(directory, directory / "copy", ignore=shutil.ignore_patterns("copy"))
 
-        play("sqlite", folder, fill)
-        yield (folder / "copy" if crashed else folder) / "meta.db", kept
+        play("sqlite", directory, fill)
+        yield (directory / "copy" if crashed else directory) / "meta.db", retained
 
 
 async def read_or_named(runtime: Runtime, path: Path, kind: type[ElanusError]) -> list[Item] | None:
@@ -195,32 +195,32 @@ async def read_or_named(runtime: Runtime, path: Path, kind: type[ElanusError]) -
 @settings(max_examples=60, deadline=None)
 @given(place=st.floats(0, 1, exclude_max=True), bit=st.integers(0, 7))
 def test_flipped_bit_is_detected_or_harmless(place: float, bit: int) -> None:
-    with filled_once() as (path, kept):
+    with filled_once() as (path, retained):
         damage(path, int(place * path.stat().st_size), bit)
         found = run(lambda runtime: read_or_named(runtime, path, ElanusError))
-        assert found in (None, kept)
+        assert found in (None, retained)
 
 
 @settings(max_examples=20, deadline=None)
 @given(place=st.floats(0, 1, exclude_min=True, exclude_max=True))
 def test_truncation_is_detected_or_harmless(place: float) -> None:
-    with filled_once() as (path, kept):
+    with filled_once() as (path, retained):
         path.write_bytes(path.read_bytes()[: max(1, int(place * path.stat().st_size))])
         found = run(lambda runtime: read_or_named(runtime, path, CorruptedError))
-        assert found in (None, kept)
+        assert found in (None, retained)
 
 
 @settings(max_examples=40, deadline=None)
 @given(place=st.floats(0, 1, exclude_max=True), bit=st.integers(0, 7))
 def test_a_flipped_bit_in_the_journal_never_drops_older_commits(place: float, bit: int) -> None:
     """Only the last commit may be lost, because damage to it is indistinguishable from a torn write."""
-    with filled_once(crashed=True) as (path, kept):
+    with filled_once(crashed=True) as (path, retained):
         journal = path.with_name("meta.db-wal")
         damage(journal, int(place * journal.stat().st_size), bit)
         found = run(lambda runtime: read_or_named(runtime, path, ElanusError))
-        newest = max(item.mod_revision for item in kept)
-        older = {item.key for item in kept if item.mod_revision < newest}
-        assert found in (None, kept) or older <= {item.key for item in found}
+        newest = max(item.mod_revision for item in retained)
+        older = {item.key for item in retained if item.mod_revision < newest}
+        assert found in (None, retained) or older <= {item.key for item in found}
 
 
 _filled: dict[bool, tuple[dict[str, bytes], list[Item]]] = {}
@@ -230,13 +230,13 @@ _filled: dict[bool, tuple[dict[str, bytes], list[Item]]] = {}
 def filled_once(*, crashed: bool = False) -> Iterator[tuple[Path, list[Item]]]:
     """Yield a fresh copy of the cached `filled` store."""
     if crashed not in _filled:
-        with filled(crashed=crashed) as (path, kept):
-            _filled[crashed] = ({file.name: file.read_bytes() for file in path.parent.glob("meta.db*")}, kept)
-    files, kept = _filled[crashed]
+        with filled(crashed=crashed) as (path, retained):
+            _filled[crashed] = ({file.name: file.read_bytes() for file in path.parent.glob("meta.db*")}, retained)
+    files, retained = _filled[crashed]
     with tempfile.TemporaryDirectory() as name:
         for file, content in files.items():
             (Path(name) / file).write_bytes(content)
-        yield Path(name) / "meta.db", kept
+        yield Path(name) / "meta.db", retained
 
 
 def damage(path: Path, offset: int, bit: int) -> None:
@@ -301,9 +301,9 @@ def test_full_store_rejects_writes_and_stays_usable(tmp_path: Path) -> None:
         assert len(before.items) == count + 1 and 3 < count < 20
         await store.transact((), (Delete("k000"),))
         await store.transact((), (Put("k999", bytes(15_000)),))
-        kept = await store.range("")
+        retained = await store.range("")
         await store.close()
-        assert await read(runtime, tmp_path / "meta.db") == kept
+        assert await read(runtime, tmp_path / "meta.db") == retained
 
     run(fill)
 

@@ -29,11 +29,11 @@ def post(uri: str, route: str, token: str = "", **body: Any) -> Any:
         with urllib.request.urlopen(
             urllib.request.Request(f"{uri}/elanus/{route}", json.dumps(body).encode(), headers)
         ) as response:
-            answer = json.load(response)
+            reply = json.load(response)
     except urllib.error.HTTPError as error:
         error.close()
         return error.code
-    return answer["code"] or answer["data"]
+    return reply["code"] or reply["data"]
 
 
 def metrics_port(announcement: str) -> int:

@@ -42,13 +42,13 @@ def test_idle_collection_gives_up_its_label() -> None:
     assert set(counts.tallies) == {("default", "busy"), ("default", "new")}
 
 
-def observed(world: World, kept: list[SlowQuery]) -> Callable[..., Awaitable[bool]]:
+def observed(world: World, retained: list[SlowQuery]) -> Callable[..., Awaitable[bool]]:
     """Return a function that runs a query as the dispatcher does, and returns whether it was profiled."""
 
     async def resolve(request: CollectionRequest) -> tuple[str, str, int]:
         return "default", request.collection, 7
 
-    options = ObserverOptions(1.0, False, "none", kept.append)
+    options = ObserverOptions(1.0, False, "none", retained.append)
     observer = RequestObserver(world.process.runtime, QUIET, CollectionCounts(5), resolve, options)
 
     async def handle(segment_count: int) -> None:
@@ -70,8 +70,8 @@ def observed(world: World, kept: list[SlowQuery]) -> Callable[..., Awaitable[boo
 
 def test_slow_read_turns_profiling_on_for_its_collection_for_a_while() -> None:
     async def scenario(world: World) -> None:
-        kept: list[SlowQuery] = []
-        query = observed(world, kept)
+        retained: list[SlowQuery] = []
+        query = observed(world, retained)
         assert [await query("a", 0.1), await query("a", 2.0), await query("b", 0.1)] == [False] * 3
         assert await query("a", 3.0) and await query("a", 4.0, PROFILE_STAGES_MAX)
         by_second = []
@@ -79,11 +79,11 @@ def test_slow_read_turns_profiling_on_for_its_collection_for_a_while() -> None:
             await world.sleep(1)
             by_second.append(sum([await query("a", 0.1) for _ in range(PROFILED_PER_S_MAX + 5)]))
         assert (max(by_second), sum(by_second)) == (PROFILED_PER_S_MAX, PROFILED_READS)
-        profiles = [msgspec.msgpack.decode(one.profile, type=Stage) for one in kept if one.profile]
+        profiles = [msgspec.msgpack.decode(one.profile, type=Stage) for one in retained if one.profile]
         assert [[part.name for part in one.walk()] for one in profiles] == [
             ["query", "shard", "segment"],
             ["query", "shard"],
         ]
-        assert [(one.seconds, one.shape["filter"]) for one in kept] == [(2, "a > ?"), (3, "a > ?"), (4, "a > ?")]
+        assert [(one.seconds, one.shape["filter"]) for one in retained] == [(2, "a > ?"), (3, "a > ?"), (4, "a > ?")]
 
     play(scenario)

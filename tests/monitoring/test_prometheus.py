@@ -56,18 +56,18 @@ def test_alerts_fire_when_they_should() -> None:
 class Prometheus(Service):
     """A Prometheus server that scrapes the processes with these start-up lines every second."""
 
-    def __init__(self, folder: Path, announcements: list[str]) -> None:
+    def __init__(self, directory: Path, announcements: list[str]) -> None:
         targets = [f"127.0.0.1:{metrics_port(one)}" for one in announcements]
         scrape = {"job_name": "elanus", "static_configs": [{"targets": targets}]}
         config = {"global": {"scrape_interval": "1s"}, "scrape_configs": [scrape]}
-        (folder / "prometheus.yml").write_text(json.dumps(config), encoding="utf-8")
+        (directory / "prometheus.yml").write_text(json.dumps(config), encoding="utf-8")
         port = free_port()
         flags = (
-            f"config.file={folder}/prometheus.yml",
-            f"storage.tsdb.path={folder}/tsdb",
+            f"config.file={directory}/prometheus.yml",
+            f"storage.tsdb.path={directory}/tsdb",
             f"web.listen-address=127.0.0.1:{port}",
         )
-        super().__init__([program("prometheus"), *(f"--{one}" for one in flags)], port, folder / "prometheus.log")
+        super().__init__([program("prometheus"), *(f"--{one}" for one in flags)], port, directory / "prometheus.log")
 
     def values(self, query: str) -> list[float]:
         """Return the numbers that a dashboard query yields, with every job and collection selected."""

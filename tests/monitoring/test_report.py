@@ -22,10 +22,10 @@ async def summary_of(world: World | ClusterWorld) -> CollectionSummary:
 @pytest.mark.parametrize("seed", range(3))
 def test_rows_equal_count_after_any_writes(seed: int) -> None:
     async def scenario(world: World) -> None:
-        chance, client, inserted = random.Random(seed), Client(world), 0
+        rng, client, inserted = random.Random(seed), Client(world), 0
         await client.create(shard_count=2)
         for _ in range(25):
-            match chance.choice(["insert", "insert", "upsert", "delete", "flush", "compact", "restart"]):
+            match rng.choice(["insert", "insert", "upsert", "delete", "flush", "compact", "restart"]):
                 case "insert":
                     await client.insert(rows(range(inserted, inserted + 20)))
                     inserted += 20
@@ -33,7 +33,7 @@ def test_rows_equal_count_after_any_writes(seed: int) -> None:
                     await client.upsert(rows(range(inserted // 2, inserted + 5), 1))
                     inserted += 5
                 case "delete":
-                    await client.delete_ids([chance.randrange(inserted + 10) for _ in range(8)])
+                    await client.delete_ids([rng.randrange(inserted + 10) for _ in range(8)])
                 case "flush":
                     await client.flush()
                 case "compact":

@@ -95,8 +95,8 @@ def test_slow_queries_have_shape_and_profile_and_follow_their_collection(guarded
     assert post(uri, "slow_queries", WATCHER)["queries"] == []
     everything = post(uri, "slow_queries", ROOT, collectionName="hidden")["queries"]
     assert [(one["method"], one["user"]) for one in everything] == [("Query", "root"), ("Search", "root")]
-    for said in (json.dumps(everything), guarded.errors()):
-        assert "grace" not in said and "0.123456" not in said and "41, 42" not in said
+    for output in (json.dumps(everything), guarded.errors()):
+        assert "grace" not in output and "0.123456" not in output and "41, 42" not in output
 
     client = MilvusClient(uri, token=ROOT)
     fill(client, "old")

@@ -28,14 +28,14 @@ def test_literals_are_masked(text: str, shape: str) -> None:
 
 
 def test_no_string_survives_whatever_it_contains() -> None:
-    chance = random.Random(0)
+    rng = random.Random(0)
     for _ in range(500):
         clauses = []
         for _ in range(3):
-            quote, other = chance.sample("\"'", 2)
-            raw = chance.choice(["", "r", "R"])
-            pieces = ["Z", " ", "7", other, *(["\\"] if raw else ["\\\\", "\\" + quote])]
-            clauses.append(f"a == {raw}{quote}{''.join(chance.choices(pieces, k=5))}{quote}")
+            quote, other = rng.sample("\"'", 2)
+            raw = rng.choice(["", "r", "R"])
+            chunks = ["Z", " ", "7", other, *(["\\"] if raw else ["\\\\", "\\" + quote])]
+            clauses.append(f"a == {raw}{quote}{''.join(rng.choices(chunks, k=5))}{quote}")
         assert filter_shape(" or ".join(clauses)) == "a == ? or a == ? or a == ?"
 
 

@@ -54,7 +54,7 @@ def attributes(owner: Any) -> dict[str, str]:
     return {one.key: one.value.string_value for one in owner.attributes}
 
 
-def own_receiver(folder: Path) -> Iterator[Receiver]:
+def own_receiver(directory: Path) -> Iterator[Receiver]:
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             assert (self.path, self.headers["Content-Type"]) == ("/v1/traces", "application/x-protobuf")
@@ -69,12 +69,12 @@ def own_receiver(folder: Path) -> Iterator[Receiver]:
         server.shutdown()
 
 
-def collector(folder: Path) -> Iterator[Receiver]:
+def collector(directory: Path) -> Iterator[Receiver]:
     """Build and run the receiver of the OpenTelemetry Collector."""
     go, port = shutil.which("go") or pytest.skip("needs go"), free_port()
-    flags = ("-gcflags=all=-N -l", "-o", str(folder / "collector"))  # Without optimization, it builds faster.
+    flags = ("-gcflags=all=-N -l", "-o", str(directory / "collector"))  # Without optimization, it builds faster.
     subprocess.run([go, "build", *flags, "."], cwd=Path(__file__).with_name("collector"), check=True)
-    with subprocess.Popen([folder / "collector", f"127.0.0.1:{port}"], stdout=subprocess.PIPE) as process:
+    with subprocess.Popen([directory / "collector", f"127.0.0.1:{port}"], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None and process.stdout.readline() == b"ready\n"
         receiver = Receiver(port)
         reader = threading.Thread(target=receiver.batches.extend, args=(map(base64.b64decode, process.stdout),))

@@ -50,7 +50,7 @@ def test_privileges_do_not_cross_databases() -> None:
             RenameCollectionRequest(collection=name, new_name="secrets", new_database="vault")
         )
         await client.create()
-        await proxy.access.ask(1)
+        await proxy.access.fetch(1)
         await proxy.take_policy(POLICY)
         secret = await proxy.describe_collection(CollectionRequest(database="vault", collection="secrets"))
         own = await proxy.describe_collection(CollectionRequest(collection=name))

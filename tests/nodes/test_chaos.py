@@ -42,7 +42,7 @@ class FlakyWriter:
     async def append(self, records: Sequence[Any]) -> Position:
         if self._dead is not None:
             raise type(self._dead)(self._dead.message)
-        fault = self._log.chance.random() if self._log.failing else 1.0
+        fault = self._log.rng.random() if self._log.failing else 1.0
         if fault < 0.03:
             self._dead = DiskFullError("no room, says the test")
             raise self._dead
@@ -62,9 +62,9 @@ class FlakyWriter:
 class FlakyLog:
     """A log whose writers fail."""
 
-    def __init__(self, log: Log, chance: random.Random) -> None:
+    def __init__(self, log: Log, rng: random.Random) -> None:
         self._log = log
-        self.chance = chance
+        self.rng = rng
         self.failing = True
         self.read = log.read
         self.truncate = log.truncate
@@ -77,12 +77,12 @@ class Flaky:
     """Gives the roles of every incarnation a `FlakyLog`."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.failing = False
         self.logs: list[FlakyLog] = []
 
     def __call__(self, context: ProcessContext) -> Roles:
-        log = FlakyLog(context.log, self.chance)
+        log = FlakyLog(context.log, self.rng)
         log.failing = self.failing
         self.logs.append(log)
         return Roles(replace(context, log=log))
@@ -98,7 +98,7 @@ class Chaos:
 
     def __init__(self, world: World, seed: int) -> None:
         self.world = world
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.client = Client(world)
         self.calls: set[asyncio.Future[Any]] = set()
         self.up = asyncio.Event()
@@ -123,11 +123,11 @@ class Chaos:
         while self.writing:
             await self.up.wait()
             turn += 1
-            keys = self.chance.sample(sorted(possible), self.chance.randint(1, 3))
+            keys = self.rng.sample(sorted(possible), self.rng.randint(1, 3))
             value: int | None = turn
-            if self.chance.random() < 0.3:
+            if self.rng.random() < 0.3:
                 value, request = None, self.client.delete_ids(keys)
-            elif all(possible[key] == {None} for key in keys) and self.chance.random() < 0.5:
+            elif all(possible[key] == {None} for key in keys) and self.rng.random() < 0.5:
                 request = self.client.insert([row(key, turn) for key in keys])
             else:
                 request = self.client.upsert([row(key, turn) for key in keys])
@@ -140,9 +140,9 @@ class Chaos:
             for key in keys:
                 possible[key] = {value} if sure else possible[key] | {value}
             self.acknowledged += sure
-            if self.chance.random() < 0.4:
+            if self.rng.random() < 0.4:
                 await self.compare(possible)
-            await self.world_sleep(self.chance.random() * 0.6)
+            await self.world_sleep(self.rng.random() * 0.6)
         return possible
 
     async def compare(self, possible: dict[int, set[int | None]]) -> None:
@@ -171,14 +171,14 @@ class Chaos:
         while self.writing:
             await self.up.wait()
             try:
-                await self.call(self.client.flush() if self.chance.random() < 0.7 else self.client.compact())
+                await self.call(self.client.flush() if self.rng.random() < 0.7 else self.client.compact())
             except ElanusError as error:
                 assert error.action is not Action.CORRUPTED, error
-            await self.world_sleep(self.chance.random() * 2)
+            await self.world_sleep(self.rng.random() * 2)
 
     async def crash(self) -> None:
         self.up.clear()
-        power = self.chance.randint(0, 99) if self.chance.random() < 0.5 else None
+        power = self.rng.randint(0, 99) if self.rng.random() < 0.5 else None
         for job in list(self.calls):
             job.cancel()
         await self.world.kill()
@@ -195,8 +195,8 @@ class Chaos:
         writers = [asyncio.ensure_future(self.write_for_ever(100 * number)) for number in range(1, 4)]
         upkeep = asyncio.ensure_future(self.upkeep_for_ever())
         for _ in range(lives):
-            await self.world_sleep(self.chance.random() * 6)
-            for _ in range(self.chance.randint(0, 40)):
+            await self.world_sleep(self.rng.random() * 6)
+            for _ in range(self.rng.randint(0, 40)):
                 await asyncio.sleep(0)
             await self.crash()
         await self.world_sleep(3)

@@ -28,7 +28,7 @@ from elanus.nodes.coordinator.metadata.ddl import ShardDdl
 from elanus.nodes.coordinator.metadata.ddl_intents import CreateCollection
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.testing.client import FIELDS
-from elanus.testing.harness.ddl_workload import read_definitions
+from elanus.testing.harness.ddl_workload import read_catalog
 from elanus.testing.harness.standalone import World
 from tests.nodes.node_calls import Client, refused, row, run
 
@@ -63,13 +63,13 @@ class Faults:
         monkeypatch.setattr(base, "run_shielded", self._broken)
 
     async def _broken(self, lead: Any, steps: Any, name: str) -> None:
-        place, self.place = self.place, -1
+        position, self.place = self.place, -1
 
         async def take() -> None:
             self.was_there = True
-            self.was_there = await broken(steps, place)
+            self.was_there = await broken(steps, position)
 
-        await self._to_the_end(lead, steps if place < 0 else take(), name)
+        await self._to_the_end(lead, steps if position < 0 else take(), name)
 
     def heard(self, world: World) -> None:
         """Expect fault reports from now until the next restart."""
@@ -158,21 +158,21 @@ def test_error_at_any_step_of_ddl_fails_only_that_operation(faults: Faults, stri
         await client.insert([row(1)])
         other = Other(client)
         for name, (prepare, define) in STEPS.items():
-            for place in count(0, stride):
+            for position in count(0, stride):
                 await prepare(other)
-                heard, faults.place, faults.was_there = len(faults.reported), place, False
+                received, faults.place, faults.was_there = len(faults.reported), position, False
                 try:
                     await define(other)
                 except UnforeseenError as error:
                     assert "Injected" in error.message
                 if not faults.was_there:
                     break
-                assert len(faults.reported) > heard, f"{name}: the error at place {place} was hidden"
-            assert place > 2, name  # every operation awaits at least a few times
+                assert len(faults.reported) > received, f"{name}: the error at place {position} was hidden"
+            assert position > 2, name  # every operation awaits at least a few times
         assert await client.ids() == [1]
-        known = await read_definitions(world.proxy)
+        known = await read_catalog(world.proxy)
         await world.restart()
-        assert await read_definitions(world.proxy) == known
+        assert await read_catalog(world.proxy) == known
         await client.insert([row(2)])
         assert await client.ids() == [1, 2]
 

@@ -46,9 +46,9 @@ class Model:
 
     def delete(self, keys: list[int], partition: str) -> None:
         for key in keys:
-            kept = [one for one in self.rows.get(key, []) if partition and one.partition != partition]
-            self.rows[key] = kept
-            if not kept:
+            retained = [one for one in self.rows.get(key, []) if partition and one.partition != partition]
+            self.rows[key] = retained
+            if not retained:
                 del self.rows[key]
 
     def newest(self, partition: str = "") -> dict[int, int]:

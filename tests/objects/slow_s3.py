@@ -90,21 +90,21 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _key(self) -> tuple[str, dict[str, str]]:
         parts = urlsplit(self.path)
-        asked = {name: values[0] for name, values in parse_qs(parts.query, keep_blank_values=True).items()}
+        request = {name: values[0] for name, values in parse_qs(parts.query, keep_blank_values=True).items()}
         self.server.requests.append(f"{self.command} {self.path}")
         while self.server.silent:
             time.sleep(0.01)
-        return unquote(parts.path).removeprefix(f"/{BUCKET}").lstrip("/"), asked
+        return unquote(parts.path).removeprefix(f"/{BUCKET}").lstrip("/"), request
 
     def _body(self) -> bytes:
-        pieces, left, carried = [], int(self.headers.get("Content-Length") or 0), 0
+        chunks, left, carried = [], int(self.headers.get("Content-Length") or 0), 0
         while left:
-            pieces.append(self.rfile.read(min(left, PIECE_BYTES)))
-            if not pieces[-1]:
+            chunks.append(self.rfile.read(min(left, PIECE_BYTES)))
+            if not chunks[-1]:
                 raise Cut
-            self.server.carry(len(pieces[-1]), carried)
-            left, carried = left - len(pieces[-1]), carried + len(pieces[-1])
-        return b"".join(pieces)
+            self.server.carry(len(chunks[-1]), carried)
+            left, carried = left - len(chunks[-1]), carried + len(chunks[-1])
+        return b"".join(chunks)
 
     def _answer(self, code: int, body: bytes = b"", size: int | None = None, **more: str) -> None:
         more = {"ETag": '"1"', "Last-Modified": formatdate(usegmt=True), **more}
@@ -114,10 +114,10 @@ class _Handler(BaseHTTPRequestHandler):
             self.send_header(name.replace("_", "-"), value)
         self.end_headers()
         for start in range(0, len(body), PIECE_BYTES):
-            piece = body[start : start + PIECE_BYTES]
-            self.server.carry(len(piece), start)
-            self.wfile.write(piece)
-            self.server.sent_bytes += len(piece)
+            chunk = body[start : start + PIECE_BYTES]
+            self.server.carry(len(chunk), start)
+            self.wfile.write(chunk)
+            self.server.sent_bytes += len(chunk)
 
     def _take(self, key: str, content: bytes, *, overwrites: bool = False) -> None:
         """Store the object unless a precondition forbids it."""
@@ -130,25 +130,25 @@ class _Handler(BaseHTTPRequestHandler):
         )
 
     def do_PUT(self) -> None:
-        key, asked = self._key()
+        key, request = self._key()
         content = self._body()
         if "x-amz-copy-source" in self.headers:
             source = unquote(self.headers["x-amz-copy-source"]).lstrip("/").removeprefix(f"{BUCKET}/")
             content = self.server.objects[source]
-        if "uploadId" not in asked:
+        if "uploadId" not in request:
             return self._take(key, content)
-        self.server.uploads[asked["uploadId"]][int(asked["partNumber"])] = content
+        self.server.uploads[request["uploadId"]][int(request["partNumber"])] = content
         return self._answer(200, b"<CopyPartResult><ETag>1</ETag></CopyPartResult>")
 
     def do_POST(self) -> None:
-        key, asked = self._key()
+        key, request = self._key()
         body = self._body().decode()
-        if "uploadId" in asked:
-            parts = self.server.uploads.pop(asked["uploadId"])
+        if "uploadId" in request:
+            parts = self.server.uploads.pop(request["uploadId"])
             return self._take(
                 key, b"".join(parts[number] for number in sorted(parts)), overwrites=self.server.overwrites
             )
-        if "delete" in asked:
+        if "delete" in request:
             names = re.findall(r"<Key>([^<]*)</Key>", body)
             for name in names:
                 self.server.objects.pop(name, None)
@@ -160,9 +160,9 @@ class _Handler(BaseHTTPRequestHandler):
         return self._answer(200, words.encode())
 
     def do_DELETE(self) -> None:
-        key, asked = self._key()
-        if "uploadId" in asked:
-            self.server.uploads.pop(asked["uploadId"], None)
+        key, request = self._key()
+        if "uploadId" in request:
+            self.server.uploads.pop(request["uploadId"], None)
         else:
             self.server.objects.pop(key, None)
         self._answer(204)
@@ -173,32 +173,32 @@ class _Handler(BaseHTTPRequestHandler):
         self._answer(404) if found is None else self._answer(200, size=len(found))
 
     def do_GET(self) -> None:
-        key, asked = self._key()
-        if "list-type" in asked:
-            return self._list(asked)
+        key, request = self._key()
+        if "list-type" in request:
+            return self._list(request)
         found = self.server.objects.get(key)
         if found is None:
             return self._answer(404)
         tag = f'"{crc32(found)}"'
         if self.headers.get("If-Match", tag) != tag:
             return self._answer(412)
-        wanted = re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", ""))
-        if wanted is None:
+        requested = re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", ""))
+        if requested is None:
             return self._answer(200, found, ETag=tag)
-        start, stop = int(wanted[1]), min(len(found), int(wanted[2] or len(found)) + 1)
+        start, stop = int(requested[1]), min(len(found), int(requested[2] or len(found)) + 1)
         if start >= len(found):
             return self._answer(416)
-        place = f"bytes {start}-{stop - 1}/{len(found)}"
-        return self._answer(206, found[start:stop], ETag=tag, Content_Range=place)
+        position = f"bytes {start}-{stop - 1}/{len(found)}"
+        return self._answer(206, found[start:stop], ETag=tag, Content_Range=position)
 
-    def _list(self, asked: dict[str, str]) -> None:
+    def _list(self, request: dict[str, str]) -> None:
         with self.server.lock:
             found = {key: len(content) for key, content in self.server.objects.items()}
         entries = "".join(
             f"<Contents><Key>{escape(key)}</Key><Size>{size}</Size><ETag>1</ETag>"
             "<LastModified>2026-01-01T00:00:00.000Z</LastModified></Contents>"
             for key, size in sorted(found.items())
-            if key.startswith(asked.get("prefix", ""))
+            if key.startswith(request.get("prefix", ""))
         )
         self._answer(200, f"<ListBucketResult><IsTruncated>false</IsTruncated>{entries}</ListBucketResult>".encode())
 

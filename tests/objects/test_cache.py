@@ -46,7 +46,7 @@ class Counting(MemoryObjectStore):
             raise StorageError("the store is down")
 
 
-def play(folder: Path, scenario: Callable[[Runtime], Awaitable[None]]) -> None:
+def play(directory: Path, scenario: Callable[[Runtime], Awaitable[None]]) -> None:
     async def main() -> None:
         failures: list[object] = []
         runtime = real_runtime(lambda *failure: failures.append(failure))
@@ -68,8 +68,8 @@ def test_case(case: Case, limits: CacheLimits, tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def copies(folder: Path) -> list[Path]:
-    return sorted((folder / "cache").glob("*"))
+def copies(directory: Path) -> list[Path]:
+    return sorted((directory / "cache").glob("*"))
 
 
 def test_concurrent_reads_fetch_an_object_once(tmp_path: Path) -> None:
@@ -198,11 +198,11 @@ def test_a_failed_fetch_leaves_nothing_behind(tmp_path: Path) -> None:
             await store.map("a")
         assert copies(tmp_path) == [] and store.disk_bytes == 0
         remote.down = False
-        asking = asyncio.ensure_future(store.map("a"))
+        caller = asyncio.ensure_future(store.map("a"))
         await asyncio.sleep(0)
         waiting = asyncio.ensure_future(store.map("a"))
         await asyncio.sleep(0)
-        asking.cancel()
+        caller.cancel()
         assert await waiting == b"x" * 9_000
 
     play(tmp_path, scenario)

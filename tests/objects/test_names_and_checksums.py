@@ -30,24 +30,24 @@ POSITIONS = st.builds(Position, st.integers(0, 10**7), st.integers(0, 10**11), s
 def test_every_key_identifies_its_writer(
     collection: int, shard: str, number: int, writer: str, builder: str, through: Position
 ) -> None:
-    folder = paths.segment_folder(collection, shard, number, writer)
+    directory = paths.segment_directory(collection, shard, number, writer)
     written = [
-        paths.scalars(folder),
-        paths.vector(folder, 101),
+        paths.scalars(directory),
+        paths.vector(directory, 101),
         paths.deletes(collection, shard, through, writer),
         paths.manifest(collection, shard, number, writer),
         paths.catalog_snapshot(number, writer),
     ]
-    built = paths.index(paths.folder_of(paths.scalars(folder)), 7, builder, "IVF_FLAT")
+    built = paths.index(paths.directory_of(paths.scalars(directory)), 7, builder, "IVF_FLAT")
     for key in (*written, built):
         check_key(key)
         assert key.startswith((paths.shard_prefix(collection, shard), paths.CATALOG_PREFIX))
     assert {paths.token_of(key) for key in written} == {writer}
     right = paths.owner_of_term(number) if number % 2 else paths.coordinator_of_term(number)
     assert paths.fencing_token_of(right.token(writer)) == right and paths.fencing_token_of(writer) is None
-    folder = paths.segment_folder(collection, shard, number, right.token(writer))
-    assert paths.token_of(paths.scalars(folder)) == right.token(writer)
-    assert paths.token_of(built) == builder and built.startswith(paths.folder_of(written[0]) + "/")
+    directory = paths.segment_directory(collection, shard, number, right.token(writer))
+    assert paths.token_of(paths.scalars(directory)) == right.token(writer)
+    assert paths.token_of(built) == builder and built.startswith(paths.directory_of(written[0]) + "/")
     assert paths.parse_manifest(written[3]) == (collection, shard, number, writer)
     assert paths.parse_catalog_snapshot(written[4]) == (number, writer)
     assert len({*written, built}) == 6
@@ -69,7 +69,7 @@ def test_wal_slot_and_delete_keys_sort_by_position(positions: list[tuple[int, in
 def test_invalid_key_components_are_rejected(bad: str) -> None:
     for make in (
         lambda: paths.shard_prefix(1, bad),
-        lambda: paths.segment_folder(1, "shard", 2, bad),
+        lambda: paths.segment_directory(1, "shard", 2, bad),
         lambda: paths.log_slot(bad, 1, 2),
     ):
         with pytest.raises(InvariantError):

@@ -43,14 +43,14 @@ class Stick(SystemFiles):
         raise NoHardLinksError("this stick makes no hard links")
 
 
-def play(kind: str, folder: Path, scenario: Callable[[ObjectStore], Awaitable[None]]) -> None:
+def play(kind: str, directory: Path, scenario: Callable[[ObjectStore], Awaitable[None]]) -> None:
     """Run the scenario on an empty store of that kind."""
 
     async def real() -> None:
         runtime = real_runtime(lambda name, error: None)
         used = replace(runtime, files=local_files(Stick)) if kind == "stick" else runtime
         try:
-            await scenario(await open_posix(used, (folder / "objects").as_posix()))
+            await scenario(await open_posix(used, (directory / "objects").as_posix()))
         finally:
             runtime.close()
 
@@ -89,13 +89,13 @@ def test_history(history: list[Step], kind: str) -> None:
 @given(history=histories())
 def test_posix_history_survives_reopening(history: list[Step]) -> None:
     with tempfile.TemporaryDirectory() as name:
-        kept: dict[str, bytes] = {}
+        retained: dict[str, bytes] = {}
 
         async def begin(store: ObjectStore) -> None:
-            kept.update(await check_history(store, history))
+            retained.update(await check_history(store, history))
 
         async def look(store: ObjectStore) -> None:
-            assert await contents(store) == kept
+            assert await contents(store) == retained
 
         play("posix", Path(name), begin)
         play("posix", Path(name), look)
@@ -103,8 +103,8 @@ def test_posix_history_survives_reopening(history: list[Step]) -> None:
 
 @pytest.fixture(scope="module", params=KINDS)
 def volume(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    with mounted(request.param, tmp_path_factory.mktemp("volume")) as folder:
-        yield folder
+    with mounted(request.param, tmp_path_factory.mktemp("volume")) as directory:
+        yield directory
 
 
 @pytest.mark.slow

@@ -22,12 +22,12 @@ ROOT = "/volume/objects"
 PUTS = {"a/one": b"1" * 3000, "a/two.bin": b"2" * 10, "b/c/three": b"3" * 700, "four": b""}
 
 
-async def put_all(runtime: Runtime, answered: dict[str, bytes]) -> None:
+async def put_all(runtime: Runtime, responded: dict[str, bytes]) -> None:
     """Open the store and put every object, recording the acknowledged ones."""
     store = await open_posix(runtime, ROOT)
     for key, data in PUTS.items():
         await store.put(key, data)
-        answered[key] = data
+        responded[key] = data
 
 
 def points_of(work: Callable[[Runtime], Awaitable[None]]) -> int:
@@ -54,11 +54,11 @@ def test_power_cuts_lose_no_acknowledged_put(at: int, seed: int, hard_links: boo
         if point.number == at:
             raise PowerCut
 
-    answered: dict[str, bytes] = {}
+    responded: dict[str, bytes] = {}
 
     async def before(runtime: Runtime) -> None:
         try:
-            await put_all(runtime, answered)
+            await put_all(runtime, responded)
         except PowerCut:
             return
 
@@ -69,7 +69,7 @@ def test_power_cuts_lose_no_acknowledged_put(at: int, seed: int, hard_links: boo
     async def after(runtime: Runtime) -> None:
         store = await open_posix(runtime, ROOT)
         found = await contents(store)
-        assert answered.items() <= found.items() <= PUTS.items()
+        assert responded.items() <= found.items() <= PUTS.items()
         assert runtime.files.list(f"{ROOT}/.temporary") == []
         for key, data in PUTS.items():
             await store.put(key, data)
@@ -92,7 +92,7 @@ def test_disk_errors_are_reported_and_stop_writes(at: int, seed: int, full: bool
         if point.number == at and point.phase == "before":
             raise DiskFullError("full") if full else StorageError("broken")
 
-    answered: dict[str, bytes] = {}
+    responded: dict[str, bytes] = {}
 
     async def before(runtime: Runtime) -> None:
         try:
@@ -104,21 +104,21 @@ def test_disk_errors_are_reported_and_stop_writes(at: int, seed: int, full: bool
             try:
                 await store.put(key, data)
                 assert not failed, "a put was answered after a failed sync"
-                answered[key] = data
+                responded[key] = data
             except DiskFullError:
                 assert full
                 await store.put(key, data)
-                answered[key] = data
+                responded[key] = data
             except StorageError:
                 failed = True
-                assert answered.items() <= (await contents(store)).items()
+                assert responded.items() <= (await contents(store)).items()
 
     disk = ForgettingDisk(hook=fail, hard_links=hard_links)
     virtual_time.run(before, files=disk)
 
     async def after(runtime: Runtime) -> None:
         found = await contents(await open_posix(runtime, ROOT))
-        assert answered.items() <= found.items() <= PUTS.items()
+        assert responded.items() <= found.items() <= PUTS.items()
 
     virtual_time.run(after, files=disk.crash(seed))
 
@@ -188,7 +188,7 @@ def test_failed_sync_stops_puts_and_is_reported_once() -> None:
 
     The owning process must exit, because it can no longer flush.
     """
-    told: list[StorageError] = []
+    message: list[StorageError] = []
     fails = [False]
 
     def hook(point: Point) -> None:
@@ -196,7 +196,7 @@ def test_failed_sync_stops_puts_and_is_reported_once() -> None:
             raise StorageError("sync failed")
 
     async def scenario(runtime: Runtime) -> None:
-        store = await open_posix(runtime, ROOT, told.append)
+        store = await open_posix(runtime, ROOT, message.append)
         await store.put("a", b"1")
         fails[0] = True
         with pytest.raises(StorageError, match="sync failed"):
@@ -206,6 +206,6 @@ def test_failed_sync_stops_puts_and_is_reported_once() -> None:
             with pytest.raises(StorageError, match="no more writes"):
                 await store.put("b", b"2")
         assert await store.get("a") == b"1"
-        assert len(told) == 1
+        assert len(message) == 1
 
     virtual_time.run(scenario, files=ForgettingDisk(hook=hook))

@@ -97,9 +97,9 @@ def play(scenario: Callable[[Runtime], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-async def opened(runtime: Runtime, url: str, patience: StoreTimeouts | None = None) -> ObjectStore:
+async def opened(runtime: Runtime, url: str, retry_timeout: StoreTimeouts | None = None) -> ObjectStore:
     """Open the store without the conditional put check of `open_objects`, which is tested separately."""
-    return await open_remote(runtime, await remote_location(runtime, url, os.environ), patience)
+    return await open_remote(runtime, await remote_location(runtime, url, os.environ), retry_timeout)
 
 
 @pytest.mark.parametrize("case", CASES, ids=case_name)

@@ -116,9 +116,9 @@ def test_interrupted_read_resumes_at_its_offset(server: SlowS3, start: int, leng
         await store.put("a", data)
         server.limit(cut_bytes=512 * KIB)
         found = await (store.get("a") if length is None else store.get_range("a", start, length))
-        wanted = data[start:] if length is None else data[start : start + length]
-        assert found == wanted
-        assert server.sent_bytes < 1.5 * len(wanted) + KIB
+        requested = data[start:] if length is None else data[start : start + length]
+        assert found == requested
+        assert server.sent_bytes < 1.5 * len(requested) + KIB
 
     play(server, scenario)
 

@@ -93,8 +93,8 @@ def wait_indexed(client: Any, name: str, field: str) -> None:
     wait_until(is_indexed)
 
 
-def segment_files(folder: str) -> list[str]:
-    return [name for _, _, names in os.walk(SYSTEM.native_path(f"{folder}/objects/collection")) for name in names]
+def segment_files(directory: str) -> list[str]:
+    return [name for _, _, names in os.walk(SYSTEM.native_path(f"{directory}/objects/collection")) for name in names]
 
 
 @pytest.fixture
@@ -175,8 +175,8 @@ def test_import_export_backup_restore_and_check(folder: str, tmp_path: Path) -> 
     cli.main(["check", folder])
 
 
-async def search_asynchronously(folder: str) -> int:
-    client = await elanus.connect_async(folder)
+async def search_asynchronously(directory: str) -> int:
+    client = await elanus.connect_async(directory)
     try:
         return int((await client.search("notes", [[1.0, 3.0]], limit=1))[0][0]["id"])
     finally:

@@ -14,7 +14,7 @@ import pytest
 from pymilvus import MilvusClient, MilvusException
 
 import elanus
-from elanus.app.embedded_endpoint import GREETING, PRESENCE_FILE, runtime_folder
+from elanus.app.embedded_endpoint import GREETING, PRESENCE_FILE, runtime_directory
 from elanus.app.embedded_link import link_to
 from elanus.base.platform import SYSTEM
 from tests.portability.travelling_store import kill_server
@@ -46,11 +46,11 @@ def test_nothing_is_served_without_the_secret(folder: str) -> None:
             with pytest.raises(grpc.RpcError) as refused:
                 channel.unary_unary("/milvus.proto.milvus.MilvusService/ShowCollections")(b"")
             assert refused.value.code() is grpc.StatusCode.UNAUTHENTICATED
-        runtime_dir = runtime_folder(SYSTEM.canonical_path(folder))
+        runtime_dir = runtime_directory(SYSTEM.canonical_path(folder))
         assert SYSTEM.is_private_directory(runtime_dir)
-        for given, reply in ((token, GREETING), ("x" * len(token), b"")):
+        for provided, reply in ((token, GREETING), ("x" * len(token), b"")):
             with socket.create_connection(("127.0.0.1", int(Path(runtime_dir, PRESENCE_FILE).read_text()))) as presence:
-                presence.sendall(given.encode())
+                presence.sendall(provided.encode())
                 assert presence.recv(16) == reply
 
 

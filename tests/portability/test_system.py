@@ -20,6 +20,6 @@ def test_system(case: platform.Case, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("case", files.CASES, ids=case_name)
 def test_files_below_a_long_path(case: files.Case, tmp_path: Path) -> None:
-    folder = SYSTEM.absolute_path(tmp_path) + f"/größe 日本 {'x' * 90}" * 3
-    local_files().make_directory(folder)
-    case(local_files(), folder)
+    directory = SYSTEM.absolute_path(tmp_path) + f"/größe 日本 {'x' * 90}" * 3
+    local_files().make_directory(directory)
+    case(local_files(), directory)

@@ -184,7 +184,9 @@ def test_wal(case: wal.Case, seed: int) -> None:
 @pytest.mark.sampled(20)
 def test_simulated_server_keeps_its_guarantees(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     disks: list[WindowsDisk] = []
-    monkeypatch.setattr(windows_disk, "WindowsDisk", lambda *given: disks.append(WindowsDisk(*given)) or disks[-1])
+    monkeypatch.setattr(
+        windows_disk, "WindowsDisk", lambda *provided: disks.append(WindowsDisk(*provided)) or disks[-1]
+    )
     outcome = play(plan_of(seed, "windows"))
     assert not outcome.failure, outcome.failure
     assert any(disk.refusals for disk in disks)

@@ -58,10 +58,10 @@ def forget_addresses() -> None:
         embedded_link._addressed.popitem()[1].close()
 
 
-def kill_server(folder: str) -> None:
+def kill_server(directory: str) -> None:
     """Kill the process that has the store open, if any, and wait until it has ended."""
     forget_addresses()
-    with open(Path(folder, "LOCK"), "rb") as lock, suppress(psutil.NoSuchProcess):
+    with open(Path(directory, "LOCK"), "rb") as lock, suppress(psutil.NoSuchProcess):
         with suppress(BlockingIOError):
             SYSTEM.lock(lock.fileno(), wait=False, shared=True)
             return
@@ -73,8 +73,8 @@ def kill_server(folder: str) -> None:
                 server.wait(0.05)
 
 
-def visit(folder: str, stop: int) -> None:
-    client, first = elanus.connect(folder), stop * ROWS
+def visit(directory: str, stop: int) -> None:
+    client, first = elanus.connect(directory), stop * ROWS
     if stop:
         check(client, "travels", first)
     else:
@@ -84,7 +84,7 @@ def visit(folder: str, stop: int) -> None:
     while client.describe_index("travels", "vector")["pending_index_rows"]:
         time.sleep(0.05)
     client.insert("travels", [row(key) for key in range(first + FLUSHED, first + ROWS)])
-    kill_server(folder)
+    kill_server(directory)
 
 
 if __name__ == "__main__":

@@ -33,15 +33,15 @@ class Lines:
 @pytest.mark.parametrize("seed", range(20))
 def test_limiter_matches_reference_and_respects_rate(seed: int) -> None:
     """Rates, amounts and times are sums of powers of two, so that both sides compute exactly."""
-    chance = random.Random(seed)
-    limits = [RateLimit(name, 2.0 ** chance.randint(-3, 5)) for name in ("cluster", "notes", "_default")]
+    rng = random.Random(seed)
+    limits = [RateLimit(name, 2.0 ** rng.randint(-3, 5)) for name in ("cluster", "notes", "_default")]
     limiter, reference, now_s = Limiter(), Lines(), 1000.0
     passed: list[tuple[float, float]] = []
     refused = 0
     for _ in range(400):
-        now_s += chance.choice((0, 0, 1, 8, 64)) / 64
-        amount = float(chance.choice((1, 1, 2, 16)))
-        over = limits[: chance.randint(1, 3)]
+        now_s += rng.choice((0, 0, 1, 8, 64)) / 64
+        amount = float(rng.choice((1, 1, 2, 16)))
+        over = limits[: rng.randint(1, 3)]
         refusal = limiter.take(over, amount, now_s)
         assert refusal == reference.take(over, amount, now_s)
         refused += refusal is not None
@@ -83,8 +83,8 @@ def test_number_of_tracked_limits_is_bounded() -> None:
 def test_rates_are_parsed_from_settings() -> None:
     assert parse_rates(Quota.INSERT, "") == {}
     assert parse_rates(Quota.INSERT, "100") == {QuotaLevel.CLUSTER: 100.0}
-    said = parse_rates(Quota.SEARCH, "cluster=100, collection=2.5 partition=1")
-    assert said == {QuotaLevel.CLUSTER: 100.0, QuotaLevel.COLLECTION: 2.5, QuotaLevel.PARTITION: 1.0}
+    output = parse_rates(Quota.SEARCH, "cluster=100, collection=2.5 partition=1")
+    assert output == {QuotaLevel.CLUSTER: 100.0, QuotaLevel.COLLECTION: 2.5, QuotaLevel.PARTITION: 1.0}
     for quota, text in (
         (Quota.INSERT, "shard=1"), (Quota.INSERT, "fast"), (Quota.INSERT, "0"), (Quota.INSERT, "collection=-1"),
         (Quota.DATABASE, "collection=1"), (Quota.INSERT, "nan"), (Quota.INSERT, "=1"),

@@ -101,11 +101,11 @@ def test_collection_over_disk_quota_rejects_inserts(client: MilvusClient) -> Non
 def test_rest_is_rate_limited_too(server: LocalServer, client: MilvusClient) -> None:
     client.alter_collection_properties("idle", {"collection.queryRate.max.qps": "0.01"})
     body = json.dumps({"collectionName": "idle", "filter": "id >= 0", "limit": 1}).encode()
-    answers = []
+    responses = []
     for _ in range(2):
         request = urllib.request.Request(f"{server.uri}/v2/vectordb/entities/query", body)
         with urllib.request.urlopen(request) as response:
-            answers.append(json.load(response))
-    assert answers[0]["code"] == 0
-    assert answers[1]["code"] == 1807
-    assert answers[1]["message"].startswith("request is rejected by limiter")
+            responses.append(json.load(response))
+    assert responses[0]["code"] == 0
+    assert responses[1]["code"] == 1807
+    assert responses[1]["message"].startswith("request is rejected by limiter")

@@ -89,8 +89,8 @@ def test_inserts_are_rejected_above_configured_quota(level: QuotaLevel) -> None:
     async def scenario(world: ClusterWorld) -> None:
         books = await fill(world)
         assert await refusing(world) == FULL[level]
-        told = [one.state for one in await world.proxy.restrictions()]
-        assert told == (["DenyToWrite"] if level is QuotaLevel.CLUSTER else []), "only what everybody is refused"
+        message = [one.state for one in await world.proxy.restrictions()]
+        assert message == (["DenyToWrite"] if level is QuotaLevel.CLUSTER else []), "only what everybody is refused"
         await world.proxy.admit(Quota.DELETE, DeleteRequest(collection="books"))
         await books.proxy.truncate_collection(CollectionRequest(collection="books"))
         await world.sleep(2 * CHECK_S)

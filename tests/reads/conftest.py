@@ -16,8 +16,8 @@ from tests.support.servers import LocalServer
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MilvusClient]:
-    folder: Path = tmp_path_factory.mktemp("reads")
-    server = LocalServer(folder / "data").wait_ready()
+    directory: Path = tmp_path_factory.mktemp("reads")
+    server = LocalServer(directory / "data").wait_ready()
     client = MilvusClient(server.uri)
     yield client
     client.close()

@@ -22,14 +22,14 @@ PLAIN = AnnSearchRequest([[30.0, 0.0, 0.0, 0.0]], "plain", {}, 5)
 Structs = dict[int, list[dict[str, Any]]]
 
 
-def made_structs(chance: np.random.Generator) -> Structs:
+def made_structs(rng: np.random.Generator) -> Structs:
     """Return rows of zero to four elements by key, with few distinct vectors so that scores tie."""
-    vectors = chance.normal(size=(12, DIMENSION)).astype(np.float32).astype(float)
+    vectors = rng.normal(size=(12, DIMENSION)).astype(np.float32).astype(float)
     vectors[0] = 0
     return {
         key: [
-            {"v": vectors[chance.integers(len(vectors))].tolist(), "w": vectors[key % 12].tolist(), "n": number}
-            for number in range(int(chance.integers(0, 5)))
+            {"v": vectors[rng.integers(len(vectors))].tolist(), "w": vectors[key % 12].tolist(), "n": number}
+            for number in range(int(rng.integers(0, 5)))
         ]
         for key in range(ROW_COUNT)
     }
@@ -68,9 +68,9 @@ def structs(client: MilvusClient) -> Structs:
 def elements_by_score(structs: Structs, query: Vector, part: str, metric: str) -> list[tuple[float, int, int]]:
     """Return the score, key and offset of every element, best first."""
     found = [
-        (score(query, one[part], metric), key, place)
+        (score(query, one[part], metric), key, position)
         for key, elements in structs.items()
-        for place, one in enumerate(elements)
+        for position, one in enumerate(elements)
     ]
     sign = 1 if metric == "l2" else -1
     return sorted(found, key=lambda one: (round(sign * one[0], 5), one[1], one[2]))
@@ -82,16 +82,16 @@ def test_elements(client: MilvusClient, structs: Structs, part: str, metric: str
     found = client.search("s", QUERIES, anns_field=f"s[{part}]", limit=limit, offset=offset, output_fields=["s"])
     for hits, query in zip(found, QUERIES, strict=True):
         expected = elements_by_score(structs, query, part, metric)[offset : offset + limit]
-        assert [(hit["id"], hit["offset"]) for hit in hits] == [(key, place) for _, key, place in expected]
+        assert [(hit["id"], hit["offset"]) for hit in hits] == [(key, position) for _, key, position in expected]
         assert [hit["distance"] for hit in hits] == pytest.approx([one[0] for one in expected], rel=1e-4, abs=1e-5)
         assert all(len(hit["entity"]["s"]) == len(structs[hit["id"]]) for hit in hits)
 
 
 def test_elements_of_filtered_rows(client: MilvusClient, structs: Structs) -> None:
-    kept = {key: elements for key, elements in structs.items() if key > 25}
+    retained = {key: elements for key, elements in structs.items() if key > 25}
     (hits,) = client.search("s", QUERIES[:1], anns_field="s[v]", limit=20, filter="id > 25")
-    expected = elements_by_score(kept, QUERIES[0], "v", "cosine")[:20]
-    assert [(hit["id"], hit["offset"]) for hit in hits] == [(key, place) for _, key, place in expected]
+    expected = elements_by_score(retained, QUERIES[0], "v", "cosine")[:20]
+    assert [(hit["id"], hit["offset"]) for hit in hits] == [(key, position) for _, key, position in expected]
 
 
 @pytest.mark.parametrize("text", ["element_filter(s, $[n] % 2 == 1)", "id > 25 and element_filter(s, $[n] % 2 == 1)"])
@@ -100,7 +100,7 @@ def test_filtered_elements(client: MilvusClient, structs: Structs, text: str) ->
     for _ in range(2):
         (hits,) = client.search("s", QUERIES[:1], anns_field="s[v]", limit=20, filter=text)
         every = elements_by_score(structs, QUERIES[0], "v", "cosine")
-        expected = [(key, place) for _, key, place in every if place % 2 == 1 and key > low][:20]
+        expected = [(key, position) for _, key, position in every if position % 2 == 1 and key > low][:20]
         assert [(hit["id"], hit["offset"]) for hit in hits] == expected
 
 
@@ -116,18 +116,18 @@ def test_rows_without_any_element_are_no_hits(client: MilvusClient) -> None:
 def test_fusion_takes_the_best_element_of_a_row(client: MilvusClient, structs: Structs) -> None:
     query, plain = QUERIES[0], [30.0, 0.0, 0.0, 0.0]
     depth = 25
-    asked = [
+    request = [
         AnnSearchRequest([query], "s[v]", {"metric_type": "COSINE"}, depth),
         AnnSearchRequest([plain], "plain", {"metric_type": "L2"}, depth),
     ]
-    (hits,) = client.hybrid_search("s", asked, RRFRanker(10), limit=depth)
+    (hits,) = client.hybrid_search("s", request, RRFRanker(10), limit=depth)
     best: dict[int, float] = {}
-    for place, key in enumerate(
+    for position, key in enumerate(
         dict.fromkeys(key for _, key, _ in elements_by_score(structs, query, "v", "cosine")[:depth]), 1
     ):
-        best[key] = 1 / (10 + place)
-    for place, key in enumerate(sorted(structs, key=lambda one: (abs(one - 30), one))[:depth], 1):
-        best[key] = best.get(key, 0.0) + 1 / (10 + place)
+        best[key] = 1 / (10 + position)
+    for position, key in enumerate(sorted(structs, key=lambda one: (abs(one - 30), one))[:depth], 1):
+        best[key] = best.get(key, 0.0) + 1 / (10 + position)
     expected = sorted(best.items(), key=lambda one: (-round(one[1], 6), one[0]))[:depth]
     assert [hit["id"] for hit in hits] == [key for key, _ in expected]
     assert [hit["distance"] for hit in hits] == pytest.approx([value for _, value in expected], rel=1e-5)
@@ -156,9 +156,9 @@ def test_element_refusals(client: MilvusClient, structs: Structs) -> None:
         ("s[w]", SUMMED, "needs a similarity"),
         ("plain", SUMMED, "only for searches of elements"),
     ):
-        asked = AnnSearchRequest(QUERIES[:1], field, {"params": {"element_scope": scope}}, 3)
+        request = AnnSearchRequest(QUERIES[:1], field, {"params": {"element_scope": scope}}, 3)
         with pytest.raises(MilvusException, match=text):
-            client.hybrid_search("s", [asked, PLAIN], RRFRanker(), limit=3)
+            client.hybrid_search("s", [request, PLAIN], RRFRanker(), limit=3)
     alone = AnnSearchRequest(QUERIES[:1], "s[v]", {"params": {"element_scope": SUMMED}}, 3)
     with pytest.raises(MilvusException, match="all searches find those of one struct"):
         client.hybrid_search("s", [alone], RRFRanker(), limit=3)
@@ -174,7 +174,7 @@ def test_elements_in_a_range(
     (hits,) = client.search("s", QUERIES[:1], anns_field=f"s[{part}]", limit=500, search_params=params)
     low, high = sorted((radius, far))
     every = elements_by_score(structs, QUERIES[0], part, metric)
-    expected = [(key, place) for value, key, place in every if low < value < high]
+    expected = [(key, position) for value, key, position in every if low < value < high]
     assert 0 < len(expected) < len(every)
     assert [(hit["id"], hit["offset"]) for hit in hits] == expected
 
@@ -187,20 +187,20 @@ def test_elements_grouped_by_their_rows(
     more = {"group_by_field": "id", "group_size": size, "strict_group_size": strict, "limit": limit}
     for hits, query in zip(client.search("s", QUERIES, anns_field="s[v]", **more), QUERIES, strict=True):
         groups: dict[int, list[tuple[int, int]]] = {}
-        for _, key, place in elements_by_score(structs, query, "v", "cosine"):
-            groups.setdefault(key, []).append((key, place))
+        for _, key, position in elements_by_score(structs, query, "v", "cosine"):
+            groups.setdefault(key, []).append((key, position))
         expected = [one for members in list(groups.values())[:limit] for one in members[:size]]
         assert [(hit["id"], hit["offset"]) for hit in hits] == expected
 
 
 def test_fusion_of_elements_of_one_struct(client: MilvusClient, structs: Structs) -> None:
     query, depth = QUERIES[0], 30
-    asked = [AnnSearchRequest([query], f"s[{part}]", {}, depth) for part in "vw"]
-    (hits,) = client.hybrid_search("s", asked, RRFRanker(10), limit=12)
+    request = [AnnSearchRequest([query], f"s[{part}]", {}, depth) for part in "vw"]
+    (hits,) = client.hybrid_search("s", request, RRFRanker(10), limit=12)
     fused: dict[tuple[int, int], float] = {}
     for part, metric in (("v", "cosine"), ("w", "l2")):
-        for number, (_, key, place) in enumerate(elements_by_score(structs, query, part, metric)[:depth], 1):
-            fused[key, place] = fused.get((key, place), 0.0) + 1 / (10 + number)
+        for number, (_, key, position) in enumerate(elements_by_score(structs, query, part, metric)[:depth], 1):
+            fused[key, position] = fused.get((key, position), 0.0) + 1 / (10 + number)
     expected = sorted(fused.items(), key=lambda one: (-round(one[1], 6), one[0]))[:12]
     assert [(hit["id"], hit["offset"]) for hit in hits] == [element for element, _ in expected]
     assert [hit["distance"] for hit in hits] == pytest.approx([value for _, value in expected], rel=1e-5)
@@ -220,8 +220,8 @@ def test_element_scores_are_collapsed_per_row(
     client: MilvusClient, structs: Structs, scope: dict[str, Any] | None, together: Callable[[list[float]], float]
 ) -> None:
     params = {"params": {"element_scope": {"collapse": scope}}} if scope else {}
-    asked = [AnnSearchRequest(QUERIES[:1], "s[v]", params, 30), PLAIN]
-    (hits,) = client.hybrid_search("s", asked, WeightedRanker(1.0, 0.0, norm_score=False), limit=8)
+    request = [AnnSearchRequest(QUERIES[:1], "s[v]", params, 30), PLAIN]
+    (hits,) = client.hybrid_search("s", request, WeightedRanker(1.0, 0.0, norm_score=False), limit=8)
     by_row: dict[int, list[float]] = {}
     for value, key, _ in elements_by_score(structs, QUERIES[0], "v", "cosine")[:30]:
         by_row.setdefault(key, []).append(value)
@@ -232,7 +232,7 @@ def test_element_scores_are_collapsed_per_row(
 
 
 def test_a_weighted_search_of_elements_alone(client: MilvusClient, structs: Structs) -> None:
-    asked = [AnnSearchRequest(QUERIES[:1], "s[v]", {"metric_type": "COSINE"}, 10)]
-    (hits,) = client.hybrid_search("s", asked, WeightedRanker(1.0), limit=10)
+    request = [AnnSearchRequest(QUERIES[:1], "s[v]", {"metric_type": "COSINE"}, 10)]
+    (hits,) = client.hybrid_search("s", request, WeightedRanker(1.0), limit=10)
     keys = [key for _, key, _ in elements_by_score(structs, QUERIES[0], "v", "cosine")[:10]]
     assert {hit["id"] for hit in hits} == set(keys)

@@ -69,9 +69,9 @@ def test_groups(client: MilvusClient, rows: Rows, kind: str, size: int, strict: 
 
 def test_groups_of_filtered_rows(client: MilvusClient, rows: Rows) -> None:
     found = client.search("c", QUERIES, anns_field="l2", limit=50, group_by_field="group", filter="number < -30")
-    kept = [row for row in rows if row.number < -30]
+    retained = [row for row in rows if row.number < -30]
     for hits, query in zip(found, QUERIES, strict=True):
-        expected = groups_of(kept, query, "l2", lambda row: row.group)
+        expected = groups_of(retained, query, "l2", lambda row: row.group)
         assert [hit["id"] for hit in hits] == [members[0][0] for _, members in expected]
 
 
@@ -134,10 +134,10 @@ def test_search_by_keys(client: MilvusClient, rows: Rows, field: str) -> None:
     keys = [577, 9, 301, 18, 444]
     found = client.search("c", ids=keys, anns_field=field, limit=5, offset=1, filter="number > -20")
     by_key = {row.key: row for row in rows}
-    kept = [row for row in rows if row.number > -20]
+    retained = [row for row in rows if row.number > -20]
     for hits, key in zip(found, keys, strict=True):
         vector = by_key[key].vectors[field]
-        expected = [] if vector is None else ranked(kept, vector, field)[1:6]
+        expected = [] if vector is None else ranked(retained, vector, field)[1:6]
         assert [hit["id"] for hit in hits] == [row.key for row, _ in expected]
         assert [hit["distance"] for hit in hits] == pytest.approx([score for _, score in expected], rel=1e-4, abs=1e-4)
 

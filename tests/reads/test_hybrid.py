@@ -43,13 +43,13 @@ def normal(value: float, field: str) -> float:
 
 
 def fused(
-    rows: Rows, query: Vector, fields: Sequence[str], say: Callable[[int, int, float], float], down: bool = True
+    rows: Rows, query: Vector, fields: Sequence[str], weigh: Callable[[int, int, float], float], down: bool = True
 ) -> list[tuple[int, float]]:
-    """Return keys and summed scores, best first. `say` receives the search's number, the 1-based rank and the score."""
+    """Return keys and summed scores, best first. `weigh` gets the search's number, the 1-based rank and the score."""
     total: dict[int, float] = {}
     for number, field in enumerate(fields):
-        for place, (row, value) in enumerate(ranked(rows, query, field)[:DEPTH], 1):
-            total[row.key] = total.get(row.key, 0.0) + say(number, place, value)
+        for position, (row, value) in enumerate(ranked(rows, query, field)[:DEPTH], 1):
+            total[row.key] = total.get(row.key, 0.0) + weigh(number, position, value)
     return sorted(total.items(), key=lambda one: (-one[1] if down else one[1], one[0]))
 
 
@@ -84,7 +84,7 @@ def _normal(number: int, value: float) -> float:
 @pytest.mark.parametrize("name", list(RANKERS))
 @pytest.mark.parametrize("offset", [0, 3])
 def test_fusion(client: MilvusClient, rows: Rows, name: str, offset: int) -> None:
-    ranker, say = RANKERS[name]
+    ranker, weigh = RANKERS[name]
     found = client.hybrid_search(
         "c", [asked("cosine"), asked("l2")], ranker, limit=7, offset=offset, output_fields=["number", "kind"]
     )
@@ -93,14 +93,14 @@ def test_fusion(client: MilvusClient, rows: Rows, name: str, offset: int) -> Non
         for hit in hits:
             row = by_key[hit["id"]]
             assert hit["entity"] == {"number": row.number, "kind": row.kind}
-        same(hits, fused(rows, query, ("cosine", "l2"), say)[offset : offset + 7])
+        same(hits, fused(rows, query, ("cosine", "l2"), weigh)[offset : offset + 7])
 
 
 @pytest.mark.parametrize("name", list(RANKERS))
 def test_pages_are_slices_of_one_ranking(client: MilvusClient, rows: Rows, name: str) -> None:
     """The ranking ends with what the sub-searches found, each up to its own limit."""
-    ranker, say = RANKERS[name]
-    ranking = fused(rows, QUERIES[0], ("cosine", "l2"), say)
+    ranker, weigh = RANKERS[name]
+    ranking = fused(rows, QUERIES[0], ("cosine", "l2"), weigh)
     assert DEPTH < len(ranking) < 2 * DEPTH
     for offset in range(0, 2 * DEPTH, 11):
         page = client.hybrid_search("c", [asked("cosine"), asked("l2")], ranker, limit=11, offset=offset)[0]
@@ -123,7 +123,7 @@ def test_pages_of_groups(client: MilvusClient, rows: Rows) -> None:
 def test_raw_distances_ascend(client: MilvusClient, rows: Rows) -> None:
     found = client.hybrid_search("c", [asked("l2")], WeightedRanker(0.5, norm_score=False), limit=5)
     for hits, query in zip(found, QUERIES, strict=True):
-        same(hits, fused(rows, query, ("l2",), lambda number, place, value: 0.5 * value, down=False)[:5])
+        same(hits, fused(rows, query, ("l2",), lambda number, position, value: 0.5 * value, down=False)[:5])
 
 
 def test_own_filters_and_rounding(client: MilvusClient, rows: Rows) -> None:
@@ -135,11 +135,11 @@ def test_own_filters_and_rounding(client: MilvusClient, rows: Rows) -> None:
         round_decimal=2,
         output_fields=["number"],
     )
-    kept = [row for row in rows if row.number > 0]
+    retained = [row for row in rows if row.number > 0]
     for hits, query in zip(found, QUERIES, strict=True):
-        say = lambda number, place, value: 0.5 * normal(value, ("cosine", "ip")[number])  # noqa: E731
+        weigh = lambda number, position, value: 0.5 * normal(value, ("cosine", "ip")[number])  # noqa: E731
         expected = [
-            (key, math.floor(value * 100 + 0.5) / 100) for key, value in fused(kept, query, ("cosine", "ip"), say)
+            (key, math.floor(value * 100 + 0.5) / 100) for key, value in fused(retained, query, ("cosine", "ip"), weigh)
         ]
         same(hits, expected[:9])
 

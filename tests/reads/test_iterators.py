@@ -72,8 +72,8 @@ def test_iterator_respects_caller_radius(client: MilvusClient, rows: Rows) -> No
 
 
 def test_limits_and_filters(client: MilvusClient, rows: Rows) -> None:
-    kept = [row for row in rows if row.number > 0]
-    expected = [row.key for row, _ in ranked(kept, QUERY, "l2")][:90]
+    retained = [row for row in rows if row.number > 0]
+    expected = [row.key for row, _ in ranked(retained, QUERY, "l2")][:90]
     more = {"anns_field": "l2", "filter": "number > 0", "limit": 90}
     assert flat(pages(client.search_iterator("c", [QUERY], batch_size=40, **more))) == expected
     assert flat(pages(ranged(client, "l2", 40, expr="number > 0", limit=90))) == expected
@@ -111,25 +111,25 @@ def test_rows_of_equal_distance_come_once_each(client: MilvusClient, metric: str
     client.insert(name, rows[:2600])
     client.flush(name)
     client.insert(name, rows[2600:])
-    for batch, wanted in ((37, range(3000)), (400, range(1000, 3000))):
-        kept = f"id >= {wanted[0]}"
-        found = pages(client.search_iterator(name, vectors[:1], batch_size=batch, anns_field="v", filter=kept))
-        assert sorted(flat(found)) == list(wanted)
+    for batch, requested in ((37, range(3000)), (400, range(1000, 3000))):
+        retained = f"id >= {requested[0]}"
+        found = pages(client.search_iterator(name, vectors[:1], batch_size=batch, anns_field="v", filter=retained))
+        assert sorted(flat(found)) == list(requested)
         assert {len(page) for page in found[:-1]} == {batch}
         param = {"metric_type": metric}
-        older = by_ranges(client, name, data=vectors[:1], ann_field="v", param=param, batch_size=batch, expr=kept)
-        assert sorted(flat(pages(older))) == list(wanted)
+        older = by_ranges(client, name, data=vectors[:1], ann_field="v", param=param, batch_size=batch, expr=retained)
+        assert sorted(flat(pages(older))) == list(requested)
     client.drop_collection(name)
 
 
 @pytest.mark.parametrize("batch", [1, 64, 5000])
 def test_query_pages(client: MilvusClient, rows: Rows, batch: int) -> None:
-    wanted = "number > 30" if batch == 1 else "number > -40"
-    kept = sorted(row.key for row in rows if row.number > (30 if batch == 1 else -40))
-    found = pages(client.query_iterator("c", filter=wanted, batch_size=batch, output_fields=["number"]))
-    assert flat(found) == kept
-    limited = pages(client.query_iterator("c", filter=wanted, batch_size=batch, limit=33))
-    assert flat(limited) == kept[:33]
+    requested = "number > 30" if batch == 1 else "number > -40"
+    retained = sorted(row.key for row in rows if row.number > (30 if batch == 1 else -40))
+    found = pages(client.query_iterator("c", filter=requested, batch_size=batch, output_fields=["number"]))
+    assert flat(found) == retained
+    limited = pages(client.query_iterator("c", filter=requested, batch_size=batch, limit=33))
+    assert flat(limited) == retained[:33]
 
 
 def test_query_pages_by_text_keys(client: MilvusClient) -> None:

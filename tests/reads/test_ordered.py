@@ -44,7 +44,7 @@ def _cells(field: Any) -> list[Any]:
     if field.WhichOneof("field") != "scalars":
         return [None]
     data = getattr(field.scalars, field.scalars.WhichOneof("data") or "long_data").data
-    return [cell if not field.valid_data or field.valid_data[place] else None for place, cell in enumerate(data)]
+    return [cell if not field.valid_data or field.valid_data[position] else None for position, cell in enumerate(data)]
 
 
 def ask(client: MilvusClient, collection: str, filter_: str, outputs: list[str], **params: Any) -> Answer:
@@ -185,8 +185,8 @@ def test_options_incompatible_with_order_by_are_rejected(client: MilvusClient, r
 # --- groups ---------------------------------------------------------------------------------------------------------
 def test_groups_and_their_aggregates(client: MilvusClient, rows: Rows) -> None:
     outputs = ["group", "count(*)", "sum(number)", "AVG(number)", "min(name)", "max(number)", "count(group)"]
-    answer = ask(client, "c", "number > -40", outputs, group_by_fields="group,name")
-    assert answer.names == outputs
+    response = ask(client, "c", "number > -40", outputs, group_by_fields="group,name")
+    assert response.names == outputs
     groups: dict[tuple[int | None, str], list[Any]] = {}
     for row in rows:
         if row.number > -40:
@@ -203,7 +203,7 @@ def test_groups_and_their_aggregates(client: MilvusClient, rows: Rows) -> None:
         )
         for (group, name), own in sorted(groups.items(), key=lambda item: (item[0][0] is None, item[0]))
     ]
-    assert answer.rows == expected
+    assert response.rows == expected
     page = ask(client, "c", "number > -40", outputs, group_by_fields="group,name", limit=5, offset=3)
     assert page.rows == expected[3:8]
     turned = ask(
@@ -218,9 +218,9 @@ def test_groups_and_their_aggregates(client: MilvusClient, rows: Rows) -> None:
 
 
 def test_aggregates_of_all_rows(client: MilvusClient, rows: Rows) -> None:
-    answer = ask(client, "c", "", ["count(*)", "sum(group)", "count(group)", "min(id)"])
+    response = ask(client, "c", "", ["count(*)", "sum(group)", "count(group)", "min(id)"])
     groups = [row.group for row in rows if row.group is not None]
-    assert answer.rows == [(len(rows), sum(groups), len(groups), min(row.key for row in rows))]
+    assert response.rows == [(len(rows), sum(groups), len(groups), min(row.key for row in rows))]
     nothing = ask(client, "c", "number > 1000", ["count(*)", "sum(number)"])
     assert nothing.rows == [(0, None)]
     assert ask(client, "c", "number > 1000", ["group"], group_by_fields="group").rows == []
@@ -231,7 +231,10 @@ ELEMENT_ROWS = 40
 
 
 def elements_of(key: int) -> list[dict[str, Any]]:
-    return [{"a": (key * 3 + place) % 7, "b": f"w{place % 2}", "v": [float(place), 1.0]} for place in range(key % 5)]
+    return [
+        {"a": (key * 3 + position) % 7, "b": f"w{position % 2}", "v": [float(position), 1.0]}
+        for position in range(key % 5)
+    ]
 
 
 @pytest.fixture(scope="module")
@@ -258,16 +261,16 @@ def structs(client: MilvusClient) -> str:
 def plain_elements(low: int) -> list[tuple[int, int]]:
     """Return the key and offset of the elements with `a` > `low` and `b` == 'w1'."""
     return [
-        (key, place)
+        (key, position)
         for key in range(ELEMENT_ROWS)
-        for place, element in enumerate(elements_of(key))
+        for position, element in enumerate(elements_of(key))
         if element["a"] > low and element["b"] == "w1"
     ]
 
 
 def pairs(answer: Answer) -> list[tuple[int, int]]:
     assert len(answer.elements) == len(answer.columns["id"])
-    return [(key, place) for key, own in zip(answer.columns["id"], answer.elements, strict=True) for place in own]
+    return [(key, position) for key, own in zip(answer.columns["id"], answer.elements, strict=True) for position in own]
 
 
 def test_elements_are_found_counted_and_paged(client: MilvusClient, structs: str) -> None:
@@ -282,7 +285,7 @@ def test_elements_are_found_counted_and_paged(client: MilvusClient, structs: str
 def test_iterator_resumes_within_a_row(client: MilvusClient, structs: str) -> None:
     text = "element_filter(st, $[a] > 0)"
     expected = [
-        (key, place) for key in range(ELEMENT_ROWS) for place, one in enumerate(elements_of(key)) if one["a"] > 0
+        (key, position) for key in range(ELEMENT_ROWS) for position, one in enumerate(elements_of(key)) if one["a"] > 0
     ]
     found: list[tuple[int, int]] = []
     while True:

@@ -12,7 +12,7 @@ from pymilvus.grpc_gen import common_pb2, milvus_pb2
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
 from elanus.model.reads import Aggregate, Aggregation, QueryResult
-from elanus.search.merging.aggregate import finalize_aggregates, merged_groups
+from elanus.search.merging.aggregate import finalize_aggregates, merge_aggregates
 
 pytestmark = pytest.mark.slow
 
@@ -118,7 +118,7 @@ def test_sums_are_exact_up_to_the_limits_of_int64() -> None:
         parts = [
             QueryResult(row_count=1, groups=(Column(np.array([one], np.int64)),), read_timestamp=1) for one in values
         ]
-        return int(finalize_aggregates(merged_groups(parts, aggregation), aggregation)[1][0].values[0])
+        return int(finalize_aggregates(merge_aggregates(parts, aggregation), aggregation)[1][0].values[0])
 
     assert (total(2**63 - 2, 1), total(-(2**63) + 1, -1)) == (2**63 - 1, -(2**63))
     for values in ((2**63 - 1, 1), (-(2**63), -1)):

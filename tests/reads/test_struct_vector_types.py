@@ -80,8 +80,8 @@ def test_search_by_lists_and_by_elements(rest: RestClient, kind: DataType) -> No
 def test_a_built_index_finds_the_row_of_the_query(kind: DataType) -> None:
     field = FieldSchema(101, "s[a]", DataType.ARRAY_OF_VECTOR, element_type=kind, type_params={"dim": str(DIMENSION)})
     rows = drawn(kind, 100).tolist()
-    asked = {"index_type": "HNSW", "metric_type": f"MAX_SIM_{metric_of(kind)}", "M": "8", "efConstruction": "32"}
-    resolved = registry.resolve(registry.validate_definition(asked, field), field)
+    request = {"index_type": "HNSW", "metric_type": f"MAX_SIM_{metric_of(kind)}", "M": "8", "efConstruction": "32"}
+    resolved = registry.resolve(registry.validate_definition(request, field), field)
     parts = registry.build(resolved, MultiVectors.of(incoming_field_of(field, rows).column.values, field), 1)
     index = registry.load(memoryview(b"".join(parts)))
     found = index.search(

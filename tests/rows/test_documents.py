@@ -14,27 +14,27 @@ from elanus.rows.json_reader import json_objects_of
 TEXTS = ("", "plain", 'a "quoted" one', "\\", '\\"', "{[", "]}", "é🙂", "\n", '"', "\\\\")
 
 
-def _rows(chance: random.Random, count: int) -> list[dict[str, Any]]:
+def _rows(rng: random.Random, count: int) -> list[dict[str, Any]]:
     def value(depth: int) -> Any:
-        kinds = [chance.choice(TEXTS), chance.randrange(-9, 9), None, True, chance.random()]
+        kinds = [rng.choice(TEXTS), rng.randrange(-9, 9), None, True, rng.random()]
         if depth:
-            kinds += [[value(depth - 1) for _ in range(chance.randrange(3))], {chance.choice(TEXTS): value(depth - 1)}]
-        return chance.choice(kinds)
+            kinds += [[value(depth - 1) for _ in range(rng.randrange(3))], {rng.choice(TEXTS): value(depth - 1)}]
+        return rng.choice(kinds)
 
-    return [{chance.choice(TEXTS): value(2) for _ in range(chance.randrange(4))} for _ in range(count)]
+    return [{rng.choice(TEXTS): value(2) for _ in range(rng.randrange(4))} for _ in range(count)]
 
 
-def _found(text: str, piece_bytes: int, *, are_lines: bool = False) -> list[dict[str, Any]]:
-    pieces = json_objects_of(memoryview(text.encode()), are_lines=are_lines, piece_bytes=piece_bytes)
-    return [row for piece in pieces for row in piece]
+def _found(text: str, chunk_bytes: int, *, are_lines: bool = False) -> list[dict[str, Any]]:
+    chunks = json_objects_of(memoryview(text.encode()), are_lines=are_lines, chunk_bytes=chunk_bytes)
+    return [row for chunk in chunks for row in chunk]
 
 
 @pytest.mark.parametrize("seed", range(30))
 def test_chunked_read_matches_whole_file(seed: int) -> None:
-    chance = random.Random(seed)
-    rows = _rows(chance, chance.randrange(12))
-    size = chance.choice([1, 2, 7, 64, 1 << 20])
-    plain, indent = chance.random() < 0.5, chance.choice([None, 2])
+    rng = random.Random(seed)
+    rows = _rows(rng, rng.randrange(12))
+    size = rng.choice([1, 2, 7, 64, 1 << 20])
+    plain, indent = rng.random() < 0.5, rng.choice([None, 2])
     listed = json.dumps(rows, ensure_ascii=plain, indent=indent)
     wrapped = json.dumps({"rows": rows}, ensure_ascii=plain, indent=indent)
     lines = "\n".join(json.dumps(row, ensure_ascii=plain) for row in rows)

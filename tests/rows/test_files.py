@@ -58,7 +58,7 @@ VECTORS = {
 FORMATS = ["PARQUET", "JSON", "JSONL", "CSV", "NUMPY"]
 
 
-def _written(folder: Path, kind: str) -> tuple[CollectionSchema, Any, dict[str, memoryview]]:
+def _written(directory: Path, kind: str) -> tuple[CollectionSchema, Any, dict[str, memoryview]]:
     """Return the Elanus schema, the pymilvus schema, and the files that hold `_rows`."""
     bulk_writer = import_module("pymilvus.bulk_writer")  # imported late: it takes a second
     theirs = MilvusClient.create_schema(enable_dynamic_field=True)
@@ -79,7 +79,7 @@ def _written(folder: Path, kind: str) -> tuple[CollectionSchema, Any, dict[str, 
         fields.append(FieldSchema(0, name, data_type, type_params={"dim": str(dimension)} if dimension else {}))
     schema = assign_field_ids(CollectionSchema("c", tuple(fields), enable_dynamic_field=True))
     file_type = bulk_writer.BulkFileType[kind]
-    with bulk_writer.LocalBulkWriter(schema=theirs, local_path=str(folder), file_type=file_type) as writer:
+    with bulk_writer.LocalBulkWriter(schema=theirs, local_path=str(directory), file_type=file_type) as writer:
         for one in _rows(schema):
             writer.append_row(one)
         writer.commit()
@@ -98,8 +98,8 @@ def _read(schema: CollectionSchema, files: dict[str, memoryview], **more: Any) -
     """Return the validated columns as Python values."""
     found: dict[str, list[Any]] = {}
     rules = RowRules(schema, {})
-    for piece in read_file_chunks(schema, files, **more):
-        request = InsertRequest(fields=piece.fields, row_count=piece.row_count)
+    for chunk in read_file_chunks(schema, files, **more):
+        request = InsertRequest(fields=chunk.fields, row_count=chunk.row_count)
         for name, column in validate_request_columns(rules, request, is_upsert=False).items():
             found.setdefault(name, []).append(column)
     assert row_count_max(files) >= sum(map(len, next(iter(found.values()))))
@@ -197,7 +197,7 @@ PEOPLE = {
 def test_row_groups_are_read_concurrently_and_returned_in_order(
     group_rows: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "TABLE_PIECE_ROWS_MAX", 4)
+    monkeypatch.setattr(module, "TABLE_CHUNK_ROWS_MAX", 4)
     files = _parquet(group_rows, **PEOPLE)
     found = [_read(PLAIN, files, threads=threads) for threads in (1, 2, 3)]
     assert found[0]["id"] == PEOPLE["id"]
@@ -206,18 +206,18 @@ def test_row_groups_are_read_concurrently_and_returned_in_order(
 
 @pytest.mark.parametrize("threads", [1, 3])
 def test_error_is_raised_after_the_preceding_rows(threads: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "TABLE_PIECE_ROWS_MAX", 4)
+    monkeypatch.setattr(module, "TABLE_CHUNK_ROWS_MAX", 4)
     vectors = [[n, 0.5] if n != 15 else [1.0] for n in range(23)]
     seen = 0
     with pytest.raises(ImportFailedError, match=r"a\.parquet, after 12 rows: field vector: vector 3 has 1 numbers"):
-        for piece in read_file_chunks(PLAIN, _parquet(4, **{**PEOPLE, "vector": vectors}), threads=threads):
-            seen += piece.row_count
+        for chunk in read_file_chunks(PLAIN, _parquet(4, **{**PEOPLE, "vector": vectors}), threads=threads):
+            seen += chunk.row_count
     assert seen == 12
 
 
 @pytest.mark.parametrize("kind", ["file", "stream", "packed"])
 def test_arrow_files(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "TABLE_PIECE_ROWS_MAX", 4)
+    monkeypatch.setattr(module, "TABLE_CHUNK_ROWS_MAX", 4)
     table, sink = pa.table(PEOPLE), pa.BufferOutputStream()
     options = pa.ipc.IpcWriteOptions(compression="lz4" if kind == "packed" else None)
     with (pa.ipc.new_stream if kind == "stream" else pa.ipc.new_file)(sink, table.schema, options=options) as writer:

@@ -41,13 +41,13 @@ ELEMENTS: dict[DataType, Any] = {
 @pytest.mark.parametrize("element", ELEMENTS)
 @pytest.mark.parametrize("seed", range(10))
 def test_an_element_is_replaced_as_in_a_list(element: DataType, seed: int) -> None:
-    chance, draw = random.Random(seed), ELEMENTS[element]
-    index = chance.randrange(3)
-    rows = [[draw(chance) for _ in range(index + 1 + chance.randrange(3))] for _ in range(chance.randrange(1, 9))]
-    operands = [[draw(chance)] for _ in rows]
+    rng, draw = random.Random(seed), ELEMENTS[element]
+    index = rng.randrange(3)
+    rows = [[draw(rng) for _ in range(index + 1 + rng.randrange(3))] for _ in range(rng.randrange(1, 9))]
+    operands = [[draw(rng)] for _ in rows]
     field = FieldSchema(100, "f", DataType.ARRAY, element_type=element, type_params={"max_capacity": "9"})
     kind = arrow_type(DataType.ARRAY, element)
-    padded = Column(pa.array([[draw(chance)], *rows], kind)).slice(1, len(rows) + 1)
+    padded = Column(pa.array([[draw(rng)], *rows], kind)).slice(1, len(rows) + 1)
     found = apply_field_change(
         field, Change(AT, (index,)), keys_of(len(rows)), padded, Column(pa.array(operands, kind))
     )
@@ -58,11 +58,11 @@ def test_an_element_is_replaced_as_in_a_list(element: DataType, seed: int) -> No
 
 @pytest.mark.parametrize("seed", range(10))
 def test_a_vector_of_a_list_is_replaced(seed: int) -> None:
-    chance = random.Random(seed)
-    index = chance.randrange(3)
-    lengths = [index + 1 + chance.randrange(3) for _ in range(chance.randrange(1, 9))]
-    rows = [np.array([[chance.randrange(9), row] for _ in range(count)], "<f4") for row, count in enumerate(lengths)]
-    operands = [np.array([[row, chance.random()]], "<f4") for row in range(len(rows))]
+    rng = random.Random(seed)
+    index = rng.randrange(3)
+    lengths = [index + 1 + rng.randrange(3) for _ in range(rng.randrange(1, 9))]
+    rows = [np.array([[rng.randrange(9), row] for _ in range(count)], "<f4") for row, count in enumerate(lengths)]
+    operands = [np.array([[row, rng.random()]], "<f4") for row in range(len(rows))]
     field = FieldSchema(
         100, "s[v]", DataType.ARRAY_OF_VECTOR, element_type=DataType.FLOAT_VECTOR, type_params={"dim": "2"}
     )
@@ -89,13 +89,13 @@ def test_out_of_range_index_is_rejected() -> None:
 
 
 # --- documents ------------------------------------------------------------------------------------------------------
-def value(chance: random.Random, depth: int) -> Any:
-    kind = chance.randrange(4 if depth else 2)
+def value(rng: random.Random, depth: int) -> Any:
+    kind = rng.randrange(4 if depth else 2)
     if kind == 3:
-        return {key: value(chance, depth - 1) for key in chance.sample(KEYS, chance.randrange(4))}
+        return {key: value(rng, depth - 1) for key in rng.sample(KEYS, rng.randrange(4))}
     if kind == 2:
-        return [value(chance, depth - 1) for _ in range(chance.randrange(4))]
-    return chance.choice([None, True, 7, -0.5, "text", '{"a":1}'])
+        return [value(rng, depth - 1) for _ in range(rng.randrange(4))]
+    return rng.choice([None, True, 7, -0.5, "text", '{"a":1}'])
 
 
 def put(document: Any, steps: list[Any], new: Any) -> Any:
@@ -117,15 +117,15 @@ def put(document: Any, steps: list[Any], new: Any) -> Any:
 
 @pytest.mark.parametrize("seed", range(150))
 def test_a_value_is_put_into_a_document(seed: int) -> None:
-    chance = random.Random(seed)
-    document, new = {"a": value(chance, 3), "b": value(chance, 2)}, value(chance, 1)
+    rng = random.Random(seed)
+    document, new = {"a": value(rng, 3), "b": value(rng, 2)}, value(rng, 1)
     steps: list[Any] = []
     at: Any = document
-    while not steps or (isinstance(at, dict | list) and chance.random() < 0.8):
+    while not steps or (isinstance(at, dict | list) and rng.random() < 0.8):
         there = list(at) if isinstance(at, dict) else list(range(len(at)))
-        steps.append(chance.choice([*there, *there, chance.choice(KEYS), chance.randrange(4)]))
+        steps.append(rng.choice([*there, *there, rng.choice(KEYS), rng.randrange(4)]))
         at = at[steps[-1]] if steps[-1] in there else None
-    path = "".join(f"[{json.dumps(step, ensure_ascii=chance.random() < 0.5)}]" for step in steps)
+    path = "".join(f"[{json.dumps(step, ensure_ascii=rng.random() < 0.5)}]" for step in steps)
     assert json_steps(path) == tuple(steps)
     current = Column(pa.array([json.dumps(document).encode()], pa.large_binary()))
     operand = Column(pa.array([msgspec.json.encode(new)], pa.large_binary()))
@@ -161,30 +161,28 @@ def test_invalid_json_paths_are_rejected(path: str) -> None:
 @pytest.mark.parametrize("comparison", Comparison)
 @pytest.mark.parametrize("seed", range(12))
 def test_condition_is_evaluated_per_row(missing: MissingRow, comparison: Comparison, seed: int) -> None:
-    chance = random.Random(seed)
-    count = chance.randrange(1, 7)
+    rng = random.Random(seed)
+    count = rng.randrange(1, 7)
     edge = [-(1 << 63), -1, 0, 1, (1 << 63) - 1]
-    sent, stored = ([chance.choice(edge) for _ in range(count)] for _ in range(2))
-    valid = [chance.random() < 0.7 for _ in range(count)]
-    places = [chance.choice([-1, *range(count)]) for _ in range(count)]
-    known = (
-        None if chance.random() < 0.1 else Column(np.array(stored), np.array(valid) if chance.random() < 0.8 else None)
-    )
+    sent, stored = ([rng.choice(edge) for _ in range(count)] for _ in range(2))
+    valid = [rng.random() < 0.7 for _ in range(count)]
+    positions = [rng.choice([-1, *range(count)]) for _ in range(count)]
+    known = None if rng.random() < 0.1 else Column(np.array(stored), np.array(valid) if rng.random() < 0.8 else None)
     if known is None:
-        places = [-1] * count
+        positions = [-1] * count
 
     def is_written(row: int) -> bool:
-        place = places[row]
-        if place < 0:
+        position = positions[row]
+        if position < 0:
             return missing is MissingRow.INSERT
-        if known is not None and known.valid is not None and not valid[place]:
+        if known is not None and known.valid is not None and not valid[position]:
             return True
-        return sent[row] > stored[place] or (comparison == 2 and sent[row] == stored[place])
+        return sent[row] > stored[position] or (comparison == 2 and sent[row] == stored[position])
 
     condition = WriteCondition("version", comparison, missing)
-    arguments = (condition, keys_of(count), np.array(places), Column(np.array(sent)), known)
-    if missing is MissingRow.REFUSE and -1 in places:
-        with pytest.raises(BadParameterError, match=f"no row with primary key {places.index(-1)}"):
+    arguments = (condition, keys_of(count), np.array(positions), Column(np.array(sent)), known)
+    if missing is MissingRow.REFUSE and -1 in positions:
+        with pytest.raises(BadParameterError, match=f"no row with primary key {positions.index(-1)}"):
             rows_to_write(*arguments)
     else:
         assert rows_to_write(*arguments).tolist() == [is_written(row) for row in range(count)]

@@ -48,7 +48,7 @@ def levels(draw: st.DrawFn) -> list[BoundLevel]:
     while keys and (not made or draw(st.booleans())):
         own = [keys.pop() for _ in range(draw(st.integers(1, len(keys))))]
         metrics = draw(METRICS)
-        columns = [COUNT_ID, *own, *(metric_id(place) for place in range(len(metrics)))]
+        columns = [COUNT_ID, *own, *(metric_id(position) for position in range(len(metrics)))]
         order = st.lists(st.builds(OrderKey, st.sampled_from(columns), st.booleans(), st.booleans()), max_size=2)
         sort = st.lists(
             st.builds(OrderKey, st.sampled_from([PRICE, RATING, SCORE_ID]), st.booleans(), st.booleans()), max_size=2
@@ -157,11 +157,11 @@ def test_buckets(queries: list[list[Row]], asked: list[BoundLevel]) -> None:
         return
     # With a single level, a grouped search already yields the buckets as its groups.
     codes = np.unique([str([row[one] for one in asked[0].key_ids]) for row in rows], return_inverse=True)[1]
-    places = queries_of([hits], len(queries))
-    together = group_by_code(places * (len(rows) + 1) + codes)[0] if rows else codes
-    grouped = take_hits(msgspec.structs.replace(hits, groups=Column(codes)), places, together)
+    positions = queries_of([hits], len(queries))
+    combined = group_by_code(positions * (len(rows) + 1) + codes)[0] if rows else codes
+    grouped = take_hits(msgspec.structs.replace(hits, groups=Column(codes)), positions, combined)
     found = buckets_of(grouped, asked)
-    assert nested([found[0]._replace(hits=together[found[0].hits])], len(queries)) == expected
+    assert nested([found[0]._replace(hits=combined[found[0].hits])], len(queries)) == expected
 
 
 def test_an_overflowing_sum_is_an_error() -> None:

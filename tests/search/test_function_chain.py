@@ -89,7 +89,10 @@ def test_chains(queries: list[list[Row]], steps: list[Any], turned: bool) -> Non
     expected: list[Row] = []
     counts, keys = [], 0
     for query in queries:
-        rows = [row | {KEY: keys + place, SCORE: float(place // 2) * (-1) ** turned} for place, row in enumerate(query)]
+        rows = [
+            row | {KEY: keys + position, SCORE: float(position // 2) * (-1) ** turned}
+            for position, row in enumerate(query)
+        ]
         keys += len(rows)
         expected += (found := plainly(rows, list(chain.steps)))
         counts.append(len(found))
@@ -99,7 +102,7 @@ def test_chains(queries: list[list[Row]], steps: list[Any], turned: bool) -> Non
     hits = Hits(
         counts=np.array(list(map(len, queries)), np.int64),
         keys=Column(np.arange(keys)),
-        scores=np.array([place // 2 for query in queries for place in range(len(query))], np.float32),
+        scores=np.array([position // 2 for query in queries for position in range(len(query))], np.float32),
         fields={
             101: Column(np.array([one or 0 for one in prices], np.int32), are_known),
             102: Column(pa.array([row["name"] for row in rows], pa.large_string())),

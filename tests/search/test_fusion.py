@@ -68,10 +68,10 @@ def normal(score: float, metric: Metric) -> float:
     return 1 - 2 * math.atan(score) / math.pi
 
 
-def said(ranker: AnyRanker, number: int, place: int, score: float, metrics: list[Metric]) -> Any:
+def said(ranker: AnyRanker, number: int, position: int, score: float, metrics: list[Metric]) -> Any:
     metric = metrics[number]
     if isinstance(ranker, ReciprocalRank):
-        return f4(1) / (f4(ranker.k) + f4(place))
+        return f4(1) / (f4(ranker.k) + f4(position))
     if isinstance(ranker, WeightedRanker):
         turned = ranker.normalises or (are_mixed(metrics) and not is_similarity(metric))
         return f4(ranker.weights[number]) * f4(normal(score, metric) if turned else score)
@@ -94,8 +94,8 @@ def fused_one(
 ) -> dict[int, Any]:
     collected: dict[int, list[Any]] = {}
     for number, order in enumerate(orders):
-        for place, key in enumerate(order, 1):
-            collected.setdefault(key, []).append(said(ranker, number, place, answers[number][key], metrics))
+        for position, key in enumerate(order, 1):
+            collected.setdefault(key, []).append(said(ranker, number, position, answers[number][key], metrics))
     out = {}
     for key, parts in collected.items():
         total = f4(0)
@@ -154,15 +154,15 @@ def rankers(count: int) -> st.SearchStrategy[AnyRanker]:
 def test_fusion(data: Any, searches: int, queries: int, text: bool) -> None:
     metrics = [data.draw(METRICS) for _ in range(searches)]
     ranker = data.draw(rankers(searches))
-    answer = st.dictionaries(st.integers(0, 9), SCORES, max_size=6)
-    answers = [[data.draw(answer) for _ in range(queries)] for _ in range(searches)]
-    made = [hits_of(one, metric, text, False) for one, metric in zip(answers, metrics, strict=True)]
+    response = st.dictionaries(st.integers(0, 9), SCORES, max_size=6)
+    responses = [[data.draw(response) for _ in range(queries)] for _ in range(searches)]
+    made = [hits_of(one, metric, text, False) for one, metric in zip(responses, metrics, strict=True)]
     fused = fuse([hits for hits, _ in made], metrics, ranker)
 
     sign = -1 if descends(ranker, metrics) else 1
     start = 0
     for query, count in enumerate(fused.counts.tolist()):
-        expected = fused_one(ranker, [orders[query] for _, orders in made], [one[query] for one in answers], metrics)
+        expected = fused_one(ranker, [orders[query] for _, orders in made], [one[query] for one in responses], metrics)
         keys = [int(key) for key in fused.keys.slice(start, start + count).values.tolist()]
         scores = fused.scores[start : start + count]
         assert sorted(keys) == sorted(expected)
@@ -184,12 +184,12 @@ def test_fusion_in_groups(data: Any, searches: int, size: int, scorer: str) -> N
     ranker = WeightedRanker(tuple(data.draw(st.sampled_from([0.25, 0.5, 1.0])) for _ in range(searches)))
     metrics = [metrics[0]] * searches
     exact = st.sampled_from([0.0, 0.25, 0.5, 1.0, 2.0])
-    answers = [[data.draw(st.dictionaries(st.integers(0, 12), exact, max_size=9))] for _ in range(searches)]
-    made = [hits_of(one, metric, False, True) for one, metric in zip(answers, metrics, strict=True)]
+    responses = [[data.draw(st.dictionaries(st.integers(0, 12), exact, max_size=9))] for _ in range(searches)]
+    made = [hits_of(one, metric, False, True) for one, metric in zip(responses, metrics, strict=True)]
     fused = fuse([hits for hits, _ in made], metrics, ranker, GroupOrder(size, scorer))
 
     sign = -1 if descends(ranker, metrics) else 1
-    scores = fused_one(ranker, [orders[0] for _, orders in made], [one[0] for one in answers], metrics)
+    scores = fused_one(ranker, [orders[0] for _, orders in made], [one[0] for one in responses], metrics)
     order = sorted(scores, key=lambda key: (sign * scores[key], key))
     expected = in_groups(order, scores, size, scorer, sign)
     if scorer == AVERAGE:  # thirds are inexact, so nearly tied groups may swap

@@ -62,8 +62,8 @@ def value_of(row: Row, kind: str) -> Any:
     value = row["json"].get("k")
     if kind == "json any":
         return None if value is None or isinstance(value, list | dict) else str(value).lower()
-    wanted = {"json number": int, "json truth": bool, "json name": str}[kind]
-    return value if type(value) is wanted else None
+    requested = {"json number": int, "json truth": bool, "json name": str}[kind]
+    return value if type(value) is requested else None
 
 
 def segment_of(rows: list[Row], first: int = 1) -> GrowingSegment:
@@ -142,7 +142,7 @@ def a_row(key_count: int) -> st.SearchStrategy[Row]:
     return choices(
         {
             "key": range(key_count),
-            "at": [float(place) for place in range(-20, 21)],
+            "at": [float(position) for position in range(-20, 21)],
             "number": [None, 1, 2, 3],
             "truth": [False, True],
             "name": [None, "", "a", "b"],
@@ -202,12 +202,12 @@ def test_known_groups_are_excluded_from_later_passes(data: Any, kind: str, k: in
     grouping = msgspec.structs.replace(GROUPINGS[kind], size=size, is_strict=True)
     queries = [-19.375, -9.375, 0.25, 12.125]
     expected = [expected_groups(rows, query, kind)[:k] for query in queries]
-    kept = sealed(rows)  # The segment caches its groups for the next search.
+    retained = sealed(rows)  # The segment caches its groups for the next search.
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(segment_search, "FIRST_K_MIN", 1)
         patch.setattr(segment_search, "FIRST_ROWS_PER_HIT", 0)
         patch.setattr(segment_search, "BATCHES_MAX", 16 if apart else 0)
-        for segment in (segment_of(rows), kept, kept):
+        for segment in (segment_of(rows), retained, retained):
             found = search([segment], asked(grouping, k, queries)).keys.values.tolist()
             assert found == [key for groups in expected for _, best in groups for _, key in best[:size]]
 
@@ -219,10 +219,10 @@ def test_search_restricted_to_given_groups(data: Any, kind: str, k: int) -> None
     """The groups come from a search at another position."""
     rows = data.draw(distinct_rows(30).filter(len))
     grouping = msgspec.structs.replace(GROUPINGS[kind], size=2, is_strict=True)
-    wanted = [value for value, _ in expected_groups(rows, -9.375, kind)[:k]]
-    expected = [best for value, best in expected_groups(rows, 12.125, kind) if value in wanted]
-    kept = sealed(rows)  # The segment caches its groups for the next search.
-    for segment in (segment_of(rows), kept, kept):
+    requested = [value for value, _ in expected_groups(rows, -9.375, kind)[:k]]
+    expected = [best for value, best in expected_groups(rows, 12.125, kind) if value in requested]
+    retained = sealed(rows)  # The segment caches its groups for the next search.
+    for segment in (segment_of(rows), retained, retained):
         groups = search([segment], asked(grouping, k, [-9.375])).groups
         assert groups is not None
         among = groups.take(np.unique(group_codes(groups), return_index=True)[1])

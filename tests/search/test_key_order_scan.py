@@ -15,7 +15,7 @@ from elanus.testing.harness.standalone import World, play
 @pytest.mark.parametrize("text_keys", [False, True])
 @pytest.mark.parametrize("sealed", [False, True])
 def test_paging_returns_the_newest_row_of_each_matching_key(text_keys: bool, sealed: bool) -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
 
     def key_of(number: int) -> Any:
         return f"{'aé€'[number % 3]}{number}" if text_keys else number - 100
@@ -25,23 +25,23 @@ def test_paging_returns_the_newest_row_of_each_matching_key(text_keys: bool, sea
         await client.create()
         model: dict[Any, int] = {}
         for step, count in enumerate((600, 280, 40, 5)):
-            written = [row(number, step, id=key_of(number)) for number in chance.sample(range(700), count)]
+            written = [row(number, step, id=key_of(number)) for number in rng.sample(range(700), count)]
             await client.upsert(written)
             model |= {one["id"]: step for one in written}
-        await client.insert([row(0, model[key], id=key) for key in chance.sample(sorted(model), 30)])
+        await client.insert([row(0, model[key], id=key) for key in rng.sample(sorted(model), 30)])
         deleted = sorted(model)[200:330]
         await client.delete_ids(deleted)
         if sealed:
             await client.flush()
             await world.settle()
         for least in (0, 2, 3):
-            wanted = sorted((key, value) for key, value in model.items() if value >= least and key not in deleted)
+            requested = sorted((key, value) for key, value in model.items() if value >= least and key not in deleted)
             found: list[tuple[Any, int]] = []
             after = ""
             while batch := await client.rows(f"(value >= {least}){after}", ("id", "value"), limit=37):
                 found += [(one["id"], one["value"]) for one in batch]
                 after = f" and id > {found[-1][0]!r}"
-            assert found == wanted
+            assert found == requested
         first, *_ = left = sorted(set(model) - set(deleted))
         assert await client.ids(limit=5) == left[:5]
         assert await client.ids(f"id >= {first!r}", limit=5) == left[:5]

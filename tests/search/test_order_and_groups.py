@@ -18,7 +18,7 @@ from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.reads import Aggregate, Aggregation, OrderKey, QueryResult, ShardRead
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.search.merging.aggregate import finalize_aggregates, merged_groups, no_groups, partial_groups
+from elanus.search.merging.aggregate import finalize_aggregates, merge_aggregates, no_groups, partial_groups
 from elanus.search.merging.order_by import ordered_rows
 from elanus.search.merging.query_results import merge_query_results
 from tests.support.seeded_random import choices
@@ -104,9 +104,9 @@ def plainly_ordered(rows: list[Row], order: list[OrderKey]) -> list[Row]:
 @given(ROWS, ORDERS, st.integers(-1, 12))
 def test_rows_are_ordered(rows: list[Row], order: list[OrderKey], limit: int) -> None:
     limit = -1 if limit == 0 else limit
-    places = ordered_rows([column(rows, key.field_id) for key in order], order, np.arange(len(rows)), limit)
+    positions = ordered_rows([column(rows, key.field_id) for key in order], order, np.arange(len(rows)), limit)
     expected = [row[100] for row in plainly_ordered(rows, order)]
-    assert places.tolist() == expected[: limit if limit >= 0 else None]
+    assert positions.tolist() == expected[: limit if limit >= 0 else None]
 
 
 def test_nan_is_the_largest_number() -> None:
@@ -196,7 +196,7 @@ def test_groups(
         for share in shares:
             chosen = np.array([row[100] for row in share], np.int64)
             parts.append(partial_groups(Rows(rows), chosen, aggregation, 7))  # type: ignore[arg-type]
-        return parts[0] if len(parts) == 1 else merged_groups(parts, aggregation)
+        return parts[0] if len(parts) == 1 else merge_aggregates(parts, aggregation)
 
     # The sum of one part has to fit into INT64, like the total.
     exact = (

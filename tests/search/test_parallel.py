@@ -35,8 +35,8 @@ class Cores:
 def test_reads_share_the_cores_and_keep_the_order(cores: int, reads: int) -> None:
     async def scenario() -> None:
         machine = Cores(cores)
-        answers = await asyncio.gather(*(machine.lanes.each(range(12), machine.step) for _ in range(reads)))
-        assert answers == [[number * number for number in range(12)]] * reads
+        responses = await asyncio.gather(*(machine.lanes.each(range(12), machine.step) for _ in range(reads)))
+        assert responses == [[number * number for number in range(12)]] * reads
         assert machine.most == max(cores, reads)
 
     asyncio.run(scenario())

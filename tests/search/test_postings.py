@@ -54,9 +54,9 @@ def counts_of(words: np.ndarray) -> bytes:
 @cache
 def segments(metric: Metric) -> tuple[SealedSegment, ...]:
     """Return four segments, each reusing half of the previous one's keys with other texts. Many scores tie."""
-    chance, found = np.random.default_rng(4), []
+    rng, found = np.random.default_rng(4), []
     for number in range(4):
-        drawn = [np.minimum(chance.exponential(6, chance.integers(0, 12)), WORDS - 1).astype(int) for _ in range(ROWS)]
+        drawn = [np.minimum(rng.exponential(6, rng.integers(0, 12)), WORDS - 1).astype(int) for _ in range(ROWS)]
         texts = pa.array(list(map(counts_of, drawn)), pa.large_binary())
         keys = np.arange(ROWS) + number * ROWS // 2
         batch = Batch(ROWS, {KEY: Column(keys), TERMS: Column(texts), VALUE: Column(keys % 10)})
@@ -107,20 +107,20 @@ def test_combined_search_matches_per_segment_search(
         patch.setattr(best_rows, "soon", best_rows.reference)  # whose scores do not change when the kernel is compiled
         with pytest.MonkeyPatch.context() as alone:
             alone.setattr(execute, "postings_of", lambda readers, vector: None)
-            wanted = searched(metric, read)
+            requested = searched(metric, read)
         patch.setattr(SegmentExecutor, "_search_one", None)
         found = searched(metric, read)
-    assert found.counts.tolist() == wanted.counts.tolist()
-    assert found.keys.values.tolist() == wanted.keys.values.tolist()
-    assert found.scores.tobytes() == wanted.scores.tobytes()
-    assert found.fields[VALUE].values.tolist() == wanted.fields[VALUE].values.tolist()
-    assert (found.read_timestamp, found.searched_row_count) == (wanted.read_timestamp, wanted.searched_row_count)
+    assert found.counts.tolist() == requested.counts.tolist()
+    assert found.keys.values.tolist() == requested.keys.values.tolist()
+    assert found.scores.tobytes() == requested.scores.tobytes()
+    assert found.fields[VALUE].values.tolist() == requested.fields[VALUE].values.tolist()
+    assert (found.read_timestamp, found.searched_row_count) == (requested.read_timestamp, requested.searched_row_count)
 
 
 @pytest.mark.parametrize("at_once", [True, False])
 def test_terms_are_counted_in_all_segments(monkeypatch: pytest.MonkeyPatch, at_once: bool) -> None:
-    asked = TermStatisticsRequest(TERMS, np.array([0, 1, 7, 30, WORDS + 1], np.uint32))
-    read = ShardRead(vchannel="v", level=ConsistencyLevel.STRONG, terms=asked, at_timestamp=9)
+    request = TermStatisticsRequest(TERMS, np.array([0, 1, 7, 30, WORDS + 1], np.uint32))
+    read = ShardRead(vchannel="v", level=ConsistencyLevel.STRONG, terms=request, at_timestamp=9)
     if not at_once:
         monkeypatch.setattr(bm25_stats, "INLINE_US_MAX", 0.0)
 
@@ -130,7 +130,7 @@ def test_terms_are_counted_in_all_segments(monkeypatch: pytest.MonkeyPatch, at_o
 
     found = run(main).terms
     texts = [segment.vectors(TERMS) for segment in segments(Metric.BM25)]
-    parts = [term_statistics(None, one, asked.terms, None) for one in texts if isinstance(one, SparseVectors)]
+    parts = [term_statistics(None, one, request.terms, None) for one in texts if isinstance(one, SparseVectors)]
     assert found is not None
     assert len(parts) == 4
     assert (found.row_count, found.token_count) == (4 * ROWS, sum(part.token_count for part in parts))

@@ -134,8 +134,8 @@ def test_cached_masks_match_fresh_ones(strings: bool, parts: list[list[int]], st
         visibility = Visibility(min(what, now))
         for one in filters:
             fresh = MaskContext(MaskCache(), SeededRandom(0))
-            kept = matching_rows(segment, one, visibility, schema, cache)
-            assert kept.tolist() == matching_rows(segment, one, visibility, schema, fresh).tolist()
+            retained = matching_rows(segment, one, visibility, schema, cache)
+            assert retained.tolist() == matching_rows(segment, one, visibility, schema, fresh).tolist()
 
 
 @pytest.mark.slow

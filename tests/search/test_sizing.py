@@ -72,7 +72,7 @@ def test_the_memory_budget_lowers_the_limits():
 
 @pytest.mark.slow
 def test_chunks_and_early_merges_change_no_result(monkeypatch):
-    async def answers(client):
+    async def responses(client):
         queries = [[number * 7.3, 0] for number in range(40)]
         found = [
             await search(client, queries, 70, "value", "name"),
@@ -92,9 +92,9 @@ def test_chunks_and_early_merges_change_no_result(monkeypatch):
             await client.insert([row(number, number % 31) for number in range(start, 300, 3)])
             await client.flush()
         await client.insert([row(number, 5, vector=[0.0, 0.0]) for number in range(300, 500)])  # These rows tie.
-        whole = await answers(client)
+        whole = await responses(client)
         monkeypatch.setattr(sizing, "CHUNK_BYTES", 2000)
-        assert await answers(client) == whole
+        assert await responses(client) == whole
 
     run(scenario)
 

@@ -18,7 +18,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import checksum
 from elanus.objects.memory import MemoryObjectStore
-from elanus.segment.cache.file_cache import AwayError, CachedFile, CachedSegmentFiles, FileCache
+from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles, FileCache, FileNotResidentError
 from elanus.testing.fakes.virtual_time import Deadlock, run
 
 SEGMENTS, FILES, LIMIT = 8, 3, 1000
@@ -51,40 +51,40 @@ class Lending(MemoryObjectStore):
 class Reader:
     """Reads some files of a segment in turn, and verifies them all at the end."""
 
-    def __init__(self, files: list[CachedFile[memoryview]], chance: random.Random) -> None:
+    def __init__(self, files: list[CachedFile[memoryview]], rng: random.Random) -> None:
         self._files = files
-        self._chance = chance
+        self._rng = rng
 
     async def __call__(self) -> None:
         seen = []
         for file in self._files:
             data = file.get()
             seen.append((file.ref, data))
-            await asyncio.sleep(self._chance.random() / 50)
+            await asyncio.sleep(self._rng.random() / 50)
         for ref, data in seen:
             assert checksum(bytes(data)) == ref.checksum, f"{ref.key} left while it was read"
 
 
 async def world(runtime: Runtime, seed: int, kind: type[FileCache], largest: int) -> Lending:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     store = Lending()
     file_cache = kind(runtime, store)
     segments = []
     for number in range(SEGMENTS):
         files = CachedSegmentFiles(file_cache, number % 3)
         segments.append(files)
-        for place in range(FILES):
-            data = bytes([1 + number]) * chance.randint(1, largest)
-            key = f"s{number}/f{place}"
+        for position in range(FILES):
+            data = bytes([1 + number]) * rng.randint(1, largest)
+            key = f"s{number}/f{position}"
             await store.put(key, data)
             files.add(FileRef(key, len(data), checksum(data)), opened)
 
     async def work() -> None:
         for _ in range(READS):
-            files = chance.choice(segments)
-            some = chance.sample(files.all, chance.randint(1, len(files.all)))
-            await files.read(Reader(some, chance))
-            if chance.random() < 0.1:
+            files = rng.choice(segments)
+            some = rng.sample(files.all, rng.randint(1, len(files.all)))
+            await files.read(Reader(some, rng))
+            if rng.random() < 0.1:
                 await files.warm(files.all)
 
     await asyncio.gather(*(work() for _ in range(WORKERS)))
@@ -130,12 +130,12 @@ class Clinging(FileCache):
 class Loose(FileCache):
     """Breaks rule 3: a file may be evicted as soon as it arrives."""
 
-    async def bring(self, files: CachedSegmentFiles, wanted: Any, **named: Any) -> Any:
-        going = await super().bring(files, wanted, **named)
+    async def bring(self, files: CachedSegmentFiles, requested: Any, **named: Any) -> Any:
+        going = await super().bring(files, requested, **named)
         for file in going.held:
             file.holder_count -= 1
         going.held = ()
-        for file in wanted:
+        for file in requested:
             self._remove(file)
         return going
 
@@ -143,9 +143,9 @@ class Loose(FileCache):
 class Jostling(FileCache):
     """Breaks rule 4: two reads free space concurrently."""
 
-    async def _make_room(self, wanted: Any) -> None:
+    async def _free_space(self, requested: Any) -> None:
         self._admission_lock.release()
-        await super()._make_room(wanted)
+        await super()._free_space(requested)
         await asyncio.sleep(0)
         await self._admission_lock.acquire()
 
@@ -153,9 +153,9 @@ class Jostling(FileCache):
 class Refusing(FileCache):
     """Breaks rule 5: waits forever for more space than the limit."""
 
-    async def _make_room(self, wanted: Any) -> None:
-        await super()._make_room(wanted)
-        if sum(file.size_bytes for file in wanted) > self.bytes_max:
+    async def _free_space(self, requested: Any) -> None:
+        await super()._free_space(requested)
+        if sum(file.size_bytes for file in requested) > self.bytes_max:
             await asyncio.Event().wait()
 
 
@@ -183,7 +183,7 @@ def test_accessing_non_resident_file_raises() -> None:
     async def scenario(runtime: Runtime) -> None:
         files = CachedSegmentFiles(FileCache(runtime, MemoryObjectStore()), 1)
         file = files.add(FileRef("a", 1, 0), opened)
-        with pytest.raises(AwayError, match="a is away"):
+        with pytest.raises(FileNotResidentError, match="a is away"):
             file.get()
 
     run(scenario)

@@ -20,9 +20,9 @@ NUMBERS = st.lists(st.integers(0, 30), max_size=30)
 
 @given(NUMBERS, NUMBERS, st.booleans())
 def test_rows_are_found_as_a_dict_finds_them(keys: list[int], probes: list[int], strings: bool) -> None:
-    values, wanted = keys_of(keys, strings).values, keys_of(probes, strings).values
+    values, requested = keys_of(keys, strings).values, keys_of(probes, strings).values
     order = sort_order(values)
-    found = find_rows(take_values(values, order), wanted)
+    found = find_rows(take_values(values, order), requested)
     pairs = sorted((int(probe), int(order[row])) for probe, row in zip(*found, strict=True))
     assert pairs == sorted((i, j) for i, probe in enumerate(probes) for j, key in enumerate(keys) if key == probe)
     assert has_duplicates(take_values(values, order)) == (len(set(keys)) < len(keys))

@@ -21,14 +21,14 @@ KINDS: dict[str, tuple[pa.DataType, Callable[[int], object]]] = {
 
 @pytest.mark.parametrize("name", KINDS)
 def test_every_view_holds_the_rows_appended_before_it(name: str) -> None:
-    (kind, value), chance = KINDS[name], random.Random(name)
+    (kind, value), rng = KINDS[name], random.Random(name)
     growing, expected, views = GrowingArrowArray(kind), [], []
     for _ in range(40):
-        values = pa.array([value(chance.randrange(100)) for _ in range(chance.randrange(6))], kind)
-        values = values[chance.randrange(3) :]
-        if chance.random() < 0.5:
+        values = pa.array([value(rng.randrange(100)) for _ in range(rng.randrange(6))], kind)
+        values = values[rng.randrange(3) :]
+        if rng.random() < 0.5:
             growing.stage(values)
-        if chance.random() < 0.8:
+        if rng.random() < 0.8:
             growing.extend(values)
             expected += values.to_pylist()
         views.append(growing.view(len(expected)))

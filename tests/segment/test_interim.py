@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from elanus.index.contract import RowMask
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.scan.interim import InterimIndex, build_head, is_worth_a_head
-from elanus.index.scan.two_bit import CoarseCodes
+from elanus.index.scan.two_bit import TwoBitCodes
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -59,7 +59,7 @@ class Grown:
         self.segment.apply_deletes(deletes_of(keys, self.end, 0, strings=False))
 
     def build(self, metric: Metric) -> None:
-        self.segment.interim.end(101, CoarseCodes(self.vectors(), metric))
+        self.segment.interim.end(101, TwoBitCodes(self.vectors(), metric))
 
     def vectors(self) -> Vectors:
         found = self.segment.vectors(101, self.segment.row_count)
@@ -178,6 +178,6 @@ def test_no_index_is_built_if_quantization_cannot_discriminate() -> None:
     assert build_head(Vectors(np.zeros((20_000, 384), np.float32)), Metric.L2) is None
 
 
-def over(rows: int) -> CoarseCodes:
+def over(rows: int) -> TwoBitCodes:
     """Return an interim index over `rows` rows."""
-    return CoarseCodes(Vectors(np.ones((rows, 32), np.float32)), Metric.L2)
+    return TwoBitCodes(Vectors(np.ones((rows, 32), np.float32)), Metric.L2)

@@ -16,10 +16,10 @@ def test_every_pair_of_equal_keys_is_found(count: int, spread: int) -> None:
     """Most probes may lie outside the stored key range."""
     random = np.random.default_rng(count + spread)
     keys, probes = np.sort(random.integers(0, 50, 80)), random.integers(-spread, spread, count)
-    wanted, rows = find_rows(keys, probes)
+    requested, rows = find_rows(keys, probes)
     pairs = {(probe, row) for probe, one in enumerate(probes.tolist()) for row in np.flatnonzero(keys == one).tolist()}
-    assert set(zip(wanted.tolist(), rows.tolist(), strict=True)) == pairs
-    assert len(wanted) == len(pairs)
+    assert set(zip(requested.tolist(), rows.tolist(), strict=True)) == pairs
+    assert len(requested) == len(pairs)
 
 
 @pytest.mark.parametrize("are_strings", [False, True])
@@ -38,7 +38,7 @@ def test_keys_of_small_and_large_writes_are_found(are_strings: bool) -> None:
         every += keys.tolist()
         if turn % 15 == 0:
             for probes in keys_of(1), keys_of(20), keys_of(260):
-                places, rows = np.nonzero(np.array(probes.tolist())[:, None] == np.array(every))
-                assert sorted(zip(*runs.find(probes), strict=True)) == list(zip(places, rows, strict=True))
+                positions, rows = np.nonzero(np.array(probes.tolist())[:, None] == np.array(every))
+                assert sorted(zip(*runs.find(probes), strict=True)) == list(zip(positions, rows, strict=True))
             rows, last = runs.rows_by_key(None, 30)
             assert sorted(rows) == [row for row, key in enumerate(every) if last is None or key <= last]

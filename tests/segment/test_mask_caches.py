@@ -136,31 +136,31 @@ def test_random_sample_draws_from_visible_rows() -> None:
     world.step("flush", None)
     world.step("insert", list(range(50, 100)))
     world.step("delete", [key for key in range(100) if key % 10])
-    for text, kept in (("random_sample(0.4)", 4), ("id >= 0 and random_sample(0.6)", 6)):
+    for text, retained in (("random_sample(0.4)", 4), ("id >= 0 and random_sample(0.6)", 6)):
         samples = [world.found_once(text) for _ in range(20)]
-        assert {len(sample) for sample in samples} == {kept}
+        assert {len(sample) for sample in samples} == {retained}
         assert all(key % 10 == 0 for sample in samples for key in sample)
         assert len({tuple(sample) for sample in samples}) > 1
 
 
 def test_masks_of_prefixes_are_evaluated_once_and_bounded() -> None:
     """Only new rows are evaluated, and the least recently used mask is evicted."""
-    masks, asked = PrefixMasks(), []
+    masks, request = PrefixMasks(), []
 
     def evaluated(total: int) -> Any:
         def of(start: int) -> np.ndarray:
-            asked.append((start, total))
+            request.append((start, total))
             return np.asarray(np.arange(start, total) % 3 == 0)
 
         return of
 
     for total in (4, 4, 10, 7):
         assert masks.of("f", total, evaluated(total)).tolist() == [row % 3 == 0 for row in range(total)]
-    assert asked == [(0, 4), (4, 10)]
+    assert request == [(0, 4), (4, 10)]
     for number in range(PREFIX_MASKS_MAX):
         masks.of(f"g{number}", 1, evaluated(1))
     masks.of("f", 4, evaluated(4))
-    assert asked[-1] == (0, 4)
+    assert request[-1] == (0, 4)
 
 
 @pytest.mark.slow

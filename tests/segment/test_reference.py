@@ -161,7 +161,7 @@ def test_merged_segments_match_reference_from_purge_horizon(
     copies = []
     if merged is not None:
         shares = merged.split_by_field(written.schema.primary.field_id, share_count) if share_count > 1 else [None]
-        copies = [merged.copied(places) for places in shares]
+        copies = [merged.copied(positions) for positions in shares]
     found = [sealed_of(data, written.schema, 9 + n, 1) for n, data in enumerate(copies)]
     for at in range(purge_before, written.end + 11, 5):
         assert sorted(row for segment in found for row in seen(segment, at, of=1)) == written.reference.alive(at, 1)

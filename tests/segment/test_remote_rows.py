@@ -15,19 +15,19 @@ from elanus.model.segment import FileRef
 from elanus.objects.checksums import checksum
 from elanus.objects.memory import MemoryObjectStore
 from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
-from elanus.segment.cache.remote_rows import CHUNK_BYTES, FarRowsError, RemoteRows, VectorChunkCache
+from elanus.segment.cache.remote_rows import CHUNK_BYTES, RemoteRows, RowsNotResidentError, VectorChunkCache
 from elanus.testing.fakes.virtual_time import run
 
 VALUES = np.random.default_rng(1).normal(size=(700, 100)).astype(np.float16)
 HEAD = b"what stands before the rows, odd"
 
 
-async def stored(kept: VectorChunkCache, damage: int = -1) -> RemoteRows:
+async def stored(retained: VectorChunkCache, damage: int = -1) -> RemoteRows:
     data = bytearray(HEAD + VALUES.tobytes() + b"tail")
     values = np.frombuffer(data, np.float16, VALUES.size, len(HEAD)).reshape(VALUES.shape)
     file = FileRef("v", len(data), checksum(bytes(data)))
     store = MemoryObjectStore()
-    far = RemoteRows(store, kept, file, memoryview(data), values)
+    far = RemoteRows(store, retained, file, memoryview(data), values)
     if damage >= 0:
         data[damage] ^= 1
     await store.put("v", bytes(data))
@@ -53,7 +53,7 @@ def test_fetched_rows_match_stored_rows(asked: list[list[int]], kept_pieces: int
 def test_damaged_chunk_is_never_returned() -> None:
     async def scenario(runtime: Runtime) -> None:
         far = await stored(VectorChunkCache(), damage=len(HEAD) + 5)
-        with pytest.raises(FarRowsError) as away:
+        with pytest.raises(RowsNotResidentError) as away:
             far.take(np.array([0, 699]))
         first, last = away.value.numbers
         with pytest.raises(CorruptedError, match="v is damaged"):

@@ -43,9 +43,9 @@ def part_of(texts: list[str | None], file_bytes: int, number: int) -> Column:
     with patch.object(text_files, "CHUNK_BYTES", 8):
         data = b"".join(encode_texts(pa.array(present, pa.large_string())))
     file = TextFile(FileRef(f"text-{number}", file_bytes, 0), len(present))
-    places = np.where(valid, len(present) - np.cumsum(valid), 0)
+    positions = np.where(valid, len(present) - np.cumsum(valid), 0)
     return TextLocatorColumn(
-        [TextSource(ResidentFile(open_texts(data, "t")), file)], Column(places, None if valid.all() else valid)
+        [TextSource(ResidentFile(open_texts(data, "t")), file)], Column(positions, None if valid.all() else valid)
     )
 
 
@@ -58,14 +58,15 @@ def test_moved_texts_still_match_their_rows(parts: list[tuple[list[str | None], 
     start = data.draw(st.integers(0, len(texts)))
     assert python_values(whole.slice(start, len(texts) + 1)) == texts[start:]
     rows = np.array(data.draw(st.permutations(range(len(texts))))[start:], np.int64)
-    chosen, expected = whole.placed(rows), [texts[row] for row in rows]
+    chosen, expected = whole.select_locators(rows), [texts[row] for row in rows]
     assert python_values(chosen) == python_values(whole.take(rows)) == expected
 
     arrangement = plan_text_layout(chosen)
     files = {source.file: source for source in chosen.sources}
     copied = TextSource(ResidentFile(texts_of(chosen, arrangement.copied)))
     assert (
-        python_values(TextLocatorColumn([*map(files.get, arrangement.files), copied], arrangement.places)) == expected
+        python_values(TextLocatorColumn([*map(files.get, arrangement.files), copied], arrangement.positions))
+        == expected
     )
     # A reused file is large and holds only texts of these rows.
     assert sum(file.text_count for file in arrangement.files) + len(arrangement.copied) == len(

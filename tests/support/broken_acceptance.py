@@ -41,8 +41,8 @@ def rule(instead: Callable[[FencingState, Claim], FencingState | None]) -> Itera
 def trusting_broker_acks() -> Iterator[None]:
     """Mutant: owners treat the broker's acknowledgement as proof of acceptance and never read back a gap."""
 
-    async def believe(self: writer.Ownership, claim: Claim, told: Any) -> Any:
-        return told or self.last
+    async def believe(self: writer.Ownership, claim: Claim, message: Any) -> Any:
+        return message or self.last
 
     with patch.object(writer.Ownership, "accepted_offset", believe):
         yield

@@ -20,17 +20,17 @@ class Pair(NamedTuple):
 class Authority:
     """A CA whose own certificate is `certificate`."""
 
-    def __init__(self, folder: Path, name: str = "authority") -> None:
+    def __init__(self, directory: Path, name: str = "authority") -> None:
         if shutil.which("openssl") is None:
             pytest.skip("needs openssl")
-        self._folder = folder
-        self.certificate, self._key = folder / f"{name}.pem", folder / f"{name}.key"
+        self._directory = directory
+        self.certificate, self._key = directory / f"{name}.pem", directory / f"{name}.key"
         self._openssl("req", "-x509", *_KEY, "-keyout", self._key, "-out", self.certificate, "-subj", f"/CN={name}")
 
     def issue(self, name: str, subject: str = "/CN=localhost", days: int = 365) -> Pair:
         """Issue a certificate for `localhost` and 127.0.0.1, replacing any earlier one of the same name."""
-        made = Pair(self._folder / f"{name}.pem", self._folder / f"{name}.key")
-        request, extensions = self._folder / f"{name}.csr", self._folder / "extensions"
+        made = Pair(self._directory / f"{name}.pem", self._directory / f"{name}.key")
+        request, extensions = self._directory / f"{name}.csr", self._directory / "extensions"
         extensions.write_text("subjectAltName=DNS:localhost,IP:127.0.0.1\n")
         self._openssl("req", *_KEY, "-utf8", "-keyout", made.key, "-out", request, "-subj", subject)
         signed = ("-CA", self.certificate, "-CAkey", self._key, "-CAcreateserial", "-extfile", extensions)

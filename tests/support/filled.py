@@ -45,7 +45,7 @@ def fill(client: MilvusClient, name: str, values: np.ndarray) -> None:
     """Insert one row per vector, with its position as `id`, and flush."""
     for start in range(0, len(values), INSERT_ROWS):
         some = values[start : start + INSERT_ROWS]
-        client.insert(name, [{"id": start + place, "v": vector} for place, vector in enumerate(some)])
+        client.insert(name, [{"id": start + position, "v": vector} for position, vector in enumerate(some)])
     client.flush(name)
 
 

@@ -148,12 +148,12 @@ def _watch(process: int, telling: int) -> NoReturn:
 
 def _become(request: bytes, output: int, errors: int) -> None:
     """Apply the requested arguments, environment, working directory and output."""
-    words, environment, folder = json.loads(request)
+    words, environment, directory = json.loads(request)
     os.setsid()
-    for given, own in ((output, 1), (errors, 2)):
-        os.dup2(given, own)
-        os.close(given)
-    os.chdir(folder)
+    for provided, own in ((output, 1), (errors, 2)):
+        os.dup2(provided, own)
+        os.close(provided)
+    os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
     sys.argv[1:] = words

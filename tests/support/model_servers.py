@@ -103,16 +103,16 @@ def _handler(server: ModelServer) -> type[BaseHTTPRequestHandler]:
         def do_POST(self) -> None:
             sent = self.rfile.read(int(self.headers["Content-Length"])).decode()
             body = json.loads(sent) if self.headers["Content-Type"] == "application/json" else sent
-            said = server.answer(self.path, {name.lower(): value for name, value in self.headers.items()}, body)
-            time.sleep(said.late_s)
-            text = said.body.encode()
-            self.send_response(said.status)
-            for name, value in said.headers.items():
+            output = server.answer(self.path, {name.lower(): value for name, value in self.headers.items()}, body)
+            time.sleep(output.late_s)
+            text = output.body.encode()
+            self.send_response(output.status)
+            for name, value in output.headers.items():
                 self.send_header(name, value)
             self.send_header("Content-Length", str(len(text)))
             self.end_headers()
-            self.wfile.write(text[: len(text) // 2] if said.cuts else text)
-            self.close_connection = said.cuts
+            self.wfile.write(text[: len(text) // 2] if output.cuts else text)
+            self.close_connection = output.cuts
 
         def log_message(self, format: str, *arguments: object) -> None:
             pass
@@ -124,12 +124,12 @@ def _handler(server: ModelServer) -> type[BaseHTTPRequestHandler]:
 def _openai(server: ModelServer, body: Any) -> Any:
     rows = enumerate(server.vectors(body["input"]))
     # Providers guarantee the `index` values, not the order.
-    items = [{"object": "embedding", "index": place, "embedding": row} for place, row in rows][::-1]
+    items = [{"object": "embedding", "index": position, "embedding": row} for position, row in rows][::-1]
     return {"object": "list", "data": items, "model": body["model"], "usage": {"prompt_tokens": 1, "total_tokens": 1}}
 
 
 def _ranked(query: str, texts: Sequence[str], name: str) -> list[dict[str, Any]]:
-    scores = [{"index": place, name: word_overlap(query, text)} for place, text in enumerate(texts)]
+    scores = [{"index": position, name: word_overlap(query, text)} for position, text in enumerate(texts)]
     return sorted(scores, key=lambda one: -one[name])
 
 

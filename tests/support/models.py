@@ -10,15 +10,15 @@ from types import ModuleType
 
 def load(name: str) -> ModuleType:
     """Import `models/<name>.py`."""
-    folder = Path(__file__).resolve().parents[2] / "models"
-    path = folder / f"{name}.py"
+    directory = Path(__file__).resolve().parents[2] / "models"
+    path = directory / f"{name}.py"
     spec = importlib.util.spec_from_file_location(f"models_{name}", path)
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     sys.modules[spec.name] = module
-    sys.path.insert(0, str(folder))
+    sys.path.insert(0, str(directory))
     try:
         spec.loader.exec_module(module)
     finally:
-        sys.path.remove(str(folder))
+        sys.path.remove(str(directory))
     return module

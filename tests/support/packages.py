@@ -15,11 +15,11 @@ from elanus.model.metrics import find_metric_extension
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 
 
-def install(folder: Path, modules: Mapping[str, str], entry_points: Mapping[str, Mapping[str, str]]) -> None:
+def install(directory: Path, modules: Mapping[str, str], entry_points: Mapping[str, Mapping[str, str]]) -> None:
     """Write the modules and the metadata that declares their entry points."""
     for name, text in modules.items():
-        (folder / f"{name}.py").write_text(text)
-    info = folder / "elanus_beside-1.0.dist-info"
+        (directory / f"{name}.py").write_text(text)
+    info = directory / "elanus_beside-1.0.dist-info"
     info.mkdir(exist_ok=True)
     (info / "METADATA").write_text("Metadata-Version: 2.1\nName: elanus-beside\nVersion: 1.0\n")
     lines = [
@@ -35,9 +35,9 @@ def example(name: str) -> str:
     return (EXAMPLES / name / f"elanus_{name}.py").read_text()
 
 
-def python_path(folder: Path) -> str:
-    """Return a PYTHONPATH with which a server finds the packages in `folder`."""
-    return os.pathsep.join([str(folder), os.environ.get("PYTHONPATH", "")])
+def python_path(directory: Path) -> str:
+    """Return a PYTHONPATH with which a server finds the packages in `directory`."""
+    return os.pathsep.join([str(directory), os.environ.get("PYTHONPATH", "")])
 
 
 @contextmanager

@@ -16,19 +16,19 @@ PACKAGE = ROOT / "src/elanus"
 PREVIOUS_COMMIT = "8e3d3cd1"
 
 
-def previous_release(folder: Path, parent: str = "src") -> Path:
+def previous_release(directory: Path, parent: str = "src") -> Path:
     """Return the previous release's directory `parent`/elanus, or skip the test if the clone lacks its commit."""
     done = subprocess.run(["git", "-C", ROOT, "archive", f"{PREVIOUS_COMMIT}:{parent}"], capture_output=True)
     if done.returncode:
         pytest.skip(f"needs the commit {PREVIOUS_COMMIT}: git fetch --unshallow")
-    folder.mkdir()
-    subprocess.run(["tar", "-xC", folder], input=done.stdout, check=True)
-    return folder / "elanus"
+    directory.mkdir()
+    subprocess.run(["tar", "-xC", directory], input=done.stdout, check=True)
+    return directory / "elanus"
 
 
-def next_release(folder: Path) -> Path:
+def next_release(directory: Path) -> Path:
     """Return the package directory of a copy of this release whose protocol versions are one higher."""
-    package = Path(shutil.copytree(PACKAGE, folder / "elanus"))
+    package = Path(shutil.copytree(PACKAGE, directory / "elanus"))
     module = package / "nodes/cluster/protocol_version.py"
     text = module.read_text()
     for name, version in (("OLDEST", NEWEST_VERSION), ("NEWEST", NEWEST_VERSION + 1)):

@@ -23,8 +23,8 @@ def short_lists(values: Sequence[T], size_min: int, size_max: int) -> st.SearchS
     sizes = range(size_min, size_max + 1)
 
     def list_of(number: int) -> list[T]:
-        number, place = divmod(number, len(sizes))
-        return [values[number // len(values) ** at % len(values)] for at in range(sizes[place])]
+        number, position = divmod(number, len(sizes))
+        return [values[number // len(values) ** at % len(values)] for at in range(sizes[position])]
 
     return _numbers(len(sizes) * len(values) ** size_max).map(list_of)
 
@@ -35,8 +35,8 @@ def choices(values: Mapping[K, Sequence[Any]]) -> st.SearchStrategy[dict[K, Any]
     def chosen(number: int) -> dict[K, Any]:
         found = {}
         for name, some in values.items():
-            number, place = divmod(number, len(some))
-            found[name] = some[place]
+            number, position = divmod(number, len(some))
+            found[name] = some[position]
         return found
 
     return _numbers(math.prod(map(len, values.values()))).map(chosen)

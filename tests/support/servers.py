@@ -44,11 +44,11 @@ class LocalServer:
     It comes from the fork server unless `anew` is set or it runs behind a `prefix` command.
     """
 
-    def __init__(self, folder: Path, *flags: str, prefix: tuple[str, ...] = (), anew: bool = False) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, *flags: str, prefix: tuple[str, ...] = (), anew: bool = False) -> None:
+        self.folder = directory
         self.started_s = time.monotonic()
         self.said = tempfile.TemporaryFile("w+")  # noqa: SIM115 - it lives as long as the server
-        words = ["serve", "--data", str(folder)]
+        words = ["serve", "--data", str(directory)]
         # Use one process regardless of the core count, because tests inspect it.
         for flag, value in (("--port", "0"), ("--metrics-port", "-1"), ("--processes", "1")):
             words += [] if flag in flags else [flag, value]
@@ -103,7 +103,7 @@ class LocalServer:
 
     def stop(self) -> int:
         """Send a stop signal and return the exit code."""
-        SYSTEM.ask_to_stop(self.process)
+        SYSTEM.request_stop(self.process)
         try:
             return self.process.wait(STOP_S_MAX)
         finally:
@@ -121,23 +121,23 @@ def elanus(*words: str) -> subprocess.CompletedProcess[str]:
         late.start()
         try:
             with process.stdout as output:
-                said = output.read()
+                message = output.read()
             code = process.wait()
         finally:
             late.cancel()
         errors.seek(0)
-        return subprocess.CompletedProcess(words, code, said, errors.read())
+        return subprocess.CompletedProcess(words, code, message, errors.read())
 
 
 _start_helper = embedded_link.start_helper
 
 
-def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
+def start_helper(directory: str, socket_dir: str, verdict: int) -> None:
     """Start the embedded server through the fork server; replaces `elanus.app.embedded_link.start_helper`."""
     if forked.serves(os.environ):
-        forked.Forked([forked.HELPER, folder, socket_dir], verdict, os.environ).stdout.close()
+        forked.Forked([forked.HELPER, directory, socket_dir], verdict, os.environ).stdout.close()
     else:
-        _start_helper(folder, socket_dir, verdict)
+        _start_helper(directory, socket_dir, verdict)
 
 
 def without_lag_warnings(said: str) -> str:
@@ -148,13 +148,13 @@ def without_lag_warnings(said: str) -> str:
 def wait_for_address(up: subprocess.Popen[str]) -> str:
     """Return the proxy address that `elanus up` prints once it serves. The other roles must have started first."""
     assert up.stdout is not None
-    said = ""
+    output = ""
     for line in up.stdout:
-        said += line
-        proxy = re.search(r"proxy 1: Elanus .* on ([\d.:]+)", said)
-        if proxy and all(f"{role} 1: Elanus" in said for role in ("coordinator", "streaming", "query", "data")):
+        output += line
+        proxy = re.search(r"proxy 1: Elanus .* on ([\d.:]+)", output)
+        if proxy and all(f"{role} 1: Elanus" in output for role in ("coordinator", "streaming", "query", "data")):
             return proxy[1]
-    raise AssertionError(said)
+    raise AssertionError(output)
 
 
 ONE_OF_EACH = ("--coordinators", "1", "--streaming", "2", "--query", "1", "--data", "1", "--proxies", "1")

@@ -107,15 +107,15 @@ class Service:
 class Etcd(Service):
     """An etcd member, ready once it knows a leader."""
 
-    def __init__(self, folder: Path, name: str, peers: dict[str, int], flags: Sequence[str], scheme: str) -> None:
+    def __init__(self, directory: Path, name: str, peers: dict[str, int], flags: Sequence[str], scheme: str) -> None:
         port, self._health_port = free_port(), free_port()
         url, peer_url = f"{scheme}://127.0.0.1:{port}", f"http://127.0.0.1:{peers[name]}"
         members = ",".join(f"{member}=http://127.0.0.1:{peer}" for member, peer in peers.items())
-        command = [find_etcd(), "--name", name, "--data-dir", str(folder / name), "--listen-client-urls", url]
+        command = [find_etcd(), "--name", name, "--data-dir", str(directory / name), "--listen-client-urls", url]
         command += ["--advertise-client-urls", url, "--listen-peer-urls", peer_url]
         command += ["--initial-advertise-peer-urls", peer_url, "--initial-cluster", members]
         command += ["--listen-metrics-urls", f"http://127.0.0.1:{self._health_port}", *flags]
-        super().__init__(command, port, folder / f"{name}.log")
+        super().__init__(command, port, directory / f"{name}.log")
 
     def wait_ready(self) -> None:
         """Wait until the member accepts requests."""
@@ -130,17 +130,17 @@ class Etcd(Service):
         raise AssertionError("etcd has no leader")
 
 
-def start_etcd(folder: Path, *flags: str, scheme: str = "http") -> Service:
-    """Start a single-member etcd with its data in `folder` and wait until it is ready."""
-    service = Etcd(folder, "etcd", {"etcd": free_port()}, flags, scheme)
+def start_etcd(directory: Path, *flags: str, scheme: str = "http") -> Service:
+    """Start a single-member etcd with its data in `directory` and wait until it is ready."""
+    service = Etcd(directory, "etcd", {"etcd": free_port()}, flags, scheme)
     service.wait_ready()
     return service
 
 
-def start_etcd_members(folder: Path, count: int, *flags: str) -> list[Service]:
+def start_etcd_members(directory: Path, count: int, *flags: str) -> list[Service]:
     """Start an etcd cluster and wait until it is ready."""
     peers = {f"member-{number}": free_port() for number in range(count)}
-    members: list[Service] = [Etcd(folder, name, peers, flags, "http") for name in peers]
+    members: list[Service] = [Etcd(directory, name, peers, flags, "http") for name in peers]
     for member in members:
         member.wait_ready()
     return members
@@ -203,19 +203,19 @@ def make_bucket(port: int) -> None:
     raise AssertionError(f"nobody makes a bucket on port {port}")
 
 
-def start_moto(folder: Path) -> Service:
+def start_moto(directory: Path) -> Service:
     """Start moto's in-memory S3 server and create the test bucket."""
     program = Path(sys.executable).with_name("moto_server")
     if not program.exists():
         pytest.skip("needs moto: pip install 'moto[server]'")
     port = free_port()
-    service = Service([str(program), "-H", "127.0.0.1", "-p", str(port)], port, folder / "moto.log")
+    service = Service([str(program), "-H", "127.0.0.1", "-p", str(port)], port, directory / "moto.log")
     service.wait_ready()
     make_bucket(port)
     return service
 
 
-def start_azurite(folder: Path) -> Service:
+def start_azurite(directory: Path) -> Service:
     """Start Azurite, from AZURITE_HOME or .services (see .ci/run), and create the test container."""
     home = Path(os.environ.get("AZURITE_HOME", SERVICES))
     program = home / "node_modules/azurite/dist/src/blob/main.js"
@@ -223,8 +223,8 @@ def start_azurite(folder: Path) -> Service:
     if node is None or not program.exists():
         pytest.skip("needs azurite: npm install --prefix .services azurite")
     port = free_port()
-    flags = ["--blobHost", "127.0.0.1", "--blobPort", str(port), "--location", str(folder), "--skipApiVersionCheck"]
-    service = Service([node, str(program), *flags], port, folder / "azurite.log")
+    flags = ["--blobHost", "127.0.0.1", "--blobPort", str(port), "--location", str(directory), "--skipApiVersionCheck"]
+    service = Service([node, str(program), *flags], port, directory / "azurite.log")
     service.wait_ready()
     make_container(port)
     return service
@@ -248,15 +248,15 @@ def make_container(port: int) -> None:
     urllib.request.urlopen(request, timeout=10).close()
 
 
-def start_minio(folder: Path) -> Service:
+def start_minio(directory: Path) -> Service:
     """Start MinIO, from PATH or .services (see tools/cluster_services.sh), and create the test bucket."""
     program = shutil.which("minio", path=f"{os.environ.get('PATH', '')}:{SERVICES / 'minio/bin'}")
     if program is None:
         pytest.skip("needs minio: run tools/cluster_services.sh where micromamba is at hand")
     port = free_port()
-    command = [program, "server", "--quiet", "--address", f"127.0.0.1:{port}", str(folder / "minio")]
+    command = [program, "server", "--quiet", "--address", f"127.0.0.1:{port}", str(directory / "minio")]
     keys = {"MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY, "MINIO_BROWSER": "off"}
-    service = Service(command, port, folder / "minio.log", {**keys, "MINIO_UPDATE": "off"})
+    service = Service(command, port, directory / "minio.log", {**keys, "MINIO_UPDATE": "off"})
     service.wait_ready()
     make_bucket(port)
     return service
@@ -265,13 +265,13 @@ def start_minio(folder: Path) -> Service:
 class Radosgw(Service):
     """Ceph's S3 gateway on a one-node cluster in memory (tools/one_node_radosgw.sh)."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         if shutil.which("radosgw") is None or shutil.which("ceph-mon") is None:
             pytest.skip("needs radosgw: apt-get install ceph-mon ceph-osd ceph-mgr radosgw ceph-common")
-        self._folder = folder
+        self._directory = directory
         script = Path(__file__).resolve().parents[2] / "tools/one_node_radosgw.sh"
         port, monitor = free_port(), free_port()
-        super().__init__([str(script), str(folder), str(port), str(monitor)], port, folder / "radosgw.log")
+        super().__init__([str(script), str(directory), str(port), str(monitor)], port, directory / "radosgw.log")
         try:
             self.process.wait(120)
             make_bucket(port)
@@ -280,7 +280,7 @@ class Radosgw(Service):
             raise
 
     def _pid(self) -> int:
-        return int((self._folder / "rgw.pid").read_text())
+        return int((self._directory / "rgw.pid").read_text())
 
     def pause(self) -> None:
         os.kill(self._pid(), signal.SIGSTOP)
@@ -290,7 +290,7 @@ class Radosgw(Service):
 
     def kill(self) -> None:
         """Kill the whole one-node cluster."""
-        for file in self._folder.glob("*.pid"):
+        for file in self._directory.glob("*.pid"):
             try:
                 os.kill(int(file.read_text()), signal.SIGCONT)
                 os.kill(int(file.read_text()), signal.SIGKILL)
@@ -307,13 +307,13 @@ class Broker(Service):
 
     PORTS_EACH = 3
 
-    def __init__(self, script: str, folder: Path, port: int, address: str = "127.0.0.1", **environment: str) -> None:
+    def __init__(self, script: str, directory: Path, port: int, address: str = "127.0.0.1", **environment: str) -> None:
         if shutil.which("java") is None or shutil.which("mvn") is None:
             pytest.skip("needs Java 17 and Maven: apt-get install default-jre-headless maven")
-        command = [str(Path(__file__).resolve().parents[2] / "tools/brokers" / script), str(folder), str(port)]
+        command = [str(Path(__file__).resolve().parents[2] / "tools/brokers" / script), str(directory), str(port)]
         self.said = ""
         """The address in the form that the WAL tests expect."""
-        super().__init__(command, port, folder.with_suffix(".log"), {"ADDRESS": address, **environment})
+        super().__init__(command, port, directory.with_suffix(".log"), {"ADDRESS": address, **environment})
 
     def _spawn(self) -> subprocess.Popen[bytes]:
         with self._log.open("ab") as log:

@@ -28,8 +28,8 @@ def _messages() -> dict[str, Any]:
     for name, fields in MESSAGES.items():
         message = file.message_type.add(name=name)
         for field, number, kind, label, other in fields:
-            wanted = f".milvus.proto.tokenizer.{other}" if other else None
-            message.field.add(name=field, number=number, type=kind, label=label, type_name=wanted)
+            requested = f".milvus.proto.tokenizer.{other}" if other else None
+            message.field.add(name=field, number=number, type=kind, label=label, type_name=requested)
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     found = {name: pool.FindMessageTypeByName(f"milvus.proto.tokenizer.{name}") for name in MESSAGES}
@@ -46,10 +46,10 @@ class TokenizerServer:
         self.texts: list[str] = []
         self._messages = _messages()
         self._server = grpc.server(ThreadPoolExecutor(4))
-        answer = grpc.unary_unary_rpc_method_handler(
+        response = grpc.unary_unary_rpc_method_handler(
             self._tokenize, self._messages["TokenizationRequest"].FromString, lambda found: found.SerializeToString()
         )
-        handler = grpc.method_handlers_generic_handler("milvus.proto.tokenizer.Tokenizer", {"Tokenize": answer})
+        handler = grpc.method_handlers_generic_handler("milvus.proto.tokenizer.Tokenizer", {"Tokenize": response})
         self._server.add_generic_rpc_handlers((handler,))
         self.origin = f"http://127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
         self._server.start()
@@ -58,9 +58,9 @@ class TokenizerServer:
         self.texts.append(request.text)
         if request.text == "down":
             context.abort(grpc.StatusCode.UNAVAILABLE, "not now")
-        given = {one.key: list(one.values) for one in request.parameters}
+        provided = {one.key: list(one.values) for one in request.parameters}
         response = self._messages["TokenizationResponse"]()
-        for position, word in enumerate(re.finditer(given.get("pattern", [r"[^\W\d_]+"])[0], request.text)):
+        for position, word in enumerate(re.finditer(provided.get("pattern", [r"[^\W\d_]+"])[0], request.text)):
             start, end = (len(request.text[:at].encode()) for at in word.span())
             end += 99 * (request.text == "mad")
             response.tokens.add(text=word.group(), offset_from=start, offset_to=end, position=position)

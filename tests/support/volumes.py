@@ -24,14 +24,14 @@ def mounted(kind: str, folder: Path) -> Iterator[Path]:
     known += [f"{kind}-fuse"] if shutil.which(f"mount.{kind}-fuse") else []
     if os.geteuid() != 0 or make is None or not known:
         pytest.skip(f"needs root and {kind}: apt-get install {PACKAGES[kind]}")
-    image, place = folder / "image", folder / "mounted"
+    image, position = folder / "image", folder / "mounted"
     with image.open("wb") as file:
         file.truncate(VOLUME_BYTES)
-    place.mkdir()
+    position.mkdir()
     subprocess.run([make, image], check=True, capture_output=True)
-    if subprocess.run(["mount", "-t", known[0], "-o", "loop", image, place], capture_output=True).returncode:
+    if subprocess.run(["mount", "-t", known[0], "-o", "loop", image, position], capture_output=True).returncode:
         pytest.skip("needs the right to mount")
     try:
-        yield place
+        yield position
     finally:
-        subprocess.run(["umount", place], check=True)
+        subprocess.run(["umount", position], check=True)

@@ -25,13 +25,13 @@ class Counted(Parts):
     def __init__(self) -> None:
         self.made: list[str] = []
 
-    async def objects(self, runtime: Runtime, folder: str, on_failure: Any) -> ObjectStore:
+    async def objects(self, runtime: Runtime, directory: str, on_failure: Any) -> ObjectStore:
         self.made.append("objects")
-        return await super().objects(runtime, folder, on_failure)
+        return await super().objects(runtime, directory, on_failure)
 
-    def log(self, runtime: Runtime, folder: str, options: Options) -> Log:
+    def log(self, runtime: Runtime, directory: str, options: Options) -> Log:
         self.made.append("log")
-        return super().log(runtime, folder, options)
+        return super().log(runtime, directory, options)
 
     def streaming(self, *arguments: Any) -> StreamingNode:
         self.made.append("streaming")

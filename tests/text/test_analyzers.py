@@ -37,10 +37,10 @@ CUSTOM: dict[str, dict[str, Any]] = {
 def found(tokens: Tokens, text: int = 0) -> Found:
     """Return the term, position and byte range of each token of a text."""
     terms = tokens.terms.to_pylist()
-    places = range(int(tokens.offsets[text]), int(tokens.offsets[text + 1]))
+    positions = range(int(tokens.offsets[text]), int(tokens.offsets[text + 1]))
     return [
         (terms[tokens.term_numbers[i]], int(tokens.positions[i]), int(tokens.starts[i]), int(tokens.ends[i]))
-        for i in places
+        for i in positions
     ]
 
 
@@ -51,16 +51,16 @@ def terms(parameters: Any, text: str) -> list[str]:
 def plain(text: str) -> Found:
     """A per-character reference of the standard analyzer."""
     tokens: Found = []
-    word, start, place = "", 0, 0
+    word, start, position = "", 0, 0
     for one in [*text, " "]:
         if alphanumeric()[ord(one)]:
-            start = start if word else place
+            start = start if word else position
             word += one
         elif word:
             lowered = "".join("σ" if letter == "Σ" else letter.lower() for letter in word)
-            tokens.append((lowered, len(tokens), start, place))
+            tokens.append((lowered, len(tokens), start, position))
             word = ""
-        place += len(one.encode())
+        position += len(one.encode())
     return tokens
 
 
@@ -69,12 +69,12 @@ def plain(text: str) -> Found:
 @given(st.lists(SCRIPTS, max_size=8), st.integers(1, 40))
 def test_standard_analyzer_matches_reference(texts: list[str], block_bytes: int) -> None:
     """Holds for any block size."""
-    kept = splitting.BLOCK_BYTES
+    retained = splitting.BLOCK_BYTES
     splitting.BLOCK_BYTES = block_bytes
     try:
         tokens = make_analyzer().tokens(texts)
     finally:
-        splitting.BLOCK_BYTES = kept
+        splitting.BLOCK_BYTES = retained
     assert tokens.text_count == len(texts)
     assert [found(tokens, text) for text in range(len(texts))] == [plain(text) for text in texts]
     assert tokens.text_numbers.tolist() == [i for i, text in enumerate(texts) for _ in plain(text)]
@@ -88,11 +88,11 @@ def test_batch_matches_per_text_analysis(name: str) -> None:
     @settings(max_examples=40, deadline=None)
     @given(st.lists(SCRIPTS, max_size=6))
     def check(texts: list[str]) -> None:
-        together = analyzer.tokens(texts)
-        assert len(set(together.terms.to_pylist())) == len(together.terms)
+        combined = analyzer.tokens(texts)
+        assert len(set(combined.terms.to_pylist())) == len(combined.terms)
         for number, text in enumerate(texts):
             alone = found(analyzer.tokens([text]))
-            assert found(together, number) == alone
+            assert found(combined, number) == alone
             positions = [position for _, position, *_ in alone]
             assert positions == sorted(positions)
             assert all(0 <= start < end <= len(text.encode()) for *_, start, end in alone)

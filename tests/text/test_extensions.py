@@ -25,12 +25,12 @@ class Broken:
 
 @pytest.fixture(scope="module", autouse=True)
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    folder = tmp_path_factory.mktemp("analyzers")
+    directory = tmp_path_factory.mktemp("analyzers")
     names = {"hashtags": "elanus_hashtags:Hashtags", "broken": "broken_analyzer:Broken", "missing": "nowhere:Nothing"}
-    install(folder, {"elanus_hashtags": example("hashtags"), "broken_analyzer": BROKEN}, {extensions.GROUP: names})
+    install(directory, {"elanus_hashtags": example("hashtags"), "broken_analyzer": BROKEN}, {extensions.GROUP: names})
     extensions.find_analyzer.cache_clear()
-    with on_path(folder):
-        yield folder
+    with on_path(directory):
+        yield directory
     extensions.find_analyzer.cache_clear()
 
 

@@ -15,11 +15,11 @@ from elanus.text.analyzer import make_analyzer
 from elanus.text.highlight import HighlightOptions, highlight_fragments, parse_highlight_options
 
 
-def fragments(text: str, wanted: set[str], parameters: Any = None, **options: object) -> list[str]:
+def fragments(text: str, requested: set[str], parameters: Any = None, **options: object) -> list[str]:
     how = parse_highlight_options(
         {name: value if isinstance(value, str) else json.dumps(value) for name, value in options.items()}
     )
-    (found,) = highlight_fragments(pa.array([text]), make_analyzer(parameters).tokens([text]), [wanted], how)
+    (found,) = highlight_fragments(pa.array([text]), make_analyzer(parameters).tokens([text]), [requested], how)
     return found
 
 

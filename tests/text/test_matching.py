@@ -49,16 +49,16 @@ TEXTS = short_lists("abcdx", 0, 7).map(" ".join)
 
 def words(text: str) -> list[tuple[str, int]]:
     """Return the indexed words and their positions."""
-    return [(word, place) for place, word in enumerate(text.split()) if word != "x"]
+    return [(word, position) for position, word in enumerate(text.split()) if word != "x"]
 
 
-def has_words(text: str, wanted: str, count_min: int) -> bool:
-    clauses = [word for word, _ in words(wanted)]
+def has_words(text: str, requested: str, count_min: int) -> bool:
+    clauses = [word for word, _ in words(requested)]
     return sum(word in text.split() for word in clauses) >= max(1, count_min)
 
 
-def has_phrase(text: str, wanted: str, slop: int) -> bool:
-    moved = [[at - place for found, at in words(text) if found == word] for word, place in words(wanted)]
+def has_phrase(text: str, requested: str, slop: int) -> bool:
+    moved = [[at - position for found, at in words(text) if found == word] for word, position in words(requested)]
     return bool(moved) and any(max(choice) - min(choice) <= slop for choice in product(*moved))
 
 
@@ -74,11 +74,11 @@ def has_phrase(text: str, wanted: str, slop: int) -> bool:
 def test_phrase_kernel_matches_numpy_fallback(texts: list[str], wanted: list[str], slop: int) -> None:
     occurrences = Occurrences.of(ANALYZER.tokens(texts))
     spans = sorted(
-        ((span.stop - span.start, span.start, place) for place, span in enumerate(occurrences.spans(wanted)))
+        ((span.stop - span.start, span.start, position) for position, span in enumerate(occurrences.spans(wanted)))
     )
-    counts, begins, places = (np.array(column) for column in zip(*spans, strict=True))
-    asked = PhraseQuery(begins, begins + counts, places, slop)
-    arguments = (PhraseOccurrences(occurrences.texts, occurrences.positions), asked, len(texts))
+    counts, begins, positions = (np.array(column) for column in zip(*spans, strict=True))
+    request = PhraseQuery(begins, begins + counts, positions, slop)
+    arguments = (PhraseOccurrences(occurrences.texts, occurrences.positions), request, len(texts))
     assert texts_with_phrase.compiled(*arguments).tolist() == texts_with_phrase.reference(*arguments).tolist()
 
 
@@ -101,8 +101,8 @@ def test_text_and_phrase_match_agree_with_reference(
         (term_match(ANALYZER, wanted, number), [has_words(text, wanted, number) for text in texts]),
         (phrase(ANALYZER, wanted, number), [has_phrase(text, wanted, number) for text in texts]),
     ]
-    rows_max, spans_max = token_cache.PIECE_ROWS_MAX, word_indexing.SPAN_CACHE_MAX
-    token_cache.PIECE_ROWS_MAX, word_indexing.SPAN_CACHE_MAX = 4, 3
+    rows_max, spans_max = token_cache.CHUNK_ROWS_MAX, word_indexing.SPAN_CACHE_MAX
+    token_cache.CHUNK_ROWS_MAX, word_indexing.SPAN_CACHE_MAX = 4, 3
     try:
         index = index_of(column)
         for test, expected in tests:
@@ -117,7 +117,7 @@ def test_text_and_phrase_match_agree_with_reference(
                 found = grown.passing(test, Column(column[:count]), ANALYZER, count // 2)
                 assert found.tolist() == expected[count // 2 : count]
     finally:
-        token_cache.PIECE_ROWS_MAX, word_indexing.SPAN_CACHE_MAX = rows_max, spans_max
+        token_cache.CHUNK_ROWS_MAX, word_indexing.SPAN_CACHE_MAX = rows_max, spans_max
 
 
 def schema_of(**params: str) -> CollectionSchema:

@@ -30,26 +30,26 @@ class VectorKind(NamedTuple):
     read: Callable[[Any], Plain]
 
 
-def dense(chance: np.random.Generator) -> Plain:
+def dense(rng: np.random.Generator) -> Plain:
     """Return multiples of 1/4 between -4 and 4."""
-    return chance.integers(-16, 17, DIMENSION) / 4
+    return rng.integers(-16, 17, DIMENSION) / 4
 
 
-def whole(chance: np.random.Generator) -> Plain:
+def whole(rng: np.random.Generator) -> Plain:
     """Return values in the int8 range."""
-    return chance.integers(-128, 128, DIMENSION).astype(np.float64)
+    return rng.integers(-128, 128, DIMENSION).astype(np.float64)
 
 
-def bits(chance: np.random.Generator) -> Plain:
+def bits(rng: np.random.Generator) -> Plain:
     """Return random bits."""
-    return chance.random(DIMENSION) < chance.random()
+    return rng.random(DIMENSION) < rng.random()
 
 
-def sparse(chance: np.random.Generator) -> Plain:
+def sparse(rng: np.random.Generator) -> Plain:
     """Return up to eight of `SPARSE_SPACE` dimensions, occasionally none."""
-    count = int(chance.integers(0, 9))
-    places = chance.choice(SPARSE_SPACE, count, replace=False)
-    return {int(place) * 1_000_003: float(chance.integers(1, 40)) / 4 for place in places}
+    count = int(rng.integers(0, 9))
+    positions = rng.choice(SPARSE_SPACE, count, replace=False)
+    return {int(position) * 1_000_003: float(rng.integers(1, 40)) / 4 for position in positions}
 
 
 def as_bfloat16(plain: Plain) -> bytes:
@@ -167,6 +167,6 @@ def nearest(
 ) -> list[tuple[int, float]]:
     """Return keys and scores, best first with ties by key; rows that are None are null."""
     scored = {key: score(metric, row, query) for key, row in rows.items() if row is not None}
-    kept = [(key, value) for key, value in scored.items() if value is not None and keeps(value)]
+    retained = [(key, value) for key, value in scored.items() if value is not None and keeps(value)]
     sign = -1 if is_better_large(metric) else 1
-    return sorted(kept, key=lambda one: (sign * np.float32(one[1]), one[0]))[:limit]
+    return sorted(retained, key=lambda one: (sign * np.float32(one[1]), one[0]))[:limit]

@@ -96,7 +96,7 @@ def test_rows(client: MilvusClient, data_type: DataType, dimension: int, value: 
 
 
 def entries(*pairs: tuple[int, float]) -> bytes:
-    return b"".join(struct.pack("<If", place, weight) for place, weight in pairs)
+    return b"".join(struct.pack("<If", position, weight) for position, weight in pairs)
 
 
 @pytest.mark.slow

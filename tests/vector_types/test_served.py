@@ -34,19 +34,19 @@ def created(client: MilvusClient, name: str, kind: VectorKind, metric: str, **in
 
 def rows_of(kind: VectorKind, keys: range, seed: int) -> dict[int, Plain]:
     """Return random vectors by key; every seventh is null."""
-    chance = np.random.default_rng(seed)
-    return {key: None if key % 7 == 3 else kind.sample(chance) for key in keys}
+    rng = np.random.default_rng(seed)
+    return {key: None if key % 7 == 3 else kind.sample(rng) for key in keys}
 
 
 def as_sent(kind: VectorKind, rows: dict[int, Plain]) -> list[dict[str, Any]]:
     return [{"id": key, "tag": key % 3, "vec": None if row is None else kind.sent(row)} for key, row in rows.items()]
 
 
-def are_close(got: Sequence[float], wanted: Sequence[float | None]) -> bool:
+def are_close(got: Sequence[float], requested: Sequence[float | None]) -> bool:
     """Return whether the scores are equal up to rounding; None matches nothing."""
-    return len(got) == len(wanted) and all(
+    return len(got) == len(requested) and all(
         other is not None and math.isclose(one, other, rel_tol=1e-5, abs_tol=1e-5)
-        for one, other in zip(got, wanted, strict=True)
+        for one, other in zip(got, requested, strict=True)
     )
 
 
@@ -55,8 +55,8 @@ class Compared:
 
     def __init__(self, client: MilvusClient, name: str, kind: VectorKind, metric: str) -> None:
         self.client, self.name, self.kind, self.metric = client, name, kind, metric
-        chance = np.random.default_rng(7)
-        self.queries = [kind.sample(chance) for _ in range(8)]
+        rng = np.random.default_rng(7)
+        self.queries = [kind.sample(rng) for _ in range(8)]
         self.rows: dict[int, Plain] = {}
         self.score = Scores(metric)
 
@@ -79,9 +79,9 @@ class Compared:
                 search_params={"params": params},
             )
             for query, hits in zip(queries, found, strict=True):
-                wanted = nearest(self.metric, rows, query, LIMIT, keeps, self.score)
+                requested = nearest(self.metric, rows, query, LIMIT, keeps, self.score)
                 got = [(hit["id"], hit["distance"]) for hit in hits]
-                assert are_close([score for _, score in got], [score for _, score in wanted])
+                assert are_close([score for _, score in got], [score for _, score in requested])
                 assert self.same_keys(got, rows, query)
 
     def same_keys(self, got: list[tuple[int, float]], rows: dict[int, Plain], query: Plain) -> bool:
@@ -109,10 +109,10 @@ class Compared:
         found = self.client.query(self.name, filter="id >= 0", output_fields=["vec"], limit=10_000)
         assert {row["id"] for row in found} == self.rows.keys()
         for row in found:
-            wanted = self.rows[row["id"]]
-            assert (row["vec"] is None) == (wanted is None)
-            if wanted is not None:
-                assert np.array_equal(self.kind.read(row["vec"]), wanted) or self.kind.read(row["vec"]) == wanted
+            requested = self.rows[row["id"]]
+            assert (row["vec"] is None) == (requested is None)
+            if requested is not None:
+                assert np.array_equal(self.kind.read(row["vec"]), requested) or self.kind.read(row["vec"]) == requested
 
 
 @pytest.mark.slow

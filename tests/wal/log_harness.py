@@ -31,9 +31,9 @@ class MemoryHarness:
 class FileHarness:
     """A file log; a crashed process leaves its files as they are, synced or not."""
 
-    def __init__(self, runtime: Runtime, folder: str, file_bytes_max: int) -> None:
+    def __init__(self, runtime: Runtime, directory: str, file_bytes_max: int) -> None:
         self._runtime = runtime
-        self._folder = folder
+        self._directory = directory
         self._file_bytes_max = file_bytes_max
         self.log = self._new()
 
@@ -43,7 +43,7 @@ class FileHarness:
         self.log = self._new()
 
     def _new(self) -> FileLog:
-        return FileLog(self._runtime, self._folder, file_bytes_max=self._file_bytes_max)
+        return FileLog(self._runtime, self._directory, file_bytes_max=self._file_bytes_max)
 
 
 class ObjectHarness:

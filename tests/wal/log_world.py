@@ -112,12 +112,12 @@ class World:
             follower, known = log.follow(PCHANNEL, self.replay_from), set(self.covered)
             try:
                 while done < reads:
-                    wanted = set(self.acked)
+                    requested = set(self.acked)
                     while not await follower.at_end():
                         for position, record in await follower.next():
                             self.read(position, record)
                             known.add(position)
-                    assert wanted <= known, f"a Strong read missed {sorted(wanted - known)}"
+                    assert requested <= known, f"a Strong read missed {sorted(requested - known)}"
                     done += 1
                     await self.runtime.clock.sleep(0.05)
             except TruncatedError:

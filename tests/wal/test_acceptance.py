@@ -16,53 +16,53 @@ from elanus.wal.mq.format import HEADER_BYTES, decode_entry, decode_message, enc
 def counted(claims: list[Claim], standing: FencingState = WHOLE) -> list[int]:
     """Return the positions of the accepted messages."""
     found = []
-    for place, claim in enumerate(claims):
+    for position, claim in enumerate(claims):
         moved = accept(standing, claim)
         if moved is not None:
             standing = moved
-            found.append(place)
+            found.append(position)
     return found
 
 
 def literal(claims: list[Claim]) -> list[int]:
     """A reference for `counted` that applies the rule to the whole history before each message."""
     found: list[int] = []
-    for place, claim in enumerate(claims):
+    for position, claim in enumerate(claims):
         before = [claims[other] for other in found]
         opened = [other.term for other in before if other.kind == Kind.OPEN]
         current = max(opened, default=0)
         if claim.kind == Kind.OPEN and claim.term > current:
-            found.append(place)
+            found.append(position)
         if claim.kind == Kind.DATA:
             own = [other for other in before if other.kind == Kind.DATA and other.term == claim.term]
             if claim.term == current and claim.number == len(own):
-                found.append(place)
+                found.append(position)
     return found
 
 
-def any_claims(chance: random.Random) -> list[Claim]:
+def any_claims(rng: random.Random) -> list[Claim]:
     """Return random claims with few terms and numbers, so that many are accepted."""
     kinds = [Kind.OPEN, *[Kind.DATA] * 6, Kind.MARK]
     return [
-        Claim(chance.choice(kinds), chance.randint(0, 4), chance.choice([0, 0, 1, 1, 2, 3]), chance.randrange(9))
-        for _ in range(chance.randrange(40))
+        Claim(rng.choice(kinds), rng.randint(0, 4), rng.choice([0, 0, 1, 1, 2, 3]), rng.randrange(9))
+        for _ in range(rng.randrange(40))
     ]
 
 
-def owners_claims(chance: random.Random) -> list[Claim]:
+def owners_claims(rng: random.Random) -> list[Claim]:
     """Return the claims of overlapping owners: each sends data only after its open was accepted, sometimes twice."""
     claims: list[Claim] = []
     highest, serving = 0, dict[int, int]()
-    for _ in range(chance.randrange(60)):
-        term = chance.randint(1, 6)
-        if term in serving and chance.random() < 0.9:
+    for _ in range(rng.randrange(60)):
+        term = rng.randint(1, 6)
+        if term in serving and rng.random() < 0.9:
             number = serving[term]
             claims.append(Claim(Kind.DATA, term, number, 0))
             serving[term] += 1
-            if chance.random() < 0.2:
-                claims.append(chance.choice(claims))
+            if rng.random() < 0.2:
+                claims.append(rng.choice(claims))
         else:
-            claims.append(Claim(Kind.OPEN, term, 0, chance.randrange(1 << 64)))
+            claims.append(Claim(Kind.OPEN, term, 0, rng.randrange(1 << 64)))
             if term > highest:
                 highest, serving[term] = term, 0
     return claims
@@ -82,8 +82,8 @@ def test_reading_may_begin_at_any_accepted_message() -> None:
         claims = owners_claims(random.Random(seed))
         whole = counted(claims)
         for start in whole:
-            found = [start + place for place in counted(claims[start:], CUT)]
-            assert found == [place for place in whole if place >= start], (start, claims)
+            found = [start + position for position in counted(claims[start:], CUT)]
+            assert found == [position for position in whole if position >= start], (start, claims)
 
 
 def test_messages_wrongly_accepted_after_truncation_have_lower_terms() -> None:
@@ -94,12 +94,12 @@ def test_messages_wrongly_accepted_after_truncation_have_lower_terms() -> None:
         claims = list(dict.fromkeys(claims))
         whole = counted(claims)
         for start in range(len(claims)):
-            term = max([claims[place].term for place in whole if place < start], default=0)
-            found = [start + place for place in counted(claims[start:], CUT)]
-            assert [place for place in found if claims[place].term >= term] == [
-                place for place in whole if place >= start
+            term = max([claims[position].term for position in whole if position < start], default=0)
+            found = [start + position for position in counted(claims[start:], CUT)]
+            assert [position for position in found if claims[position].term >= term] == [
+                position for position in whole if position >= start
             ]
-            met += any(claims[place].term < term for place in found)
+            met += any(claims[position].term < term for position in found)
     assert met > 50
 
 
@@ -127,9 +127,9 @@ def test_damaged_and_foreign_messages_are_named() -> None:
     for data in (b"", note[:-1], b"x" + note[1:]):
         with pytest.raises(CorruptedError, match="topic-7"):
             decode_message(data, "topic-7")
-    for place in (4, 5):
+    for position in (4, 5):
         with pytest.raises(FormatError, match="topic-7"):
-            decode_message(note[:place] + b"\xff" + note[place + 1 :], "topic-7")
+            decode_message(note[:position] + b"\xff" + note[position + 1 :], "topic-7")
     (message,) = encode_entry("p", Claim(Kind.DATA, 1, 0, 0), 0, [[b"abc"]], 1000)
     body = decode_message(message, "t").body
     longer = memoryview(bytes(body) + b"x")

@@ -111,7 +111,7 @@ def test_kafka_timeout_names_a_rejected_password(admin_errors: list[KafkaError])
 
     async def scenario(runtime: Runtime) -> None:
         with pytest.raises(StorageError, match="Invalid username or password"):
-            await kafka(runtime).answer(asyncio.get_running_loop().create_future())
+            await kafka(runtime).await_result(asyncio.get_running_loop().create_future())
 
     run(scenario)
 
@@ -148,7 +148,7 @@ def test_pulsar_admin_retries_incomplete_and_throttled_replies(first: bytes) -> 
     async def scenario(runtime: Runtime) -> None:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         location = PulsarLocation(service_url="unused", admin_url=url, namespace="a/b", prefix="p")
-        assert await PulsarAdmin(runtime, location).first_kept("a/b/t") == Offset(9, 2)
+        assert await PulsarAdmin(runtime, location).first_retained("a/b/t") == Offset(9, 2)
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=serve, daemon=True).start()
@@ -188,14 +188,14 @@ def test_stalled_pulsar_producer(producers_max: int, last: int) -> None:
     async def scenario(runtime: Runtime) -> None:
         client: Any = SilentProducers(producers_max)
         topic = PulsarTopic(runtime, client, client, "a/b/t")
-        answers = [topic.append(b"a"), topic.append(b"b")]
+        responses = [topic.append(b"a"), topic.append(b"b")]
         for _ in range(50):  # many times the stall timeout
             await asyncio.sleep(0)
-        answers.append(topic.append(b"c"))
+        responses.append(topic.append(b"c"))
         assert len(client.sent) == last + 1
         assert list(client.sent[last]) == [b"a", b"b", b"c"]
         assert client.closed == list(range(last))
         client.acknowledge(last)
-        assert await asyncio.gather(*answers) == [Offset(last, entry) for entry in range(3)]
+        assert await asyncio.gather(*responses) == [Offset(last, entry) for entry in range(3)]
 
     run(scenario)

@@ -196,7 +196,7 @@ def test_truncated_tail_is_logged() -> None:
         assert writer.report.cut_file == path
 
     run(main, files=disk)
-    (event,) = events.kept("wal.tail_cut")
+    (event,) = events.recent("wal.tail_cut")
     assert event.fields["file"] == path and event.fields["bytes"] == disk.size(path) - event.fields["offset"]
 
 
@@ -213,8 +213,8 @@ def test_outcomes_when_disk_fills_up_within_a_group_commit() -> None:
         await writer.append([b"warm"])
         disk.hook = fill_up
         flying = [writer.append([bytes([number]) * 8]) for number in range(6)]
-        answers = await asyncio.gather(*flying, return_exceptions=True)
-        kinds = [type(answer) for answer in answers]
+        responses = await asyncio.gather(*flying, return_exceptions=True)
+        kinds = [type(response) for response in responses]
         doubtful = kinds.count(OutcomeUnknownError)
         assert doubtful and kinds == [OutcomeUnknownError] * doubtful + [DiskFullError] * (6 - doubtful)
         disk.hook, disk.capacity_bytes = None, 1 << 20

@@ -72,8 +72,8 @@ def test_a_stored_log_opens(version: int) -> None:
 def test_current_build_writes_the_stored_bytes() -> None:
     disk = ForgettingDisk()
     run(write_example, files=disk)
-    folder = f"{ROOT}/{PCHANNEL}"
-    assert {name: disk.read(f"{folder}/{name}") for name in disk.list(folder)} == stored(FORMAT_VERSION)
+    directory = f"{ROOT}/{PCHANNEL}"
+    assert {name: disk.read(f"{directory}/{name}") for name in disk.list(directory)} == stored(FORMAT_VERSION)
     assert max(VERSIONS) == FORMAT_VERSION
 
 

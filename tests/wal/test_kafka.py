@@ -64,7 +64,7 @@ async def set_topic(broker: KafkaBroker, name: str, value: str) -> None:
     admin = broker.library.admin
     entry = admin.ConfigEntry(name, value, incremental_operation=admin.AlterConfigOpType.SET)
     resource = admin.ConfigResource(admin.ConfigResource.Type.TOPIC, topic.name, incremental_configs=[entry])
-    await broker.answer(broker.admin.incremental_alter_configs([resource])[resource])
+    await broker.await_result(broker.admin.incremental_alter_configs([resource])[resource])
 
 
 @pytest.mark.parametrize("message_bytes_max", [1_048_588, 100_000])

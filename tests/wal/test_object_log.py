@@ -82,8 +82,8 @@ def test_slot_stored_after_fence_is_neither_acknowledged_nor_read() -> None:
         new = ObjectLog(runtime, store)
         await new.open(PCHANNEL, 2, ORIGIN, confirmed)
         late = [asyncio.ensure_future(old.append([bytes([number])])) for number in range(5)]
-        for answer in await asyncio.gather(*late, return_exceptions=True):
-            assert isinstance(answer, FencedError)
+        for response in await asyncio.gather(*late, return_exceptions=True):
+            assert isinstance(response, FencedError)
         assert await store.stat(paths.log_slot(PCHANNEL, 1, 2)) is not None, "the second slot was stored"
         assert await everything(new) == entries(1, [[b"a"]])
 
@@ -143,8 +143,8 @@ def test_append_survives_outage_until_its_retry_deadline() -> None:
         await asyncio.gather(*flying)
         store.put = Refusing(runtime, MemoryObjectStore(), 0).put  # type: ignore[method-assign]
         flying = [asyncio.ensure_future(writer.append([b"late"])) for _ in range(10)]
-        answers = await asyncio.gather(*flying, return_exceptions=True)
-        kinds = [type(answer) for answer in answers]
+        responses = await asyncio.gather(*flying, return_exceptions=True)
+        kinds = [type(response) for response in responses]
         unknown = kinds.count(OutcomeUnknownError)
         assert unknown == 2 and kinds.count(StorageError) == 8, kinds
         await raises(StorageError, writer.append([b"after"]))
@@ -160,9 +160,9 @@ def test_damaged_or_missing_slot_is_named() -> None:
             await writer.append([bytes([number]) * 100])
         name = paths.log_slot(PCHANNEL, 1, 3)
         whole = await store.get(name)
-        for place in (3, 10, 40, 70, len(whole) - 1):
+        for position in (3, 10, 40, 70, len(whole) - 1):
             damaged = bytearray(whole)
-            damaged[place] ^= 1
+            damaged[position] ^= 1
             await store.delete(name)
             await store.put(name, bytes(damaged))
             with pytest.raises(CorruptedError, match=name):

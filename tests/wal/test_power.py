@@ -47,45 +47,45 @@ class World:
     term: int = 0
     struck: bool = False
 
-    def live(self, life: Life) -> None:
+    def live(self, incarnation: Life) -> None:
         """Run one incarnation on the disk, from open to end."""
-        self.disk.hook, self.struck = self._hook(life), False
+        self.disk.hook, self.struck = self._hook(incarnation), False
         with suppress(PowerCut):
-            run(lambda runtime: self._serve(runtime, life), life.seed, files=self.disk)
-        if life.ending == "cut":
-            self.disk = self.disk.crash(life.seed)
+            run(lambda runtime: self._serve(runtime, incarnation), incarnation.seed, files=self.disk)
+        if incarnation.ending == "cut":
+            self.disk = self.disk.crash(incarnation.seed)
         else:
             self.disk.restart()
 
-    def _hook(self, life: Life):  # type: ignore[no-untyped-def]
-        limit = self.disk.points + life.points
+    def _hook(self, incarnation: Life):  # type: ignore[no-untyped-def]
+        limit = self.disk.points + incarnation.points
 
         def end_it(point: Point) -> None:
-            if life.ending in ("cut", "kill") and point.number >= limit:
+            if incarnation.ending in ("cut", "kill") and point.number >= limit:
                 self.struck = True
                 raise PowerCut
-            if life.ending == "fault" and point.number >= limit and point.verb in ("append", "sync"):
+            if incarnation.ending == "fault" and point.number >= limit and point.verb in ("append", "sync"):
                 self.struck = True
                 raise StorageError("the disk answered with an error")
 
         return end_it
 
-    async def _serve(self, runtime: Runtime, life: Life) -> None:
+    async def _serve(self, runtime: Runtime, incarnation: Life) -> None:
         self.term += 1
         log = FileLog(runtime, FOLDER, file_bytes_max=FILE_BYTES_MAX)
         try:
             writer = await log.open(PCHANNEL, self.term, self.reference.floor, confirmed)
         except StorageError:
-            assert life.ending == "fault"
+            assert incarnation.ending == "fault"
             return
         self.reference.settle(await everything(log, self.reference.below_floor()))
         flight = Flight(self.reference, writer)
-        for number, step in enumerate(life.steps):
+        for number, step in enumerate(incarnation.steps):
             if not step:
                 await log.truncate(PCHANNEL, self.reference.truncate())
             elif not await flight.append_all([_batch(self.term, number, *one) for one in enumerate(step)]):
                 return
-        if life.ending == "close":
+        if incarnation.ending == "close":
             await writer.close()
 
 
@@ -104,8 +104,8 @@ lives = st.builds(
 @given(st.lists(lives, min_size=1, max_size=6))
 def test_any_history_keeps_acknowledged_records(story: list[Life]) -> None:
     world = World()
-    for life in story:
-        world.live(life)
+    for incarnation in story:
+        world.live(incarnation)
     world.live(Life((), "close"))
 
 

@@ -95,13 +95,13 @@ async def an_unload_loses_nothing(harness: PulsarHarness) -> None:
         await asyncio.sleep(0.02)
         await ask(harness, "PUT", "unload")
         flying += [asyncio.ensure_future(writer.append([batch])) for batch in batches[100:]]
-        answers = await asyncio.gather(*flying, return_exceptions=True)
-        assert {type(answer) for answer in answers} <= {Position, OutcomeUnknownError, StorageError}
-        known = [answer for answer in answers if isinstance(answer, Position)]
+        responses = await asyncio.gather(*flying, return_exceptions=True)
+        assert {type(response) for response in responses} <= {Position, OutcomeUnknownError, StorageError}
+        known = [response for response in responses if isinstance(response, Position)]
         counted = entries(term, [[batch] for batch in batches[: len(known)]])
         assert known == [position for position, _ in counted]
         acknowledged += counted
-        outlived += known == answers
+        outlived += known == responses
     assert outlived
     found: list[Entry] = []
     while not await follower.at_end():

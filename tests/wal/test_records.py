@@ -16,8 +16,8 @@ from elanus.model.types import DataType
 from elanus.model.wal_records import (
     ChangeKind,
     ChangeRecord,
-    Definition,
-    DefinitionRecord,
+    DdlOperation,
+    DdlRecord,
     Record,
     ShardChange,
     WriteRecord,
@@ -35,10 +35,10 @@ EXAMPLES: dict[str, Record] = {
     "change": ChangeRecord(
         SHARD, 6, ShardChange(vchannel=SHARD, collection_id=7, kind=ChangeKind.CREATE, intent_id=9, schema=SCHEMA)
     ),
-    "definition": DefinitionRecord(
+    "definition": DdlRecord(
         "elanus-dml_0_vcchan",
         7,
-        Definition(
+        DdlOperation(
             vchannel="elanus-dml_0_vcchan", number=9, after=4, values={"alias/1/a": b"\x00\xff"}, removed=("intent/8",)
         ),
     ),
@@ -78,22 +78,22 @@ def test_older_reader_sees_ddl_record_as_empty_write() -> None:
     assert head.vchannel != SHARD
 
 
-def random_column(chance: np.random.Generator, count: int) -> Column:
+def random_column(rng: np.random.Generator, count: int) -> Column:
     """Return a column of any type that `short_stream` writes."""
-    valid = chance.random(count) < 0.7 if chance.random() < 0.4 else None
-    if chance.random() < 0.3:
-        items = [("é" * int(size)).encode() for size in chance.integers(0, 6, count)]
-        return FewStrings(items, STRING if chance.random() < 0.5 else BINARY, valid)
-    dtype = str(chance.choice(sorted(set(NUMPY_DTYPES.values()))))
-    shape = (count, int(chance.integers(1, 5))) if dtype != "?" and chance.random() < 0.4 else (count,)
-    return Column(chance.integers(0, 3, shape).astype(dtype), valid)
+    valid = rng.random(count) < 0.7 if rng.random() < 0.4 else None
+    if rng.random() < 0.3:
+        items = [("é" * int(size)).encode() for size in rng.integers(0, 6, count)]
+        return FewStrings(items, STRING if rng.random() < 0.5 else BINARY, valid)
+    dtype = str(rng.choice(sorted(set(NUMPY_DTYPES.values()))))
+    shape = (count, int(rng.integers(1, 5))) if dtype != "?" and rng.random() < 0.4 else (count,)
+    return Column(rng.integers(0, 3, shape).astype(dtype), valid)
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_short_record_reads_like_one_written_by_arrow(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    chance = np.random.default_rng(seed)
-    count = int(chance.integers(1, 20))
-    batch = Batch(count, {100 + place: random_column(chance, count) for place in range(chance.integers(1, 9))})
+    rng = np.random.default_rng(seed)
+    count = int(rng.integers(1, 20))
+    batch = Batch(count, {100 + position: random_column(rng, count) for position in range(rng.integers(1, 9))})
     keys = (None, Column(np.arange(3)), FewStrings([b"a", b""], STRING))[seed % 3]
     rows = (batch, np.arange(count)) if seed % 5 else (None, None)
     record = WriteRecord(SHARD, 1 << 60, 2, *rows, keys, 7)

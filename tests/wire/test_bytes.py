@@ -66,9 +66,9 @@ def test_delimited_rows(rows: list[bytes], number: int) -> None:
     st.lists(st.tuples(st.binary(max_size=3), st.binary(max_size=90), st.binary(min_size=2, max_size=2)), max_size=9)
 )
 def test_row_parts_are_concatenated(rows: list[tuple[bytes, bytes, bytes]]) -> None:
-    def part(place: int) -> writer.RowPart:
-        own = [row[place] for row in rows]
-        return np.frombuffer(b"".join(own), np.uint8), 2 if place == 2 else np.array(list(map(len, own)), np.int64)
+    def part(position: int) -> writer.RowPart:
+        own = [row[position] for row in rows]
+        return np.frombuffer(b"".join(own), np.uint8), 2 if position == 2 else np.array(list(map(len, own)), np.int64)
 
     out, lengths = writer.concatenate_row_parts([part(0), b"same", part(1), part(2)], len(rows))
     expected = [first + b"same" + second + third for first, second, third in rows]
@@ -93,7 +93,7 @@ def test_any_bytes_parse_or_raise_unusual_error(raw: bytes) -> None:
     for read in (reader.entries, reader.once, reader.payload, reader.varints):
         try:
             read(raw, 0, len(raw))
-        except reader.UnusualError:
+        except reader.NonCanonicalError:
             continue
 
 
@@ -103,12 +103,12 @@ def test_any_bytes_parse_or_raise_unusual_error(raw: bytes) -> None:
     ids=["tag cut", "group", "payload cut", "tag too long", "fixed cut", "length cut"],
 )
 def test_malformed_messages_raise_unusual_error(raw: bytes) -> None:
-    with pytest.raises(reader.UnusualError):
+    with pytest.raises(reader.NonCanonicalError):
         reader.entries(raw, 0, len(raw))
 
 
 def test_too_many_entries_raise_unusual_error() -> None:
-    with pytest.raises(reader.UnusualError):
+    with pytest.raises(reader.NonCanonicalError):
         reader.entries(b"\x08\x01" * (reader.ENTRIES_MAX + 1), 0, 2 * reader.ENTRIES_MAX + 2)
 
 

@@ -33,8 +33,8 @@ ADA = Caller()
 class Store:
     """A collection with string keys behind a dispatcher, its one user's privileges, and the rows it should have."""
 
-    def __init__(self, world: World, chance: random.Random) -> None:
-        self.world, self.chance = world, chance
+    def __init__(self, world: World, rng: random.Random) -> None:
+        self.world, self.rng = world, rng
         self.client = Client(world, fields=(TEXT_ID, VECTOR, VALUE, NAME))
         self.faults: list[BaseException] = []
         self.values: dict[str, int] = {}
@@ -63,12 +63,12 @@ class Store:
         return calls
 
     def keys(self) -> list[str]:
-        return [f"é{number}" for number in self.chance.sample(range(8), self.chance.randint(1, 3))]
+        return [f"é{number}" for number in self.rng.sample(range(8), self.rng.randint(1, 3))]
 
     async def step(self, what: str) -> None:
-        keys, value = self.keys(), self.chance.randrange(100)
+        keys, value = self.keys(), self.rng.randrange(100)
         if what == "Upsert":
-            vectors = {"dim": 2, "float_vector": {"data": [self.chance.random() for _ in keys * 2]}}
+            vectors = {"dim": 2, "float_vector": {"data": [self.rng.random() for _ in keys * 2]}}
             columns = [
                 {"type": DataType.VARCHAR, "field_name": "id", "scalars": {"string_data": {"data": keys}}},
                 {
@@ -96,22 +96,22 @@ class Store:
             await self.world.proxy.alter_collection(AlterPropertiesRequest(collection="c", **change))
         else:
             await self.client.drop()
-            await self.client.create(shard_count=self.chance.randint(1, 2))
+            await self.client.create(shard_count=self.rng.randint(1, 2))
             self.values, self.is_denied = {}, False
 
     async def write(self, name: str, **fields: Any) -> None:
         data = messages().methods[name].request(collection_name="c", **fields).SerializeToString()
-        result = messages().MutationResult.FromString(await self.dispatcher().answer(name, data, ADA))
+        result = messages().MutationResult.FromString(await self.dispatcher().handle_bytes(name, data, ADA))
         assert not result.status.code, result.status.reason
         self.written = result.timestamp
 
     async def read(self, name: str, **fields: Any) -> Any:
         """Return the response if the read is allowed, after comparing it with that of the general path."""
-        calls, method, level = self.dispatcher(), messages().methods[name], self.chance.randrange(4)
+        calls, method, level = self.dispatcher(), messages().methods[name], self.rng.randrange(4)
         fields |= {"consistency_level": level, "guarantee_timestamp": self.written if level == 1 else 0}
         data = method.request(collection_name="c", output_fields=["value", "name"], **fields).SerializeToString()
         try:
-            found = method.response.FromString(await calls.answer(name, data, ADA))
+            found = method.response.FromString(await calls.handle_bytes(name, data, ADA))
         except CallerError:
             assert not self.may_read
             return None
@@ -119,9 +119,9 @@ class Store:
         request = (decode_data.search if name == "Search" else decode_data.query)(data, "")
         if self.is_denied:
             with pytest.raises(ElanusError):
-                await calls.perform(ADA, name, request)
+                await calls.handle(ADA, name, request)
             return None
-        usual = method.response.FromString(CALLS[name].encode(request, await calls.perform(ADA, name, request)))
+        usual = method.response.FromString(CALLS[name].encode(request, await calls.handle(ADA, name, request)))
         found.session_ts = usual.session_ts = 0
         assert found == usual
         return found
@@ -129,16 +129,16 @@ class Store:
     async def check(self) -> None:
         keys = self.keys()
         templates = {"keys": {"array_val": {"string_data": {"data": keys}}}}
-        for asked in {"expr": f"id in {keys}"}, {"expr": "id in {keys}", "expr_template_values": templates}:
-            if (found := await self.read("Query", **asked)) is not None:
+        for request in {"expr": f"id in {keys}"}, {"expr": "id in {keys}", "expr_template_values": templates}:
+            if (found := await self.read("Query", **request)) is not None:
                 values = list(found.fields_data[0].scalars.long_data.data)
                 assert values == [self.values[key] for key in sorted(keys) if key in self.values]
-        vector = np.array([self.chance.random(), 0], "<f4").tobytes()
+        vector = np.array([self.rng.random(), 0], "<f4").tobytes()
         group = messages().PlaceholderGroup(placeholders=[{"type": DataType.FLOAT_VECTOR, "values": [vector]}])
         await self.read(
             "Search",
             placeholder_group=group.SerializeToString(),
-            dsl=self.chance.choice(["", "value < 50"]),
+            dsl=self.rng.choice(["", "value < 50"]),
             search_params=[{"key": "topk", "value": "3"}],
         )
 
@@ -154,9 +154,9 @@ def test_cached_plans_answer_like_general_path(seed: int, monkeypatch: pytest.Mo
         return results(self)
 
     async def scenario(world: World) -> None:
-        store = Store(world, chance := random.Random(seed))
+        store = Store(world, rng := random.Random(seed))
         await store.client.create(shard_count=1 + seed % 2)
-        for what in chance.sample(STEPS * 2, 2 * len(STEPS)):
+        for what in rng.sample(STEPS * 2, 2 * len(STEPS)):
             await store.step(what)
             await store.check()
             await store.check()

@@ -42,8 +42,8 @@ def made(authority: Authority) -> Callable[..., Certificates]:
 
     def make(*, is_mutual: bool) -> Certificates:
         server = authority.issue("server")
-        asked = str(authority.certificate) if is_mutual else ""
-        return Certificates(real_runtime(lambda *_: None), CertificateFiles(*map(str, server), asked))
+        request = str(authority.certificate) if is_mutual else ""
+        return Certificates(real_runtime(lambda *_: None), CertificateFiles(*map(str, server), request))
 
     return make
 
@@ -75,13 +75,13 @@ def test_pymilvus_with_mutual_tls(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     callers: list[Caller] = []
-    answer = RpcDispatcher.answer
+    response = RpcDispatcher.handle_bytes
 
-    async def asked(calls: RpcDispatcher, name: str, data: bytes, caller: Caller) -> bytes | None:
+    async def request(calls: RpcDispatcher, name: str, data: bytes, caller: Caller) -> bytes | None:
         callers.append(caller)
-        return await answer(calls, name, data, caller)
+        return await response(calls, name, data, caller)
 
-    monkeypatch.setattr(RpcDispatcher, "answer", asked)
+    monkeypatch.setattr(RpcDispatcher, "handle_bytes", request)
     own = {"client_pem_path": str(reader.certificate), "client_key_path": str(reader.key)}
     with serving(kind=kind, certificates=made(is_mutual=True)) as served:
         client = connect(f"https://localhost:{served.port}", ca_pem_path=str(authority.certificate), **own)
@@ -99,19 +99,19 @@ def test_pymilvus_with_mutual_tls(
 def test_curl(version: str, made: Callable[..., Certificates], authority: Authority, reader: Pair) -> None:
     with serving(certificates=made(is_mutual=True)) as served:
 
-        def ask(scheme: str, *words: str) -> subprocess.CompletedProcess[str]:
+        def call(scheme: str, *words: str) -> subprocess.CompletedProcess[str]:
             url = f"{scheme}://localhost:{served.port}/v2/vectordb/collections/list"
             command = ["curl", "-sS", f"--http{version}", "--noproxy", "*", "-m", "10", "-d", "{}", url, *words]
             return subprocess.run(command, capture_output=True, text=True)
 
         trusting = ("--cacert", str(authority.certificate))
-        told = ask(
+        message = call(
             "https", *trusting, "--cert", str(reader.certificate), "--key", str(reader.key), "-w", " %{http_version}"
         )
-        answer, _, spoken = told.stdout.rpartition(" ")
-        assert (json.loads(answer), spoken) == ({"code": 0, "data": []}, version), told
-        assert "certificate required" in ask("https", *trusting).stderr
-        assert "use https://" in ask("http").stdout
+        response, _, spoken = message.stdout.rpartition(" ")
+        assert (json.loads(response), spoken) == ({"code": 0, "data": []}, version), message
+        assert "certificate required" in call("https", *trusting).stderr
+        assert "use https://" in call("http").stdout
 
 
 # --- files ----------------------------------------------------------------------------------------------------------
@@ -119,10 +119,10 @@ def test_curl(version: str, made: Callable[..., Certificates], authority: Author
 def test_certificate_expiry_is_parsed(authority: Authority, days: int) -> None:
     """From 2050 on, certificates use another time encoding."""
     pair = authority.issue(f"lasting-{days}", days=days)
-    told = subprocess.run(
+    message = subprocess.run(
         ["openssl", "x509", "-enddate", "-noout", "-in", pair.certificate], capture_output=True, text=True, check=True
     ).stdout.strip()
-    end_ms = ssl.cert_time_to_seconds(told.removeprefix("notAfter=")) * 1000
+    end_ms = ssl.cert_time_to_seconds(message.removeprefix("notAfter=")) * 1000
     assert ends_ms(pair.certificate.read_bytes()) == end_ms
     longer = authority.issue("longer", days=days + 1)
     assert ends_ms(longer.certificate.read_bytes() + pair.certificate.read_bytes()) == end_ms

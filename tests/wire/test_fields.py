@@ -129,8 +129,8 @@ def test_decode_reads_an_array_in_several_pieces(data_type: DataType) -> None:
     member = 4 if data_type.is_vector else 3
     raw = encode_field(field, column.slice(2, rows))
     rest = {entry.number: entry for entry in reader.entries(raw, 0, len(raw))}
-    pieces = first + raw[rest[member].begin : rest[member].stop]
-    assert python_values(decoded(pieces).column) == python_values(column)
+    chunks = first + raw[rest[member].begin : rest[member].stop]
+    assert python_values(decoded(chunks).column) == python_values(column)
 
 
 def test_unknown_protocol_fields_are_rejected_unless_empty() -> None:
@@ -269,5 +269,5 @@ def test_timestamps_are_encoded_as_iso_strings() -> None:
 def test_keys(data: st.DataObject, data_type: DataType) -> None:
     _, column = data.draw(field_columns(data_type, nullable=False))
     found = messages().IDs.FromString(encode_keys(column))
-    kept = found.int_id.data if data_type is DataType.INT64 else found.str_id.data
-    assert list(kept) == python_values(column)
+    retained = found.int_id.data if data_type is DataType.INT64 else found.str_id.data
+    assert list(retained) == python_values(column)

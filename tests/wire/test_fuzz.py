@@ -119,7 +119,7 @@ def test_damaged_queries(data: st.DataObject) -> None:
     for _ in range(data.draw(st.integers(1, 3))):
         raw[data.draw(st.integers(0, len(raw) - 1))] = data.draw(st.integers(0, 255))
     try:
-        found, _ = decode_data.placeholders(bytes(raw), data.draw(st.sampled_from([0, decode_data.WALKED_BYTES_MIN])))
+        found, _ = decode_data.placeholders(bytes(raw), data.draw(st.sampled_from([0, decode_data.SCANNED_BYTES_MIN])))
         assert found.ndim in (1, 2)
     except (ElanusError, DecodeError):
         return
@@ -143,6 +143,6 @@ def test_empty_query_vectors() -> None:
     for values in ([], [b""], [b"", b""]):
         group = messages().PlaceholderGroup()
         group.placeholders.add(tag="$0", type=101, values=values)
-        for walked_bytes_min in (0, decode_data.WALKED_BYTES_MIN):
+        for walked_bytes_min in (0, decode_data.SCANNED_BYTES_MIN):
             found, _ = decode_data.placeholders(group.SerializeToString(), walked_bytes_min)
             assert found.shape == (len(values), 0)

@@ -21,8 +21,8 @@ def test_pymilvus_is_not_imported() -> None:
         "import sys; from elanus.wire import http_server; from elanus.wire.proto.messages import messages; messages();"
         "print([name for name in ('pymilvus', 'pandas') if name in sys.modules])"
     )
-    told = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
-    assert told.stdout.strip() == "[]"
+    message = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
+    assert message.stdout.strip() == "[]"
 
 
 def test_classes_are_separate_but_wire_compatible() -> None:
@@ -34,8 +34,8 @@ def test_classes_are_separate_but_wire_compatible() -> None:
 
 
 def test_two_catalogues_can_coexist() -> None:
-    folder = str(Path(pymilvus.__file__).parent / "grpc_gen")
-    other = load_messages(folder)
+    directory = str(Path(pymilvus.__file__).parent / "grpc_gen")
+    other = load_messages(directory)
     assert other.Status is not messages().Status
     assert set(other.methods) == set(messages().methods)
 
@@ -44,10 +44,10 @@ def test_two_catalogues_can_coexist() -> None:
 def test_backported_fields_match_newest_protocol(theirs: Any) -> None:
     if "search_aggregation" not in milvus_pb2.SearchRequest.DESCRIPTOR.fields_by_name:
         pytest.skip("the installed pymilvus lacks these fields")
-    given = FileDescriptorProto(package=theirs.DESCRIPTOR.package)
-    add_milvus3_definitions(given)
-    assert given.message_type
-    for message in given.message_type:
+    provided = FileDescriptorProto(package=theirs.DESCRIPTOR.package)
+    add_milvus3_definitions(provided)
+    assert provided.message_type
+    for message in provided.message_type:
         known = theirs.DESCRIPTOR.message_types_by_name[message.name].fields_by_number
         for field in message.field:
             own = known[field.number]

@@ -9,7 +9,7 @@ from google.protobuf import descriptor_pool, message_factory
 from elanus.base.protobuf import chunk, content, contents, fields, integer, number
 from elanus.http.application import GrpcError
 from elanus.wire.proto.messages import SERVICE
-from elanus.wire.serving.reflection import PATHS, answer
+from elanus.wire.serving.reflection import PATHS, respond
 from tests.wire.wire_serving import serving
 
 
@@ -51,17 +51,17 @@ def test_a_client_without_definitions_can_call_every_listed_service(path: bytes)
     ],
 )
 def test_lookups(request_: bytes, field: int) -> None:
-    response = fields(answer(request_))
+    response = fields(respond(request_))
     assert content(response, 2) == request_
     assert content(response, field)
 
 
 @pytest.mark.parametrize("request_", [chunk(3, b"no.proto"), chunk(4, f"{SERVICE}.No".encode()), chunk(6, b"No")])
 def test_unknown_names_are_not_found(request_: bytes) -> None:
-    assert number(fields(content(fields(answer(request_)), 7)), 1) == grpc.StatusCode.NOT_FOUND.value[0]
+    assert number(fields(content(fields(respond(request_)), 7)), 1) == grpc.StatusCode.NOT_FOUND.value[0]
 
 
 @pytest.mark.parametrize("request_", [b"", b"\xff", integer(4, 1), chunk(3, b"\xff")])
 def test_malformed_requests_are_rejected(request_: bytes) -> None:
     with pytest.raises(GrpcError):
-        answer(request_)
+        respond(request_)

@@ -214,7 +214,7 @@ def placeholder_group(kind: int, values: list[bytes], *, element_level: bool = F
     width=st.sampled_from([1, 2, 31, 32, 768]),
     kind=st.sampled_from([(101, "<f4"), (102, "<f2"), (103, "<u2"), (105, "<i1"), (100, "<u1")]),
     element_level=st.booleans(),
-    walked_bytes_min=st.sampled_from([0, decode_data.WALKED_BYTES_MIN]),
+    walked_bytes_min=st.sampled_from([0, decode_data.SCANNED_BYTES_MIN]),
 )
 def test_query_vectors(
     count: int, width: int, kind: tuple[int, str], element_level: bool, walked_bytes_min: int
@@ -247,7 +247,7 @@ def test_query_texts_and_sparse_rows() -> None:
     ids=["lengths differ", "half a float", "embedding list", "not UTF-8", "none"],
 )
 def test_malformed_query_vectors(group: bytes, error: type[Exception]) -> None:
-    for walked_bytes_min in (0, decode_data.WALKED_BYTES_MIN):
+    for walked_bytes_min in (0, decode_data.SCANNED_BYTES_MIN):
         with pytest.raises(error):
             decode_data.placeholders(group, walked_bytes_min)
 

@@ -44,8 +44,8 @@ def channel(served: Serving) -> Iterator[grpc.Channel]:
 
 def call(channel: grpc.Channel, name: str, data: bytes = b"", **options: Any) -> Any:
     """Make a raw call and return the parsed response."""
-    answer = channel.unary_unary(f"/{SERVICE}/{name}")(data, timeout=10, **options)
-    return messages().methods[name].response.FromString(answer)
+    response = channel.unary_unary(f"/{SERVICE}/{name}")(data, timeout=10, **options)
+    return messages().methods[name].response.FromString(response)
 
 
 # --- real clients ---------------------------------------------------------------------------------------------------
@@ -79,8 +79,8 @@ def test_connect_and_versions(channel: grpc.Channel) -> None:
 
 def test_load_states_of_a_missing_collection(channel: grpc.Channel) -> None:
     request = messages().GetLoadStateRequest(collection_name="c").SerializeToString()
-    answer = call(channel, "GetLoadState", request)
-    assert (answer.status.code, answer.state) == (0, 0)
+    response = call(channel, "GetLoadState", request)
+    assert (response.status.code, response.state) == (0, 0)
     assert call(channel, "GetLoadingProgress", request).status.code == 100
     assert call(channel, "HasCollection", b"\x1a\x01c").value is False
 
@@ -88,10 +88,10 @@ def test_load_states_of_a_missing_collection(channel: grpc.Channel) -> None:
 def test_batch_description_mixes_replies_and_refusals(served: Serving, channel: grpc.Channel) -> None:
     MilvusClient(uri=served.uri).create_collection("known", dimension=4)
     request = messages().BatchDescribeCollectionRequest(collection_name=["known", "missing"])
-    answer = call(channel, "BatchDescribeCollection", request.SerializeToString())
-    assert answer.status.code == 0
-    assert [one.status.code for one in answer.responses] == [0, 100]
-    assert answer.responses[0].collection_name == "known"
+    response = call(channel, "BatchDescribeCollection", request.SerializeToString())
+    assert response.status.code == 0
+    assert [one.status.code for one in response.responses] == [0, 100]
+    assert response.responses[0].collection_name == "known"
 
 
 # --- errors ---
@@ -140,8 +140,8 @@ def test_unexpected_error_is_logged_and_hidden_from_client(kind: str) -> None:
         served.frontend.fault = KeyError("secret")
         with grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
             for name in ("DropCollection", "Query"):
-                answer = call(channel, name)
-                status = answer if name == "DropCollection" else answer.status
+                response = call(channel, name)
+                status = response if name == "DropCollection" else response.status
                 assert (status.code, status.reason) == (5, "service internal error")
             served.frontend.fault = InvariantError("broken")
             assert call(channel, "DropCollection").reason == "broken"
@@ -222,12 +222,12 @@ def test_stop_waits_for_calls_in_flight(kind: str) -> None:
                 stopping = asyncio.ensure_future(served.server.stop(10.0))
                 await asyncio.sleep(0)
                 served.frontend.gate.set()
-                answer: bytes = await pending
+                response: bytes = await pending
                 await stopping
-                return answer
+                return response
 
-        answer = served.run(stop_during_a_write())
-        assert messages().MutationResult.FromString(answer).insert_cnt == 1
+        response = served.run(stop_during_a_write())
+        assert messages().MutationResult.FromString(response).insert_cnt == 1
 
 
 def test_health_service(served: Serving, channel: grpc.Channel) -> None:

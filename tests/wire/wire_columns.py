@@ -142,15 +142,15 @@ def reference_message(field: FieldSchema, column: Column, *, compressed: bool) -
     message = messages().FieldData(
         type=int(field.data_type), field_name=field.name, field_id=field.field_id, is_dynamic=field.is_dynamic
     )
-    kept = range(len(column))
+    retained = range(len(column))
     if column.valid is not None:
         message.valid_data.extend(column.valid.tolist())
         if compressed:
-            kept = [row for row in kept if column.valid[row]]  # type: ignore[assignment]
+            retained = [row for row in retained if column.valid[row]]  # type: ignore[assignment]
     if field.data_type.is_vector:
-        _fill_vectors(message.vectors, field, [column.values[row] for row in kept])
+        _fill_vectors(message.vectors, field, [column.values[row] for row in retained])
     else:
-        _fill_scalars(message.scalars, field, [_plain(column.values[row]) for row in kept], compressed)
+        _fill_scalars(message.scalars, field, [_plain(column.values[row]) for row in retained], compressed)
     return message
 
 

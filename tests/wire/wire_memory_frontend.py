@@ -170,8 +170,8 @@ class MemoryFrontend:
 
     async def drop_partition(self, request: r.PartitionRequest) -> None:
         table = self._table(self._note(request))
-        kept = tuple(info for info in table.reply.partitions if info.name != request.partition)
-        table.reply = msgspec.structs.replace(table.reply, partitions=kept)
+        retained = tuple(info for info in table.reply.partitions if info.name != request.partition)
+        table.reply = msgspec.structs.replace(table.reply, partitions=retained)
 
     async def list_partitions(self, request: r.PartitionsRequest) -> tuple[r.PartitionReply, ...]:
         table = self._table(self._note(request))
@@ -283,11 +283,11 @@ class MemoryFrontend:
         return r.MutationReply(keys=None, delete_count=2, timestamp=self.clock)
 
     def _outgoing(self, table: Table, names: tuple[str, ...], rows: np.ndarray) -> tuple[r.OutgoingField, ...]:
-        wanted = set(table.columns) if "*" in names else set(names)
+        requested = set(table.columns) if "*" in names else set(names)
         return tuple(
             r.OutgoingField(entry, table.columns[entry.name].take(rows))
             for entry in table.reply.schema.fields
-            if entry.name in wanted and entry.name in table.columns
+            if entry.name in requested and entry.name in table.columns
         )
 
     async def hybrid_search(self, request: r.HybridSearchRequest) -> r.SearchReply:

@@ -24,11 +24,11 @@ def main(uri: str) -> None:
     assert client.has_collection("smoke") is True
     assert client.list_collections() == ["smoke"]
 
-    told = client.describe_collection("smoke")
-    assert [field["name"] for field in told["fields"]] == ["id", "vector", "name", "age", "tags", "doc"], told
-    assert told["enable_dynamic_field"] is True
-    assert told["fields"][1]["params"] == {"dim": 8}
-    assert told["consistency_level"] in (0, "Strong")
+    message = client.describe_collection("smoke")
+    assert [field["name"] for field in message["fields"]] == ["id", "vector", "name", "age", "tags", "doc"], message
+    assert message["enable_dynamic_field"] is True
+    assert message["fields"][1]["params"] == {"dim": 8}
+    assert message["consistency_level"] in (0, "Strong")
     index = client.describe_index("smoke", "vector")
     assert (index["index_type"], index["metric_type"], index["state"]) == ("HNSW", "IP", "Finished"), index
     assert index["M"] == "8", index

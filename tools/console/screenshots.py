@@ -74,16 +74,16 @@ def main() -> None:
     parser.add_argument("--all", metavar="DIR", type=Path, help="save every view here")
     parser.add_argument("--only", choices=VIEWS, help="save only this view")
     parser.add_argument("--server", metavar="URI", help="use this server, which has the demo data")
-    given = parser.parse_args()
+    provided = parser.parse_args()
     sharp = {"device_scale_factor": 1.5, "viewport": {"width": 1360, "height": 800}}
-    if given.all:
-        runs = [(LOOKS[look], {name: given.all / f"{name}-{look}.png" for name in VIEWS}) for look in LOOKS]
+    if provided.all:
+        runs = [(LOOKS[look], {name: provided.all / f"{name}-{look}.png" for name in VIEWS}) for look in LOOKS]
     else:
         runs = [(sharp | LOOKS[look], {name: IMAGES / f"console-{name}.png"}) for name, look in PUBLISHED.items()]
-    with nullcontext(given.server) if given.server else demo_server() as uri, chromium() as browser:
+    with nullcontext(provided.server) if provided.server else demo_server() as uri, chromium() as browser:
         for options, paths in runs:
-            if wanted := {name: path for name, path in paths.items() if given.only in (None, name)}:
-                capture(browser, uri, options, wanted)
+            if requested := {name: path for name, path in paths.items() if provided.only in (None, name)}:
+                capture(browser, uri, options, requested)
 
 
 if __name__ == "__main__":

@@ -13,11 +13,11 @@ from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel, exp
 class _Role(NamedTuple):
     """The effect of a role's grants.
 
-    `rights` maps (database, object name) to privileges; either may be `*`. `collections`, as (database, name), and
+    `privileges` maps (database, object name) to privileges; either may be `*`. `collections`, as (database, name), and
     `databases` are those visible in listings, also with `*`.
     """
 
-    rights: Mapping[tuple[str, str], frozenset[str]]
+    privileges: Mapping[tuple[str, str], frozenset[str]]
     collections: frozenset[tuple[str, str]]
     databases: frozenset[str]
 
@@ -64,10 +64,10 @@ class Authorizer:
             return True
         if user not in self._users:
             return False
-        places = ((database, object_name), (database, ANY), (ANY, object_name), (ANY, ANY))
+        scopes = ((database, object_name), (database, ANY), (ANY, object_name), (ANY, ANY))
         for role in (*self._own[user], self._public):
-            for place in places:
-                if privilege in role.rights.get(place, ()):
+            for scope in scopes:
+                if privilege in role.privileges.get(scope, ()):
                     return True
         return False
 
@@ -75,8 +75,8 @@ class Authorizer:
         """Return whether the collection is visible to the user in listings."""
         if user in self._superusers:
             return True
-        wanted = ((database, name), (database, ANY), (ANY, name), (ANY, ANY))
-        return any(not role.collections.isdisjoint(wanted) for role in self._own.get(user, ()))
+        scopes = ((database, name), (database, ANY), (ANY, name), (ANY, ANY))
+        return any(not role.collections.isdisjoint(scopes) for role in self._own.get(user, ()))
 
     def sees_database(self, user: str, database: str) -> bool:
         """Return whether the database is visible to the user in listings."""
@@ -89,11 +89,11 @@ def _role(grants: Iterable[Grant], meaning: Callable[[str, str], _ExpandedGrant]
     rights: dict[tuple[str, str], frozenset[str]] = {}
     collections: set[tuple[str, str]] = set()
     for grant in grants:
-        place, (privileges, is_shown) = (grant.database, grant.object_name), meaning(grant.privilege, grant.object_type)
+        scope, (privileges, is_shown) = (grant.database, grant.object_name), meaning(grant.privilege, grant.object_type)
         if privileges:
-            rights[place] = rights[place] | privileges if place in rights else privileges
+            rights[scope] = rights[scope] | privileges if scope in rights else privileges
         if is_shown:
-            collections.add(place)
+            collections.add(scope)
     return _Role(rights, frozenset(collections), frozenset(database for database, _ in rights))
 
 

@@ -150,18 +150,18 @@ def check_grant(grant: Grant, groups: Mapping[str, Iterable[str]]) -> None:
         raise RequestError(f"not found the privilege name[{name}] of the object type[{grant.object_type}]")
 
 
-def _check_reach(wanted: ChangeWideGrant, groups: Mapping[str, Iterable[str]]) -> None:
+def _check_reach(requested: ChangeWideGrant, groups: Mapping[str, Iterable[str]]) -> None:
     """Require the grant's scope to be wide enough for the privilege, or for the widest level in a group."""
-    members = PRIVILEGES if wanted.privilege == ALL else members_of(wanted.privilege, groups)
+    members = PRIVILEGES if requested.privilege == ALL else members_of(requested.privilege, groups)
     if members is None:
-        raise RequestError(f"not found the privilege name[{wanted.privilege}]")
+        raise RequestError(f"not found the privilege name[{requested.privilege}]")
     levels = {PRIVILEGES[one].level for one in members}
-    if PrivilegeLevel.CLUSTER in levels and (wanted.database, wanted.collection) != (ANY, ANY):
-        _refuse_reach("dbName and collectionName should be *", PrivilegeLevel.CLUSTER, wanted.privilege)
-    if PrivilegeLevel.DATABASE in levels and wanted.collection != ANY:
-        _refuse_reach("collectionName should be *", PrivilegeLevel.DATABASE, wanted.privilege)
-    if wanted.database == ANY and wanted.collection != ANY:
-        _refuse_reach("collectionName should be * where dbName is *", PrivilegeLevel.COLLECTION, wanted.privilege)
+    if PrivilegeLevel.CLUSTER in levels and (requested.database, requested.collection) != (ANY, ANY):
+        _refuse_reach("dbName and collectionName should be *", PrivilegeLevel.CLUSTER, requested.privilege)
+    if PrivilegeLevel.DATABASE in levels and requested.collection != ANY:
+        _refuse_reach("collectionName should be *", PrivilegeLevel.DATABASE, requested.privilege)
+    if requested.database == ANY and requested.collection != ANY:
+        _refuse_reach("collectionName should be * where dbName is *", PrivilegeLevel.COLLECTION, requested.privilege)
 
 
 def _refuse_reach(rule: str, level: PrivilegeLevel, privilege: str) -> None:
@@ -190,19 +190,19 @@ class GrantFilter(msgspec.Struct, frozen=True, kw_only=True):
     grantor: str = ""
 
 
-def found_grants(policy: Policy, wanted: GrantFilter) -> tuple[Grant, ...]:
+def found_grants(policy: Policy, requested: GrantFilter) -> tuple[Grant, ...]:
     """Return the matching grants. A grant on all databases matches every database."""
-    if not has_role(policy, wanted.role):
+    if not has_role(policy, requested.role):
         raise RoleNotFoundError
     return tuple(
         grant
         for grant in policy.grants
-        if grant.role == wanted.role
-        and (wanted.database == ANY or grant.database in (wanted.database, ANY))
-        and wanted.object_type in ("", grant.object_type)
-        and wanted.object_name in ("", grant.object_name)
-        and wanted.privilege in ("", grant.privilege)
-        and wanted.grantor in ("", grant.grantor)
+        if grant.role == requested.role
+        and (requested.database == ANY or grant.database in (requested.database, ANY))
+        and requested.object_type in ("", grant.object_type)
+        and requested.object_name in ("", grant.object_name)
+        and requested.privilege in ("", grant.privilege)
+        and requested.grantor in ("", grant.grantor)
     )
 
 

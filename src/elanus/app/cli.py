@@ -28,14 +28,14 @@ from elanus.app.commands import (
 from elanus.app.commands.demo import demonstrate
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings
-from elanus.app.prefork.launch import serve_together
+from elanus.app.prefork.launch import serve_with_processes
 from elanus.app.server.access import is_unauthenticated
 from elanus.app.server.listener import console_line
 from elanus.app.server.serve import (
     ERROR_PREFIX,
     EXIT_FAILED,
-    Companion,
     ServerAddresses,
+    ServerHooks,
     exit_code,
     forever,
     leave,
@@ -67,17 +67,17 @@ SERVE = (
 DEMO = "Start a server, load 7,000 Debian packages, and run semantic searches on them, with and without filters."
 LIST = "List every setting with its default, bounds and environment variable."
 
-Say = Callable[[str], object]
+PrintLine = Callable[[str], object]
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the console script and exit. If `arguments` is given, return on success instead."""
     SYSTEM.use_utf8_output()
-    given = parser().parse_args(arguments)
+    args = parser().parse_args(arguments)
     bypass_proxy_for_loopback(os.environ)
     code = 0
     try:
-        given.action(given)
+        args.action(args)
         sys.stdout.flush()
     except BrokenPipeError:
         # The reader has closed the pipe. Discard the buffered output, so that exiting prints no error.
@@ -131,8 +131,8 @@ def _add_demo(command: argparse.ArgumentParser) -> None:
     command.set_defaults(action=_demo)
 
 
-def _demo(given: argparse.Namespace) -> None:
-    demonstrate(" ".join(given.words), given.data, ui=given.ui, opens_browser=not given.no_browser)
+def _demo(args: argparse.Namespace) -> None:
+    demonstrate(" ".join(args.words), args.data, ui=args.ui, opens_browser=not args.no_browser)
 
 
 def _add_settings(command: argparse.ArgumentParser) -> None:
@@ -140,22 +140,22 @@ def _add_settings(command: argparse.ArgumentParser) -> None:
     command.set_defaults(action=_list_settings)
 
 
-def _list_settings(given: argparse.Namespace) -> None:
-    say: Say = sys.stdout.write
-    if given.markdown:
-        say(settings.markdown())
+def _list_settings(args: argparse.Namespace) -> None:
+    print_line: PrintLine = sys.stdout.write
+    if args.markdown:
+        print_line(settings.markdown())
         return
     for setting in settings.describe():
-        say(f"{setting.name} = {setting.default!r}\n    {setting.description}\n")
-        say("    " + f"{setting.kind} {setting.bounds}".rstrip() + f"   {setting.variable}\n")
+        print_line(f"{setting.name} = {setting.default!r}\n    {setting.description}\n")
+        print_line("    " + f"{setting.kind} {setting.bounds}".rstrip() + f"   {setting.variable}\n")
 
 
-def _serve(given: argparse.Namespace) -> None:
-    chosen = flags.load(given)
+def _serve(args: argparse.Namespace) -> None:
+    chosen = flags.load(args)
     warn_of_open_port(chosen.server.host, is_guarded=not is_unauthenticated(chosen))
     ready = partial(_announce, chosen)
-    serve_together(chosen, ready)
-    run_and_exit(Standalone.start, chosen, Companion(ready, forever))
+    serve_with_processes(chosen, ready)
+    run_and_exit(Standalone.start, chosen, ServerHooks(ready, forever))
 
 
 def _announce(chosen: Settings, running: ServerAddresses) -> None:

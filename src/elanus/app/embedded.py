@@ -31,14 +31,14 @@ from typing import TYPE_CHECKING, Any
 
 from elanus.app.embedded_link import HelperLink, keep_serving, link_to
 from elanus.base.errors import ElanusError, OutcomeUnknownError, UnavailableError
-from elanus.client.idempotence import is_repeatable, unknown_outcome_text
+from elanus.client.idempotence import is_idempotent, unknown_outcome_text
 
 if TYPE_CHECKING:
     from elanus.client.async_client import AsyncElanusClient
     from elanus.client.sync_client import ElanusClient
 
-REPEAT_S_MAX = 30.0  # retry deadline of one call
-REPEAT_PAUSE_S = 0.05
+RETRY_S_MAX = 30.0  # retry deadline of one call
+RETRY_PAUSE_S = 0.05
 
 # gRPC's message when no connection was made, which proves that nothing was sent.
 NEVER_SENT = "failed to connect to all addresses"
@@ -146,18 +146,18 @@ class Reviver:
     def intercept_unary_unary(self, continuation: Any, details: Any, request: Any) -> Any:
         """Make the call and wait for its outcome, even if the caller asked for a future."""
         method = details.method.rpartition("/")[2]
-        deadline = time.monotonic() + REPEAT_S_MAX
+        deadline = time.monotonic() + RETRY_S_MAX
         while True:
             self._ensure()
             outcome = continuation(details, request)
             if outcome.code() is not self._unavailable:
                 return outcome
-            said = outcome.details() or ""
-            if NEVER_SENT not in said and not is_repeatable(method):
-                raise self._error_type(code=OutcomeUnknownError.code, message=unknown_outcome_text(method, said))
+            output = outcome.details() or ""
+            if NEVER_SENT not in output and not is_idempotent(method):
+                raise self._error_type(code=OutcomeUnknownError.code, message=unknown_outcome_text(method, output))
             if time.monotonic() > deadline:
-                raise self._error_type(code=UnavailableError.code, message=f"{method}: no server answers ({said})")
-            time.sleep(REPEAT_PAUSE_S)
+                raise self._error_type(code=UnavailableError.code, message=f"{method}: no server answers ({output})")
+            time.sleep(RETRY_PAUSE_S)
 
     def _ensure(self) -> None:
         try:

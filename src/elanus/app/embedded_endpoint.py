@@ -31,7 +31,7 @@ PRESENCE_FILE: Final = "presence"
 LOOPBACK: Final = "127.0.0.1"
 GREETING: Final = b"elanus\n"
 """The helper's reply to a presence connection that it has counted."""
-ANSWER_S_MAX: Final = 10.0
+RESPONSE_S_MAX: Final = 10.0
 """Either side of a new presence connection speaks within this time."""
 _PORT_BYTES_MAX: Final = 16
 
@@ -54,13 +54,13 @@ class HelperEndpoint(NamedTuple):
         return f"http://{self.token}@{self.target}" if self.token else self.target
 
 
-def runtime_folder(folder: str) -> str:
+def runtime_directory(directory: str) -> str:
     """Return the runtime directory of a store, which is short enough for socket paths. Raises StorageError.
 
-    It depends only on the user and the store's canonical path `folder`, so that every process derives the same name.
+    It depends only on the user and the store's canonical path `directory`, so that every process derives the same name.
     """
     base = SYSTEM.absolute_path(os.environ.get("ELANUS_RUNTIME_DIR") or SYSTEM.runtime_home())
-    own = f"{base}/{hashlib.sha256(os.fsencode(folder)).hexdigest()[:16]}"
+    own = f"{base}/{hashlib.sha256(os.fsencode(directory)).hexdigest()[:16]}"
     for path in (base, own):
         with contextlib.suppress(FileExistsError):
             SYSTEM.make_private_directory(path)
@@ -101,7 +101,7 @@ def join_helper(runtime_dir: str) -> tuple[socket.socket, HelperEndpoint] | None
         return None
     with contextlib.ExitStack() as unless_greeted, contextlib.suppress(FileNotFoundError, ConnectionError):
         unless_greeted.enter_context(presence)
-        presence.settimeout(ANSWER_S_MAX)
+        presence.settimeout(RESPONSE_S_MAX)
         presence.connect(address)
         if endpoint.token:
             presence.sendall(endpoint.token.encode())

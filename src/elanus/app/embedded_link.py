@@ -16,8 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from elanus.app.embedded_endpoint import BUSY, READY, REFUSED, UNUSABLE, HelperEndpoint, join_helper, runtime_folder
-from elanus.app.server.data_directory import check_folder
+from elanus.app.embedded_endpoint import BUSY, READY, REFUSED, UNUSABLE, HelperEndpoint, join_helper, runtime_directory
+from elanus.app.server.data_directory import check_directory
 from elanus.base.errors import ElanusError, InUseError, StorageError, UnavailableError
 from elanus.base.platform import SYSTEM
 
@@ -45,8 +45,8 @@ def keep_serving(link: HelperLink) -> str:
     """Keep the link's helper running for the life of this process, and return its URI. Raises like `ensure`."""
     link.ensure()
     with _addressed_lock:
-        asking = (os.getpid(), link.address)  # a forked child inherits the sockets, but not the threads
-        if _addressed.setdefault(asking, link) is link:
+        key = (os.getpid(), link.address)  # a forked child inherits the sockets, but not the threads
+        if _addressed.setdefault(key, link) is link:
             threading.Thread(target=_keep_alive, args=(link,), name="elanus-address", daemon=True).start()
         else:
             link.close()
@@ -69,13 +69,13 @@ def _keep_alive(link: HelperLink) -> None:
 
 def link_to(path: str | os.PathLike[str]) -> HelperLink:
     """Return a link to the helper of a directory, which is created if missing. Raises StorageError if unusable."""
-    folder = store_directory(path)
-    check_folder(folder)
-    _check_writable(folder)
+    directory = store_directory(path)
+    check_directory(directory)
+    _check_writable(directory)
     with suppress(OSError):  # The helper tries again, and explains a failure.
-        os.makedirs(SYSTEM.native_path(folder), 0o700, exist_ok=True)
-    folder = SYSTEM.canonical_path(folder)  # Only the file system knows which spellings mean the same.
-    return HelperLink(folder, runtime_folder(folder))
+        os.makedirs(SYSTEM.native_path(directory), 0o700, exist_ok=True)
+    directory = SYSTEM.canonical_path(directory)  # Only the file system knows which spellings mean the same.
+    return HelperLink(directory, runtime_directory(directory))
 
 
 def store_directory(path: str | os.PathLike[str]) -> str:
@@ -96,13 +96,13 @@ def store_directory(path: str | os.PathLike[str]) -> str:
     return SYSTEM.canonical_path(expanded)
 
 
-def _check_writable(folder: str) -> None:
-    """Raise StorageError unless this process can write to `folder`, or create it."""
-    native = Path(SYSTEM.native_path(folder))
+def _check_writable(directory: str) -> None:
+    """Raise StorageError unless this process can write to `directory`, or create it."""
+    native = Path(SYSTEM.native_path(directory))
     existing = next((path for path in (native, *native.parents) if os.path.exists(path)), native)
     if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
         raise StorageError(
-            f"cannot keep a store in {folder}: "
+            f"cannot keep a store in {directory}: "
             f"{SYSTEM.absolute_path(existing)} is not a directory that this user can write to"
         )
 
@@ -110,8 +110,8 @@ def _check_writable(folder: str) -> None:
 class HelperLink:
     """A client's connection to its helper's presence socket. Starts helpers as needed. Thread-safe."""
 
-    def __init__(self, folder: str, socket_dir: str) -> None:
-        self._folder = folder
+    def __init__(self, directory: str, socket_dir: str) -> None:
+        self._directory = directory
         self._socket_dir = socket_dir
         self._lock = threading.Lock()
         self._presence: socket.socket | None = None
@@ -123,7 +123,7 @@ class HelperLink:
     def endpoint(self) -> HelperEndpoint:
         """The helper's Milvus service. It is known after `ensure`, and never changes."""
         if self._endpoint is None:
-            raise UnavailableError(f"the helper of {self._folder} has not started yet")
+            raise UnavailableError(f"the helper of {self._directory} has not started yet")
         return self._endpoint
 
     @property
@@ -139,9 +139,9 @@ class HelperLink:
     def begin(self) -> None:
         """Join the helper if it runs, or start one without waiting for it."""
         with self._lock:
-            self._presence = self._greeted()
+            self._presence = self._connect_and_greet()
             if self._presence is None:
-                self._launched = Launch(self._folder, self._socket_dir)
+                self._launched = Launch(self._directory, self._socket_dir)
 
     def ensure(self) -> None:
         """Wait until a helper is running, which takes a microsecond if it already is.
@@ -185,10 +185,10 @@ class HelperLink:
         pause = 0.01
         silent_deaths = 0
         while time.monotonic() < deadline:
-            presence = None if self._launched else self._greeted()
+            presence = None if self._launched else self._connect_and_greet()
             if presence is not None:
                 return presence
-            launched, self._launched = self._launched or Launch(self._folder, self._socket_dir), None
+            launched, self._launched = self._launched or Launch(self._directory, self._socket_dir), None
             verdict = launched.verdict(deadline)
             if verdict.startswith(REFUSED):
                 raise InUseError(verdict.removeprefix(REFUSED))
@@ -196,24 +196,24 @@ class HelperLink:
                 raise StorageError(verdict.removeprefix(UNUSABLE))
             silent_deaths += not verdict
             if verdict not in (READY, BUSY, "") or silent_deaths > SILENT_DEATHS_MAX:
-                raise UnavailableError(f"the helper of {self._folder} did not start: {verdict or 'it was killed'}")
+                raise UnavailableError(f"the helper of {self._directory} did not start: {verdict or 'it was killed'}")
             if verdict != READY:
                 time.sleep(pause)
                 pause = min(2 * pause, BUSY_PAUSE_S_MAX)
-        raise UnavailableError(f"the helper of {self._folder} did not start within {START_S_MAX:.0f} s")
+        raise UnavailableError(f"the helper of {self._directory} did not start within {START_S_MAX:.0f} s")
 
-    def _greeted(self) -> socket.socket | None:
+    def _connect_and_greet(self) -> socket.socket | None:
         """Return a presence connection that the helper has counted, or None if no helper is listening."""
         try:
             joined = join_helper(self._socket_dir)
         except TimeoutError:
-            raise UnavailableError(f"the helper of {self._folder} is alive but does not answer") from None
+            raise UnavailableError(f"the helper of {self._directory} is alive but does not answer") from None
         if joined is None:
             return None
         presence, endpoint = joined
         if self._endpoint not in (None, endpoint):
             presence.close()
-            raise UnavailableError(f"the helper of {self._folder} had to move to another address; connect again")
+            raise UnavailableError(f"the helper of {self._directory} had to move to another address; connect again")
         self._endpoint = endpoint
         return presence
 
@@ -228,38 +228,38 @@ def is_open(presence: socket.socket) -> bool:
         return False
 
 
-def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
+def start_helper(directory: str, socket_dir: str, verdict: int) -> None:
     """Start a detached helper that writes its startup status to the descriptor `verdict`."""
     package_parent = str(Path(__file__).resolve().parents[2])
     path = os.environ.get("PYTHONPATH")
     environment = os.environ | {"PYTHONPATH": f"{path}{os.pathsep}{package_parent}" if path else package_parent}
-    SYSTEM.start_daemon(LAUNCH, (folder, socket_dir), verdict, environment)
+    SYSTEM.start_daemon(LAUNCH, (directory, socket_dir), verdict, environment)
 
 
 class Launch:
     """A starting helper process, and the pipe on which it reports its startup status."""
 
-    def __init__(self, folder: str, socket_dir: str) -> None:
+    def __init__(self, directory: str, socket_dir: str) -> None:
         self._pipe, theirs = os.pipe()
         try:
-            start_helper(folder, socket_dir, theirs)
+            start_helper(directory, socket_dir, theirs)
         finally:
             os.close(theirs)
 
     def verdict(self, deadline: float) -> str:
         """Return the helper's status line, or all its output if it exited without one (none if it was killed)."""
-        said = b""
+        details = b""
         try:
-            while len(said) < VERDICT_BYTES_MAX:
+            while len(details) < VERDICT_BYTES_MAX:
                 if not SYSTEM.wait_readable(self._pipe, deadline - time.monotonic()):
                     break
                 chunk = os.read(self._pipe, 4096)
-                said += chunk
-                for line in said.decode(errors="replace").splitlines(keepends=True):
+                details += chunk
+                for line in details.decode(errors="replace").splitlines(keepends=True):
                     if line.endswith("\n") and line.startswith((READY, BUSY, REFUSED, UNUSABLE)):
                         return line.rstrip("\r\n")
                 if not chunk:
                     break
         finally:
             os.close(self._pipe)
-        return said.decode(errors="replace").strip()
+        return details.decode(errors="replace").strip()

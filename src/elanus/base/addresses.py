@@ -63,8 +63,8 @@ def bypass_proxy_for_loopback(environment: MutableMapping[str, str]) -> None:
 
     This covers every library in this process and its children. Call it before any connection is opened.
     """
-    given = environment.get("no_proxy") or environment.get("NO_PROXY") or ""
-    names = [name.strip() for name in given.split(",") if name.strip()]
+    provided = environment.get("no_proxy") or environment.get("NO_PROXY") or ""
+    names = [name.strip() for name in provided.split(",") if name.strip()]
     if "*" not in names:
         names += [name for name in _NAMES if name not in names]
     environment["no_proxy"] = environment["NO_PROXY"] = ",".join(names)

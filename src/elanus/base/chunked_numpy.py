@@ -52,8 +52,8 @@ def stable_order(labels: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
     width = labels.dtype.itemsize // 2
     digits = np.ascontiguousarray(labels).view(np.uint16).reshape(len(labels), width)
     order: npt.NDArray[np.int64] = np.arange(len(labels))
-    for place in range(width):
-        digit = digits[:, place]
+    for position in range(width):
+        digit = digits[:, position]
         if digit.any():
             order = order[np.argsort(digit[order], kind="stable")]
     return order

@@ -40,7 +40,7 @@ class ElanusError(Exception):
         self.message = message
 
     @classmethod
-    def saying(cls, message: str) -> Self:
+    def with_message(cls, message: str) -> Self:
         """Create an error of this class with exactly this message, bypassing the constructor."""
         error = cls.__new__(cls, message)
         error.message = message
@@ -48,7 +48,7 @@ class ElanusError(Exception):
 
     def copy(self) -> Self:
         """Return a copy for another caller, because each raise appends its traceback to the exception object."""
-        return self.saying(self.message)
+        return self.with_message(self.message)
 
 
 class InvariantError(ElanusError):

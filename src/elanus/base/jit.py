@@ -34,7 +34,7 @@ from elanus.base.runtime.thread_pools import BACKGROUND_NICENESS
 P = ParamSpec("P")
 R = TypeVar("R")
 
-FOLDER: Final = "kernels"
+CACHE_DIRECTORY: Final = "kernels"
 FAST_MATH: Final = frozenset({"nsz", "nnan", "ninf", "reassoc", "contract", "arcp"})
 """numba fast-math flags: sums may be reordered and NaN is assumed absent. Inputs are validated as finite on arrival."""
 ERROR_CHARACTERS_MAX: Final = 1000
@@ -45,7 +45,7 @@ _COMPILER: Final = "from elanus.base.jit import compile_for_others; compile_for_
 class CompileListener:
     """Holds the callbacks that report on compilations. The composition root sets them."""
 
-    tell: Callable[[str], None] = staticmethod(lambda name: None)
+    notify: Callable[[str], None] = staticmethod(lambda name: None)
     """Receives a kernel's name when its compilation starts."""
     fail: Callable[[str, str], None] = staticmethod(lambda name, reason: None)
     """Receives the name of a kernel that this process has to do without, and the reason."""
@@ -62,7 +62,11 @@ def cache_directory() -> str | None:
 
     It is `NUMBA_CACHE_DIR`, or else in the user's cache directory, or else in the temporary directory.
     """
-    return os.environ.get("NUMBA_CACHE_DIR") or private_cache_directory(FOLDER) or private_temporary_directory(FOLDER)
+    return (
+        os.environ.get("NUMBA_CACHE_DIR")
+        or private_cache_directory(CACHE_DIRECTORY)
+        or private_temporary_directory(CACHE_DIRECTORY)
+    )
 
 
 @cache
@@ -86,23 +90,23 @@ def _cache_key(version: str) -> str:
 
 
 @cache
-def _cached_source(folder: str, file: str) -> str:
+def _cached_source(directory: str, file: str) -> str:
     """Copy a source file into the cache directory under a content-derived name, and return the copy's path.
 
     numba keys its cache by source path, which differs between installations. Returns `file` if the copy fails.
     """
     try:
         text = Path(file).read_bytes()
-        kept = Path(folder, f"{Path(file).stem}-{zlib.crc32(text):08x}.py")
-        if not kept.exists():
-            written = kept.with_suffix(f".{os.getpid()}-{threading.get_ident()}")
-            kept.parent.mkdir(parents=True, exist_ok=True)
+        cached = Path(directory, f"{Path(file).stem}-{zlib.crc32(text):08x}.py")
+        if not cached.exists():
+            written = cached.with_suffix(f".{os.getpid()}-{threading.get_ident()}")
+            cached.parent.mkdir(parents=True, exist_ok=True)
             written.write_bytes(text)
             os.utime(written, (0, 0))  # older numba versions key the cache by mtime, not by content
-            written.replace(kept)
+            written.replace(cached)
     except OSError:
         return file
-    return str(kept)
+    return str(cached)
 
 
 class KernelHelper(Generic[P, R]):
@@ -124,10 +128,10 @@ class KernelHelper(Generic[P, R]):
                 name: value.dispatcher() if isinstance(value, KernelHelper) else value
                 for name, value in _referenced_globals(body)
             }
-            folder, code = numba.config.CACHE_DIR, body.__code__
-            keeps = bool(folder)
+            directory, code = numba.config.CACHE_DIR, body.__code__
+            keeps = bool(directory)
             if keeps:
-                code = code.replace(co_filename=_cached_source(folder, code.co_filename))
+                code = code.replace(co_filename=_cached_source(directory, code.co_filename))
             copied = FunctionType(code, body.__globals__ | known, body.__name__, body.__defaults__)
             copied.__qualname__, copied.__module__ = body.__qualname__, body.__module__
             self._dispatcher = numba.njit(copied, nogil=True, cache=keeps, fastmath=set(FAST_MATH), error_model="numpy")
@@ -182,12 +186,12 @@ class Kernel(KernelHelper[P, R]):
                 loop = self.dispatcher()
                 types = tuple(map(loop.typeof_pyval, args))
                 args.clear()
-                wanted = CompileRequest(self._body.__module__, self._body.__name__, types)
-                mark = _marker_path(wanted, loop)
+                request = CompileRequest(self._body.__module__, self._body.__name__, types)
+                mark = _marker_path(request, loop)
                 if mark is None:
-                    CompileListener.fail(wanted.name, "no directory is writable; set NUMBA_CACHE_DIR to one that is")
+                    CompileListener.fail(request.name, "no directory is writable; set NUMBA_CACHE_DIR to one that is")
                 elif not mark.exists():
-                    run_compiler(wanted.name, _COMPILER, pickle.dumps((wanted, mark)))
+                    run_compiler(request.name, _COMPILER, pickle.dumps((request, mark)))
                 if mark and mark.exists():
                     loop.compile(types)
                     self._chosen = loop
@@ -203,18 +207,18 @@ class CompileRequest(NamedTuple):
     types: tuple[Any, ...]
 
 
-def _marker_path(wanted: CompileRequest, loop: Any) -> Path | None:
+def _marker_path(request: CompileRequest, loop: Any) -> Path | None:
     """Return the marker file showing that the kernel is cached for this CPU, or None if there is no cache."""
-    folder = _library().config.CACHE_DIR
-    if not folder:
+    directory = _library().config.CACHE_DIR
+    if not directory:
         return None
-    known = wanted, loop.py_func.__code__.co_filename, loop.targetctx.codegen().magic_tuple()
-    return Path(folder, f"{wanted.name}-{zlib.crc32(repr(known).encode()):08x}.kept")
+    known = request, loop.py_func.__code__.co_filename, loop.targetctx.codegen().magic_tuple()
+    return Path(directory, f"{request.name}-{zlib.crc32(repr(known).encode()):08x}.kept")
 
 
 def run_compiler(name: str, code: str, request: bytes) -> bytes | None:
     """Run Python code that compiles the kernel `name` in a subprocess. Return its output, or None if it fails."""
-    CompileListener.tell(name)
+    CompileListener.notify(name)
     try:
         ended = subprocess.run(
             [sys.executable, "-P", "-c", code],
@@ -228,21 +232,21 @@ def run_compiler(name: str, code: str, request: bytes) -> bytes | None:
         CompileListener.fail(name, f"the compiler did not start: {error}")
         return None
     if ended.returncode:
-        said = ended.stderr.decode(errors="replace").strip()[-ERROR_CHARACTERS_MAX:]
-        CompileListener.fail(name, f"the compiler exited with status {ended.returncode}: {said}")
+        output = ended.stderr.decode(errors="replace").strip()[-ERROR_CHARACTERS_MAX:]
+        CompileListener.fail(name, f"the compiler exited with status {ended.returncode}: {output}")
         return None
     return bytes(ended.stdout)
 
 
 @contextmanager
-def compiler_turn(folder: Path | None) -> Iterator[None]:
-    """Lower this compiler process's priority, and wait until no other one is writing to `folder`."""
+def compiler_turn(directory: Path | None) -> Iterator[None]:
+    """Lower this compiler process's priority, and wait until no other one is writing to `directory`."""
     SYSTEM.lower_process_priority(BACKGROUND_NICENESS)
-    if folder is None:
+    if directory is None:
         yield
         return
-    folder.mkdir(parents=True, exist_ok=True)
-    with open(folder / "LOCK", "ab") as lock:
+    directory.mkdir(parents=True, exist_ok=True)
+    with open(directory / "LOCK", "ab") as lock:
         SYSTEM.lock(lock.fileno(), wait=True)
         yield
 
@@ -252,9 +256,9 @@ def compile_for_others() -> None:
 
     Concurrent compilers take turns, so the later ones find the kernel cached.
     """
-    wanted, mark = pickle.load(sys.stdin.buffer)
+    request, mark = pickle.load(sys.stdin.buffer)
     with compiler_turn(mark.parent):
-        getattr(import_module(wanted.module), wanted.name).dispatcher().compile(wanted.types)
+        getattr(import_module(request.module), request.name).dispatcher().compile(request.types)
         mark.touch()
 
 

@@ -20,7 +20,7 @@ _ONE_BYTE: Final = tuple(bytes([value]) for value in range(0x80))
 Fields = dict[int, list[int | bytes]]
 
 
-class UnusualError(ValueError):
+class NonCanonicalError(ValueError):
     """The bytes are not canonical protobuf, or not protobuf at all."""
 
 
@@ -40,7 +40,7 @@ def varint(value: int) -> bytes:
 
 
 def read_varint(data: bytes, position: int, stop: int) -> tuple[int, int]:
-    """Return the varint at `position` and the position after it. Raises UnusualError if it is cut off or too long."""
+    """Return the varint at `position` and the position after it. Raises NonCanonicalError if it is malformed."""
     value = shift = 0
     while position < stop and shift < 7 * VARINT_BYTES_MAX:
         byte = data[position]
@@ -49,7 +49,7 @@ def read_varint(data: bytes, position: int, stop: int) -> tuple[int, int]:
         if byte < 0x80:
             return value & _WORD, position
         shift += 7
-    raise UnusualError("a varint is cut off or too long")
+    raise NonCanonicalError("a varint is cut off or too long")
 
 
 def integer(number: int, value: int) -> bytes:
@@ -65,30 +65,30 @@ def chunk(number: int, value: bytes) -> bytes:
 def fields(data: bytes) -> Fields:
     """Decode a message into its values by field number. Raises CorruptedError if `data` is malformed."""
     found: Fields = {}
-    place, end = 0, len(data)
+    offset, end = 0, len(data)
     value: int | bytes
     try:
-        while place < end:
-            tag, place = read_varint(data, place, end)
+        while offset < end:
+            tag, offset = read_varint(data, offset, end)
             kind = tag & 7
             if kind == _CHUNK:
-                length, place = read_varint(data, place, end)
-                start, place = place, place + length
-                if place > end:
-                    raise UnusualError
-                value = data[start:place]
+                length, offset = read_varint(data, offset, end)
+                start, offset = offset, offset + length
+                if offset > end:
+                    raise NonCanonicalError
+                value = data[start:offset]
             elif kind == _VARINT:
-                value, place = read_varint(data, place, end)
+                value, offset = read_varint(data, offset, end)
             elif kind in (_FIXED64, _FIXED32):
-                place += 8 if kind == _FIXED64 else 4
+                offset += 8 if kind == _FIXED64 else 4
                 continue
             else:
-                raise UnusualError
+                raise NonCanonicalError
             if tag >> 3 in found:
                 found[tag >> 3].append(value)
             else:
                 found[tag >> 3] = [value]
-    except UnusualError:
+    except NonCanonicalError:
         raise CorruptedError("the bytes are not a valid protocol buffer message") from None
     return found
 

@@ -37,9 +37,9 @@ class _Connection:
             raise ConnectionResetError("the server does not speak HTTP/1.1") from error
         return True
 
-    async def exchange(self, frame: bytes, *, is_repeatable: bool) -> tuple[int, bytes]:
+    async def exchange(self, frame: bytes, *, is_idempotent: bool) -> tuple[int, bytes]:
         """Send a request and return the response's status and body. Raises OSError."""
-        if not is_repeatable:
+        if not is_idempotent:
             # Let the loop poll the socket and then run its callback, in case the server has gone meanwhile.
             await asyncio.sleep(0)
             await asyncio.sleep(0)
@@ -86,7 +86,7 @@ class AsyncConnectionPool:
                 if not isinstance(connection, _Connection):
                     return connection
                 try:
-                    status, body = await connection.exchange(frame, is_repeatable=route.is_repeatable)
+                    status, body = await connection.exchange(frame, is_idempotent=route.is_idempotent)
                 except BaseException as error:
                     connection.close()
                     if not isinstance(error, OSError):

@@ -85,7 +85,7 @@ class Connector:
         """
         if isinstance(error, TimeoutError) and error.errno is None:
             return deadline_error()
-        if route.is_repeatable or isinstance(error, NotSentError):
+        if route.is_idempotent or isinstance(error, NotSentError):
             return None
         if self._embedded is None:
             return DirectRpcError(grpc.StatusCode.UNAVAILABLE, str(error))

@@ -79,8 +79,8 @@ class _Template:
 def _template_of(request: Any, numbers: tuple[int, ...]) -> _Template:
     parts = []
     for low, high in pairwise((0, *numbers, inf)):
-        kept = {field.name: value for field, value in request.ListFields() if low < field.number < high}
-        parts.append(type(request)(**kept).SerializeToString())
+        fixed = {field.name: value for field, value in request.ListFields() if low < field.number < high}
+        parts.append(type(request)(**fixed).SerializeToString())
     is_session = getattr(request, "use_default_consistency", False) or request.consistency_level == common_pb2.Session
     return _Template(tuple(parts), None if is_session else getattr(request, "guarantee_timestamp", 0))
 

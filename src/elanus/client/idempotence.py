@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import Final
 
 # Read-only and idempotent calls.
-REPEATABLE_PREFIXES: Final = (
+IDEMPOTENT_PREFIXES: Final = (
     *("Search", "HybridSearch", "Query", "Get", "Describe", "Show", "Has", "List", "Check", "Flush"),
 )
-REPEATABLE: Final = frozenset(
+IDEMPOTENT: Final = frozenset(
     {"Connect", "AllocTimestamp", "LoadCollection", "LoadPartitions", "ReleaseCollection", "ReleasePartitions"}
 )
 
 
-def is_repeatable(method: str) -> bool:
+def is_idempotent(method: str) -> bool:
     """Return whether the call is safe to resend."""
-    return method in REPEATABLE or method.startswith(REPEATABLE_PREFIXES)
+    return method in IDEMPOTENT or method.startswith(IDEMPOTENT_PREFIXES)
 
 
 def unknown_outcome_text(method: str, reason: str) -> str:

@@ -38,17 +38,17 @@ _DEFAULT_LIMITS: Final = {"search": 10, "hybrid_search": 10, "query": 0}
 
 def read_body(collection_name: str, arguments: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     """Return the route that the arguments call for, and its body. Raises ParamError for an argument it lacks."""
-    given = {name: value for name, value in arguments.items() if value is not None}
-    route = "hybrid_search" if "reqs" in given else "search" if {"data", "ids"} & given.keys() else "query"
+    provided = {name: value for name, value in arguments.items() if value is not None}
+    route = "hybrid_search" if "reqs" in provided else "search" if {"data", "ids"} & provided.keys() else "query"
     body: dict[str, Any] = {"collectionName": collection_name, "limit": _DEFAULT_LIMITS[route]}
-    if route != "query" and "ranker" in given:
-        body |= _ranker(given.pop("ranker"))
+    if route != "query" and "ranker" in provided:
+        body |= _ranker(provided.pop("ranker"))
     if route == "search":
-        params: dict[str, Any] = {name: given.pop(name) for name in _IN_SEARCH_PARAMS if name in given}
-        params = given["search_params"] = {**given.get("search_params", {}), **params}
+        params: dict[str, Any] = {name: provided.pop(name) for name in _IN_SEARCH_PARAMS if name in provided}
+        params = provided["search_params"] = {**provided.get("search_params", {}), **params}
         if "offset" in params:
-            given.setdefault("offset", params.pop("offset"))
-    for name, value in given.items():
+            provided.setdefault("offset", params.pop("offset"))
+    for name, value in provided.items():
         if name not in _MEMBERS[route]:
             known = ", ".join(sorted(_MEMBERS[route]))
             raise ParamError(message=f"cannot explain a {route} with the argument {name}; it takes {known}")
@@ -59,7 +59,7 @@ def read_body(collection_name: str, arguments: Mapping[str, Any]) -> tuple[str, 
 def _queries(data: Any) -> list[Any]:
     if hasattr(data, "tocoo"):  # A SciPy matrix has one query in each row.
         rows = data.tocsr()
-        return [_query(rows[[place]]) for place in range(rows.shape[0])]
+        return [_query(rows[[position]]) for position in range(rows.shape[0])]
     return [_query(one) for one in data]
 
 

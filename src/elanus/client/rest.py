@@ -25,14 +25,14 @@ def post(endpoint: Endpoint, path: str, body: Mapping[str, Any], timeout_s: floa
     except (OSError, HTTPException) as error:
         raise MilvusException(UnavailableError.code, f"{path} at {endpoint.address} failed: {error!r}") from error
     try:
-        answer = json.loads(received)
-        code = answer["code"]
+        reply = json.loads(received)
+        code = reply["code"]
     except (ValueError, KeyError, TypeError):
         reason = f"{endpoint.address} does not serve {path} (HTTP {status}); it needs a current Elanus server"
         raise MilvusException(ElanusError.code, reason) from None
     if code:
-        raise MilvusException(code, answer.get("message", ""))
-    return answer.get("data")
+        raise MilvusException(code, reply.get("message", ""))
+    return reply.get("data")
 
 
 def _plain(value: Any) -> Any:

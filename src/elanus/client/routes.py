@@ -8,7 +8,7 @@ from typing import Any, Final, TypeAlias
 
 import grpc
 
-from elanus.client.idempotence import is_repeatable
+from elanus.client.idempotence import is_idempotent
 from elanus.http.direct_frames import REQUEST, encode_head
 
 SERVICE: Final = "/milvus.proto.milvus.MilvusService/"
@@ -23,11 +23,11 @@ Outcome: TypeAlias = bytes | Exception | None
 class Route:
     """A method with its headers."""
 
-    __slots__ = ("_head", "is_repeatable", "method")
+    __slots__ = ("_head", "is_idempotent", "method")
 
     def __init__(self, method: str, headers: Iterable[tuple[str, str]]) -> None:
         self.method = method
-        self.is_repeatable = is_repeatable(method)
+        self.is_idempotent = is_idempotent(method)
         self._head = encode_head(SERVICE + method, headers)
 
     def frame(self, message: bytes, timeout_s: float | None) -> bytes:

@@ -125,7 +125,7 @@ class ConnectionPool:
                     return opened
                 connection = opened
             try:
-                if not route.is_repeatable and not connection.is_open():
+                if not route.is_idempotent and not connection.is_open():
                     raise NotSentError("the server has closed the connection")
                 status, body = connection.exchange(frame, deadline_s)
             except BaseException as error:

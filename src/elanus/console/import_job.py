@@ -33,9 +33,9 @@ class ImportJob:
         self._batches: Callable[[], Any] = tuple
         self._requests: Iterator[bytes] = iter(())
 
-    def read_file(self, given: dict[str, Any], schema: bytes | None) -> ImportPlan:
+    def read_file(self, provided: dict[str, Any], schema: bytes | None) -> ImportPlan:
         """Check every row. `schema` is that of an existing target. Raises ElanusError if the file is unusable."""
-        body = msgspec.convert(given, FileBody)
+        body = msgspec.convert(provided, FileBody)
         sources = [self._open(body)]
         found = proposals.survey(sources, lambda _: None)
         if not found.row_count:
@@ -43,8 +43,8 @@ class ImportJob:
         if body.proposal is not None and schema is None:
             proposal = proposals.convert_proposal(body.proposal)
         else:
-            name, asked = proposals.collection_name([body.file_name]), [body.decimal, body.dates]
-            proposal = proposals.propose(name, found, sources, asked, proposals.TextColumns())
+            name, requested = proposals.collection_name([body.file_name]), [body.decimal, body.dates]
+            proposal = proposals.propose(name, found, sources, requested, proposals.TextColumns())
         if schema is not None:
             existing = decode(schema, CollectionSchema)
             proposal = proposals.adapt_proposal(existing, proposal, keeps_names=not sources[0].is_text)

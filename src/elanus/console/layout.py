@@ -43,8 +43,8 @@ def layout(vectors: Matrix) -> Matrix:
     if len(vectors) > 2 * NEIGHBOURS:
         _optimize(points, np.ascontiguousarray(nearest_neighbours(vectors, random).T), random)
     low, high = points.min(axis=1, keepdims=True), points.max(axis=1, keepdims=True)
-    placed: Matrix = 0.5 + (points - (low + high) / 2) / ((high - low).max() or 1)
-    return placed.T[np.argsort(order)].clip(0, 1)
+    scaled: Matrix = 0.5 + (points - (low + high) / 2) / ((high - low).max() or 1)
+    return scaled.T[np.argsort(order)].clip(0, 1)
 
 
 def _optimize(points: Matrix, neighbours: npt.NDArray[np.intp], random: np.random.Generator) -> None:

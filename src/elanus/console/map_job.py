@@ -13,14 +13,14 @@ from threadpoolctl import threadpool_limits
 
 from elanus.console import worker
 from elanus.console.layout import layout
-from elanus.console.reduction import Matrix, SparseMatrix, normalized, principal_components, term_weights
+from elanus.console.reduction import Matrix, SparseMatrix, normalize, principal_components, term_weights
 from elanus.model.requests import QueryReply
 from elanus.model.types import DataType
 from elanus.nodes.protocols.codec import decode
 from elanus.rows.from_json import SPARSE_ENTRY
 from elanus.wire.console.protocol import VectorMap
 
-KEPT_DIMENSIONS_MAX: Final = 384
+RETAINED_DIMENSIONS_MAX: Final = 384
 """Longer vectors are projected at random to this length as they arrive, which bounds the sample's memory."""
 TEXT_CHARACTERS_MAX: Final = 400
 SPARSE_ENTRIES_MAX: Final = 64
@@ -57,13 +57,13 @@ class MapJob:
         elif self._kind is DataType.SPARSE_FLOAT_VECTOR:
             self._parts.append(_largest_entries(values.take(rows)))
         else:
-            self._parts.append(self._shortened(_as_floats(self._kind, values[rows])))
+            self._parts.append(self._shorten(_as_floats(self._kind, values[rows])))
 
-    def _shortened(self, vectors: Matrix) -> Matrix:
-        vectors = normalized(vectors) if self._is_angular else vectors
-        if vectors.shape[1] <= KEPT_DIMENSIONS_MAX:
+    def _shorten(self, vectors: Matrix) -> Matrix:
+        vectors = normalize(vectors) if self._is_angular else vectors
+        if vectors.shape[1] <= RETAINED_DIMENSIONS_MAX:
             return vectors
-        shape = (vectors.shape[1], KEPT_DIMENSIONS_MAX)
+        shape = (vectors.shape[1], RETAINED_DIMENSIONS_MAX)
         return vectors @ np.random.default_rng(_SEED).standard_normal(shape, np.float32)
 
     def finish(self, limit: int, row_count: int, takes_int64: bool) -> bytes:
@@ -98,8 +98,10 @@ def _largest_entries(vectors: pa.Array) -> SparseMatrix:
     entries = np.frombuffer(vectors.buffers()[2] or b"", SPARSE_ENTRY, int(counts.sum()))
     rows = np.repeat(np.arange(len(vectors)), counts)
     order = np.lexsort((-entries["value"], rows))
-    kept = order[np.arange(len(rows)) - np.repeat(np.cumsum(counts) - counts, counts) < SPARSE_ENTRIES_MAX]
-    return SparseMatrix(len(vectors), rows[kept], entries["index"][kept].astype(np.int64), entries["value"][kept])
+    retained = order[np.arange(len(rows)) - np.repeat(np.cumsum(counts) - counts, counts) < SPARSE_ENTRIES_MAX]
+    return SparseMatrix(
+        len(vectors), rows[retained], entries["index"][retained].astype(np.int64), entries["value"][retained]
+    )
 
 
 def main() -> None:

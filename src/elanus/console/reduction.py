@@ -16,7 +16,7 @@ LATENT_DIMENSIONS: Final = 48
 _COVARIANCE_ROWS_MAX: Final = 10_000
 
 
-def normalized(vectors: Matrix) -> Matrix:
+def normalize(vectors: Matrix) -> Matrix:
     """Scale each row to unit length. Zero rows stay zero."""
     lengths = np.sqrt(np.einsum("ij,ij->i", vectors, vectors, dtype=np.float64))[:, None]
     divisors: Matrix = np.where(lengths > 0, lengths, 1).clip(max=np.finfo(np.float32).max).astype(np.float32)
@@ -66,7 +66,7 @@ class SparseMatrix(NamedTuple):
             axis[:] = np.bincount(columns, values * random.standard_normal(self.row_count)[self.rows], len(distinct))
         basis = np.linalg.qr(basis)[0] if len(distinct) > LATENT_DIMENSIONS else basis
         latent = [np.bincount(self.rows, values * axis[columns], self.row_count) for axis in basis.T.copy()]
-        return normalized(np.stack(latent, axis=1, dtype=np.float32))
+        return normalize(np.stack(latent, axis=1, dtype=np.float32))
 
 
 def term_weights(texts: pa.Array) -> SparseMatrix:

@@ -75,20 +75,20 @@ def _from_pandas(frame: Any, schema: CollectionSchema) -> pa.Table:
     return table
 
 
-def pieces_of(batches: Iterable[pa.RecordBatch], *, bytes_wanted: int, rows_max: int) -> Iterator[pa.RecordBatch]:
+def split_chunks(batches: Iterable[pa.RecordBatch], *, needed_bytes: int, rows_max: int) -> Iterator[pa.RecordBatch]:
     """Rebatch to about the target size: split large batches, and merge small ones with the same schema."""
     held: list[pa.RecordBatch] = []
     held_bytes = held_rows = 0
     for batch in batches:
-        if held and (held_bytes + batch.nbytes > bytes_wanted or held_rows + batch.num_rows > rows_max):
-            yield _joined(held)
+        if held and (held_bytes + batch.nbytes > needed_bytes or held_rows + batch.num_rows > rows_max):
+            yield _concatenate(held)
             held, held_bytes, held_rows = [], 0, 0
         if held and held[0].schema != batch.schema:
-            yield _joined(held)
+            yield _concatenate(held)
             held, held_bytes, held_rows = [], 0, 0
         if not batch.num_rows:
             continue
-        rows = max(1, min(rows_max, batch.num_rows * bytes_wanted // max(1, batch.nbytes)))
+        rows = max(1, min(rows_max, batch.num_rows * needed_bytes // max(1, batch.nbytes)))
         whole = batch.num_rows - batch.num_rows % rows if batch.num_rows > rows else 0
         yield from (batch.slice(start, rows) for start in range(0, whole, rows))
         if whole < batch.num_rows:
@@ -96,8 +96,8 @@ def pieces_of(batches: Iterable[pa.RecordBatch], *, bytes_wanted: int, rows_max:
             held_bytes += held[-1].nbytes
             held_rows += held[-1].num_rows
     if held:
-        yield _joined(held)
+        yield _concatenate(held)
 
 
-def _joined(batches: list[pa.RecordBatch]) -> pa.RecordBatch:
+def _concatenate(batches: list[pa.RecordBatch]) -> pa.RecordBatch:
     return batches[0] if len(batches) == 1 else pa.concat_batches(batches)

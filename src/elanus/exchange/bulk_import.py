@@ -25,7 +25,7 @@ from elanus.model.imports import WAIT_FOR_INDEX, ImportState
 from elanus.wire.convert.imports import STATES
 from elanus.wire.proto.messages import messages
 
-FOLDER: Final = "handed-over"
+DIRECTORY: Final = "handed-over"
 """Staging directory in the object store. This module owns everything in it."""
 FILE_BYTES: Final = 4 * GIB
 """Size at which a file is closed and imported before the next one is written."""
@@ -50,11 +50,11 @@ def bulk_import_batches(
             written += batch.num_rows
             progress((written + taken_in) // 2)
 
-    with shared_folder(f"{objects}/{FOLDER}"):
+    with shared_directory(f"{objects}/{DIRECTORY}"):
         rest = unify_batch_types(counted())
         first = next(rest, None)
         while first is not None:
-            name = f"{FOLDER}/{uuid4().hex}.arrow"
+            name = f"{DIRECTORY}/{uuid4().hex}.arrow"
             try:
                 count, first = _write(f"{objects}/{name}", first, rest)
                 for percent in _run_import(server, collection, name):
@@ -71,7 +71,7 @@ def bulk_import_batches(
 
 
 @contextmanager
-def shared_folder(path: str) -> Iterator[None]:
+def shared_directory(path: str) -> Iterator[None]:
     """Hold a shared lock on the staging directory, first deleting files left by killed processes.
 
     Every user holds a lock that ends with its process, so getting an exclusive lock proves that there is no other user.
@@ -108,36 +108,36 @@ def _write(path: str, first: pa.RecordBatch, others: Iterator[pa.RecordBatch]) -
 def unify_batch_types(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
     """Cast each batch to the previous batch's types if that is lossless, since a schema change starts a new file."""
     known: pa.Schema | None = None
-    for given in batches:
-        batch = given
-        if known is not None and given.schema != known and all(map(_may_hold, known.types, given.schema.types)):
+    for actual in batches:
+        batch = actual
+        if known is not None and actual.schema != known and all(map(_may_hold, known.types, actual.schema.types)):
             with suppress(pa.ArrowException):  # an integer with no exact float
-                batch = given.cast(known)
+                batch = actual.cast(known)
         known = batch.schema
         yield batch
 
 
-def _may_hold(known: pa.DataType, given: pa.DataType) -> bool:
-    if pa.types.is_large_list(known) and pa.types.is_large_list(given):
-        return _may_hold(known.value_type, given.value_type)
-    are_numbers = pa.types.is_float64(known) and pa.types.is_integer(given)
-    return bool(known == given or pa.types.is_null(given) or are_numbers)
+def _may_hold(known: pa.DataType, actual: pa.DataType) -> bool:
+    if pa.types.is_large_list(known) and pa.types.is_large_list(actual):
+        return _may_hold(known.value_type, actual.value_type)
+    are_numbers = pa.types.is_float64(known) and pa.types.is_integer(actual)
+    return bool(known == actual or pa.types.is_null(actual) or are_numbers)
 
 
 def _run_import(server: MilvusServer, collection: str, name: str) -> Iterator[int]:
     """Start an import of the file and yield its progress in percent until it completes."""
     options = key_values({WAIT_FOR_INDEX: "false"})
     request = messages().ImportRequest(collection_name=collection, files=[name], options=options)
-    reply = server.call("Import", request.SerializeToString(), is_repeatable=False)
+    reply = server.call("Import", request.SerializeToString(), is_idempotent=False)
     (job_id,) = messages().ImportResponse.FromString(reply).tasks
     question, pause_s = messages().GetImportStateRequest(task=job_id).SerializeToString(), POLL_S
     while True:
-        told = messages().GetImportStateResponse.FromString(server.call("GetImportState", question))
-        infos = {pair.key: pair.value for pair in told.infos}
-        if told.state == STATES[ImportState.FAILED]:
+        state = messages().GetImportStateResponse.FromString(server.call("GetImportState", question))
+        infos = {pair.key: pair.value for pair in state.infos}
+        if state.state == STATES[ImportState.FAILED]:
             raise ElanusError(infos["failed_reason"])
         yield int(infos["progress_percent"])
-        if told.state == STATES[ImportState.COMPLETED]:
+        if state.state == STATES[ImportState.COMPLETED]:
             return
         time.sleep(pause_s)
         pause_s = min(2 * pause_s, POLL_S_MAX)

@@ -42,10 +42,10 @@ class MilvusServer:
             raise TypeError(f"expected a pymilvus.MilvusClient, not {type(client).__name__}")
         self._client = client
 
-    def call(self, method: str, request: bytes, *, is_repeatable: bool = True) -> bytes:
+    def call(self, method: str, request: bytes, *, is_idempotent: bool = True) -> bytes:
         """Make a call and return its successful reply. Raises MilvusException on failure.
 
-        Rate-limited and unsent calls are retried. A call with an unknown outcome is retried only if it `is_repeatable`.
+        Rate-limited and unsent calls are retried. A call with an unknown outcome is retried only if it `is_idempotent`.
         """
         import grpc
 
@@ -59,12 +59,14 @@ class MilvusServer:
                 if refusal.code != _RATE_LIMIT or attempt == ATTEMPTS_MAX:
                     refuse(refusal.code, refusal.reason)
             except grpc.RpcError as error:
-                said = f"{error.code().name}: {error.details()}"
-                is_away = error.code() is grpc.StatusCode.UNAVAILABLE
-                if is_away and not is_repeatable and _NEVER_SENT not in said:
-                    refuse(OutcomeUnknownError.code, f"the outcome of {method} is unknown, read before writing: {said}")
-                if not is_away or attempt == ATTEMPTS_MAX:
-                    refuse(ElanusError.code, f"{method} failed: {said}")
+                message = f"{error.code().name}: {error.details()}"
+                is_unavailable = error.code() is grpc.StatusCode.UNAVAILABLE
+                if is_unavailable and not is_idempotent and _NEVER_SENT not in message:
+                    refuse(
+                        OutcomeUnknownError.code, f"the outcome of {method} is unknown, read before writing: {message}"
+                    )
+                if not is_unavailable or attempt == ATTEMPTS_MAX:
+                    refuse(ElanusError.code, f"{method} failed: {message}")
             time.sleep(pause_s)
             pause_s = min(3 * pause_s, PAUSE_S_MAX)
         raise AssertionError("the last attempt returns or raises")
@@ -95,9 +97,9 @@ class MilvusServer:
         from pymilvus.client import ts_utils
 
         database = _context_of(self._client).get_db_name() if hasattr(self._client, "_generate_call_context") else ""
-        told = (collection, timestamp, _connection_of(self._client).server_address, database)
+        write = (collection, timestamp, _connection_of(self._client).server_address, database)
         # Older pymilvus versions take no server address or database.
-        ts_utils.update_collection_ts(*told[: len(inspect.signature(ts_utils.update_collection_ts).parameters)])
+        ts_utils.update_collection_ts(*write[: len(inspect.signature(ts_utils.update_collection_ts).parameters)])
 
 
 class ServerRefusal(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 from elanus.base.limits import JSON_BYTES_MAX, TEXT_BYTES_MAX
 from elanus.exchange.proposal import PLACEHOLDER, FieldProposal, Proposal
 from elanus.exchange.table_detection import RowFault, TableChunk
-from elanus.exchange.value_parsing import ParseConventions, ParsedColumn, convert, documents, trimmed
+from elanus.exchange.value_parsing import ParseConventions, ParsedColumn, convert, documents, trim
 from elanus.model.columns import Mask
 from elanus.model.schema import DYNAMIC_FIELD_NAME
 from elanus.model.types import DataType
@@ -31,17 +31,17 @@ class CoercedChunk(NamedTuple):
     faults: tuple[RowFault, ...]
 
 
-def fit(file: str, piece: TableChunk, proposal: Proposal, *, is_text: bool, is_json: bool = False) -> CoercedChunk:
+def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_json: bool = False) -> CoercedChunk:
     """Convert a chunk of a `TableSource` to the proposal's fields."""
-    rows = len(piece.lines)
-    is_right = np.ones(rows, np.bool_)
+    rows = len(chunk.lines)
+    is_valid = np.ones(rows, np.bool_)
     columns: dict[str, pa.Array] = {}
-    faults = list(piece.faults)
+    faults = list(chunk.faults)
     for name, field in proposal.fields.items():
         if field.auto:
             continue
         source = field.source or name
-        array = piece.columns.get(source)
+        array = chunk.columns.get(source)
         if name == PLACEHOLDER and array is None:
             columns[name] = pa.FixedSizeListArray.from_arrays(
                 pa.array(np.zeros(rows * field.dim, np.float32)), field.dim
@@ -49,27 +49,27 @@ def fit(file: str, piece: TableChunk, proposal: Proposal, *, is_text: bool, is_j
             continue
         if array is None:
             array = pa.nulls(rows, pa.large_string())
-        if field.data_type is DataType.JSON and piece.is_verbatim:
-            given = documents(array, is_any=True, is_verbatim=True)
+        if field.data_type is DataType.JSON and chunk.is_verbatim:
+            parsed = documents(array, is_any=True, is_verbatim=True)
         elif field.data_type is DataType.JSON:
-            given = _documents(array, is_text=is_text, is_json=is_json)
+            parsed = _documents(array, is_text=is_text, is_json=is_json)
         elif is_text:
-            given = convert(field.data_type, array, proposal.spelling)
+            parsed = convert(field.data_type, array, proposal.spelling)
         elif field.undeclared and field.data_type is DataType.TIMESTAMPTZ:
-            given = _right(array)  # keep strings, even if they look like timestamps
+            parsed = _all_valid(array)  # keep strings, even if they look like timestamps
         else:
-            given = _typed(field, array, proposal.spelling)
-        problems = _problems(field, array, given, needs_text=name == proposal.embed)
+            parsed = _convert_typed(field, array, proposal.spelling)
+        problems = _problems(field, array, parsed, needs_text=name == proposal.embed)
         if name == DYNAMIC_FIELD_NAME:
-            problems = (*problems, (~_are_objects(given.values), "not a JSON object"))
+            problems = (*problems, (~_are_objects(parsed.values), "not a JSON object"))
         is_plain_text = field.data_type.is_string and not field.nullable
-        columns[name] = pc.fill_null(given.values, "") if is_plain_text else given.values
+        columns[name] = pc.fill_null(parsed.values, "") if is_plain_text else parsed.values
         for is_wrong, problem in problems:
-            found = is_wrong & is_right
-            faults += [_fault(file, piece, source, place, problem) for place in np.flatnonzero(found).tolist()]
-            is_right &= ~is_wrong
+            found = is_wrong & is_valid
+            faults += [_fault(file, chunk, source, position, problem) for position in np.flatnonzero(found).tolist()]
+            is_valid &= ~is_wrong
     batch = pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
-    batch = batch if is_right.all() else batch.filter(pa.array(is_right))
+    batch = batch if is_valid.all() else batch.filter(pa.array(is_valid))
     return CoercedChunk(_with_undeclared(batch, proposal), tuple(faults))
 
 
@@ -94,21 +94,21 @@ def _are_objects(values: pa.Array) -> Mask:
     return np.asarray(pc.fill_null(pc.match_substring_regex(values, r"^\s*\{"), True))
 
 
-def _fault(file: str, piece: TableChunk, column: str, place: int, problem: str) -> RowFault:
-    cells = {name: array[place].as_py() for name, array in piece.columns.items()}
+def _fault(file: str, chunk: TableChunk, column: str, position: int, problem: str) -> RowFault:
+    cells = {name: array[position].as_py() for name, array in chunk.columns.items()}
     value = cells.get(column)
     shown = "" if value is None else f": {str(value)[:_VALUE_SHOWN]!r}"
     texts = ("" if cell is None else str(cell) for cell in cells.values())
-    return RowFault(file, int(piece.lines[place]), column, problem + shown, tuple(texts))
+    return RowFault(file, int(chunk.lines[position]), column, problem + shown, tuple(texts))
 
 
 def _problems(
-    field: FieldProposal, array: pa.Array, given: ParsedColumn, *, needs_text: bool
+    field: FieldProposal, array: pa.Array, parsed: ParsedColumn, *, needs_text: bool
 ) -> Sequence[tuple[Mask, str]]:
     """Return a (mask of invalid rows, message) pair for each check."""
-    kind, values = field.data_type, given.values
-    is_absent = np.asarray(values.is_null()) & given.is_right
-    found: list[tuple[Mask, str]] = [(~given.is_right, f"not a valid {kind.label}")]
+    kind, values = field.data_type, parsed.values
+    is_absent = np.asarray(values.is_null()) & parsed.is_valid
+    found: list[tuple[Mask, str]] = [(~parsed.is_valid, f"not a valid {kind.label}")]
     if needs_text:
         found.append((is_absent, "there is no text to embed"))
     elif not field.nullable and (field.key or not kind.is_string):
@@ -138,27 +138,27 @@ def _is_list(kind: pa.DataType) -> bool:
     return bool(pa.types.is_large_list(kind) or pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind))
 
 
-def _typed(field: FieldProposal, array: pa.Array, spelling: ParseConventions) -> ParsedColumn:
+def _convert_typed(field: FieldProposal, array: pa.Array, spelling: ParseConventions) -> ParsedColumn:
     """Convert a typed column to the field's type."""
     kind = field.data_type
     if pa.types.is_large_binary(array.type):  # JSON documents
         array = array.cast(pa.large_string())
     is_text = pa.types.is_large_string(array.type)
     if pa.types.is_null(array.type):
-        return _right(array)
+        return _all_valid(array)
     if kind.is_string and not is_text:
         texts = array.cast(pa.large_string()) if not pa.types.is_nested(array.type) else None
-        return _right(texts or pa.array([_document(value) for value in array.to_pylist()], pa.large_string()))
+        return _all_valid(texts or pa.array([_document(value) for value in array.to_pylist()], pa.large_string()))
     if kind.is_number and pa.types.is_floating(array.type):
         array = pc.if_else(pc.is_finite(array), array, pa.scalar(None, array.type))
         is_whole = np.asarray(pc.fill_null(pc.equal(pc.floor(array), array), True)) | (not kind.is_integer)
         return ParsedColumn(pc.if_else(pa.array(is_whole), array, pa.scalar(None, array.type)), is_whole)
     if is_text and not kind.is_string and kind is not DataType.GEOMETRY:
-        return convert(kind, trimmed(array), spelling)
-    return _right(array)
+        return convert(kind, trim(array), spelling)
+    return _all_valid(array)
 
 
-def _right(array: pa.Array) -> ParsedColumn:
+def _all_valid(array: pa.Array) -> ParsedColumn:
     return ParsedColumn(array, np.ones(len(array), np.bool_))
 
 
@@ -171,9 +171,9 @@ def _documents(array: pa.Array, *, is_text: bool, is_json: bool) -> ParsedColumn
     if is_text:
         return documents(array, is_any=True)
     if pa.types.is_large_binary(array.type):
-        return _right(array.cast(pa.large_string()))
+        return _all_valid(array.cast(pa.large_string()))
     document = _document if is_json or not pa.types.is_large_string(array.type) else _written
-    return _right(pa.array([document(value) for value in array.to_pylist()], pa.large_string()))
+    return _all_valid(pa.array([document(value) for value in array.to_pylist()], pa.large_string()))
 
 
 def _document(value: Any) -> str | None:

@@ -88,9 +88,9 @@ def _array(field: FieldSchema, column: Column) -> pa.Array:
 def _sparse(column: Column) -> pa.Array:
     offsets, data = _cut(column.values)
     entries = np.frombuffer(data, SPARSE_ENTRY)
-    places = pa.array(offsets // SPARSE_ENTRY.itemsize)
+    positions = pa.array(offsets // SPARSE_ENTRY.itemsize)
     lists: list[Any] = [
-        pa.LargeListArray.from_arrays(places, pa.array(np.ascontiguousarray(entries[name])))
+        pa.LargeListArray.from_arrays(positions, pa.array(np.ascontiguousarray(entries[name])))
         for name in ("index", "value")
     ]
     nulls = None if column.valid is None else pa.array(~column.valid)

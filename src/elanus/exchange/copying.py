@@ -41,7 +41,7 @@ def copy_collection(source: Any, target: Any, name: str, new_name: str, progress
             if partition not in ("", DEFAULT_PARTITION):
                 target.create_partition(new_name, partition)
             reader = read(source, name, columns=_sent_names(schema), partitions=[partition] if partition else [])
-            count += write(target, new_name, _counted(reader, count, progress), partition=partition).row_count
+            count += write(target, new_name, _count(reader, count, progress), partition=partition).row_count
     if schema.primary.auto_id:
         target.drop_collection_properties(new_name, [ALLOW_INSERT_AUTO_ID_PROPERTY])
     if _copy_indexes(old, new, name, new_name):
@@ -64,8 +64,8 @@ def _loaded(source: Any, name: str) -> Iterator[None]:
 
 def _create(old: MilvusServer, new: MilvusServer, name: str, new_name: str, schema: CollectionSchema) -> None:
     known = messages()
-    asked = known.DescribeCollectionRequest(collection_name=name).SerializeToString()
-    found = known.DescribeCollectionResponse.FromString(old.call("DescribeCollection", asked))
+    requested = known.DescribeCollectionRequest(collection_name=name).SerializeToString()
+    found = known.DescribeCollectionResponse.FromString(old.call("DescribeCollection", requested))
     request = known.CreateCollectionRequest(
         collection_name=new_name,
         shards_num=found.shards_num,
@@ -91,7 +91,7 @@ def _sent_names(schema: CollectionSchema) -> list[str]:
     return [field.name for field in schema.fields if field.name not in computed and not field.struct_name] + parts
 
 
-def _counted(reader: Any, count: int, progress: Callable[[int], None]) -> Any:
+def _count(reader: Any, count: int, progress: Callable[[int], None]) -> Any:
     for batch in reader:
         yield batch
         count += batch.num_rows
@@ -100,8 +100,8 @@ def _counted(reader: Any, count: int, progress: Callable[[int], None]) -> Any:
 
 def _copy_indexes(old: MilvusServer, new: MilvusServer, name: str, new_name: str) -> int:
     known = messages()
-    asked = known.DescribeIndexRequest(collection_name=name).SerializeToString()
-    found = known.DescribeIndexResponse.FromString(old.call("DescribeIndex", asked)).index_descriptions
+    requested = known.DescribeIndexRequest(collection_name=name).SerializeToString()
+    found = known.DescribeIndexResponse.FromString(old.call("DescribeIndex", requested)).index_descriptions
     for index in found:
         request = known.CreateIndexRequest(
             collection_name=new_name,

@@ -26,7 +26,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.runtime.core_reservation import available_cores
 from elanus.exchange.delimited import UnreadableError, blocks_of, find_dialect, find_encoding, open_bytes
 from elanus.exchange.lancedb_chroma import stored_table
-from elanus.exchange.table_detection import Block, Layout, TableChunk, find_layout, pieces_of
+from elanus.exchange.table_detection import Block, Layout, TableChunk, find_layout, split_chunks
 from elanus.exchange.value_parsing import first_rounded
 from elanus.exchange.workbooks import read_sheet
 from elanus.rows.from_arrow import SPARSE_TYPE
@@ -96,17 +96,22 @@ def _open(path: str, choices: TextFileOptions) -> TableSource:
     notes: list[str] = []
     name = path.lower().removesuffix(".gz")
     if (batches := stored_table(path)) is not None:
-        return TableSource(path, False, False, lambda: _pieces(batches()), [])
+        return TableSource(path, False, False, lambda: _read_chunks(batches()), [])
     if not os.path.isfile(path):
         raise UnreadableError(f"{path}: there is no such file")
     if name.endswith(_PARQUET):
-        return TableSource(path, False, False, lambda: _pieces(_parquet(path)), [])
+        return TableSource(path, False, False, lambda: _read_chunks(_parquet(path)), [])
     if name.endswith(_ARROW):
-        return TableSource(path, False, False, lambda: _pieces(_arrow(path)), [])
+        return TableSource(path, False, False, lambda: _read_chunks(_arrow(path)), [])
     if name.endswith(_OBJECTS):
         are_lines = name.endswith((".jsonl", ".ndjson"))
         return TableSource(
-            path, False, False, lambda: _pieces(_objects(path, are_lines, choices.encoding, notes)), notes, is_json=True
+            path,
+            False,
+            False,
+            lambda: _read_chunks(_objects(path, are_lines, choices.encoding, notes)),
+            notes,
+            is_json=True,
         )
     if name.endswith(_SHEETS):
         sheet = read_sheet(path, notes)
@@ -137,11 +142,13 @@ def _text_source(
     if layout is None or not layout.names:
         raise UnreadableError(f"{path}: no table was found in the file")
     notes += layout.notes
-    return TableSource(path, True, has_commas, lambda: pieces_of(path, blocks(), layout, partial(_note, notes)), notes)
+    return TableSource(
+        path, True, has_commas, lambda: split_chunks(path, blocks(), layout, partial(_note, notes)), notes
+    )
 
 
 # --- typed formats --------------------------------------------------------------------------------------------------
-def _pieces(batches: Iterator[pa.RecordBatch]) -> Iterator[TableChunk]:
+def _read_chunks(batches: Iterator[pa.RecordBatch]) -> Iterator[TableChunk]:
     """Convert record batches to chunks. Their line numbers are 1-based row numbers."""
     start = 1
     for batch in batches:
@@ -161,8 +168,8 @@ def _arrow(path: str) -> Iterator[pa.RecordBatch]:
     with pa.memory_map(path) as file:
         try:
             reader = pa.ipc.open_file(file)
-            for place in range(reader.num_record_batches):
-                yield reader.get_batch(place)
+            for position in range(reader.num_record_batches):
+                yield reader.get_batch(position)
         except pa.ArrowInvalid:
             file.seek(0)
             try:
@@ -234,10 +241,10 @@ def _values(values: list[Any]) -> pa.Array:
             return pa.array(values)
         except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError):
             pass
-    return _encoded(values)
+    return _encode(values)
 
 
-def _encoded(values: list[Any]) -> pa.Array:
+def _encode(values: list[Any]) -> pa.Array:
     return pa.array([None if value is None else msgspec.json.encode(value) for value in values], pa.large_binary())
 
 
@@ -249,7 +256,7 @@ def plain_column(array: pa.Array) -> pa.Array:
     if pa.types.is_struct(kind) and {part.name for part in kind} == {part.name for part in SPARSE_TYPE}:
         return array
     if pa.types.is_struct(kind) or pa.types.is_map(kind):
-        return _encoded([dict(one) if isinstance(one, list) else one for one in array.to_pylist()])
+        return _encode([dict(one) if isinstance(one, list) else one for one in array.to_pylist()])
     if pa.types.is_decimal(kind):
         texts = array.cast(pa.large_string())
         values = texts.cast(pa.float64())

@@ -88,8 +88,8 @@ def fitted_batches(
 ) -> Iterator[pa.RecordBatch]:
     """Yield the valid rows of all files, coerced to the fields. `on_faults` receives the others and may raise."""
     for source in sources:
-        for piece in source.read():
-            batch, faults = fit(source.path, piece, proposal, is_text=source.is_text, is_json=source.is_json)
+        for chunk in source.read():
+            batch, faults = fit(source.path, chunk, proposal, is_text=source.is_text, is_json=source.is_json)
             if faults:
                 on_faults(faults)
             yield batch

@@ -23,49 +23,49 @@ def stored_table(path: str) -> Batches | None:
     Raises UnreadableError if the table is missing or ambiguous, or the package is not installed.
     """
     path = path.rstrip("/")
-    folder, name = os.path.split(path)
+    directory, name = os.path.split(path)
     if os.path.exists(f"{path}/{_CHROMA}"):
         return _chroma(path, "")
-    if os.path.exists(f"{folder or '.'}/{_CHROMA}") and not os.path.exists(path):
-        return _chroma(folder or ".", name)
+    if os.path.exists(f"{directory or '.'}/{_CHROMA}") and not os.path.exists(path):
+        return _chroma(directory or ".", name)
     if os.path.isdir(path) and path.endswith(_LANCE):
-        return _lance(folder or ".", name.removesuffix(_LANCE))
+        return _lance(directory or ".", name.removesuffix(_LANCE))
     if os.path.isdir(f"{path}{_LANCE}"):
-        return _lance(folder or ".", name)
+        return _lance(directory or ".", name)
     if os.path.isdir(path) and any(entry.endswith(_LANCE) for entry in os.listdir(path)):
         return _lance(path, "")
     return None
 
 
-def _chosen(folder: str, name: str, names: Sequence[str]) -> str:
+def _chosen(directory: str, name: str, names: Sequence[str]) -> str:
     if name in names or (not name and len(names) == 1):
         return name or names[0]
-    raise UnreadableError(f"{folder} holds the tables {', '.join(names) or '(none)'}: name one, as {folder}/NAME")
+    raise UnreadableError(f"{directory} holds the tables {', '.join(names) or '(none)'}: name one, as {directory}/NAME")
 
 
-def _missing(folder: str, package: str) -> UnreadableError:
-    return UnreadableError(f"{folder}: reading this store needs its package: pip install {package}")
+def _missing(directory: str, package: str) -> UnreadableError:
+    return UnreadableError(f"{directory}: reading this store needs its package: pip install {package}")
 
 
-def _lance(folder: str, name: str) -> Batches:
+def _lance(directory: str, name: str) -> Batches:
     try:
         import lancedb
     except ImportError:
-        raise _missing(folder, "lancedb") from None
-    names = sorted(entry.removesuffix(_LANCE) for entry in os.listdir(folder) if entry.endswith(_LANCE))
-    table = lancedb.connect(folder).open_table(_chosen(folder, name, names))
+        raise _missing(directory, "lancedb") from None
+    names = sorted(entry.removesuffix(_LANCE) for entry in os.listdir(directory) if entry.endswith(_LANCE))
+    table = lancedb.connect(directory).open_table(_chosen(directory, name, names))
     return lambda: iter(table.search().to_batches(BATCH_ROWS))
 
 
-def _chroma(folder: str, name: str) -> Batches:
+def _chroma(directory: str, name: str) -> Batches:
     try:
         import chromadb
     except ImportError:
-        raise _missing(folder, "chromadb") from None
+        raise _missing(directory, "chromadb") from None
     settings = chromadb.Settings(anonymized_telemetry=False)
-    store = chromadb.PersistentClient(folder, settings=settings)
+    store = chromadb.PersistentClient(directory, settings=settings)
     names = sorted(getattr(one, "name", one) for one in store.list_collections())
-    collection = store.get_collection(_chosen(folder, name, names), embedding_function=None)
+    collection = store.get_collection(_chosen(directory, name, names), embedding_function=None)
     return lambda: _chroma_batches(collection)
 
 

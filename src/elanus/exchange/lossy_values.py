@@ -63,8 +63,8 @@ class LossyValues:
         kind, spelling = way
 
         def keep(sign: Sign, matches: pa.Array) -> None:
-            if sign not in self._first and (place := pc.index(matches, True).as_py()) >= 0:
-                self._first[sign] = AmbiguousValue(int(lines[place]), texts[place].as_py())
+            if sign not in self._first and (position := pc.index(matches, True).as_py()) >= 0:
+                self._first[sign] = AmbiguousValue(int(lines[position]), texts[position].as_py())
 
         if kind in _PATTERNS:
             sign, pattern = _PATTERNS[kind]
@@ -73,9 +73,9 @@ class LossyValues:
             keep(Sign.NULL_WORD, pc.is_in(pc.utf8_lower(texts), value_set=pa.array(filter(None, ABSENT), texts.type)))
         if kind is DataType.DOUBLE:
             if spelling.decimal not in self._rounded:
-                place = first_rounded(texts, found.values, spelling.decimal)
-                if place is not None:
-                    self._rounded[spelling.decimal] = AmbiguousValue(int(lines[place]), texts[place].as_py())
+                position = first_rounded(texts, found.values, spelling.decimal)
+                if position is not None:
+                    self._rounded[spelling.decimal] = AmbiguousValue(int(lines[position]), texts[position].as_py())
             self._see_fractions(texts)
 
     def _see_fractions(self, texts: pa.Array) -> None:

@@ -197,19 +197,19 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
     faults: list[RowFault] = []
     row_count = fault_count = 0
     for source in sources:
-        for piece in source.read():
-            for name, array in piece.columns.items():
+        for chunk in source.read():
+            for name, array in chunk.columns.items():
                 column = columns.setdefault(name, ColumnSurvey(name))
                 column.has_nulls |= column.count == 0 and row_count > 0
-                column.is_verbatim |= piece.is_verbatim
-                column.see(array, piece.lines, is_text=source.is_text, is_json=source.is_json)
+                column.is_verbatim |= chunk.is_verbatim
+                column.see(array, chunk.lines, is_text=source.is_text, is_json=source.is_json)
                 if KEY_NAME.fullmatch(name) and not column.has_nulls:
-                    column.kept.append(array)
-            for name in columns.keys() - piece.columns.keys():
+                    column.retained.append(array)
+            for name in columns.keys() - chunk.columns.keys():
                 columns[name].has_nulls = True
-            fault_count += len(piece.faults)
-            faults += piece.faults[: FAULTS_SHOWN - len(faults)]
-            row_count += len(piece.lines)
+            fault_count += len(chunk.faults)
+            faults += chunk.faults[: FAULTS_SHOWN - len(faults)]
+            row_count += len(chunk.lines)
             progress(row_count)
     return SurveyResult(columns, row_count, tuple(faults), fault_count)
 
@@ -231,7 +231,7 @@ def propose(
     collection: str,
     found: SurveyResult,
     sources: Sequence[TableSource],
-    asked: Sequence[str],
+    requested: Sequence[str],
     texts: TextColumns,
     *,
     has_later_types: bool = True,
@@ -244,7 +244,7 @@ def propose(
     # A column with neither name nor values is blank space next to the table.
     columns = {name: one for name, one in found.columns.items() if one.count or not name.startswith(UNNAMED)}
     has_commas = all(source.has_commas for source in sources if source.is_text)
-    spelling = choose_spelling(columns.values(), asked, has_commas=has_commas)
+    spelling = choose_spelling(columns.values(), requested, has_commas=has_commas)
     kinds = {name: _kind(column.found(spelling), column, has_later_types) for name, column in columns.items()}
     names = field_names(list(kinds))
     if DYNAMIC_FIELD_NAME in kinds and kinds[DYNAMIC_FIELD_NAME].data_type is DataType.JSON:
@@ -330,10 +330,10 @@ def _key_order(kinds: Mapping[str, ColumnType]) -> list[str]:
 def _is_key(found: ColumnType, column: ColumnSurvey) -> bool:
     if column.has_nulls or found.data_type not in (DataType.INT64, DataType.VARCHAR) or column.longest > KEY_BYTES_MAX:
         return False
-    kept = [one.cast(pa.int64()) if pa.types.is_floating(one.type) else one for one in column.kept]
-    are_texts = found.data_type is DataType.VARCHAR or any(pa.types.is_large_string(one.type) for one in kept)
+    retained = [one.cast(pa.int64()) if pa.types.is_floating(one.type) else one for one in column.retained]
+    are_texts = found.data_type is DataType.VARCHAR or any(pa.types.is_large_string(one.type) for one in retained)
     kind = pa.large_string() if are_texts else pa.int64()
-    values = pa.chunked_array([one.cast(kind) for one in kept], kind)
+    values = pa.chunked_array([one.cast(kind) for one in retained], kind)
     return len(values) == column.count > 0 and pc.count_distinct(values).as_py() == len(values)
 
 

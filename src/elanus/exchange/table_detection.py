@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.exchange.value_parsing import ABSENT, ParseConventions, convert, trimmed
+from elanus.exchange.value_parsing import ABSENT, ParseConventions, convert, trim
 from elanus.model.types import DataType
 
 SAMPLE_ROWS: Final = 200
@@ -77,15 +77,15 @@ def find_layout(block: Block) -> Layout:
     if not table:
         return Layout((), 0, ())
     counts = [sum(map(bool, cells)) for _, cells in table]
-    place = next(place for place, count in enumerate(counts) if count >= max(counts) - (max(counts) > 2))
-    line, cells = table[place]
+    position = next(position for position, count in enumerate(counts) if count >= max(counts) - (max(counts) > 2))
+    line, cells = table[position]
     width = max(number for number, cell in enumerate(cells, 1) if cell)
-    notes = [f"skipped above the table: {_shown(above)}" for _, above in table[:place]]
+    notes = [f"skipped above the table: {_shown(above)}" for _, above in table[:position]]
     if not _is_header(cells[:width]):
         widest = max(number for _, row in table for number, cell in enumerate(row, 1) if cell)
         notes.append("there is no header: the columns are numbered")
         return Layout(tuple(f"{UNNAMED}{number + 1}" for number in range(widest)), line, tuple(notes))
-    following = table[place + 1 :]
+    following = table[position + 1 :]
     first_line = following[0][0] if following else line + 1
     if len(following) > 2 and _is_of_units(following[0][1], [row for _, row in following[1:]]):
         notes.append(f"skipped below the header: {_shown(following[0][1])}")
@@ -109,26 +109,27 @@ def _is_header(cells: Sequence[str]) -> bool:
 
 
 def _is_value(cell: str) -> bool:
-    text = trimmed(pa.array([cell], pa.large_string()))
+    text = trim(pa.array([cell], pa.large_string()))
     kinds = (DataType.DOUBLE, DataType.TIMESTAMPTZ, DataType.BOOL, DataType.JSON)
     return any(convert(kind, text, ParseConventions()).values.null_count == 0 for kind in kinds)
 
 
 def _is_of_units(cells: Sequence[str], others: Sequence[Sequence[str]]) -> bool:
     """Return whether this is a row of units: it has only words, in columns where the other rows have values."""
-    places = [place for place, cell in enumerate(cells) if cell]
-    if any(map(_is_value, (cells[place] for place in places))):
+    positions = [position for position, cell in enumerate(cells) if cell]
+    if any(map(_is_value, (cells[position] for position in positions))):
         return False
     below = [
-        [row[place] for row in others if place < len(row) and row[place].lower() not in ABSENT] for place in places
+        [row[position] for row in others if position < len(row) and row[position].lower() not in ABSENT]
+        for position in positions
     ]
     return all(column and all(map(_is_value, column[:10])) for column in below)
 
 
 def _unique(cells: Sequence[str]) -> tuple[str, ...]:
     names: dict[str, None] = {}
-    for place, cell in enumerate(cells, 1):
-        name, count = cell or f"{UNNAMED}{place}", 1
+    for position, cell in enumerate(cells, 1):
+        name, count = cell or f"{UNNAMED}{position}", 1
         while name in names:
             count += 1
             name = f"{cell or UNNAMED}_{count}"
@@ -136,27 +137,29 @@ def _unique(cells: Sequence[str]) -> tuple[str, ...]:
     return tuple(names)
 
 
-def pieces_of(file: str, blocks: Iterable[Block], layout: Layout, note: Callable[[str], None]) -> Iterator[TableChunk]:
+def split_chunks(
+    file: str, blocks: Iterable[Block], layout: Layout, note: Callable[[str], None]
+) -> Iterator[TableChunk]:
     """Yield the rows below the header as chunks. A final row of totals is skipped and reported to `note`."""
     held: TableChunk | None = None
     for block in blocks:
         begin = int(np.searchsorted(block.lines, layout.first_line))
-        piece = _piece(file, Block(block.lines[begin:], block.rows[begin:]), layout)
-        if len(piece.lines) or piece.faults:
+        chunk = _chunk(file, Block(block.lines[begin:], block.rows[begin:]), layout)
+        if len(chunk.lines) or chunk.faults:
             if held is not None:
                 yield held
-            held = piece
+            held = chunk
     if held is not None:
         yield held if layout.is_verbatim else _without_totals(held, note)
 
 
-def _piece(file: str, block: Block, layout: Layout) -> TableChunk:
+def _chunk(file: str, block: Block, layout: Layout) -> TableChunk:
     lines, rows, names = block.lines, block.rows, layout.names
     faults: tuple[RowFault, ...] = ()
     if not set(map(len, rows)) <= {len(names)}:
         lines, rows, faults = _of_width(file, block, len(names))
     columns = zip(*rows, strict=True) if rows else ((),) * len(names)
-    texts = [_verbatim(one) if layout.is_verbatim else trimmed(pa.array(one, pa.large_string())) for one in columns]
+    texts = [_verbatim(one) if layout.is_verbatim else trim(pa.array(one, pa.large_string())) for one in columns]
     is_empty = np.logical_and.reduce([np.asarray(text.is_null()) for text in texts])
     if is_empty.any():
         texts = [text.filter(pa.array(~is_empty)) for text in texts]
@@ -187,12 +190,12 @@ def _of_width(
     return np.array(lines, np.int64), rows, tuple(faults)
 
 
-def _without_totals(piece: TableChunk, note: Callable[[str], None]) -> TableChunk:
-    if not len(piece.lines):
-        return piece
-    last = [column[-1].as_py() for column in piece.columns.values()]
+def _without_totals(chunk: TableChunk, note: Callable[[str], None]) -> TableChunk:
+    if not len(chunk.lines):
+        return chunk
+    last = [column[-1].as_py() for column in chunk.columns.values()]
     first = next(cell for cell in last if cell)
     if not _TOTALS.fullmatch(first.rstrip(": ")) or all(last):
-        return piece
+        return chunk
     note(f"skipped below the table: {_shown(last)}")
-    return TableChunk({name: column[:-1] for name, column in piece.columns.items()}, piece.lines[:-1], piece.faults)
+    return TableChunk({name: column[:-1] for name, column in chunk.columns.items()}, chunk.lines[:-1], chunk.faults)

@@ -86,7 +86,7 @@ class ColumnSurvey:
         """Whether any list contains a null."""
         self.wrong: dict[Interpretation, tuple[int, AmbiguousValue | None]] = dict.fromkeys(_INTERPRETATIONS, (0, None))
         self.doubts: dict[tuple[Interpretation, Interpretation], AmbiguousValue] = {}
-        self.kept: list[pa.Array] = []
+        self.retained: list[pa.Array] = []
         self.is_verbatim = False
         """The column is from a CSV file in the format of `elanus export`."""
         self._lossy = LossyValues(name)
@@ -131,12 +131,12 @@ class ColumnSurvey:
                 self.wrong[way] = (count + len(present), first)
                 continue
             results[way] = found = convert(way[0], present, way[1])
-            is_wrong = ~found.is_right
+            is_wrong = ~found.is_valid
             if way[0] is DataType.BOOL:
                 self.has_text |= bool(is_wrong.any()) or found.values.null_count < len(present)
             if is_wrong.any():
-                place = int(np.argmax(is_wrong))
-                first = first or AmbiguousValue(int(lines[place]), present[place].as_py())
+                position = int(np.argmax(is_wrong))
+                first = first or AmbiguousValue(int(lines[position]), present[position].as_py())
                 self.wrong[way] = (count + int(is_wrong.sum()), first)
             elif way[0] is DataType.FLOAT_VECTOR:
                 self.widths |= set(pc.unique(pc.list_value_length(found.values.drop_null())).to_pylist())
@@ -145,11 +145,11 @@ class ColumnSurvey:
             self.has_nulls |= not is_wrong.any() and found.values.null_count > 0
         for one, other in _RIVALS:
             if (one, other) not in self.doubts and one in results and other in results:
-                both = pa.array(results[one].is_right & results[other].is_right)
+                both = pa.array(results[one].is_valid & results[other].is_valid)
                 differ = pc.and_(both, pc.fill_null(pc.not_equal(results[one].values, results[other].values), False))
                 if pc.any(differ).as_py():
-                    place = pc.index(differ, True).as_py()
-                    self.doubts[one, other] = AmbiguousValue(int(lines[place]), present[place].as_py())
+                    position = pc.index(differ, True).as_py()
+                    self.doubts[one, other] = AmbiguousValue(int(lines[position]), present[position].as_py())
 
     # --- inference --------------------------------------------------------------------------------------------------
     def _fits(self, way: Interpretation) -> bool:
@@ -180,17 +180,17 @@ class ColumnSurvey:
             return ColumnType(DataType.VARCHAR)
         for kind in (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.TIMESTAMPTZ):
             if self._fits(_way(kind, spelling)):
-                return self._converted(kind, spelling)
+                return self._convert(kind, spelling)
         is_vector = (
             self._fits((DataType.FLOAT_VECTOR, ParseConventions())) and len(self.widths) == 1 and min(self.widths) > 1
         )
         if is_vector and not self._lossy.loss(DataType.FLOAT_VECTOR, spelling):
             return ColumnType(DataType.FLOAT_VECTOR, min(self.widths))
         if self._fits((DataType.JSON, ParseConventions())):
-            return self._converted(DataType.JSON, spelling)
+            return self._convert(DataType.JSON, spelling)
         return ColumnType(DataType.VARCHAR, note=self._near_miss(spelling))
 
-    def _converted(self, kind: DataType, spelling: ParseConventions) -> ColumnType:
+    def _convert(self, kind: DataType, spelling: ParseConventions) -> ColumnType:
         """Return `kind`, which all strings fit, with a note on every guess; or VARCHAR if `kind` would lose data."""
         loss, doubt = self._lossy.loss(kind, spelling), self.doubt(DataType.DOUBLE if kind.is_number else kind)
         if doubt is not None and self.is_verbatim and kind is DataType.TIMESTAMPTZ:
@@ -224,9 +224,9 @@ class ColumnSurvey:
         if kind is DataType.VARCHAR and self.has_text:
             # Typed formats have numbers, but often no timestamps.
             if self._fits(_way(DataType.TIMESTAMPTZ, spelling)):
-                return self._converted(DataType.TIMESTAMPTZ, spelling)
+                return self._convert(DataType.TIMESTAMPTZ, spelling)
             if not self.has_strings and self._fits((DataType.JSON, ParseConventions())):
-                return self._converted(DataType.JSON, spelling)
+                return self._convert(DataType.JSON, spelling)
             are_numbers = self._fits(_way(DataType.DOUBLE, spelling))
             return ColumnType(kind, note=f"{self.name} has numbers, but as texts" if are_numbers else "")
         if kind is not DataType.ARRAY:
@@ -279,8 +279,8 @@ def _shown(value: Any) -> str:
     return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
 
 
-def choose_spelling(columns: Iterable[ColumnSurvey], asked: Sequence[str], *, has_commas: bool) -> ParseConventions:
-    """Choose the decimal mark and date order from the user's options (`asked`), or else from the data.
+def choose_spelling(columns: Iterable[ColumnSurvey], requested: Sequence[str], *, has_commas: bool) -> ParseConventions:
+    """Choose the decimal mark and date order from the user's options (`requested`), or else from the data.
 
     `has_commas` means that the separator is a comma, so the decimal mark defaults to a point. Raises UnreadableError,
     naming a value, if the choice is ambiguous.
@@ -292,7 +292,7 @@ def choose_spelling(columns: Iterable[ColumnSurvey], asked: Sequence[str], *, ha
         (_DECIMALS, DataType.DOUBLE, "--decimal"),
         (_ORDERS, DataType.TIMESTAMPTZ, "--dates"),
     ):
-        named = [one for one in choices if one in asked]
+        named = [one for one in choices if one in requested]
         doubts = [(column.name, doubt) for column in seen if (doubt := column.doubt(kind)) is not None]
         is_clear = named or any(votes[one] for one in choices) or (kind is DataType.DOUBLE and has_commas)
         if doubts and not is_clear:

@@ -37,7 +37,7 @@ class ParsedColumn(NamedTuple):
     """A parsed column, and the mask of rows that parsed. Empty values count as parsed."""
 
     values: pa.Array
-    is_right: Mask
+    is_valid: Mask
 
 
 ABSENT: Final = ("", "na", "n/a", "#n/a", "nan", "null", "none", "nil", "-", "--", "?", "\\n", "<na>", "nat")
@@ -79,7 +79,7 @@ _VECTOR: Final = rf"^\[\s*{_FLOAT}(?:(?:\s*,\s*|\s+){_FLOAT})*\s*\]$"
 _ANY: Final = msgspec.json.Decoder()
 
 
-def trimmed(texts: pa.Array) -> pa.Array:
+def trim(texts: pa.Array) -> pa.Array:
     """Strip surrounding whitespace. Empty results become null."""
     texts = pc.utf8_trim(texts, characters=_BLANKS)
     return pc.if_else(pc.equal(texts, ""), pa.scalar(None, texts.type), texts)
@@ -123,14 +123,14 @@ def _matches(texts: pa.Array, pattern: str) -> Mask:
     return np.asarray(pc.fill_null(pc.match_substring_regex(texts, pattern), True))
 
 
-def _only(texts: pa.Array, is_right: Mask) -> pa.Array:
-    return texts if is_right.all() else pc.if_else(pa.array(is_right), texts, pa.scalar(None, texts.type))
+def _only(texts: pa.Array, is_valid: Mask) -> pa.Array:
+    return texts if is_valid.all() else pc.if_else(pa.array(is_valid), texts, pa.scalar(None, texts.type))
 
 
 def _truths(texts: pa.Array) -> ParsedColumn:
-    places = pc.index_in(pc.utf8_lower(texts), value_set=pa.array(list(_TRUTHS), texts.type))
-    values = pa.array(list(_TRUTHS.values())).take(places)
-    return ParsedColumn(values, np.asarray(pc.or_(pc.is_null(texts), pc.is_valid(places))))
+    positions = pc.index_in(pc.utf8_lower(texts), value_set=pa.array(list(_TRUTHS), texts.type))
+    values = pa.array(list(_TRUTHS.values())).take(positions)
+    return ParsedColumn(values, np.asarray(pc.or_(pc.is_null(texts), pc.is_valid(positions))))
 
 
 def numbers(texts: pa.Array, decimal: str) -> ParsedColumn:
@@ -139,13 +139,13 @@ def numbers(texts: pa.Array, decimal: str) -> ParsedColumn:
     Leading zeros mark a code, not a number.
     """
     point, groups = (r"\.", ",") if decimal == "." else (",", r"\.")
-    is_right = _matches(texts, _GROUPED.format(point=point, groups=groups))
-    values = pc.cast(_ungrouped(_only(texts, is_right), decimal), pa.float64())
+    is_valid = _matches(texts, _GROUPED.format(point=point, groups=groups))
+    values = pc.cast(_remove_separators(_only(texts, is_valid), decimal), pa.float64())
     is_finite = np.asarray(pc.fill_null(pc.is_finite(values), True))
-    return ParsedColumn(values, is_right & is_finite)
+    return ParsedColumn(values, is_valid & is_finite)
 
 
-def _ungrouped(texts: pa.Array, decimal: str) -> pa.Array:
+def _remove_separators(texts: pa.Array, decimal: str) -> pa.Array:
     """Remove thousands separators and make the decimal mark a point."""
     digits = pc.replace_substring_regex(texts, "[,' ]" if decimal == "." else "[.' ]", "")
     return digits if decimal == "." else pc.replace_substring(digits, ",", ".")
@@ -157,13 +157,13 @@ def first_rounded(texts: pa.Array, values: pa.Array, decimal: str = ".") -> int 
     A double that a program printed with many digits loses none: printing it again gives the same digits.
     """
     is_long = pc.and_(pc.greater(pc.binary_length(texts), _DOUBLE_DIGITS), pc.is_valid(values))
-    places = np.flatnonzero(np.asarray(pc.fill_null(is_long, False)))
-    written = _significant_digits(_ungrouped(_plain(texts.take(places)), decimal))
-    shortest = _significant_digits(pc.cast(values.take(places), texts.type))
+    positions = np.flatnonzero(np.asarray(pc.fill_null(is_long, False)))
+    written = _significant_digits(_remove_separators(_plain(texts.take(positions)), decimal))
+    shortest = _significant_digits(pc.cast(values.take(positions), texts.type))
     for index in np.flatnonzero(np.asarray(pc.not_equal(written, shortest))).tolist():
-        digits, value = written[index].as_py(), values[places[index]].as_py()
+        digits, value = written[index].as_py(), values[positions[index]].as_py()
         if f"{abs(value):.{len(digits) - 1}e}".partition("e")[0].replace(".", "") != digits:
-            return int(places[index])
+            return int(positions[index])
     return None
 
 
@@ -182,11 +182,11 @@ def _integers(texts: pa.Array, decimal: str) -> ParsedColumn:
     exact = pc.cast(_only(texts, is_plain), pa.int64())
     if is_plain.all():
         return ParsedColumn(exact, is_plain)
-    values, is_right = numbers(_only(texts, ~is_plain), decimal)
+    values, is_valid = numbers(_only(texts, ~is_plain), decimal)
     floats = np.asarray(pc.fill_null(values, 0))
-    is_right &= (np.floor(floats) == floats) & (np.abs(floats) <= _EXACT_MAX)
-    others = pa.array(np.where(is_right, floats, 0).astype(np.int64), mask=np.asarray(values.is_null()) | ~is_right)
-    return ParsedColumn(pc.coalesce(exact, others), is_right)
+    is_valid &= (np.floor(floats) == floats) & (np.abs(floats) <= _EXACT_MAX)
+    others = pa.array(np.where(is_valid, floats, 0).astype(np.int64), mask=np.asarray(values.is_null()) | ~is_valid)
+    return ParsedColumn(pc.coalesce(exact, others), is_valid)
 
 
 def times(texts: pa.Array, order: DateOrder) -> ParsedColumn:
@@ -195,17 +195,17 @@ def times(texts: pa.Array, order: DateOrder) -> ParsedColumn:
         for number, month in enumerate(_MONTHS, 1):
             texts = pc.replace_substring_regex(texts, rf"(?i)\b{month}[a-z]*\.?", f"m{number:02}")
     values = np.zeros(len(texts), np.int64)
-    is_right = np.asarray(texts.is_null())
-    is_absent = is_right.copy()
+    is_valid = np.asarray(texts.is_null())
+    is_absent = is_valid.copy()
     for pattern in (*_CLEAR_DATES, _DATES[order]):
-        if is_right.all():
+        if is_valid.all():
             break
         match = pc.extract_regex(texts, pattern=pattern)
         if match.null_count == len(match):
             continue
         found, exists = _parse_timestamps(match)
-        values, is_right = np.where(exists, found, values), is_right | exists
-    return ParsedColumn(pa.array(values, pa.timestamp("us", "UTC"), mask=is_absent | ~is_right), is_right)
+        values, is_valid = np.where(exists, found, values), is_valid | exists
+    return ParsedColumn(pa.array(values, pa.timestamp("us", "UTC"), mask=is_absent | ~is_valid), is_valid)
 
 
 def _parse_timestamps(match: pa.Array) -> tuple[npt.NDArray[np.int64], Mask]:
@@ -231,26 +231,26 @@ def _part(texts: pa.Array) -> npt.NDArray[np.int64]:
 
 def vectors(texts: pa.Array) -> ParsedColumn:
     """Parse lists of numbers: `[0.1, 0.2]`, or `[0.1 2.]` as NumPy prints them."""
-    is_right = _matches(texts, _VECTOR)
-    inner = pc.utf8_trim(_only(texts, is_right), characters="[] \n")
+    is_valid = _matches(texts, _VECTOR)
+    inner = pc.utf8_trim(_only(texts, is_valid), characters="[] \n")
     parts = pc.split_pattern(pc.replace_substring_regex(inner, r"\s*,\s*|\s+", ","), ",")
     floats = pc.cast(parts.flatten(), pa.float32())
     lengths = np.asarray(pc.fill_null(pc.list_value_length(parts), 0), np.int64)
     offsets = pa.array(np.concatenate(([0], np.cumsum(lengths))))
     nulls = parts.is_null() if parts.null_count else None
-    return ParsedColumn(pa.LargeListArray.from_arrays(offsets, floats, mask=nulls), is_right)
+    return ParsedColumn(pa.LargeListArray.from_arrays(offsets, floats, mask=nulls), is_valid)
 
 
 def documents(texts: pa.Array, *, is_any: bool = False, is_verbatim: bool = False) -> ParsedColumn:
     """Validate JSON objects and arrays, or with `is_any` all JSON values, and return them as texts."""
     texts = pc.if_else(pc.equal(texts, "null"), texts, _present(texts)) if is_verbatim else _present(texts)
     if is_any:
-        texts, is_right = pc.replace_substring_regex(texts, MASKED_FORMULA, r"\1"), np.ones(len(texts), np.bool_)
+        texts, is_valid = pc.replace_substring_regex(texts, MASKED_FORMULA, r"\1"), np.ones(len(texts), np.bool_)
     else:
-        is_right = _matches(texts, r"^[\[{]")
-    for place in np.flatnonzero(is_right & np.asarray(texts.is_valid())).tolist():
+        is_valid = _matches(texts, r"^[\[{]")
+    for position in np.flatnonzero(is_valid & np.asarray(texts.is_valid())).tolist():
         try:
-            _ANY.decode(texts[place].as_py())
+            _ANY.decode(texts[position].as_py())
         except (msgspec.DecodeError, RecursionError):
-            is_right[place] = False
-    return ParsedColumn(_only(texts, is_right), is_right)
+            is_valid[position] = False
+    return ParsedColumn(_only(texts, is_valid), is_valid)

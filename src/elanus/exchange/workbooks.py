@@ -69,7 +69,7 @@ def _apply_formats(path: str, sheet: str, rows: list[list[str]]) -> list[str]:
                 if not text and cell.data_type in ("f", "e"):
                     without_result.setdefault(column, cell.coordinate)
                 elif text.isdecimal() and cell.data_type in ("n", "f"):
-                    texts[column] = _padded(text, cell.number_format or "")
+                    texts[column] = _pad(text, cell.number_format or "")
     return [
         f"{next((row[column] for row in rows if row[column]), 'a column')} has formulas without a stored result, or "
         f"errors, which are read as null (cell {first}); recalculate and save the workbook to get their values"
@@ -77,7 +77,7 @@ def _apply_formats(path: str, sheet: str, rows: list[list[str]]) -> list[str]:
     ]
 
 
-def _padded(digits: str, number_format: str) -> str:
+def _pad(digits: str, number_format: str) -> str:
     """Return a whole number as a zero-padding format shows it, and unchanged for any other format."""
     pattern = re.sub(r'[\\"]', "", number_format)
     if not _ZERO_PADDED.fullmatch(pattern) or len(digits) > pattern.count("0"):

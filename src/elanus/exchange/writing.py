@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
-from elanus.exchange.batches import batches_of, pieces_of
+from elanus.exchange.batches import batches_of, split_chunks
 from elanus.exchange.client import MilvusServer, refuse
 from elanus.model.columns import Column, concatenate, to_arrow
 from elanus.model.requests import IncomingField, OutgoingField
@@ -68,7 +68,7 @@ class RequestHead(NamedTuple):
         return writer.chunk(_BASE, self.kind + _FILLERS[-offset % _ALIGNMENT]) + self.names
 
 
-class _Answer(NamedTuple):
+class _Response(NamedTuple):
     keys: Column | None
     timestamp: int
 
@@ -89,28 +89,28 @@ def write(client: Any, collection: str, table: Any, *, partition: str = "", upse
     keys: list[Column] = []
     row_count = timestamp = 0
 
-    def send(request: _Request) -> _Answer:
+    def send(request: _Request) -> _Response:
         if isinstance(request.data, ElanusError):
             raise request.data
-        return _answer(server.call(method, request.data, is_repeatable=upsert))
+        return _read_response(server.call(method, request.data, is_idempotent=upsert))
 
     # The later of two rows with one key must win, so upserts are serial; the next one is encoded meanwhile.
     requests = _requests(schema, table, collection, partition, upsert=upsert)
-    for request, answer in _answered(requests, send, 1 if upsert else INSERTS_IN_FLIGHT_MAX):
+    for request, response in _send_all(requests, send, 1 if upsert else INSERTS_IN_FLIGHT_MAX):
         row_count = request.stop
-        timestamp = max(timestamp, answer.timestamp)
-        if schema.primary.auto_id and answer.keys is not None:
-            keys.append(answer.keys)
+        timestamp = max(timestamp, response.timestamp)
+        if schema.primary.auto_id and response.keys is not None:
+            keys.append(response.keys)
     if row_count:
         server.remember_write(collection, timestamp)
     return Written(row_count, to_arrow(concatenate(keys)) if keys else None)
 
 
-def _answered(
-    requests: Iterable[_Request], send: Callable[[_Request], _Answer], under_way_max: int
-) -> Iterator[tuple[_Request, _Answer]]:
+def _send_all(
+    requests: Iterable[_Request], send: Callable[[_Request], _Response], under_way_max: int
+) -> Iterator[tuple[_Request, _Response]]:
     """Send the requests concurrently and yield each with its result, in order. Stop after the first failure."""
-    under_way: deque[tuple[_Request, Future[_Answer]]] = deque()
+    under_way: deque[tuple[_Request, Future[_Response]]] = deque()
     with ThreadPoolExecutor(under_way_max, "elanus-write") as threads:
         for request in requests:
             under_way.append((request, threads.submit(send, request)))
@@ -120,7 +120,7 @@ def _answered(
             yield _first_of(under_way)
 
 
-def _first_of(under_way: deque[tuple[_Request, Future[_Answer]]]) -> tuple[_Request, _Answer]:
+def _first_of(under_way: deque[tuple[_Request, Future[_Response]]]) -> tuple[_Request, _Response]:
     """Wait for the oldest request. If it failed, raise a MilvusException that says which rows were written."""
     request, future = under_way.popleft()
     try:
@@ -147,32 +147,32 @@ def _requests(
     names = writer.text(_COLLECTION, collection) + writer.text(_PARTITION, partition)
     head = RequestHead(writer.integer(1, messages().enums["MsgType"]["Upsert" if upsert else "Insert"]), names)
     start = 0
-    for piece in pieces_of(batches_of(table, schema), bytes_wanted=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX):
-        stop = start + piece.num_rows
+    for chunk in split_chunks(batches_of(table, schema), needed_bytes=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX):
+        stop = start + chunk.num_rows
         try:
-            rows = _last_of_each(piece, schema.primary.name) if upsert else piece
-            yield _Request(start, stop, _encoded(schema, rows, head))
+            rows = _last_of_each(chunk, schema.primary.name) if upsert else chunk
+            yield _Request(start, stop, _encode(schema, rows, head))
         except ElanusError as error:
             yield _Request(start, stop, error)
             return
         start = stop
 
 
-def _last_of_each(piece: pa.RecordBatch, key: str) -> pa.RecordBatch:
+def _last_of_each(chunk: pa.RecordBatch, key: str) -> pa.RecordBatch:
     """Keep only the last row of each key, because Milvus rejects duplicate keys in an upsert."""
-    if key not in piece.schema.names:
-        return piece
-    numbers = np.asarray(pc.fill_null(pc.dictionary_encode(piece[key]).indices, -1))
+    if key not in chunk.schema.names:
+        return chunk
+    numbers = np.asarray(pc.fill_null(pc.dictionary_encode(chunk[key]).indices, -1))
     _, from_end = np.unique(numbers[::-1], return_index=True)
-    return piece if len(from_end) == len(numbers) else piece.take(pa.array(np.sort(len(numbers) - 1 - from_end)))
+    return chunk if len(from_end) == len(numbers) else chunk.take(pa.array(np.sort(len(numbers) - 1 - from_end)))
 
 
-def _encoded(schema: CollectionSchema, piece: pa.RecordBatch, head: RequestHead) -> bytes:
+def _encode(schema: CollectionSchema, chunk: pa.RecordBatch, head: RequestHead) -> bytes:
     parts: list[writer.Part] = []
-    columns = [_outgoing(schema, one) for one in table_columns(schema, piece)]
+    columns = [_outgoing(schema, one) for one in table_columns(schema, chunk)]
     for field in encode_fields(columns, omits_nulls=True):
         parts += writer.wrap(_FIELDS, field)
-    parts.append(writer.integer(_ROW_COUNT, piece.num_rows))
+    parts.append(writer.integer(_ROW_COUNT, chunk.num_rows))
     return b"".join((head.before(parts), *parts))
 
 
@@ -189,10 +189,10 @@ def _outgoing(schema: CollectionSchema, sent: IncomingField) -> OutgoingField:
     return OutgoingField(field, column if field.data_type in _SENT_AS_TEXT else validate_column_values(field, column))
 
 
-def _answer(reply: bytes) -> _Answer:
+def _read_response(reply: bytes) -> _Response:
     found = {entry.number: entry for entry in reader.entries(reply, 0, len(reply))}
     timestamp = found[_TIMESTAMP].value if _TIMESTAMP in found else 0
-    return _Answer(_keys(reply, found.get(_KEYS)), timestamp)
+    return _Response(_keys(reply, found.get(_KEYS)), timestamp)
 
 
 def _keys(reply: bytes, entry: reader.Entry | None) -> Column | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from elanus.expr.binding.bound_tree import Filter
 from elanus.expr.column_source import ShredCache, ShredSource, SortedSource, Source
 from elanus.expr.errors import FilterError
-from elanus.expr.evaluate import effort, element_mask, element_places, evaluate
+from elanus.expr.evaluate import effort, element_mask, element_positions, evaluate
 from elanus.expr.execution.index_lookup import IndexedSource, Lookup
 from elanus.expr.filters import (
     field_values,
@@ -27,7 +27,7 @@ __all__ = [
     "Source",
     "effort",
     "element_mask",
-    "element_places",
+    "element_positions",
     "evaluate",
     "field_values",
     "lowest_key",

@@ -108,14 +108,14 @@ class Scope:
         column = self.source.column(field_id)
         return column if self.rows is None else column.take(self.rows)
 
-    def narrow(self, places: Rows) -> Scope:
+    def narrow(self, positions: Rows) -> Scope:
         """Return the sub-scope of the rows at these offsets within this scope."""
-        return Scope(self.source, places if self.rows is None else self.rows[places], self.trace)
+        return Scope(self.source, positions if self.rows is None else self.rows[positions], self.trace)
 
-    def note(self, answered_by: str) -> None:
+    def note(self, served_by: str) -> None:
         """Record in the trace how a leaf was evaluated."""
         if self.trace is not None:
-            self.trace.append(answered_by)
+            self.trace.append(served_by)
 
     def is_sorted_by(self, field_id: int) -> bool:
         """Return whether the scope is a whole source sorted by this field."""

@@ -32,13 +32,13 @@ def evaluate(
     filter: Filter,
     source: Source,
     rows: Rows | None = None,
-    chance: Random | None = None,
+    rng: Random | None = None,
     among: Mask | None = None,
     trace: list[str] | None = None,
 ) -> Mask:
     """Return the mask of the rows where `filter` is TRUE, over all of `source` or over `rows` in their order.
 
-    `among` further restricts the result. `chance` is required by `random_sample`, which keeps a fraction of the rows
+    `among` further restricts the result. `rng` is required by `random_sample`, which keeps a fraction of the rows
     that pass the rest. `trace` receives how each leaf was evaluated.
     """
     scope = Scope(source, rows, trace)
@@ -46,8 +46,8 @@ def evaluate(
     mask = mask if among is None else mask & among
     if filter.sample is None:
         return mask
-    check(chance is not None, "random_sample needs a random number generator")
-    return _sampled(mask, filter, chance) if chance is not None else mask
+    check(rng is not None, "random_sample needs a random number generator")
+    return _sample(mask, filter, rng) if rng is not None else mask
 
 
 def effort(filter: Filter, source: Source) -> float:
@@ -77,7 +77,7 @@ def _true_rows(tree: Tree, scope: Scope) -> Mask:
 def _predicate(tree: Leaf | Not, lookup: Lookup | None, scope: Scope) -> Mask:
     """Evaluate one predicate through the index lookup, or else by a scan."""
     with stage("predicate") as span:
-        mask = _scanned(tree, scope) if lookup is None else run_lookup(tree, lookup, scope)
+        mask = _scan(tree, scope) if lookup is None else run_lookup(tree, lookup, scope)
         if span is not None:
             _note_predicate(span, tree, lookup, mask)
     return mask
@@ -91,7 +91,7 @@ def _note_predicate(span: Span, tree: Leaf | Not, lookup: Lookup | None, mask: M
     span.note(method="scan" if lookup is None else lookup.index_type, rows=len(mask), passed=int(mask.sum()))
 
 
-def _scanned(tree: Leaf | Not, scope: Scope) -> Mask:
+def _scan(tree: Leaf | Not, scope: Scope) -> Mask:
     if isinstance(tree, Not):
         found = _truth(tree.leaf, scope)
         return ~found.value if found.known is None else found.known & ~found.value
@@ -113,18 +113,18 @@ def element_mask(leaf: MatchElements, source: Source) -> Mask:
     return _true_rows(leaf.predicate, Scope(elements, None))
 
 
-def element_places(leaf: MatchElements, source: Source, rows: Rows) -> pa.Array:
+def element_positions(leaf: MatchElements, source: Source, rows: Rows) -> pa.Array:
     """Return the ascending indexes of each row's matching elements, as large_list<int64>."""
     elements = ElementSource(Scope(source, rows), leaf.operand.field_id)
     passing = _true_rows(leaf.predicate, Scope(elements, None))
     counts = elements.counts(passing)
-    places = np.flatnonzero(passing) - repeat_in_chunks(elements.offsets[:-1], counts)
+    positions = np.flatnonzero(passing) - repeat_in_chunks(elements.offsets[:-1], counts)
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
-    return pa.LargeListArray.from_arrays(pa.array(offsets), pa.array(places))
+    return pa.LargeListArray.from_arrays(pa.array(offsets), pa.array(positions))
 
 
 def _all(children: tuple[Tree, ...], scope: Scope) -> Mask:
-    first, *others = _ordered(children, scope)
+    first, *others = _order_children(children, scope)
     mask = _step(first, scope)
     for step in others:
         survivors = int(np.count_nonzero(mask))
@@ -133,15 +133,15 @@ def _all(children: tuple[Tree, ...], scope: Scope) -> Mask:
         if survivors * _share(step.child) > scope.count:
             mask = mask & _step(step, scope)
             continue
-        places = np.flatnonzero(mask)
-        passed = places[_true_rows(step.child, scope.narrow(places))]
+        positions = np.flatnonzero(mask)
+        passed = positions[_true_rows(step.child, scope.narrow(positions))]
         mask = scope.full(False)
         mask[passed] = True
     return mask
 
 
 def _any(children: tuple[Tree, ...], scope: Scope) -> Mask:
-    first, *others = _ordered(children, scope)
+    first, *others = _order_children(children, scope)
     mask = _step(first, scope)
     for step in others:
         undecided = scope.count - int(np.count_nonzero(mask))
@@ -150,8 +150,8 @@ def _any(children: tuple[Tree, ...], scope: Scope) -> Mask:
         if undecided * _share(step.child) > scope.count:
             mask = mask | _step(step, scope)
             continue
-        places = np.flatnonzero(~mask)
-        passed = places[_true_rows(step.child, scope.narrow(places))]
+        positions = np.flatnonzero(~mask)
+        passed = positions[_true_rows(step.child, scope.narrow(positions))]
         mask = mask.copy()
         mask[passed] = True
     return mask
@@ -164,7 +164,7 @@ class _Step(NamedTuple):
     lookup: Lookup | None
 
 
-def _ordered(children: tuple[Tree, ...], scope: Scope) -> list[_Step]:
+def _order_children(children: tuple[Tree, ...], scope: Scope) -> list[_Step]:
     """Order the children for evaluation: indexed ones by estimated row count, then the rest, cheapest first."""
     steps = [_Step(child, lookup_of(child, scope)) for child in children]
     return sorted(steps, key=lambda step: scope.count + 1 if step.lookup is None else step.lookup.row_estimate)
@@ -181,7 +181,7 @@ def _share(child: Tree) -> int:
     return _CHEAP_SHARE if cost(child) <= _CHEAP else _EXPENSIVE_SHARE
 
 
-def _sampled(mask: Mask, filter: Filter, chance: Random) -> Mask:
+def _sample(mask: Mask, filter: Filter, rng: Random) -> Mask:
     """Keep max(1, floor(n * p)) of the n TRUE rows.
 
     If there is no other predicate and p > 0.5, drop max(1, floor(n * (1 - p))) rows instead.
@@ -192,10 +192,10 @@ def _sampled(mask: Mask, filter: Filter, chance: Random) -> Mask:
     if count == 0:
         return mask
     if filter.root is None and share > 0.5:
-        kept = count - max(1, int(count * (1 - share)))
+        sample_count = count - max(1, int(count * (1 - share)))
     else:
-        kept = max(1, int(count * share))
-    generator = np.random.default_rng(chance.below(1 << 62))
+        sample_count = max(1, int(count * share))
+    generator = np.random.default_rng(rng.below(1 << 62))
     result = np.zeros(len(mask), np.bool_)
-    result[generator.choice(candidates, kept, replace=False, shuffle=False)] = True
+    result[generator.choice(candidates, sample_count, replace=False, shuffle=False)] = True
     return result

@@ -81,8 +81,8 @@ def parse_filter(
     ISO literals without an offset. At the paths in `casts`, numeric strings are compared as numbers. Bound filters are
     cached, and so are parse trees, for reuse with other template values.
     """
-    told = template_key(templates) if templates else b""
-    request = _Request((text, id(schema), timezone, casts, told))
+    template_values = template_key(templates) if templates else b""
+    request = _Request((text, id(schema), timezone, casts, template_values))
     request.schema, request.templates = schema, templates or {}
     return cached_filter(request) if request.size <= MEMO_TEXT_CHARACTERS_MAX else _LONG_FILTERS.of(request)
 
@@ -141,13 +141,15 @@ def parsed_tree(text: str) -> Node | None:
 
 
 def _bound(request: _Request) -> Filter:
-    (text, _, timezone, casts, told), schema = request, request.schema
+    (text, _, timezone, casts, template_values), schema = request, request.schema
     zone = zone_of(timezone)
     identity = f"{schema.name}\0{schema.version}\0{timezone}\0{casts}\0"
     if request.size > MEMO_TEXT_CHARACTERS_MAX:
-        identity += hashlib.blake2b(text.encode("utf-8", "replace") + b"\0" + told, digest_size=32).hexdigest()
+        identity += hashlib.blake2b(
+            text.encode("utf-8", "replace") + b"\0" + template_values, digest_size=32
+        ).hexdigest()
     else:
-        identity += f"{text}\0{told.decode('latin-1')}"
+        identity += f"{text}\0{template_values.decode('latin-1')}"
     try:
         require_unicode(text)
         if (listed := _key_list(text, schema)) is not None:

@@ -40,8 +40,8 @@ def parse_key_list(text: str, primary: FieldSchema, templates: Mapping[str, Any]
     if listed := match[1] or match[2]:
         keys = [quoted[1:-1] for quoted in _STRINGS.findall(listed)] if is_string else map(int, listed.split(","))
     else:
-        given = (templates or {}).get(match[3] or match[4])
-        keys = given if match[3] else [given]
+        provided = (templates or {}).get(match[3] or match[4])
+        keys = provided if match[3] else [provided]
         if not _are_keys(keys, is_string):
             return None
     keys = sorted(set(keys))

@@ -87,14 +87,14 @@ class TermCounter:
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
         """Return the term frequencies of the rows. A null counts as an empty text."""
-        return {self.output_ids[0]: Column(await self._counted(_texts_of(inputs[self._text.field_id]), inputs, {}))}
+        return {self.output_ids[0]: Column(await self._count(_texts_of(inputs[self._text.field_id]), inputs, {}))}
 
     async def queries(self, texts: Sequence[str], params: Mapping[str, str]) -> np.ndarray:
         """Return the term frequencies of each query text, in the packed format of `index.columns.sparse`."""
         if sum(map(len, texts)) <= FEW_CHARACTERS and not self._waits:
             analyzer = self._analyzer_of(params)
             return pack_sparse_queries([few_counts(analyzer.terms(text)) for text in texts])
-        return pack_sparse_queries((await self._counted(as_texts(texts), {}, params)).to_pylist())
+        return pack_sparse_queries((await self._count(as_texts(texts), {}, params)).to_pylist())
 
     @cached_property
     def _one(self) -> Analyzer:
@@ -104,7 +104,7 @@ class TermCounter:
         """Return the analyzer for a search with these parameters."""
         return self._one
 
-    async def _counted(self, texts: pa.Array, inputs: Mapping[int, Column], params: Mapping[str, str]) -> pa.Array:
+    async def _count(self, texts: pa.Array, inputs: Mapping[int, Column], params: Mapping[str, str]) -> pa.Array:
         def count() -> pa.Array:
             return term_counts(self._tokens(texts, inputs, params))
 
@@ -155,15 +155,15 @@ def term_counts(tokens: Tokens) -> pa.Array:
     """Return each text's sparse vector as large_binary, in the format of `index.columns.sparse`."""
     # The dimension with all bits set is reserved for padding queries.
     dimensions = hash_keys(tokens.terms).astype(np.uint64) % PADDING
-    places = (tokens.text_numbers.astype(np.uint64) << np.uint64(32)) | dimensions[tokens.term_numbers]
-    places.sort()
-    is_first = np.ones(len(places), np.bool_)
-    np.not_equal(places[1:], places[:-1], out=is_first[1:])
+    positions = (tokens.text_numbers.astype(np.uint64) << np.uint64(32)) | dimensions[tokens.term_numbers]
+    positions.sort()
+    is_first = np.ones(len(positions), np.bool_)
+    np.not_equal(positions[1:], positions[:-1], out=is_first[1:])
     firsts = np.flatnonzero(is_first)
     entries = np.empty((len(firsts), 2), "<u4")
-    entries[:, 0] = places[firsts]
-    entries[:, 1] = np.diff(firsts, append=len(places)).astype("<f4").view("<u4")
+    entries[:, 0] = positions[firsts]
+    entries[:, 1] = np.diff(firsts, append=len(positions)).astype("<f4").view("<u4")
     text_count = len(tokens.offsets) - 1
-    bounds = np.searchsorted(places[firsts] >> np.uint64(32), np.arange(text_count + 1, dtype=np.uint64))
+    bounds = np.searchsorted(positions[firsts] >> np.uint64(32), np.arange(text_count + 1, dtype=np.uint64))
     offsets = pa.py_buffer((bounds * ENTRY_BYTES).astype("<i8"))
     return pa.LargeBinaryArray.from_buffers(pa.large_binary(), text_count, [None, offsets, pa.py_buffer(entries)])

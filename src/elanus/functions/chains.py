@@ -61,7 +61,7 @@ _STAGES: Final = {
 def chains_of(sent: Sequence[FunctionChain], schema: CollectionSchema, query_count: int) -> Mapping[Stage, Chain]:
     """Return the bound chain of each stage."""
     found: dict[Stage, Chain] = {}
-    for place, one in enumerate(sent):
+    for position, one in enumerate(sent):
         label = f"function chain stage {_STAGES.get(one.stage, one.stage)}"
         if one.stage not in tuple(Stage):
             raise BadParameterError(f"{label} is not supported in search request")
@@ -69,7 +69,7 @@ def chains_of(sent: Sequence[FunctionChain], schema: CollectionSchema, query_cou
         if stage in found:
             raise BadParameterError(f"{label} appears more than once")
         if not one.operations:
-            raise BadParameterError(f"function chain[{place}] must contain at least one op")
+            raise BadParameterError(f"function chain[{position}] must contain at least one op")
         found[stage] = _Binder(schema, stage, query_count).chain(one.operations)
     return found
 

@@ -26,7 +26,7 @@ def with_changed_function(
         return _without(schema, request.name or "", indexed)
     if request.name is None:
         return _with(schema, request.function, indexed)
-    return _altered(schema, request.name, request.function)
+    return _alter(schema, request.name, request.function)
 
 
 def _with(schema: CollectionSchema, function: FunctionSchema, indexed: Collection[int]) -> CollectionSchema:
@@ -60,12 +60,12 @@ def _without(schema: CollectionSchema, name: str, indexed: Collection[int]) -> C
     return msgspec.structs.replace(schema, fields=fields, functions=functions)
 
 
-def _altered(schema: CollectionSchema, name: str, function: FunctionSchema) -> CollectionSchema:
+def _alter(schema: CollectionSchema, name: str, function: FunctionSchema) -> CollectionSchema:
     """Alter a function's description and parameters. Its fields cannot change, and rows are not recomputed."""
     old = function_named(schema, name)
     new = msgspec.structs.replace(function, function_id=old.function_id)
-    kept = msgspec.structs.replace(new, description=old.description, params=old.params)
-    if kept != old:
+    unchanged = msgspec.structs.replace(new, description=old.description, params=old.params)
+    if unchanged != old:
         raise RequestError(
             f"only the description and the params of function {name} can be altered: drop it and add another one"
         )

@@ -22,7 +22,7 @@ from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.parse_int import parse_int64
 from elanus.functions.compiled.minhash import PRIME, Permutations, minhash_signatures
 from elanus.functions.contract import FieldFunction, Services
-from elanus.functions.parameters import lowered
+from elanus.functions.parameters import lowercase_keys
 from elanus.index.columns.minhash import FUNCTION_BITS
 from elanus.model.columns import Column, Rows, to_arrow
 from elanus.model.errors import RequestError
@@ -93,12 +93,12 @@ class SignatureMaker:
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
         """Return the signatures of the rows. A null counts as an empty text."""
         texts = as_texts(to_arrow(inputs[self._text.field_id]))
-        return {self.output_ids[0]: Column(await self._signed(texts))}
+        return {self.output_ids[0]: Column(await self._sign(texts))}
 
     async def queries(self, texts: Sequence[str], params: Mapping[str, str]) -> np.ndarray:
-        return await self._signed(as_texts(texts))
+        return await self._sign(as_texts(texts))
 
-    async def _signed(self, texts: pa.Array) -> np.ndarray:
+    async def _sign(self, texts: pa.Array) -> np.ndarray:
         return await run_analysis(self._compute, self._waits, BYTE_US * texts.nbytes, self._signatures, texts)
 
     def _signatures(self, texts: pa.Array) -> npt.NDArray[np.uint8]:
@@ -143,8 +143,8 @@ _HASHES: Final[Mapping[str, Callable[[Any], int]]] = {
 
 
 def _signing(params: Mapping[str, str], signature: FieldSchema) -> _MinHashParams:
-    given = lowered(params)
-    name, level = given.get("hash_function", "xxhash"), given.get("token_level", "word")
+    provided = lowercase_keys(params)
+    name, level = provided.get("hash_function", "xxhash"), provided.get("token_level", "word")
     if name not in _HASHES:
         raise RequestError(f"unknown hash function: {name} (expected 'xxhash64' or 'sha1')")
     if level not in ("char", "word"):
@@ -175,7 +175,7 @@ def _positive(params: Mapping[str, str], name: str, default: str) -> int:
 
 
 def _whole(params: Mapping[str, str], name: str, default: str) -> int:
-    text = lowered(params).get(name, default)
+    text = lowercase_keys(params).get(name, default)
     number = parse_int64(text)
     if number is None:
         raise RequestError(f"param {name}:{text} is not a number")
@@ -203,8 +203,8 @@ def twister(seed: int, count: int) -> list[int]:
     NumPy has only the 32-bit variant.
     """
     state = [seed & _MASK]
-    for place in range(1, _WORDS):
-        state.append((6364136223846793005 * (state[-1] ^ (state[-1] >> 62)) + place) & _MASK)
+    for position in range(1, _WORDS):
+        state.append((6364136223846793005 * (state[-1] ^ (state[-1] >> 62)) + position) & _MASK)
     found = []
     for drawn in range(count):
         at = drawn % _WORDS

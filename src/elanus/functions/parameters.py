@@ -14,7 +14,7 @@ BOOLEANS: Final[Mapping[str, bool]] = {
 }
 
 
-def lowered(params: Mapping[str, str]) -> dict[str, str]:
+def lowercase_keys(params: Mapping[str, str]) -> dict[str, str]:
     """Return the parameters with lower-case names."""
     return {key.lower(): value for key, value in params.items()}
 
@@ -23,11 +23,11 @@ class Parameters:
     """Typed access to parameters. A missing or empty one gives the default; an invalid one raises RequestError."""
 
     def __init__(self, params: Mapping[str, str]) -> None:
-        self._given = lowered(params)
+        self._provided = lowercase_keys(params)
 
     def text(self, name: str, default: str = "") -> str:
         """Return a string parameter."""
-        return self._given.get(name) or default
+        return self._provided.get(name) or default
 
     def truth(self, name: str, *, default: bool = False) -> bool:
         """Return a boolean parameter, in any spelling that Milvus accepts."""

@@ -128,14 +128,14 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
 
     def factors(self, values: npt.NDArray[np.float64]) -> npt.NDArray[np.float32]:
         factors: npt.NDArray[np.float64]
-        away = np.maximum(0.0, np.abs(values - self.origin) - self.offset)
+        distances = np.maximum(0.0, np.abs(values - self.origin) - self.offset)
         match self.shape:
             case "gauss":
-                factors = np.exp(away * away * (math.log(self.decay) / (self.scale * self.scale)))
+                factors = np.exp(distances * distances * (math.log(self.decay) / (self.scale * self.scale)))
             case "exp":
-                factors = np.exp(away * (math.log(self.decay) / self.scale))
+                factors = np.exp(distances * (math.log(self.decay) / self.scale))
             case _:
-                factors = np.maximum(self.decay, 1 - away * ((1 - self.decay) / self.scale))
+                factors = np.maximum(self.decay, 1 - distances * ((1 - self.decay) / self.scale))
         return factors.astype(np.float32)
 
 

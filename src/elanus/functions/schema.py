@@ -66,13 +66,13 @@ def check_function(schema: CollectionSchema, function: FunctionSchema) -> None:
     inputs = _fields(schema, "input", function.input_field_names)
     outputs = _fields(schema, "output", function.output_field_names)
     for field in outputs:
-        place = f"function {function.name}, field {field.name}"
+        subject = f"function {function.name}, field {field.name}"
         if field.is_primary:
-            raise RequestError(f"function output field cannot be primary key: {place}")
+            raise RequestError(f"function output field cannot be primary key: {subject}")
         if field.is_partition_key or field.is_clustering_key:
-            raise RequestError(f"function output field cannot be partition key or clustering key: {place}")
+            raise RequestError(f"function output field cannot be partition key or clustering key: {subject}")
         if field.nullable:
-            raise RequestError(f"function output field cannot be nullable: {place}")
+            raise RequestError(f"function output field cannot be nullable: {subject}")
     kind.check(function, inputs, outputs)
 
 

@@ -80,7 +80,7 @@ def _with_function_field(schema: CollectionSchema, change: AddFunctionField) -> 
     number = 1 + max((one.function_id for one in schema.functions), default=FIRST_USER_FIELD_ID - 1)
     numbered = msgspec.structs.replace(function, function_id=number)
     wider = msgspec.structs.replace(with_fields(schema, (filled,)), functions=(*schema.functions, numbered))
-    return with_outputs_marked(_checked(wider))
+    return with_outputs_marked(_validate(wider))
 
 
 def _with_struct(schema: CollectionSchema, change: AddStruct) -> CollectionSchema:
@@ -91,7 +91,7 @@ def _with_struct(schema: CollectionSchema, change: AddStruct) -> CollectionSchem
         )
     wider = with_fields(schema, change.parts)
     struct = msgspec.structs.replace(change.struct, field_id=wider.next_field_id)
-    return _checked(msgspec.structs.replace(wider, structs=(*schema.structs, struct)))
+    return _validate(msgspec.structs.replace(wider, structs=(*schema.structs, struct)))
 
 
 def _with_part(schema: CollectionSchema, part: FieldSchema) -> CollectionSchema:
@@ -106,7 +106,9 @@ def _with_part(schema: CollectionSchema, part: FieldSchema) -> CollectionSchema:
     if part.type_params.get(CAPACITY, capacity) != capacity:
         raise BadParameterError(f"field {part.name} has the {CAPACITY} of its struct, which is {capacity}")
     params = {**part.type_params, CAPACITY: capacity}
-    return _checked(with_fields(schema, (msgspec.structs.replace(part, nullable=struct.nullable, type_params=params),)))
+    return _validate(
+        with_fields(schema, (msgspec.structs.replace(part, nullable=struct.nullable, type_params=params),))
+    )
 
 
 def with_fields(schema: CollectionSchema, fields: Sequence[FieldSchema]) -> CollectionSchema:
@@ -117,13 +119,14 @@ def with_fields(schema: CollectionSchema, fields: Sequence[FieldSchema]) -> Coll
         if field.name in names:
             raise BadParameterError(f"duplicate field name: {field.name}")
     numbered = tuple(
-        msgspec.structs.replace(field, field_id=first + place, is_dynamic=False) for place, field in enumerate(fields)
+        msgspec.structs.replace(field, field_id=first + subject, is_dynamic=False)
+        for subject, field in enumerate(fields)
     )
     others = tuple(field for field in schema.fields if not field.is_dynamic)
     return msgspec.structs.replace(schema, fields=(*others, *numbered, *schema.fields[len(others) :]))
 
 
-def _checked(schema: CollectionSchema) -> CollectionSchema:
+def _validate(schema: CollectionSchema) -> CollectionSchema:
     """Validate the schema like that of a new collection: without the dynamic field, and with defaults as sent."""
     plain = msgspec.structs.replace(schema, fields=tuple(one for one in schema.fields if not one.is_dynamic))
     check_schema(with_shown_defaults(plain, DEFAULT_TIMEZONE))

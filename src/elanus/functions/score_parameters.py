@@ -12,7 +12,7 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from elanus.functions.parameters import BOOLEANS, Parameters, lowered
+from elanus.functions.parameters import BOOLEANS, Parameters, lowercase_keys
 from elanus.functions.providers.models import ranking_provider
 from elanus.functions.rankers import (
     AVERAGE,
@@ -50,7 +50,7 @@ def ranker_of(score: FunctionScore, schema: CollectionSchema, query_count: int) 
 
 def kind_of(function: FunctionSchema) -> str:
     """Return the function's `reranker` parameter in lower case."""
-    return lowered(function.params).get("reranker", "").lower()
+    return lowercase_keys(function.params).get("reranker", "").lower()
 
 
 def _ranker(function: FunctionSchema, schema: CollectionSchema, query_count: int) -> AnyRanker | None:
@@ -60,7 +60,7 @@ def _ranker(function: FunctionSchema, schema: CollectionSchema, query_count: int
     if function.output_field_names:
         count = len(function.output_field_names)
         raise RequestError(f"rerank function should not have output field, but now is {count}")
-    kind, params = kind_of(function), lowered(function.params)
+    kind, params = kind_of(function), lowercase_keys(function.params)
     match kind:
         case "rrf":
             return _reciprocal_rank(function, _inputs(function, schema), params)
@@ -299,11 +299,11 @@ def _boost(function: FunctionSchema, schema: CollectionSchema, seed: int) -> Boo
         raise RequestError(f"parse function scorer weight params failed with error: {weight} is not finite")
     if "random_score" not in params:
         return Boost(weight=weight, filter=params.get("filter", ""))
-    given_seed, field_id = _random_score(params["random_score"], schema)
+    requested_seed, field_id = _random_score(params["random_score"], schema)
     return Boost(
         weight=weight,
         filter=params.get("filter", ""),
-        random_seed=seed if given_seed is None else given_seed,
+        random_seed=seed if requested_seed is None else requested_seed,
         random_field_id=field_id,
     )
 

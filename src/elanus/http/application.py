@@ -52,13 +52,13 @@ StreamHandler: TypeAlias = Callable[[bytes, GrpcCall], AsyncIterator[bytes]]
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A gRPC method. `answer` is unary, `stream` is server-streaming, and `answer_each` is bidirectional."""
+    """A gRPC method. `handle` is unary, `stream` is server-streaming, and `handle_each` is bidirectional."""
 
-    answer: UnaryHandler | None = None
+    handle: UnaryHandler | None = None
     stream: StreamHandler | None = None
     runs_to_end: bool = False
     """Whether a started call continues after its client cancels or disconnects."""
-    answer_each: Callable[[bytes], bytes] | None = None
+    handle_each: Callable[[bytes], bytes] | None = None
     """Returns the response to one request message, without blocking. Any error but GrpcError ends the connection."""
 
 

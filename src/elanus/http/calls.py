@@ -34,7 +34,7 @@ class ConnectionCalls:
         """Requests without a response yet, by stream id."""
         self._host = host
         self._sender = sender
-        self.answered = 0
+        self.responded = 0
         self._ended = ended
         self._left: set[Exchange] = set()
         """Calls that keep running after their client has gone."""
@@ -55,7 +55,7 @@ class ConnectionCalls:
             if method is None:
                 self.fail(exchange, grpc.Status.UNIMPLEMENTED, "unknown method")
                 return False
-            exchange.is_bidirectional = method.answer_each is not None
+            exchange.is_bidirectional = method.handle_each is not None
         return True
 
     def begin(self, exchange: Exchange) -> None:
@@ -109,11 +109,11 @@ class ConnectionCalls:
     async def _grpc(self, exchange: Exchange, method: Method, head: bytes, content: bytes) -> None:
         try:
             message = self._message(exchange, head, content)
-            if method.answer is not None:
-                reply = await method.answer(message, exchange)
+            if method.handle is not None:
+                reply = await method.handle(message, exchange)
                 if exchange.number in self.open:
                     head = b"\0" + len(reply).to_bytes(4, "big")
-                    self._sender.answer(exchange, grpc.HEAD, (head, reply), grpc.DONE)
+                    self._sender.send_response(exchange, grpc.HEAD, (head, reply), grpc.DONE)
                     self._end(exchange)
             elif method.stream is not None:
                 await self._stream(exchange, method, message)
@@ -153,9 +153,9 @@ class ConnectionCalls:
             self._sender.write(self._sender.headers_frame(exchange.number, grpc.HEAD))
             exchange.has_begun = True
 
-    def answer_received(self, exchange: Exchange) -> bool:
+    def handle_received(self, exchange: Exchange) -> bool:
         """Answer the complete messages that a bidirectional call has received. Return False if the call failed."""
-        assert exchange.method is not None and exchange.method.answer_each is not None
+        assert exchange.method is not None and exchange.method.handle_each is not None
         if exchange.announced_bytes() + grpc.MESSAGE_HEAD_BYTES > exchange.body_bytes:
             return True
         data, at = b"".join(exchange.body), 0
@@ -167,7 +167,7 @@ class ConnectionCalls:
                     break
                 if unread > UNREAD_REPLY_BYTES_MAX:
                     raise GrpcError(grpc.Status.RESOURCE_EXHAUSTED, "read the responses before sending more requests")
-                reply = exchange.method.answer_each(self._message(exchange, data[at:begin], data[begin:end]))
+                reply = exchange.method.handle_each(self._message(exchange, data[at:begin], data[begin:end]))
                 self._send_head(exchange)
                 self._sender.enqueue(exchange, (b"\0" + len(reply).to_bytes(4, "big"), reply), None)
                 unread += len(reply) + _REPLY_OVERHEAD_BYTES
@@ -181,7 +181,7 @@ class ConnectionCalls:
         return True
 
     def _finish_bidirectional(self, exchange: Exchange) -> None:
-        if not self.answer_received(exchange):
+        if not self.handle_received(exchange):
             return
         if exchange.body:
             self.fail(exchange, grpc.Status.INTERNAL, "the request ends in the middle of a message")
@@ -198,7 +198,7 @@ class ConnectionCalls:
         response = await self._host.site.respond(HttpRequest(method, target, headers, body, exchange.peer))
         if exchange.number in self.open:
             head = encode_headers(((b":status", b"%d" % response.status), *self._host.completed(response)))
-            self._sender.answer(exchange, head, (b"", b"" if method == "HEAD" else response.body), b"")
+            self._sender.send_response(exchange, head, (b"", b"" if method == "HEAD" else response.body), b"")
             self._end(exchange)
 
     # --- completion -------------------------------------------------------------------------------------------------
@@ -213,7 +213,7 @@ class ConnectionCalls:
         self._free(exchange)
         if exchange.timer is not None:
             exchange.timer.cancel()
-        self.answered += 1
+        self.responded += 1
         self._ended()
 
     def _expire(self, exchange: Exchange) -> None:

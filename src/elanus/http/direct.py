@@ -55,7 +55,7 @@ class DirectConnection(asyncio.Protocol):
         self._is_ending = False
         self._is_closed = False
         self._moved = 0
-        self._answered = 0
+        self._responded = 0
         self._timers: list[asyncio.TimerHandle] = []
         self._idle_timeout = StallTimeout(host.loop, host.limits, self._waits, self._progress, transport.abort)
         self._task: asyncio.Task[None] | None = None
@@ -120,7 +120,7 @@ class DirectConnection(asyncio.Protocol):
         return bool(self._is_paused or self._missing_bytes or self._parts)
 
     def _progress(self) -> tuple[int, int]:
-        return self._moved - self._transport.get_write_buffer_size(), self._answered
+        return self._moved - self._transport.get_write_buffer_size(), self._responded
 
     # --- requests ---------------------------------------------------------------------------------------------------
     def _collect(self, data: bytes) -> None:
@@ -183,9 +183,9 @@ class DirectConnection(asyncio.Protocol):
             call, message = await self._next
             self._next = self._host.loop.create_future()
             try:
-                if call.method is None or call.method.answer is None:
+                if call.method is None or call.method.handle is None:
                     raise GrpcError(Status.UNIMPLEMENTED, "unknown method")
-                self._respond(0, await call.method.answer(message, call))
+                self._respond(0, await call.method.handle(message, call))
             except GrpcError as error:
                 self._respond(error.status, error.message.encode())
             del message  # which an idle connection would keep in memory
@@ -205,7 +205,7 @@ class DirectConnection(asyncio.Protocol):
 
     def _respond(self, status: int, body: bytes) -> None:
         self._running = None
-        self._answered += 1
+        self._responded += 1
         if not self._is_closed:
             self._moved += len(body)
             self._transport.write(RESPONSE.pack(len(body), status) + body)

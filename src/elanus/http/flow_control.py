@@ -102,7 +102,7 @@ class Sender:
         return frame(HEADERS, END_HEADERS | flags, number, self._block_prefix + block)
 
     # --- responses --------------------------------------------------------------------------------------------------
-    def answer(self, to: OutgoingResponse, head: bytes, parts: tuple[bytes, bytes], trailers: bytes) -> None:
+    def send_response(self, to: OutgoingResponse, head: bytes, parts: tuple[bytes, bytes], trailers: bytes) -> None:
         """Send a complete response: a header block, a body in two parts, and a trailer block."""
         first, second = parts
         size = len(first) + len(second)

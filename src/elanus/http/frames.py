@@ -88,13 +88,13 @@ def window(number: int, size: int) -> bytes:
 
 def server_preface(limits: HttpLimits) -> bytes:
     """Encode the server's connection preface: its settings and initial window."""
-    wanted = (
+    requested = (
         (CONCURRENT_STREAMS, limits.requests_max),
         (WINDOW_SIZE, STREAM_WINDOW_BYTES),
         (FRAME_SIZE, FRAME_BYTES_MAX),
         (HEADER_LIST_SIZE, limits.header_bytes_max),
     )
-    settings = b"".join(key.to_bytes(2, "big") + value.to_bytes(4, "big") for key, value in wanted)
+    settings = b"".join(key.to_bytes(2, "big") + value.to_bytes(4, "big") for key, value in requested)
     return frame(SETTINGS, 0, 0, settings) + window(0, CONNECTION_WINDOW_BYTES - FIRST_WINDOW_BYTES)
 
 

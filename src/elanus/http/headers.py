@@ -25,12 +25,12 @@ _STATIC: Final[tuple[tuple[bytes, bytes], ...]] = tuple(HeaderTable.STATIC_TABLE
 _ENTRY_BYTES: Final = 32
 """The per-entry overhead defined by RFC 7541."""
 _INTEGER_SHIFT_MAX: Final = 28
-_BLOCKS_KEPT_MAX: Final = 64
-_BLOCK_KEPT_BYTES_MAX: Final = 1024
-_ONE_BYTES_MAX: Final = HEADER_TABLE_BYTES + 2 * _BLOCK_KEPT_BYTES_MAX
+_CACHED_BLOCKS_MAX: Final = 64
+_CACHED_BLOCK_BYTES_MAX: Final = 1024
+_ONE_BYTES_MAX: Final = HEADER_TABLE_BYTES + 2 * _CACHED_BLOCK_BYTES_MAX
 """An upper bound on one decoded header of a cached block: its name may be in the table, and Huffman codes expand."""
-_TEXTS_KEPT_MAX: Final = 4096
-_TEXT_KEPT_BYTES_MAX: Final = 64
+_CACHED_TEXTS_MAX: Final = 4096
+_CACHED_TEXT_BYTES_MAX: Final = 64
 _texts: dict[bytes, bytes] = {}
 """A cache of decoded Huffman strings, mostly names and common values, shared by all connections."""
 
@@ -77,7 +77,7 @@ class HeaderReader:
             headers, changed = self._decoded(block)
         except (IndexError, HPACKDecodingError) as error:
             raise HeaderError("a header block is truncated or refers to a missing table entry") from error
-        if not changed and len(block) <= _BLOCK_KEPT_BYTES_MAX and len(self._blocks) < _BLOCKS_KEPT_MAX:
+        if not changed and len(block) <= _CACHED_BLOCK_BYTES_MAX and len(self._blocks) < _CACHED_BLOCKS_MAX:
             self._blocks[block] = headers
         return headers
 
@@ -94,14 +94,14 @@ class HeaderReader:
             return last.headers
         first = len(block) - (differs.bit_length() + 7) // 8
         stop = len(block) - ((differs & -differs).bit_length() - 1) // 8
-        place = bisect_right(last.begins, first) - 1
-        begin, end = last.begins[place : place + 2]
+        position = bisect_right(last.begins, first) - 1
+        begin, end = last.begins[position : position + 2]
         if stop > end or block[begin] >= 0x20:
             return None
         index, at = _integer(block, begin, 0x0F)
         name, at = (self._entry(index)[0], at) if index else _text(block, at)
         value, at = _text(block, at)
-        return (*last.headers[:place], (name, value), *last.headers[place + 1 :]) if at == end else None
+        return (*last.headers[:position], (name, value), *last.headers[position + 1 :]) if at == end else None
 
     def _decoded(self, block: bytes) -> tuple[Headers, bool]:
         """Decode a whole block; return its headers and whether it changed the table."""
@@ -134,7 +134,7 @@ class HeaderReader:
             found.append(header)
             begins.append(begin)
         headers = tuple(found)
-        if not changed and found and len(block) <= _BLOCK_KEPT_BYTES_MAX and size <= self._bytes_max - _ONE_BYTES_MAX:
+        if not changed and found and len(block) <= _CACHED_BLOCK_BYTES_MAX and size <= self._bytes_max - _ONE_BYTES_MAX:
             self._last = _Last(int.from_bytes(block, "big"), headers, [*begins, len(block)])
         return headers, changed
 
@@ -196,7 +196,7 @@ def _uncoded(text: bytes) -> bytes:
     known = _texts.get(text)
     if known is None:
         known = decode_huffman(text)
-        if len(text) <= _TEXT_KEPT_BYTES_MAX and len(_texts) < _TEXTS_KEPT_MAX:
+        if len(text) <= _CACHED_TEXT_BYTES_MAX and len(_texts) < _CACHED_TEXTS_MAX:
             _texts[text] = known
     return known
 

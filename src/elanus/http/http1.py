@@ -35,8 +35,8 @@ class Http1Connection(asyncio.Protocol):
         self._is_paused = False
         self._is_ending = False
         self._moved = 0
-        self._answered = 0
-        self._answered_s = -LINGER_S
+        self._responded = 0
+        self._responded_s = -LINGER_S
         self._idle_timeout = StallTimeout(host.loop, host.limits, self._waits, self._progress, transport.abort)
 
     # --- the transport ----------------------------------------------------------------------------------------------
@@ -72,7 +72,7 @@ class Http1Connection(asyncio.Protocol):
     def retire(self) -> None:
         """Close after the request in flight, or after the next one if the connection is in active use."""
         self._is_ending = True
-        linger_s = self._answered_s + LINGER_S - self._host.loop.time()
+        linger_s = self._responded_s + LINGER_S - self._host.loop.time()
         if linger_s > 0:
             self._host.loop.call_later(linger_s, self._close_if_idle)
         else:
@@ -92,7 +92,7 @@ class Http1Connection(asyncio.Protocol):
 
     def _progress(self) -> tuple[int, int]:
         unsent = self._transport.get_write_buffer_size()
-        return self._moved - unsent, self._answered
+        return self._moved - unsent, self._responded
 
     # --- requests ---------------------------------------------------------------------------------------------------
     def _advance(self) -> None:
@@ -112,8 +112,8 @@ class Http1Connection(asyncio.Protocol):
     def _take(self, event: Any) -> None:
         if isinstance(event, h11.Request):
             self._request = event
-            told = next((int(value) for name, value in event.headers if name == b"content-length"), 0)
-            self._check_size(told)
+            announced = next((int(value) for name, value in event.headers if name == b"content-length"), 0)
+            self._check_size(announced)
         elif isinstance(event, h11.Data):
             self._body.append(bytes(event.data))
             self._body_bytes += len(event.data)
@@ -150,13 +150,13 @@ class Http1Connection(asyncio.Protocol):
         whole = HttpRequest(
             request.method.decode(), request.target.decode("latin-1"), tuple(request.headers), body, self._peer
         )
-        self._task = self._host.loop.create_task(_answer(self._host.site.respond(whole)))
+        self._task = self._host.loop.create_task(_encode_response(self._host.site.respond(whole)))
         self._task.add_done_callback(partial(self._done, request))
 
     def _done(self, request: h11.Request, task: asyncio.Task[HttpResponse]) -> None:
         self._task = None
-        self._answered += 1
-        self._answered_s = self._host.loop.time()
+        self._responded += 1
+        self._responded_s = self._host.loop.time()
         if task.cancelled() or self._transport.is_closing():
             return
         error = task.exception()
@@ -212,7 +212,7 @@ def _is_direct_upgrade(request: h11.Request) -> bool:
     return request.target == TARGET.encode() and (b"upgrade", PROTOCOL.encode()) in request.headers
 
 
-async def _answer(response: Any) -> HttpResponse:
+async def _encode_response(response: Any) -> HttpResponse:
     """Wrap the application's awaitable in the coroutine that a task requires."""
-    answer: HttpResponse = await response
-    return answer
+    reply: HttpResponse = await response
+    return reply

@@ -166,16 +166,16 @@ class Http2Connection(asyncio.Protocol):
         )
 
     def _progress(self) -> tuple[int, int]:
-        return self._sender.moved_bytes + self._body_bytes, self._calls.answered
+        return self._sender.moved_bytes + self._body_bytes, self._calls.responded
 
     def _count_idle(self) -> None:
         """Count a frame that advances no request. Responses and elapsed time earn credit against the count."""
         self._idle_frames += 1
         if self._idle_frames <= self._limits.idle_frames_max:
             return
-        now = (self._host.loop.time(), self._calls.answered, self._sender.moved_bytes / frames.FIRST_FRAME_BYTES_MAX)
-        seconds, answers, slices = (new - old for new, old in zip(now, self._idle_since, strict=True))
-        earned = seconds * self._limits.idle_frames_per_s + _IDLE_FRAMES_ALLOWED * (answers + slices)
+        now = (self._host.loop.time(), self._calls.responded, self._sender.moved_bytes / frames.FIRST_FRAME_BYTES_MAX)
+        seconds, responses, slices = (new - old for new, old in zip(now, self._idle_since, strict=True))
+        earned = seconds * self._limits.idle_frames_per_s + _IDLE_FRAMES_ALLOWED * (responses + slices)
         self._idle_frames, self._idle_since = max(0, self._idle_frames - int(earned)), now
         if self._idle_frames > self._limits.idle_frames_max:
             raise ConnectionFault(Code.CALM, "too many frames that advance no request")
@@ -225,15 +225,15 @@ class Http2Connection(asyncio.Protocol):
         """Consume the next part of a partial DATA frame, and return the bytes after the frame."""
         assert self._partial is not None
         flags, number, left = self._partial
-        piece = data[:left]
-        left -= len(piece)
+        chunk = data[:left]
+        left -= len(chunk)
         self._partial = (flags, number, left) if left else None
-        if piece:
+        if chunk:
             try:
-                self._data(0 if left else flags, number, piece)
+                self._data(0 if left else flags, number, chunk)
             except StreamFault as fault:
                 self._end_stream(fault)
-        return data[len(piece) :]
+        return data[len(chunk) :]
 
     def _end_stream(self, fault: StreamFault) -> None:
         self._sender.write(frames.reset(fault.number, fault.code))
@@ -433,7 +433,7 @@ class Http2Connection(asyncio.Protocol):
         if flags & frames.END_STREAM:
             self._complete(exchange)
         elif self._admit_body(exchange):
-            if exchange.is_bidirectional and not self._calls.answer_received(exchange):
+            if exchange.is_bidirectional and not self._calls.handle_received(exchange):
                 self._stop_receiving(exchange)
             elif exchange.received >= STREAM_WINDOW_BYTES // 2:
                 self._sender.write(frames.window(number, exchange.received))

@@ -97,10 +97,10 @@ class Exchange(OutgoingResponse):
                 return False
             self.expected_bytes = int(value)
         else:
-            is_right = name not in _FORBIDDEN and name[:1] != b":" and name == name.lower() and bool(name)
-            if is_right and len(_plain_names) < _PLAIN_NAMES_MAX and len(name) <= _PLAIN_NAME_BYTES_MAX:
+            is_valid = name not in _FORBIDDEN and name[:1] != b":" and name == name.lower() and bool(name)
+            if is_valid and len(_plain_names) < _PLAIN_NAMES_MAX and len(name) <= _PLAIN_NAME_BYTES_MAX:
                 _plain_names.add(name)
-            return is_right
+            return is_valid
         return True
 
     def announced_bytes(self) -> int:
@@ -109,5 +109,7 @@ class Exchange(OutgoingResponse):
         if not self.is_grpc:
             return size
         first = self.body[0] if self.body else b""
-        told = int.from_bytes(first[1 : grpc.MESSAGE_HEAD_BYTES], "big") if len(first) >= grpc.MESSAGE_HEAD_BYTES else 0
-        return max(size - grpc.MESSAGE_HEAD_BYTES, told)
+        announced = (
+            int.from_bytes(first[1 : grpc.MESSAGE_HEAD_BYTES], "big") if len(first) >= grpc.MESSAGE_HEAD_BYTES else 0
+        )
+        return max(size - grpc.MESSAGE_HEAD_BYTES, announced)

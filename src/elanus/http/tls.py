@@ -127,10 +127,10 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         self._timer = self._host.loop.call_later(FAREWELL_S_MAX, self._below.abort)
 
     def _read(self) -> None:
-        pieces, is_last = [], False
+        chunks, is_last = [], False
         try:
-            while piece := self._tls.read(_RECORD_BYTES_MAX):
-                pieces.append(piece)
+            while chunk := self._tls.read(_RECORD_BYTES_MAX):
+                chunks.append(chunk)
             is_last = True
         except ssl.SSLWantReadError:
             pass
@@ -138,8 +138,8 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             self.abort()
             return
         self._flush()
-        if pieces:
-            self._above.data_received(pieces[0] if len(pieces) == 1 else b"".join(pieces))
+        if chunks:
+            self._above.data_received(chunks[0] if len(chunks) == 1 else b"".join(chunks))
         if is_last and not self.eof_received():
             self.close()
 

@@ -103,8 +103,8 @@ def without_own_row(found: Rows, own: Rows) -> Rows:
 def recall(found: Rows, truth: Rows) -> float:
     """Return the fraction of the true rows (q, k) that appear in `found` (q, any), ignoring padding."""
     real = truth >= 0
-    wanted = int(real.sum())
-    return 1.0 if wanted == 0 else int((_ranks_of_truth(found, truth) < found.shape[1])[real].sum()) / wanted
+    target = int(real.sum())
+    return 1.0 if target == 0 else int((_ranks_of_truth(found, truth) < found.shape[1])[real].sum()) / target
 
 
 def _ranks_of_truth(found: Rows, truth: Rows) -> Rows:
@@ -127,9 +127,9 @@ def sample_rows(count: int) -> tuple[Rows, Rows]:
 
 def sample_dense(vectors: Floats, metric: Metric) -> Sample:
     """Build leave-one-out and perturbed queries from vectors of shape (n, dim)."""
-    rows, away = sample_rows(len(vectors))
+    rows, sampled = sample_rows(len(vectors))
     column = Vectors(vectors)
-    left_out, towards = vectors[rows], vectors[away] - vectors[rows]
+    left_out, towards = vectors[rows], vectors[sampled] - vectors[rows]
     squares = search_exact(column, left_out, 2, Metric.L2).scores[:, 1]
     ways = np.einsum("ij,ij->i", towards, towards)
     shifts = np.sqrt(np.divide(squares, ways, out=np.zeros_like(ways), where=ways > 0))
@@ -147,13 +147,13 @@ def in_threads(search: Search, threads: int) -> Search:
 
     def shared(queries: np.ndarray, k: int, effort: int) -> BestRows:
         blocks = [block for block in np.array_split(queries, threads) if len(block)]
-        answers: list[BestRows | None] = [None] * len(blocks)
+        responses: list[BestRows | None] = [None] * len(blocks)
 
-        def answer(place: int) -> None:
-            answers[place] = search(blocks[place], k, effort)
+        def result(position: int) -> None:
+            responses[position] = search(blocks[position], k, effort)
 
-        run_in_threads([partial(answer, place) for place in range(len(blocks))])
-        found = [one for one in answers if one is not None]
+        run_in_threads([partial(result, position) for position in range(len(blocks))])
+        found = [one for one in responses if one is not None]
         return BestRows(np.concatenate([one.scores for one in found]), np.concatenate([one.rows for one in found]))
 
     return shared
@@ -174,34 +174,34 @@ def calibrate(
     then runs first and the others reuse its results.
     """
     is_shared = ladder(RANKS[0]) == ladder(RANKS[-1])
-    answers: dict[int, Rows] = {}
+    responses: dict[int, Rows] = {}
 
-    def asked(k: int, effort: int) -> Rows:
-        found = answers.get(effort)
+    def run_search(k: int, effort: int) -> Rows:
+        found = responses.get(effort)
         if found is None or found.shape[1] <= k or not (is_shared or found.shape[1] == k + 1):
             with threads_set(LONG_WORK.share(thread_limit())):
-                answers[effort] = found = search(sample.queries, k + 1, effort).rows
+                responses[effort] = found = search(sample.queries, k + 1, effort).rows
         return without_own_row(found[:, : k + 1], sample.own)
 
     points = []
     for rank in sorted(sample.truths, reverse=True):
         truth = sample.truths[rank]
-        width = _width(asked, truth, ladder(rank), coded_rows) if coded_rows else rank
+        width = _width(run_search, truth, ladder(rank), coded_rows) if coded_rows else rank
         steps = ladder(width)
         if width > coded_rows > 0:
             points.append(Effort(rank, steps[-1], width))
             continue
-        effort = _lowest_sufficient_effort(steps, partial(_recall_lower_bound, asked, width, truth, sample.own))
+        effort = _lowest_sufficient_effort(steps, partial(_recall_lower_bound, run_search, width, truth, sample.own))
         points.append(Effort(rank, effort, width if coded_rows else 0))
     return tuple(reversed(points))
 
 
-def _recall_lower_bound(asked: Callable[[int, int], Rows], width: int, truth: Rows, own: Rows, effort: int) -> float:
+def _recall_lower_bound(search: Callable[[int, int], Rows], width: int, truth: Rows, own: Rows, effort: int) -> float:
     """Return the recall of the harder kind of query, minus one standard error.
 
     If a few queries miss everything, as with IVF, the sample is less certain than if all queries miss a little.
     """
-    found = asked(width, effort)
+    found = search(width, effort)
     worst = 1.0
     for kind in (own >= 0, own < 0):
         if kind.any():
@@ -222,7 +222,7 @@ def _lowest_sufficient_effort(steps: Sequence[int], measured: Callable[[int], fl
     return steps[-1]
 
 
-def _width(asked: Callable[[int, int], Rows], truth: Rows, efforts: Sequence[int], row_count: int) -> int:
+def _width(search: Callable[[int, int], Rows], truth: Rows, efforts: Sequence[int], row_count: int) -> int:
     """Return how many top candidates by quantized score contain the true rows; above `row_count` if none suffices.
 
     A graph's effort is the size of its candidate list. So low efforts can test the small widths in a fraction of the
@@ -234,11 +234,11 @@ def _width(asked: Callable[[int, int], Rows], truth: Rows, efforts: Sequence[int
         widest, effort = widths[at], min(row_count, efforts[at * (len(efforts) - 1) // last])
         if effort < widest and at < last:
             continue
-        places = _ranks_of_truth(asked(widest, effort), truth)
-        enough = (width for width in widths if width <= widest and float((places < width).mean()) >= WIDTH_RECALL)
+        positions = _ranks_of_truth(search(widest, effort), truth)
+        enough = (width for width in widths if width <= widest and float((positions < width).mean()) >= WIDTH_RECALL)
         if (found := next(enough, None)) is not None:
             return found
-    return widths[-1] if float((places < widths[-1]).mean()) >= WIDTH_RECALL_MIN else row_count + 1
+    return widths[-1] if float((positions < widths[-1]).mean()) >= WIDTH_RECALL_MIN else row_count + 1
 
 
 def effort_for(points: Sequence[Effort], rank: int, fallback: float) -> float:
@@ -256,8 +256,8 @@ def candidates_for(points: Sequence[Effort], rank: int, row_count: int) -> int:
     around = next((point for point in points if rank <= point.rank), points[-1])
     if around.candidates > row_count:
         return row_count + 1
-    wanted = _interpolate([(point.rank, point.candidates) for point in points], rank)
-    return min(row_count, max(rank, math.ceil(wanted)))
+    target = _interpolate([(point.rank, point.candidates) for point in points], rank)
+    return min(row_count, max(rank, math.ceil(target)))
 
 
 def _interpolate(points: Sequence[tuple[int, int]], rank: int) -> float:

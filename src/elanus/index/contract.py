@@ -244,7 +244,7 @@ class DiskIndexType(FileIndexType, Protocol):
         ...
 
 
-class CompleteIndex:
+class ExactIndex:
     """Base class of indexes whose `search` returns the true top k, with exact scores, under any mask.
 
     It also applies the range if the parameters have a `radius`. A short result means that there are no more rows.

@@ -45,11 +45,11 @@ class Declaration:
 
     def built(self, params: Mapping[str, str]) -> dict[str, Setting]:
         """Return the parsed build parameters, with defaults filled in."""
-        given: dict[str, Setting] = {
+        provided: dict[str, Setting] = {
             one.name: one.parse(params[one.name]) for one in self.build_parameters if one.name in params
         }
         defaults = {one.name: one.default for one in self.build_parameters if one.default is not None}
-        return defaults | given
+        return defaults | provided
 
     def resident_bytes(self, file_bytes: int, params: Mapping[str, str]) -> int:
         """Count the whole file, since a search may touch any part of it."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from elanus.index.columns.whole_query_scan import ScoredVectors
-from elanus.index.contract import CompleteIndex, IndexType, RowMask, SearchParams, VectorIndex
+from elanus.index.contract import ExactIndex, IndexType, RowMask, SearchParams, VectorIndex
 from elanus.index.planner import EXACT, VectorSearch, VectorSearchPlan, plan_kernel, plan_vector_search
 from elanus.index.scan.refine import CANDIDATES
 from elanus.index.vectors import Vectors
@@ -37,7 +37,7 @@ def plan_search(
 ) -> VectorSearchPlan:
     """Plan like `planner.plan_vector_search`, for a search that may have the parameters `EFFORT` and `BACKGROUND`."""
     params = request.params
-    if BACKGROUND in params and params.get(EXACT) and not isinstance(index, CompleteIndex):
+    if BACKGROUND in params and params.get(EXACT) and not isinstance(index, ExactIndex):
         # The graph kernel's scan does not page in the vectors. Other scans of an index's codes would load a compiler,
         # which a measurement is not worth.
         by_kernel = None if "radius" in params else plan_kernel(index, vectors, request, mask)

@@ -53,16 +53,16 @@ class FaissFactoryIndex(Declaration):
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
         """Validate the definition and its parameter ranges as the type that the factory string maps to."""
         super().check_field(params, field)
-        kind, given = _parse_factory_string(params)
+        kind, parsed = _parse_factory_string(params)
         for one in kind.build_parameters:
-            if one.name in given:
-                one.parse(given[one.name])
-        kind.check_field(given, field)
+            if one.name in parsed:
+                one.parse(parsed[one.name])
+        kind.check_field(parsed, field)
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
         """Resolve to the type that the factory string maps to."""
-        kind, given = _parse_factory_string(params)
-        return kind.resolve(given, field)
+        kind, parsed = _parse_factory_string(params)
+        return kind.resolve(parsed, field)
 
 
 def _parse_factory_string(params: Mapping[str, str]) -> tuple[IndexType, dict[str, str]]:
@@ -72,8 +72,8 @@ def _parse_factory_string(params: Mapping[str, str]) -> tuple[IndexType, dict[st
     for pattern, kind in _NAMES.items():
         found = re.fullmatch(pattern, name, re.IGNORECASE)
         if found is not None:
-            said = {key: value for key, value in found.groupdict().items() if value is not None}
-            return kind, {**params, **said, "index_type": kind.name}
+            parsed = {key: value for key, value in found.groupdict().items() if value is not None}
+            return kind, {**params, **parsed, "index_type": kind.name}
     raise IndexParameterError(
         f"{NAME_KEY} {name} is not served; served: Flat, IVFn with Flat, SQ8, PQm or RaBitQ, HNSWn alone or with SQ6, "
         "SQ8 or PQm, BFlat and BIVFn"

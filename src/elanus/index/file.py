@@ -31,7 +31,7 @@ MAGIC: Final = b"ELNSIDX1"
 ALIGNMENT: Final = 4096
 """Section alignment in bytes: one memory page and one disk sector."""
 FOOTER: Final = struct.Struct("<II8s")
-PIECE_BYTES: Final = MIB
+CHUNK_BYTES: Final = MIB
 """The chunk size in which faiss's output is collected."""
 INNER_BYTES: Final = "inner_bytes"
 """The trailer parameter that holds the length of a nested index file."""
@@ -100,9 +100,9 @@ def write_graph_with_vectors(graph: Any, vectors: Floats, trailer: Trailer) -> S
     The vectors are not copied: the returned buffers are views of them.
     """
     faiss = library()
-    pieces = _serialize_in_chunks(faiss.write_index, graph, faiss.IO_FLAG_SKIP_STORAGE)
+    chunks = _serialize_in_chunks(faiss.write_index, graph, faiss.IO_FLAG_SKIP_STORAGE)
     # faiss writes a marker in place of the skipped storage, and it may span two chunks.
-    links = [*pieces[:-2], memoryview(b"".join(pieces[-2:]))[:-_MARK_BYTES]]
+    links = [*chunks[:-2], memoryview(b"".join(chunks[-2:]))[:-_MARK_BYTES]]
     links[0] = links[0][len(_GRAPH_OVER_FLOATS) :]
     return write_parts([memoryview(_GRAPH_OVER_FLOATS), *links, *_flat(vectors, graph.metric_type)], trailer)
 
@@ -126,16 +126,16 @@ def _flat(vectors: Floats, metric: int) -> list[memoryview]:
 def _serialize_in_chunks(write_index: Callable[..., None], index: Any, *flags: int) -> list[memoryview]:
     """Collect faiss's output in chunks. Serializing into one buffer would take up to three times its size."""
     faiss = library()
-    pieces: list[memoryview] = []
+    chunks: list[memoryview] = []
 
-    def take(piece: bytes) -> None:
-        pieces.append(memoryview(piece))
+    def take(chunk: bytes) -> None:
+        chunks.append(memoryview(chunk))
 
     writer = faiss.PyCallbackIOWriter(take)
-    buffered = faiss.BufferedIOWriter(writer, PIECE_BYTES)
+    buffered = faiss.BufferedIOWriter(writer, CHUNK_BYTES)
     write_index(index, buffered, *flags)
     del buffered  # flushes the buffer
-    return pieces
+    return chunks
 
 
 def write_parts(body: Sequence[memoryview], trailer: msgspec.Struct, magic: bytes = MAGIC) -> Sequence[memoryview]:

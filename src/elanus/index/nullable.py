@@ -29,34 +29,36 @@ from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.vectors import OwnVectors
 from elanus.model.types import Metric
 
-GIVEN: Final = "given"
+NON_NULL: Final = "given"
 MOVED_ROWS: Final = 4096
 """Vectors moved at a time when compacting in place."""
 
 
 def build_nullable(
-    kind: FileIndexType, resolved: ResolvedIndex, vectors: Any, given: Bools, threads: int
+    kind: FileIndexType, resolved: ResolvedIndex, vectors: Any, non_null: Bools, threads: int
 ) -> Sequence[memoryview]:
-    """Build the index file over the rows of `vectors` where `given` is true."""
-    rows: Rows = np.flatnonzero(given)
+    """Build the index file over the rows of `vectors` where `non_null` is true."""
+    rows: Rows = np.flatnonzero(non_null)
     if not len(rows):  # An index needs one vector. Its row is null, so no search returns it.
         rows, vectors = np.zeros(1, np.int64), np.zeros_like(vectors[:1])
-    inner = kind.build(resolved, _moved(vectors, rows) if isinstance(vectors, OwnVectors) else vectors[rows], threads)
+    inner = kind.build(
+        resolved, _move_rows(vectors, rows) if isinstance(vectors, OwnVectors) else vectors[rows], threads
+    )
     metric = resolved.metric or Metric.COSINE
-    return write_nested(inner, {GIVEN: rows}, Trailer(resolved.index_type, metric, len(given), vectors.shape[1]))
+    return write_nested(inner, {NON_NULL: rows}, Trailer(resolved.index_type, metric, len(non_null), vectors.shape[1]))
 
 
-def _moved(vectors: OwnVectors, rows: Rows) -> OwnVectors:
+def _move_rows(vectors: OwnVectors, rows: Rows) -> OwnVectors:
     """Move these ascending rows to the front of `vectors` in place, and return that prefix."""
     for start in range(0, len(rows), MOVED_ROWS):
-        piece = rows[start : start + MOVED_ROWS]
-        vectors[start : start + len(piece)] = vectors[piece]
+        chunk = rows[start : start + MOVED_ROWS]
+        vectors[start : start + len(chunk)] = vectors[chunk]
     return vectors[: len(rows)].view(OwnVectors)
 
 
 def is_nullable_index(trailer: Trailer) -> bool:
     """Return whether the file was made by `build_nullable`."""
-    return INNER_BYTES in trailer.params and GIVEN in trailer.sections
+    return INNER_BYTES in trailer.params and NON_NULL in trailer.sections
 
 
 class NullableIndex:
@@ -68,7 +70,7 @@ class NullableIndex:
         inner, arrays = split_nested(data, trailer)
         self._inner = open_inner(inner)
         # Copied, so that an index loaded onto the heap does not keep the mapping alive.
-        self._rows: Rows = read_array(arrays, trailer, GIVEN).copy()
+        self._rows: Rows = read_array(arrays, trailer, NON_NULL).copy()
         self.index_type = trailer.index_type
         self.metric = trailer.metric
         self.row_count = trailer.row_count
@@ -78,24 +80,24 @@ class NullableIndex:
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the inner index and map its hits back to row numbers."""
-        answer = empty_best_rows(len(queries), k, self.metric)
-        kept = None if mask is None else RowMask.of(mask.keep[self._rows])
-        count = min(self._among_given(k) if kept is None else k, self._inner.row_count)
-        found = self._inner.search(queries, count, kept, params)
-        answer.scores[:, :count] = found.scores
-        answer.rows[:, :count] = np.where(found.rows < 0, -1, self._rows[found.rows])
-        return answer
+        result = empty_best_rows(len(queries), k, self.metric)
+        passing = None if mask is None else RowMask.of(mask.keep[self._rows])
+        count = min(self._among_non_null(k) if passing is None else k, self._inner.row_count)
+        found = self._inner.search(queries, count, passing, params)
+        result.scores[:, :count] = found.scores
+        result.rows[:, :count] = np.where(found.rows < 0, -1, self._rows[found.rows])
+        return result
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        return self._among_all(self._inner.candidates(self._among_given(k), params))
+        return self._among_all(self._inner.candidates(self._among_non_null(k), params))
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        return self._inner.params_for(k, max(k, self._among_given(rank)), params)
+        return self._inner.params_for(k, max(k, self._among_non_null(rank)), params)
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        return self._inner.cost_us(self._among_given(k), params)
+        return self._inner.cost_us(self._among_non_null(k), params)
 
-    def _among_given(self, count: int) -> int:
+    def _among_non_null(self, count: int) -> int:
         """Return the expected number of non-null rows among `count` rows."""
         return -(-count * len(self._rows) // self.row_count)
 

@@ -38,7 +38,7 @@ import numpy as np
 
 from elanus.base.errors import check
 from elanus.index.columns.whole_query_scan import ScoredVectors, best_scored_among, scored_cost_us, search_scored
-from elanus.index.contract import BestRows, Bools, CompleteIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, Bools, ExactIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.inverted_index.sparse_index import as_scored
 from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, KernelSearchable, Widths
 from elanus.index.profiling import SCAN, SQ8_SCAN, note_index_search, note_scan
@@ -53,7 +53,7 @@ from elanus.index.scan.brute_force import (
 )
 from elanus.index.scan.interim import InterimIndex
 from elanus.index.scan.range_search import in_range
-from elanus.index.scan.sq8 import ByteCodes, coded_cost_us, codes_of, search_coded
+from elanus.index.scan.sq8 import Sq8Codes, coded_cost_us, codes_of, search_coded
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
@@ -130,14 +130,14 @@ def plan_vector_search(
             "the index does not match the vectors or the metric",
         )
     codes = codes_of(index)
-    if request.params.get(EXACT) and not isinstance(index, CompleteIndex):
+    if request.params.get(EXACT) and not isinstance(index, ExactIndex):
         index = None
     if index is None and not isinstance(vectors, Vectors):
         return VectorSearchPlan(scored_cost_us(vectors, request.queries), partial(_search_column, vectors, mask))
     if mask is not None:
         check(len(mask.keep) == len(vectors), "the mask and the vectors differ in length")
         mask = None if mask.count == len(vectors) else mask
-    if isinstance(index, CompleteIndex):
+    if isinstance(index, ExactIndex):
         return VectorSearchPlan(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
     best = plan_kernel(index, vectors, request, mask) or _plan_top_k(index, vectors, request, mask, codes)
     if "radius" not in request.params:
@@ -175,7 +175,7 @@ def _plan_top_k(
     vectors: Vectors | ScoredVectors,
     request: VectorSearch,
     mask: RowMask | None,
-    codes: ByteCodes | None,
+    codes: Sq8Codes | None,
 ) -> VectorSearchPlan:
     """Plan a top-k search, ignoring any range: with the index, or with a scan if that is cheaper."""
     found = _plan_index_search(index, vectors, request, mask, codes)
@@ -187,7 +187,7 @@ def _plan_index_search(
     vectors: Vectors | ScoredVectors,
     request: VectorSearch,
     mask: RowMask | None,
-    codes: ByteCodes | None,
+    codes: Sq8Codes | None,
 ) -> VectorSearchPlan | None:
     """Plan a search with the index; return None if scanning the passing rows is cheaper."""
     passing = len(vectors) if mask is None else mask.count
@@ -217,7 +217,7 @@ def _plans_per_query(index: VectorIndex, request: VectorSearch, mask: RowMask | 
 
 
 def _plan_scan(
-    vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None, codes: ByteCodes | None
+    vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None, codes: Sq8Codes | None
 ) -> VectorSearchPlan:
     """Plan a scan of all passing rows, over the index's SQ8 codes or over the raw vectors."""
     exact_us = _exact_us(vectors, request, mask)
@@ -229,7 +229,7 @@ def _plan_scan(
     return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
 
 
-def _search_coded(codes: ByteCodes, vectors: Vectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
+def _search_coded(codes: Sq8Codes, vectors: Vectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
     """Scan the SQ8 codes once their kernel is ready. Only searches with this plan load the kernel and numba."""
     if not codes.are_ready():
         return _exact(vectors, mask, request)
@@ -240,7 +240,7 @@ def _search_coded(codes: ByteCodes, vectors: Vectors, mask: RowMask | None, requ
 def _search_whole(index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch) -> BestRows:
     found = nearest(index, vectors, request, request.k, request.params)
     if not found.is_full:
-        _answer_exactly(found, np.flatnonzero(found.rows[:, -1] < 0), vectors, request, None)
+        _search_exactly(found, np.flatnonzero(found.rows[:, -1] < 0), vectors, request, None)
     return _order_ties(found, request.metric)
 
 
@@ -290,44 +290,44 @@ def _post_filter(
     reach: _PostFilterAttempt,
 ) -> BestRows:
     """Post-filter each query's nearest rows. Widen the search for queries with too few, then use brute force."""
-    answer = empty_best_rows(len(request.queries), request.k, request.metric)
+    result = empty_best_rows(len(request.queries), request.k, request.metric)
     left, pending = request, np.arange(len(request.queries))
     for _ in range(ATTEMPTS_MAX):
         near = nearest(index, vectors, left, reach.width, reach.params)
-        kept = mask.keep[near.rows] & (near.rows >= 0)
-        counts = kept.sum(axis=1)
+        passing = mask.keep[near.rows] & (near.rows >= 0)
+        counts = passing.sum(axis=1)
         done = counts >= request.k
-        _take_first(answer, pending[done], BestRows(near.scores[done], near.rows[done]), kept[done])
+        _take_first(result, pending[done], BestRows(near.scores[done], near.rows[done]), passing[done])
         pending = pending[~done]
         if not len(pending):
-            return _order_ties(answer, request.metric)
+            return _order_ties(result, request.metric)
         left = replace(request, queries=request.queries[pending])
         reach = _wider(index, request, reach, float(counts[~done].mean()))
         costs_more = _index_us(index, vectors, left, reach) >= _exact_us(vectors, left, mask)
         if costs_more or len(pending) * reach.width > 2 * WIDTH_ENTRIES_MAX:
             break
-    _answer_exactly(answer, pending, vectors, request, mask)
-    return _order_ties(answer, request.metric)
+    _search_exactly(result, pending, vectors, request, mask)
+    return _order_ties(result, request.metric)
 
 
-def _take_first(answer: BestRows, places: Rows, near: BestRows, kept: Bools) -> None:
-    """Write the first k kept rows of each line of `near` to the lines `places` of `answer`."""
-    k = answer.rows.shape[1]
-    if len(kept) == 1:
-        first = np.flatnonzero(kept[0])[:k]
-        answer.scores[places], answer.rows[places] = near.scores[:, first], near.rows[:, first]
+def _take_first(result: BestRows, positions: Rows, near: BestRows, passing: Bools) -> None:
+    """Write the first k kept rows of each line of `near` to the lines `positions` of `result`."""
+    k = result.rows.shape[1]
+    if len(passing) == 1:
+        first = np.flatnonzero(passing[0])[:k]
+        result.scores[positions], result.rows[positions] = near.scores[:, first], near.rows[:, first]
         return
-    chosen = kept & (np.cumsum(kept, axis=1) <= k)
-    answer.scores[places] = near.scores[chosen].reshape(-1, k)
-    answer.rows[places] = near.rows[chosen].reshape(-1, k)
+    chosen = passing & (np.cumsum(passing, axis=1) <= k)
+    result.scores[positions] = near.scores[chosen].reshape(-1, k)
+    result.rows[positions] = near.rows[chosen].reshape(-1, k)
 
 
-def _answer_exactly(
-    answer: BestRows, places: Rows, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
+def _search_exactly(
+    result: BestRows, positions: Rows, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
 ) -> None:
-    found = _exact(vectors, mask, replace(request, queries=request.queries[places]))
-    answer.scores[places] = found.scores
-    answer.rows[places] = found.rows
+    found = _exact(vectors, mask, replace(request, queries=request.queries[positions]))
+    result.scores[positions] = found.scores
+    result.rows[positions] = found.rows
 
 
 def _order_ties(found: BestRows, metric: Metric) -> BestRows:
@@ -368,10 +368,10 @@ class _KernelPlan:
             note_index_search(index, len(request.queries), request.k, self.walked)
         found, short = self.search.run(request.queries)
         if short:
-            places = np.flatnonzero(found.rows[:, -1] < 0)
-            rest = replace(request, queries=request.queries[places])
+            positions = np.flatnonzero(found.rows[:, -1] < 0)
+            rest = replace(request, queries=request.queries[positions])
             scan = _plan_kernel_scan(index, self.graph, vectors, rest, mask)
-            found.scores[places], found.rows[places] = scan.run(rest)
+            found.scores[positions], found.rows[positions] = scan.run(rest)
         return found
 
 
@@ -460,8 +460,8 @@ def _is_nearly_all(mask: RowMask | None) -> bool:
 
 def _wider(index: VectorIndex, request: VectorSearch, reach: _PostFilterAttempt, passed: float) -> _PostFilterAttempt:
     """Choose the next attempt after one where only `passed` rows passed. Passing rows may all be at the far end."""
-    wanted = _width(request.k, (passed + 0.5) / reach.width)
-    width = min(max(wanted, 2 * reach.width), WIDENING_MAX * reach.width)
+    needed = _width(request.k, (passed + 0.5) / reach.width)
+    width = min(max(needed, 2 * reach.width), WIDENING_MAX * reach.width)
     return _PostFilterAttempt(width, index.params_for(request.k, width, request.params))
 
 
@@ -513,13 +513,13 @@ def _search_ring(
     if not isinstance(vectors, Vectors):
         return search_scored(vectors, request.queries, request.k, request.metric, mask, request.params)
     rows = np.arange(len(vectors)) if mask is None else mask.rows
-    answer = empty_best_rows(len(request.queries), request.k, request.metric)
-    for place, query in enumerate(request.queries):
+    result = empty_best_rows(len(request.queries), request.k, request.metric)
+    for position, query in enumerate(request.queries):
         scores = score_all(vectors, query, request.metric, rows)
         inside = np.flatnonzero(in_range(scores, request.metric, request.params))
         best = best_of(scores[inside], rows[inside], request.k, request.metric)
-        answer.scores[place], answer.rows[place] = best.scores[0], best.rows[0]
-    return answer
+        result.scores[position], result.rows[position] = best.scores[0], best.rows[0]
+    return result
 
 
 def _ring_nearby(
@@ -545,10 +545,10 @@ def _ring_nearby(
 
 
 def _first_inside(found: BestRows, inside: Bools, request: VectorSearch) -> BestRows:
-    answer = empty_best_rows(len(found.rows), request.k, request.metric)
+    result = empty_best_rows(len(found.rows), request.k, request.metric)
     rank = np.cumsum(inside, axis=1) - 1
     chosen = inside & (rank < request.k)
-    place = np.nonzero(chosen)[0]
-    answer.scores[place, rank[chosen]] = found.scores[chosen]
-    answer.rows[place, rank[chosen]] = found.rows[chosen]
-    return answer
+    position = np.nonzero(chosen)[0]
+    result.scores[position, rank[chosen]] = found.scores[chosen]
+    result.rows[position, rank[chosen]] = found.rows[chosen]
+    return result

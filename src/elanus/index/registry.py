@@ -184,24 +184,24 @@ def search_refusal(index_type: str, params: SearchParams, k: int) -> str:
     return ""
 
 
-def build(resolved: ResolvedIndex, vectors: Any, threads: int, given: Bools | None = None) -> Sequence[memoryview]:
+def build(resolved: ResolvedIndex, vectors: Any, threads: int, non_null: Bools | None = None) -> Sequence[memoryview]:
     """Build an index over `vectors` (see `contract.FileIndexType`) and return its file as consecutive buffers.
 
-    Only the `given` rows (None: all) are indexed, unless the type `answers_alone`. Vector arrays carry their own null
-    mask. This takes seconds per ten thousand rows, on up to `threads` cores. Raises IndexBuildError for any untyped
-    error from the index type or its library.
+    Only the `non_null` rows (None: all) are indexed, unless the type `answers_alone`. Vector arrays carry their own
+    null mask. This takes seconds per ten thousand rows, on up to `threads` cores. Raises IndexBuildError for any
+    untyped error from the index type or its library.
     """
     kind = _file_type(resolved.index_type)
     try:
         if isinstance(vectors, MultiVectors):
             if resolved.metric in LIST_METRICS:
                 return build_vector_array_index(kind, resolved, vectors, threads)
-            vectors, given = vectors.flat, vectors.given
+            vectors, non_null = vectors.flat, vectors.non_null
         if not kind.answers_alone and overflows(resolved, vectors):
             return build_scan_only(resolved, *vectors.shape)
-        if given is None or kind.answers_alone:
+        if non_null is None or kind.answers_alone:
             return kind.build(resolved, vectors, threads)
-        return build_nullable(kind, resolved, vectors, given, threads)
+        return build_nullable(kind, resolved, vectors, non_null, threads)
     except ElanusError:
         raise
     except Exception as error:
@@ -282,7 +282,7 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
     return NullableIndex(data, open_one) if is_nullable_index(trailer) else open_one(data)
 
 
-def lives_on_disk(index_type: str) -> bool:
+def is_disk_index(index_type: str) -> bool:
     """Return whether an index of this type is read from disk on demand."""
     return isinstance(_file_type(index_type), DiskIndexType)
 
@@ -308,29 +308,29 @@ def metrics_of(kind: IndexType, data_type: DataType) -> frozenset[Metric]:
 
 
 def _checked_metric(kind: IndexType, params: Mapping[str, str], field: FieldSchema) -> str:
-    given = params.get("metric_type", "").upper()
-    if not given:
+    requested = params.get("metric_type", "").upper()
+    if not requested:
         if kind.name != "AUTOINDEX":
             raise IndexParameterError("metric type not set for vector index")
         return auto_metric(field).value
     is_binary = field.vector_type is DataType.BINARY_VECTOR
-    if field.data_type is DataType.ARRAY_OF_VECTOR and (given in LIST_METRICS or is_binary):
-        return _checked_list_metric(given, field)
-    if given not in Metric.__members__ and find_metric_extension(given) is not None:
-        return _checked_extension(kind, given, field)
-    if given == Metric.BM25 and field.data_type is DataType.SPARSE_FLOAT_VECTOR and not field.holds_terms:
+    if field.data_type is DataType.ARRAY_OF_VECTOR and (requested in LIST_METRICS or is_binary):
+        return _checked_list_metric(requested, field)
+    if requested not in Metric.__members__ and find_metric_extension(requested) is not None:
+        return _checked_extension(kind, requested, field)
+    if requested == Metric.BM25 and field.data_type is DataType.SPARSE_FLOAT_VECTOR and not field.holds_terms:
         raise IndexParameterError("only BM25 Function output field support BM25 metric type")
-    if given != Metric.BM25 and field.holds_terms:
-        raise RequestError(f"index metric type of BM25 function output field must be BM25, got {given}")
-    if given not in metrics_of(kind, field.data_type):
+    if requested != Metric.BM25 and field.holds_terms:
+        raise RequestError(f"index metric type of BM25 function output field must be BM25, got {requested}")
+    if requested not in metrics_of(kind, field.data_type):
         if field.data_type is DataType.SPARSE_FLOAT_VECTOR:
             raise IndexParameterError("only IP&BM25 is the supported metric type for sparse index")
-        if given in _METRICS_OF.get(field.data_type, frozenset()):
+        if requested in _METRICS_OF.get(field.data_type, frozenset()):
             supported = " ".join(sorted(metrics_of(kind, field.data_type)))
-            raise IndexParameterError(f"metric type {given} not found or not supported, supported: [{supported}]")
+            raise IndexParameterError(f"metric type {requested} not found or not supported, supported: [{supported}]")
         label = _VECTOR_LABELS.get(field.data_type, "float")
         raise IndexParameterError(f"{label} vector index does not support metric type: {params['metric_type']}")
-    return given
+    return requested
 
 
 def _checked_list_metric(metric: str, field: FieldSchema) -> str:

@@ -143,8 +143,10 @@ class Tuner:
             point = self._point(lambda one: search_planned(None, self._column, one), self._growth)
             size_bytes = round(sample.vectors.nbytes * self._growth)
             return Trial(index_type=FLAT, params=params, memory_bytes=size_bytes, build_s=0.0, points=(point,))
-        given = {"index_type": index_type, "metric_type": sample.metric, **build_params(index_type, count)}
-        definition = registry.validate_definition({name: str(value) for name, value in given.items()}, sample.field)
+        index_params = {"index_type": index_type, "metric_type": sample.metric, **build_params(index_type, count)}
+        definition = registry.validate_definition(
+            {name: str(value) for name, value in index_params.items()}, sample.field
+        )
         started_s = self._cpu_s()
         parts = registry.build(registry.resolve(definition, sample.field), sample.vectors, self._threads)
         build_s = self._cpu_s() - started_s
@@ -166,7 +168,7 @@ class Tuner:
             params = scaled_params(index, k, {EFFORT: effort})
             if params != before:
                 # Not through the planner, which would scan a sample that is small enough.
-                point = self._point(lambda one, asked=params: nearest(index, self._column, one, k, asked), slowdown)
+                point = self._point(lambda one, search=params: nearest(index, self._column, one, k, search), slowdown)
                 if not points or point.recall > points[-1].recall:
                     points.append(point)
                 if point.recall >= RECALL_MAX:

@@ -86,8 +86,8 @@ class VectorArrayIndex:
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Return the best rows by imputed score. Queries are packed as described in `columns.vector_arrays`."""
-        answer = empty_best_rows(len(queries), k, self.metric)
-        for place, query in enumerate(queries):
+        result = empty_best_rows(len(queries), k, self.metric)
+        for position, query in enumerate(queries):
             floats = query[~np.isnan(query)]
             check(len(floats) % self.dimension == 0, "the query length is not a multiple of the dimension")
             if not len(floats) or not self._inner.row_count:
@@ -96,24 +96,24 @@ class VectorArrayIndex:
             if mask is not None:
                 rows, scores = rows[mask.keep[rows]], scores[mask.keep[rows]]
             best = np.lexsort((rows, -scores))[:k]
-            answer.rows[place, : len(best)] = rows[best]
-            answer.scores[place, : len(best)] = scores[best] if self.metric.larger_is_better else -scores[best]
-        return answer
+            result.rows[position, : len(best)] = rows[best]
+            result.scores[position, : len(best)] = scores[best] if self.metric.larger_is_better else -scores[best]
+        return result
 
-    def _candidates(self, asked: Floats, k: int, params: SearchParams) -> tuple[Rows, Floats]:
+    def _candidates(self, query: Floats, k: int, params: SearchParams) -> tuple[Rows, Floats]:
         """Return the rows with a retrieved element, and each row's sum of similarities."""
         width = min(self._inner.row_count, VECTORS_PER_CANDIDATE * k)
         found = self._inner.search(
-            packed_bits(asked) if self.metric in BINARY_LIST_METRICS else asked, width, None, params
+            packed_bits(query) if self.metric in BINARY_LIST_METRICS else query, width, None, params
         )
         sign = np.float32(1 if self._inner.metric.larger_is_better else -1)
         met = found.rows >= 0
         worst = np.where(met, sign * found.scores, np.inf).min(axis=1)
-        places, at = np.nonzero(met)
-        rows = np.searchsorted(self._bounds, found.rows[places, at], side="right") - 1
+        positions, at = np.nonzero(met)
+        rows = np.searchsorted(self._bounds, found.rows[positions, at], side="right") - 1
         # A query vector's first hit in a row is its best.
-        _, first = np.unique(places * self.row_count + rows, return_index=True)
-        gains = (sign * found.scores[places, at] - worst[places])[first]
+        _, first = np.unique(positions * self.row_count + rows, return_index=True)
+        gains = (sign * found.scores[positions, at] - worst[positions])[first]
         chosen, owner = np.unique(rows[first], return_inverse=True)
         total = np.bincount(owner, gains) + worst[np.isfinite(worst)].sum()
         return chosen.astype(np.int64), total.astype(np.float32)

@@ -51,7 +51,7 @@ class OwnVectors(np.ndarray[Any, np.dtype[np.float32]]):
     """
 
 
-def normalised(vectors: Floats, out: Floats | None = None) -> Floats:
+def normalize(vectors: Floats, out: Floats | None = None) -> Floats:
     """Scale every vector to unit length, in a new array or in `out`, which may be `vectors`. Zero stays zero."""
     squares = squared_norms(vectors)
     if out is None and len(squares) == 1 and SAFE_SQUARE_MIN < squares.item() < SAFE_SQUARE_MAX:
@@ -121,8 +121,8 @@ class Vectors:
     def __post_init__(self) -> None:
         # The kernels read raw memory: a wrong layout would not fail, but silently give wrong results.
         known = self.values.dtype.itemsize in WIDENING_NS.get(self.values.dtype.kind, {})
-        right = self.values.ndim == 2 and known and self.values.flags.c_contiguous
-        check(right, f"vectors are {self.values.dtype} {self.values.shape}, not contiguous numbers (n, dim)")
+        is_valid = self.values.ndim == 2 and known and self.values.flags.c_contiguous
+        check(is_valid, f"vectors are {self.values.dtype} {self.values.shape}, not contiguous numbers (n, dim)")
 
     def __len__(self) -> int:
         return len(self.values)

@@ -46,7 +46,7 @@ class CallDispatcher:
         found: dict[tuple[str, str], CallHandler] = {}
         for protocol, role in offered.items():
             for name, method in methods(protocol).items():
-                call = partial(self._answer, f"{protocol.__name__}.{name}", getattr(role, name), method)
+                call = partial(self._handle, f"{protocol.__name__}.{name}", getattr(role, name), method)
                 found[protocol.__name__, name] = call
         return found
 
@@ -77,7 +77,7 @@ class CallDispatcher:
         with contextlib.suppress(TimeoutError):
             await self._runtime.tasks.timeout(grace_s, self._idle.wait())
 
-    async def _answer(self, name: str, call: Callable[..., Any], method: RoleCall, data: bytes | memoryview) -> bytes:
+    async def _handle(self, name: str, call: Callable[..., Any], method: RoleCall, data: bytes | memoryview) -> bytes:
         """Run a call and return the encoded reply. Raises nothing but cancellation.
 
         An unexpected exception is reported here. The caller gets an unknown outcome, so that it does not mistake the

@@ -76,8 +76,8 @@ class Connection(asyncio.BufferedProtocol):
         self._body: memoryview | None = None
         self._has_received = False
         self._trusted = False
-        self._room = asyncio.Event()
-        self._room.set()
+        self._writable = asyncio.Event()
+        self._writable.set()
         self._closed = asyncio.Event()
         self._keeping: Job | None = None
 
@@ -101,10 +101,10 @@ class Connection(asyncio.BufferedProtocol):
         """Accept full-size frames from now on, after a successful handshake."""
         self._trusted = True
 
-    async def room(self) -> None:
+    async def wait_writable(self) -> None:
         """Wait while the send buffer is above its high-water mark."""
-        if not self._room.is_set():
-            await self._room.wait()
+        if not self._writable.is_set():
+            await self._writable.wait()
 
     def close(self) -> None:
         """Flush the send buffer, then close."""
@@ -128,16 +128,16 @@ class Connection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         self._closed.set()
-        self._room.set()
+        self._writable.set()
         if self._keeping is not None:
             self._keeping.cancel()
         self._lost(self)
 
     def pause_writing(self) -> None:
-        self._room.clear()
+        self._writable.clear()
 
     def resume_writing(self) -> None:
-        self._room.set()
+        self._writable.set()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return (self._scratch if self._body is None else self._body)[self._filled :]

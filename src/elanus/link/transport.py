@@ -106,7 +106,7 @@ class StreamTransport:
     def __init__(self, link: Link, runtime: Runtime, *, report: Report, observe: Observe) -> None:
         self._link = link
         self._runtime = runtime
-        self._answers = CallDispatcher(runtime, report, observe)
+        self._dispatcher = CallDispatcher(runtime, report, observe)
         self._server: _Server | None = None
         self._also: dict[type, object] = {}
         self._peers: weakref.WeakValueDictionary[str, _Peer] = weakref.WeakValueDictionary()
@@ -117,7 +117,7 @@ class StreamTransport:
 
     async def serve(self, offered: Mapping[type, object]) -> str:
         """Start serving these roles and return the address for peers. Raises InUseError if it cannot listen."""
-        self._server = _Server(self._link, self._runtime, self._answers, {**offered, **self._also})
+        self._server = _Server(self._link, self._runtime, self._dispatcher, {**offered, **self._also})
         return await self._server.start()
 
     def connect(self, address: str, protocol: type[T]) -> T:
@@ -129,7 +129,7 @@ class StreamTransport:
 
     def is_busy(self) -> bool:
         """Return whether this process is serving a long-running call, which `close` would not wait for."""
-        return self._answers.long_running_count > 0
+        return self._dispatcher.long_running_count > 0
 
     async def close(self) -> None:
         """Reject new calls, wait out the grace period for those in flight, and close all connections."""
@@ -153,11 +153,11 @@ class _ServerConnection:
 class _Server:
     """The listening side."""
 
-    def __init__(self, link: Link, runtime: Runtime, answers: CallDispatcher, offered: Mapping[type, object]) -> None:
+    def __init__(self, link: Link, runtime: Runtime, responses: CallDispatcher, offered: Mapping[type, object]) -> None:
         self._link = link
         self._runtime = runtime
-        self._answers = answers
-        found = answers.of(offered)
+        self._dispatcher = responses
+        found = responses.of(offered)
         self._calls = list(found.values())
         self._names = tuple(found)
         self._reads = [methods(protocol)[name].traits.reads for protocol in offered for name in methods(protocol)]
@@ -171,16 +171,18 @@ class _Server:
         context = None if self._link.tls is None else self._link.tls.serving
         try:
             if listen.startswith("unix:"):
-                self._server = await loop.create_unix_server(self._connected, listen.removeprefix("unix:"), ssl=context)
+                self._server = await loop.create_unix_server(
+                    self._on_connect, listen.removeprefix("unix:"), ssl=context
+                )
                 return f"{listen}#{self._hello.token}"
             host, _, port = listen.rpartition(":")
-            server = await loop.create_server(self._connected, host.strip("[]") or None, int(port), ssl=context)
+            server = await loop.create_server(self._on_connect, host.strip("[]") or None, int(port), ssl=context)
         except OSError as error:
             raise InUseError(f"cannot listen on {listen}: it is in use, or not an address of this host") from error
         self._server = server
         return f"{self._link.advertise or host}:{server.sockets[0].getsockname()[1]}#{self._hello.token}"
 
-    def _connected(self) -> Connection:
+    def _on_connect(self) -> Connection:
         return Connection(self._runtime, self._link.keep_alive_s, self._take, self._lost)
 
     def _lost(self, connection: Connection) -> None:
@@ -226,20 +228,20 @@ class _Server:
     async def _serve(
         self, connection: Connection, serving: _ServerConnection, method: int, number: int, body: Body
     ) -> None:
-        refusal = self._answers.refusal()
+        refusal = self._dispatcher.refusal()
         if refusal is None:
-            with self._answers:
+            with self._dispatcher:
                 await self._reply(connection, number, await self._calls[method](body))
         else:
             await self._reply(connection, number, refusal)
         serving.under_way.pop(number, None)
 
     async def _reply(self, connection: Connection, number: int, reply: bytes) -> None:
-        await connection.room()
+        await connection.wait_writable()
         connection.send(FrameKind.REPLY, number, reply)
 
     async def stop(self) -> None:
-        await self._answers.leave(self._link.grace_s)
+        await self._dispatcher.leave(self._link.grace_s)
         self._stopped = True
         if self._server is None:
             return
@@ -302,8 +304,8 @@ class _ClientConnection:
         self.connection.send(FrameKind.HELLO, 0, msgspec.msgpack.encode(self._identity))
         greeting = await self.greeting
         if greeting.hello != self._identity:
-            told = mismatch(greeting.hello, self._identity.cluster_id, self._identity.token)
-            raise UnavailableError(f"{self._target} {told}")
+            message = mismatch(greeting.hello, self._identity.cluster_id, self._identity.token)
+            raise UnavailableError(f"{self._target} {message}")
         self.connection.trust()
         self.methods = {name: number for number, name in enumerate(greeting.calls)}
 
@@ -355,8 +357,8 @@ class _Peer:
             raise OverloadedError(f"a message of {len(data)} bytes is too large to send")
         line = self._line
         if line is None or not line.is_open:
-            line = await self._connected()
-        await line.connection.room()
+            line = await self._connect_once()
+        await line.connection.wait_writable()
         method = line.methods.get(name)
         if method is None:
             raise NotOfferedError(
@@ -374,7 +376,7 @@ class _Peer:
             if line.waiting.pop(number, None) is not None:
                 line.connection.send(FrameKind.CANCEL, number)
 
-    async def _connected(self) -> _ClientConnection:
+    async def _connect_once(self) -> _ClientConnection:
         """Return an open connection; concurrent callers share one attempt. Raises UnavailableError before sending."""
         if self._closed:
             raise UnavailableError(f"{self._target} cannot be reached: this process is leaving")

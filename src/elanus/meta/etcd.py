@@ -46,7 +46,7 @@ from elanus.base.protobuf import chunk, integer
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, LoopSchedule
-from elanus.meta.etcd_client import BACKOFF_MAX_S, BACKOFF_S, Client, Dial, Options, Silence
+from elanus.meta.etcd_client import BACKOFF_MAX_S, BACKOFF_S, Client, Dial, NoReply, Options
 from elanus.meta.etcd_wire import (
     LEASE_GRANT,
     LEASE_KEEP_ALIVE,
@@ -184,13 +184,13 @@ class EtcdMetaStore:
         self._client.check_open()
         if self._in_flight >= IN_FLIGHT_MAX:
             raise OverloadedError(f"{self._in_flight} meta transactions are in flight")
-        wanted = [self._space.compare(compare) for compare in compares]
+        conditions = [self._space.compare(compare) for compare in compares]
         todo = [self._space.operation(operation) for operation in operations]
         self._in_flight += 1
         try:
             if any(isinstance(operation, Put) for operation in operations):
-                return await self._transact_once(wanted, todo)
-            return await (self._delete(wanted, todo) if todo else self._confirm(wanted))
+                return await self._transact_once(conditions, todo)
+            return await (self._delete(conditions, todo) if todo else self._confirm(conditions))
         finally:
             self._in_flight -= 1
 
@@ -206,7 +206,7 @@ class EtcdMetaStore:
         deadline_s = self._runtime.clock.monotonic_s() + TRANSACT_WITHIN_S
         try:
             reply = await self._client.attempt(TXN, transaction(compares, operations), deadline_s)
-        except (Silence, DiskFullError) as error:
+        except (NoReply, DiskFullError) as error:
             raise OutcomeUnknownError(f"meta keys may or may not be deleted: {error}") from None
         decoded = decode_transaction(self._space, reply)
         return TransactionResult(decoded.succeeded, decoded.revision)
@@ -236,8 +236,8 @@ class EtcdMetaStore:
         while True:
             request = self._with_receipt(receipt, name, (compares, operations), fence=silent)
             try:
-                answer = decode_transaction(self._receipt_space, await self._client.attempt(TXN, request, deadline_s))
-            except Silence as silence:
+                response = decode_transaction(self._receipt_space, await self._client.attempt(TXN, request, deadline_s))
+            except NoReply as silence:
                 silent = True
                 if self._client.closed or self._runtime.clock.monotonic_s() >= deadline_s:
                     raise unknown_outcome(silence) from None
@@ -251,7 +251,7 @@ class EtcdMetaStore:
                 if silent or isinstance(refusal, DiskFullError):
                     return await self._read_back(receipt, name, refusal, silent=silent)
                 raise
-            result = self._outcome_of(receipt, name, answer, silent=silent)
+            result = self._outcome_of(receipt, name, response, silent=silent)
             if result is not None:
                 return result
             silent = False
@@ -296,25 +296,25 @@ class EtcdMetaStore:
         return transaction([*compares, guard], [*operations, signed], failure)
 
     def _outcome_of(
-        self, receipt: _Receipt, name: bytes, answer: TransactionReply, *, silent: bool
+        self, receipt: _Receipt, name: bytes, response: TransactionReply, *, silent: bool
     ) -> TransactionResult | None:
         """Return the outcome that the reply implies, or None if the call must be retried.
 
         None means that our receipt revision was stale, so that no attempt of this call has executed or ever will.
         """
-        if answer.succeeded:
-            receipt.revision = answer.revision
-            return TransactionResult(True, answer.revision)
-        found = answer.read[0] if answer.read else None
+        if response.succeeded:
+            receipt.revision = response.revision
+            return TransactionResult(True, response.revision)
+        found = response.read[0] if response.read else None
         moved_at = found.mod_revision if found else 0
         if moved_at == receipt.revision:
             if silent:
-                receipt.revision = answer.revision
-            return TransactionResult(False, answer.revision)
+                receipt.revision = response.revision
+            return TransactionResult(False, response.revision)
         if silent and found is None:
             raise unknown_outcome("its receipt is gone")
         receipt.revision = moved_at
-        return _outcome_from_receipt(found, name, answer.revision)
+        return _outcome_from_receipt(found, name, response.revision)
 
     def _take_receipt(self, session: int) -> _Receipt:
         if self._receipts:
@@ -359,7 +359,7 @@ class EtcdMetaStore:
             try:
                 request = watch_request(self._space.full(prefix), max(1, seen))
                 stream = await self._client.stream(WATCH, request, READ_WITHIN_S)
-            except (Silence, UnavailableError):
+            except (NoReply, UnavailableError):
                 await self._runtime.clock.sleep(pauses.next_s())
                 continue
             try:
@@ -372,7 +372,7 @@ class EtcdMetaStore:
                         if refused_count > WATCH_REFUSALS_MAX:
                             raise StorageError(f"etcd refuses the watch: {reply.reason}")
                         stream.invalidate_token()
-                        raise Silence(reply.reason)
+                        raise NoReply(reply.reason)
                     refused_count = 0
                     for batch in reply.batches:
                         if batch.revision > seen:
@@ -381,7 +381,7 @@ class EtcdMetaStore:
                     if not reply.batches and not reply.created:
                         seen = max(seen, reply.revision)
                     pauses.reset()
-            except Silence:
+            except NoReply:
                 await self._runtime.clock.sleep(pauses.next_s())
             finally:
                 stream.cancel()

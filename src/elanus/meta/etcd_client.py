@@ -2,7 +2,7 @@
 
 A write has three possible outcomes. It gets a reply; or etcd rejects it, which proves that nothing was written (a typed
 error; see `Client.attempt` for the one exception); or there is no reply although the request may have been sent
-(`Silence`), which proves nothing. `etcd_errors` classifies each error.
+(`NoReply`), which proves nothing. `etcd_errors` classifies each error.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.limits import MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.etcd_errors import NO_AUTHENTICATION, Proof, classify_error
+from elanus.meta.etcd_errors import NO_AUTHENTICATION, RequestOutcome, classify_error
 from elanus.meta.etcd_wire import AUTHENTICATE, authenticate_request, decode_token
 
 ATTEMPT_TIMEOUT_S: Final = 2.0
@@ -44,11 +44,11 @@ _WITH_LEADER: Final = ("hasleader", "true")
 """Makes a member without a leader fail requests at once and end its streams."""
 
 
-class Silence(Exception):
+class NoReply(Exception):
     """No reply to a request that may have been sent. It may have executed, may still execute, or may never."""
 
 
-class NotTaken(Silence):
+class NotExecuted(NoReply):
     """A retryable failure: the request was certainly not executed. `error` is raised at the caller's deadline."""
 
     def __init__(self, error: ElanusError) -> None:
@@ -125,15 +125,15 @@ class Client:
     # --- unary ------------------------------------------------------------------------------------------------------
     async def read(self, path: str, request: bytes, within_s: float) -> bytes:
         """Make an idempotent call with retries. Raises UnavailableError after `within_s`, or etcd's own error."""
-        return await self._repeat(lambda deadline_s: self.attempt(path, request, deadline_s), within_s)
+        return await self._retry(lambda deadline_s: self.attempt(path, request, deadline_s), within_s)
 
-    async def _repeat(self, attempt: Callable[[float], Awaitable[bytes]], within_s: float) -> bytes:
+    async def _retry(self, attempt: Callable[[float], Awaitable[bytes]], within_s: float) -> bytes:
         deadline_s = self._runtime.clock.monotonic_s() + within_s
         pauses = Backoff(self._runtime.random, BACKOFF_S, BACKOFF_MAX_S)
         while True:
             try:
                 return await attempt(deadline_s)
-            except Silence as silence:
+            except NoReply as silence:
                 if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise UnavailableError(f"etcd does not answer: {silence}") from None
                 await self._runtime.clock.sleep(pauses.next_s())
@@ -149,13 +149,13 @@ class Client:
         while True:
             try:
                 return await self._send(path, request, deadline_s)
-            except NotTaken as refusal:
+            except NotExecuted as refusal:
                 if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise refusal.error from None
             await self._runtime.clock.sleep(pauses.next_s())
 
     async def _send(self, path: str, request: bytes, deadline_s: float) -> bytes:
-        channel = await self._connected(deadline_s)
+        channel = await self._ready_channel(deadline_s)
         try:
             way = await self._way(channel)
             try:
@@ -166,7 +166,7 @@ class Client:
                 raise self._classify_failure(error, way) from None
         except (asyncio.CancelledError, grpc.aio.UsageError):
             if self._hung_up():
-                raise Silence("the meta store was closed") from None
+                raise NoReply("the meta store was closed") from None
             raise
 
     # --- streams ----------------------------------------------------------------------------------------------------
@@ -179,15 +179,15 @@ class Client:
                 return await self._runtime.tasks.timeout(ATTEMPT_TIMEOUT_S, stream.next())
             except TimeoutError:
                 stream.fail_over()
-                raise Silence(f"no reply within {ATTEMPT_TIMEOUT_S} s") from None
+                raise NoReply(f"no reply within {ATTEMPT_TIMEOUT_S} s") from None
             finally:
                 stream.cancel()
 
-        return await self._repeat(attempt, within_s)
+        return await self._retry(attempt, within_s)
 
     async def stream(self, path: str, request: bytes, within_s: float) -> Stream:
         """Open a bidirectional stream and send its first request. Raises UnavailableError or Silence."""
-        channel = await self._connected(self._runtime.clock.monotonic_s() + within_s)
+        channel = await self._ready_channel(self._runtime.clock.monotonic_s() + within_s)
         way = await self._way(channel)
         try:
             call = channel.stream_stream(path)(metadata=way.metadata)
@@ -220,12 +220,12 @@ class Client:
                 raise UnavailableError("the meta store is closed") from None
             raise
         if message is grpc.aio.EOF:
-            raise Silence("etcd ended the stream")
+            raise NoReply("etcd ended the stream")
         reply: bytes = message
         return reply
 
     # --- connecting -------------------------------------------------------------------------------------------------
-    async def _connected(self, deadline_s: float) -> grpc.aio.Channel:
+    async def _ready_channel(self, deadline_s: float) -> grpc.aio.Channel:
         """Return a ready channel to the current endpoint, or to the next one that is reachable."""
         while True:
             self.check_open()
@@ -260,16 +260,16 @@ class Client:
 
     # --- authentication ---------------------------------------------------------------------------------------------
     async def _way(self, channel: grpc.aio.Channel) -> CallRoute:
-        """Pair the channel with an auth token. Raises NotTaken, or StorageError if etcd rejects the user."""
+        """Pair the channel with an auth token. Raises NotExecuted, or StorageError if etcd rejects the user."""
         token = self._token if self._options.user else ""
         return CallRoute(channel, await self._new_token(channel) if token is None else token)
 
     async def _new_token(self, channel: grpc.aio.Channel) -> str:
-        is_asked_for = self._authenticating.locked()
+        is_requested = self._authenticating.locked()
         async with self._authenticating:
             if self._token is None:
-                if is_asked_for:  # a concurrent attempt just failed: back off like that caller
-                    raise NotTaken(UnavailableError("could not authenticate with etcd"))
+                if is_requested:  # a concurrent attempt just failed: back off like that caller
+                    raise NotExecuted(UnavailableError("could not authenticate with etcd"))
                 self._token = await self._authenticate(channel)
             return self._token
 
@@ -281,8 +281,8 @@ class Client:
             if NO_AUTHENTICATION in (error.details() or ""):
                 return ""
             found = self._classify_failure(error, CallRoute(channel, ""))
-            if isinstance(found, Silence):  # the request that needs the token has not been sent yet
-                raise NotTaken(UnavailableError(f"could not authenticate with etcd: {found}")) from None
+            if isinstance(found, NoReply):  # the request that needs the token has not been sent yet
+                raise NotExecuted(UnavailableError(f"could not authenticate with etcd: {found}")) from None
             raise found from None
 
     def invalidate_token(self, way: CallRoute) -> None:
@@ -290,21 +290,21 @@ class Client:
         if self._token == way.token:
             self._token = None
 
-    def _classify_failure(self, error: grpc.aio.AioRpcError, way: CallRoute) -> ElanusError | Silence:
+    def _classify_failure(self, error: grpc.aio.AioRpcError, way: CallRoute) -> ElanusError | NoReply:
         """Classify a failed call, and fail over or invalidate the token as needed."""
         details = error.details() or ""
         meaning = classify_error(error.code(), details)
-        told = meaning.kind(meaning.message(details))
-        if meaning.proof is Proof.TOKEN and self._options.user:
+        message = meaning.kind(meaning.message(details))
+        if meaning.outcome is RequestOutcome.TOKEN and self._options.user:
             self.invalidate_token(way)
-            return NotTaken(told)
-        if meaning.proof is Proof.AGAIN:
+            return NotExecuted(message)
+        if meaning.outcome is RequestOutcome.AGAIN:
             self.fail_over(way.channel)
-            return NotTaken(told)
-        if meaning.proof is Proof.OPEN:
+            return NotExecuted(message)
+        if meaning.outcome is RequestOutcome.OPEN:
             self.fail_over(way.channel)
-            return Silence(f"{error.code().name}: {details}")
-        return told
+            return NoReply(f"{error.code().name}: {details}")
+        return message
 
 
 class CallRoute(NamedTuple):

@@ -20,7 +20,7 @@ from elanus.base.errors import DiskFullError, ElanusError, OverloadedError, Stor
 from elanus.meta.store import CompactedError, LeaseGoneError, MetaLimitError
 
 
-class Proof(Enum):
+class RequestOutcome(Enum):
     """What an error proves about the request."""
 
     REFUSED = "It was not executed and never will be; retrying is pointless."
@@ -34,15 +34,15 @@ class ErrorClassification(NamedTuple):
     """One etcd error: its text (`words`), what it proves and why, the error class to raise, and advice to add."""
 
     words: str
-    proof: Proof
+    outcome: RequestOutcome
     kind: type[ElanusError]
     why: str
     remedy: str = ""
 
     def message(self, details: str) -> str:
         """Return the error message for the caller."""
-        told = details.removeprefix("etcdserver: ")
-        return f"etcd: {told}; {self.remedy}" if self.remedy else f"etcd: {told}"
+        message = details.removeprefix("etcdserver: ")
+        return f"etcd: {message}; {self.remedy}" if self.remedy else f"etcd: {message}"
 
 
 _NO_SPACE: Final = (
@@ -56,40 +56,64 @@ NO_AUTHENTICATION: Final = "authentication is not enabled"
 """etcd's reply to an authentication request when it accepts all requests without a token."""
 
 CLASSIFICATIONS: Final = (
-    ErrorClassification("database space exceeded", Proof.SETTLED, DiskFullError, "see the module docstring", _NO_SPACE),
+    ErrorClassification(
+        "database space exceeded", RequestOutcome.SETTLED, DiskFullError, "see the module docstring", _NO_SPACE
+    ),
     # Checked before the request is proposed, or by every member before it changes anything.
     ErrorClassification(
-        "requested lease not found", Proof.REFUSED, LeaseGoneError, "leases are looked up before the first put"
+        "requested lease not found", RequestOutcome.REFUSED, LeaseGoneError, "leases are looked up before the first put"
     ),
-    ErrorClassification("required revision has been compacted", Proof.REFUSED, CompactedError, "a read"),
-    ErrorClassification("request is too large", Proof.REFUSED, MetaLimitError, "measured before it is proposed"),
-    ErrorClassification("grpc: received message", Proof.REFUSED, MetaLimitError, "too large for the member to receive"),
-    ErrorClassification("too many operations", Proof.REFUSED, MetaLimitError, "counted before it is proposed"),
-    ErrorClassification("corrupt cluster", Proof.REFUSED, StorageError, "no member executes anything", _CORRUPT),
+    ErrorClassification("required revision has been compacted", RequestOutcome.REFUSED, CompactedError, "a read"),
     ErrorClassification(
-        "too many requests", Proof.AGAIN, OverloadedError, "the member lags behind and proposes nothing new"
+        "request is too large", RequestOutcome.REFUSED, MetaLimitError, "measured before it is proposed"
     ),
-    ErrorClassification("no leader", Proof.AGAIN, UnavailableError, "checked first, because of the 'hasleader' header"),
     ErrorClassification(
-        "proposal dropped", Proof.AGAIN, UnavailableError, "there is no leader, or leadership is being transferred"
+        "grpc: received message", RequestOutcome.REFUSED, MetaLimitError, "too large for the member to receive"
     ),
-    ErrorClassification("not capable", Proof.AGAIN, UnavailableError, "the member has just started"),
-    ErrorClassification("not supported for learner", Proof.AGAIN, UnavailableError, "the member is not a voter yet"),
+    ErrorClassification("too many operations", RequestOutcome.REFUSED, MetaLimitError, "counted before it is proposed"),
+    ErrorClassification(
+        "corrupt cluster", RequestOutcome.REFUSED, StorageError, "no member executes anything", _CORRUPT
+    ),
+    ErrorClassification(
+        "too many requests", RequestOutcome.AGAIN, OverloadedError, "the member lags behind and proposes nothing new"
+    ),
+    ErrorClassification(
+        "no leader", RequestOutcome.AGAIN, UnavailableError, "checked first, because of the 'hasleader' header"
+    ),
+    ErrorClassification(
+        "proposal dropped",
+        RequestOutcome.AGAIN,
+        UnavailableError,
+        "there is no leader, or leadership is being transferred",
+    ),
+    ErrorClassification("not capable", RequestOutcome.AGAIN, UnavailableError, "the member has just started"),
+    ErrorClassification(
+        "not supported for learner", RequestOutcome.AGAIN, UnavailableError, "the member is not a voter yet"
+    ),
     # Checked before the request is proposed, and by every member before it evaluates the compares.
     ErrorClassification(
-        "invalid auth token", Proof.TOKEN, StorageError, "simple tokens do not survive a member's restart"
+        "invalid auth token", RequestOutcome.TOKEN, StorageError, "simple tokens do not survive a member's restart"
     ),
     ErrorClassification(
-        "revision of auth store is old", Proof.TOKEN, StorageError, "users or roles changed after the token was issued"
+        "revision of auth store is old",
+        RequestOutcome.TOKEN,
+        StorageError,
+        "users or roles changed after the token was issued",
     ),
-    ErrorClassification("user name is empty", Proof.TOKEN, StorageError, "no token, and authentication is on", _USER),
-    ErrorClassification("authentication failed", Proof.REFUSED, StorageError, "unknown user or wrong password", _USER),
-    ErrorClassification("permission denied", Proof.REFUSED, StorageError, "the user's roles do not allow it", _USER),
+    ErrorClassification(
+        "user name is empty", RequestOutcome.TOKEN, StorageError, "no token, and authentication is on", _USER
+    ),
+    ErrorClassification(
+        "authentication failed", RequestOutcome.REFUSED, StorageError, "unknown user or wrong password", _USER
+    ),
+    ErrorClassification(
+        "permission denied", RequestOutcome.REFUSED, StorageError, "the user's roles do not allow it", _USER
+    ),
     # Returned after the request was proposed. A read-only request can still be retried.
-    ErrorClassification("request timed out", Proof.OPEN, UnavailableError, _PROPOSED),
-    ErrorClassification("request canceled", Proof.OPEN, UnavailableError, _PROPOSED),
-    ErrorClassification("server stopped", Proof.OPEN, UnavailableError, _PROPOSED),
-    ErrorClassification("leader changed", Proof.OPEN, UnavailableError, "the quorum did not confirm a read"),
+    ErrorClassification("request timed out", RequestOutcome.OPEN, UnavailableError, _PROPOSED),
+    ErrorClassification("request canceled", RequestOutcome.OPEN, UnavailableError, _PROPOSED),
+    ErrorClassification("server stopped", RequestOutcome.OPEN, UnavailableError, _PROPOSED),
+    ErrorClassification("leader changed", RequestOutcome.OPEN, UnavailableError, "the quorum did not confirm a read"),
 )
 """Every error that etcd 3.4, 3.5 and 3.6 return for a transaction, read, lease or watch."""
 
@@ -108,5 +132,5 @@ def classify_error(code: grpc.StatusCode, details: str) -> ErrorClassification:
         if meaning.words in details:
             return meaning
     if code in _REFUSING_CODES:
-        return ErrorClassification(details, Proof.REFUSED, StorageError, "rejected by validation")
-    return ErrorClassification(details, Proof.OPEN, UnavailableError, "nothing is known")
+        return ErrorClassification(details, RequestOutcome.REFUSED, StorageError, "rejected by validation")
+    return ErrorClassification(details, RequestOutcome.OPEN, UnavailableError, "nothing is known")

@@ -27,7 +27,7 @@ from elanus.meta.store import CompactedError
 
 COMPACT: Final = "/etcdserverpb.KV/Compact"
 STATUS: Final = "/etcdserverpb.Maintenance/Status"
-ANSWER_WITHIN_S: Final = 5.0
+RESPONSE_WITHIN_S: Final = 5.0
 
 CHECK_INTERVAL_S: Final = 10.0
 CHANGES_MIN: Final = 1000
@@ -71,8 +71,8 @@ def unsafe_version_message(version: str) -> str:
 
 def check_version(version: str) -> None:
     """Raise UnsafeEtcdError if this version can lose acknowledged writes."""
-    if told := unsafe_version_message(version):
-        raise UnsafeEtcdError(told)
+    if message := unsafe_version_message(version):
+        raise UnsafeEtcdError(message)
 
 
 class EtcdStatus(NamedTuple):
@@ -107,7 +107,7 @@ class EtcdMaintenanceClient:
 
         StatusResponse: header 1, version 2, dbSize 3, errors 8, dbSizeInUse 9, dbSizeQuota 12.
         """
-        reply = fields(await self._client.read(STATUS, b"", ANSWER_WITHIN_S))
+        reply = fields(await self._client.read(STATUS, b"", RESPONSE_WITHIN_S))
         alarms = tuple(one.decode(errors="replace") for one in contents(reply, 8))
         version = content(reply, 2).decode(errors="replace")
         return EtcdStatus(version, revision_of(reply), number(reply, 3), number(reply, 9), number(reply, 12), alarms)
@@ -115,7 +115,7 @@ class EtcdMaintenanceClient:
     async def compact(self, revision: int) -> None:
         """Discard the history before this revision. CompactionRequest: revision 1."""
         try:
-            await self._client.read(COMPACT, integer(1, revision), ANSWER_WITHIN_S)
+            await self._client.read(COMPACT, integer(1, revision), RESPONSE_WITHIN_S)
         except CompactedError:
             return  # already compacted by another client
 
@@ -123,8 +123,8 @@ class EtcdMaintenanceClient:
 class HistoryCompactor:
     """Compacts etcd's history, retaining the last `kept_s` seconds."""
 
-    def __init__(self, kept_s: float) -> None:
-        self._kept_s = kept_s
+    def __init__(self, retention_s: float) -> None:
+        self._retention_s = retention_s
         self._seen: deque[tuple[float, int]] = deque()
         """Samples of (time, current revision), oldest first."""
         self._forgotten = 0
@@ -144,21 +144,23 @@ class HistoryCompactor:
             self._seen.clear()
             self._forgotten = 0
         self._seen.append((now_s, status.revision))
-        kept_s = self._kept_s if status.used_bytes <= HISTORY_BYTES_MAX else min(self._kept_s, REDUCED_RETENTION_S)
-        while len(self._seen) > 1 and self._seen[1][0] <= now_s - kept_s:
+        retention_s = (
+            self._retention_s if status.used_bytes <= HISTORY_BYTES_MAX else min(self._retention_s, REDUCED_RETENTION_S)
+        )
+        while len(self._seen) > 1 and self._seen[1][0] <= now_s - retention_s:
             self._seen.popleft()
         seen_s, revision = self._seen[0]
-        if seen_s > now_s - kept_s or revision < self._forgotten + CHANGES_MIN:
+        if seen_s > now_s - retention_s or revision < self._forgotten + CHANGES_MIN:
             return 0
         self._forgotten = revision
         return revision
 
 
 async def compact_history_periodically(
-    runtime: Runtime, events: Events, upkeep: EtcdMaintenanceClient, kept_s: float
+    runtime: Runtime, events: Events, upkeep: EtcdMaintenanceClient, retention_s: float
 ) -> None:
     """Compact etcd's history as needed, checking every `CHECK_INTERVAL_S` until cancelled."""
-    history = HistoryCompactor(kept_s)
+    history = HistoryCompactor(retention_s)
 
     async def look() -> None:
         await history.compact_if_due(upkeep, runtime.clock.monotonic_s())

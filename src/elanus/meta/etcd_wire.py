@@ -30,8 +30,8 @@ def revision_of(message: Fields) -> int:
 
 def range_end(prefix: bytes) -> bytes:
     """Return the first key after all keys with `prefix`, which must not consist only of 0xff bytes."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes([kept[-1] + 1])
+    retained = prefix.rstrip(b"\xff")
+    return retained[:-1] + bytes([retained[-1] + 1])
 
 
 # --- key space ------------------------------------------------------------------------------------------------------
@@ -137,8 +137,8 @@ def decode_watch(space: KeySpace, data: bytes) -> WatchReply:
     for one in contents(message, 11):
         event = fields(one)  # Event: type 1 (1: delete), kv 2
         item = space.item(content(event, 2))
-        told = KeyChange(item.key, None if number(event, 1) == 1 else item)
-        grouped.setdefault(item.mod_revision, []).append(told)
+        change = KeyChange(item.key, None if number(event, 1) == 1 else item)
+        grouped.setdefault(item.mod_revision, []).append(change)
     batches = [WatchBatch(revision, tuple(events)) for revision, events in grouped.items()]
     created, ended = number(message, 3) == 1, number(message, 4) == 1
     reason = content(message, 6).decode(errors="replace")

@@ -176,14 +176,13 @@ class RecentHeads:
 class Manifests:
     """Reads and commits shard manifests.
 
-    `right` is the fencing token that the names of written manifests embed. `recent` is shared by all readers of the
-    same store.
+    The names of written manifests embed `fencing_token`. `recent` is shared by all readers of the same store.
     """
 
     runtime: Runtime
     meta: MetaStore
     objects: ObjectStore
-    right: FencingToken | None = None
+    fencing_token: FencingToken | None = None
     recent: RecentHeads = field(default_factory=RecentHeads)
 
     async def read(self, vchannel: str) -> Head | None:
@@ -223,7 +222,7 @@ class Manifests:
         `before` is the preceding version, or None for a new shard's first manifest.
         """
         unique = self.runtime.random.token()
-        token = unique if self.right is None else self.right.token(unique)
+        token = unique if self.fencing_token is None else self.fencing_token.token(unique)
         version = 0 if before is None else before.manifest.version + 1
         manifest = msgspec.structs.replace(manifest, version=version, token=token)
         key = paths.manifest(manifest.collection_id, manifest.vchannel, version, token)
@@ -341,15 +340,15 @@ class Manifests:
 def without_index_files(files: Container[FileRef]) -> Callable[[Manifest], Manifest]:
     """Return the edit that removes these index files from all segments, including those of running imports."""
 
-    def kept(entries: Sequence[SegmentEntry]) -> tuple[SegmentEntry, ...]:
+    def retained(entries: Sequence[SegmentEntry]) -> tuple[SegmentEntry, ...]:
         return tuple(
             msgspec.structs.replace(entry, indexes=tuple(one for one in entry.indexes if one.file not in files))
             for entry in entries
         )
 
     def edit(manifest: Manifest) -> Manifest:
-        imports = tuple(msgspec.structs.replace(job, segments=kept(job.segments)) for job in manifest.imports)
-        return msgspec.structs.replace(manifest, segments=kept(manifest.segments), imports=imports)
+        imports = tuple(msgspec.structs.replace(job, segments=retained(job.segments)) for job in manifest.imports)
+        return msgspec.structs.replace(manifest, segments=retained(manifest.segments), imports=imports)
 
     return edit
 

@@ -164,7 +164,7 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
     protocol_version: int = 0
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The listen address, without the incarnation suffix that only peers need."""
         return self.address.partition("#")[0]
 
@@ -619,14 +619,14 @@ def decode(kind: type[R], data: bytes | memoryview, where: str) -> R:
     try:
         if type(data) is bytes and len(data) <= CACHED_RECORD_BYTES_MAX:
             return cast("R", _decode_cached(kind, data))
-        return _decoded(kind, data)
+        return _decode(kind, data)
     except msgspec.MsgspecError as error:
         raise CorruptedError(f"{where}: {error}") from error
     except (CorruptedError, NewerFormatError) as error:
-        raise error.saying(f"{where}: {error.message}") from error
+        raise error.with_message(f"{where}: {error.message}") from error
 
 
-def _decoded(kind: type[R], data: bytes | memoryview) -> R:
+def _decode(kind: type[R], data: bytes | memoryview) -> R:
     version, name, fields = _ENVELOPE.decode(data)
     if version > FORMAT_VERSION:
         raise NewerFormatError(f"format {version} is too new; this Elanus reads up to format {FORMAT_VERSION}")
@@ -635,4 +635,4 @@ def _decoded(kind: type[R], data: bytes | memoryview) -> R:
     return msgspec.msgpack.decode(fields, type=kind)
 
 
-_decode_cached = lru_cache(maxsize=CACHED_RECORDS_MAX)(_decoded)
+_decode_cached = lru_cache(maxsize=CACHED_RECORDS_MAX)(_decode)

@@ -82,16 +82,16 @@ class _OpenDatabase(NamedTuple):
 
 
 async def open_sqlite(
-    runtime: Runtime, path: str, bytes_max: int = STORE_BYTES_MAX, *, make_room: Callable[[], bool] = bool
+    runtime: Runtime, path: str, bytes_max: int = STORE_BYTES_MAX, *, free_space: Callable[[], bool] = bool
 ) -> LocalMetaStore:
     """Open or create the store at the absolute `path`, creating its directory. It never exceeds `bytes_max`.
 
-    `make_room` is called on a disk thread before each write, and returns whether the disk is nearly full.
+    `free_space` is called on a disk thread before each write, and returns whether the disk is nearly full.
     Raises InUseError if another process holds it, and CorruptedError if it is damaged or from a newer Elanus.
     """
-    await runtime.compute.run_io(make_room)
+    await runtime.compute.run_io(free_space)
     opened = await runtime.compute.run_io(_open, runtime, path, bytes_max)
-    journal = SqliteJournal(runtime, path, opened, make_room)
+    journal = SqliteJournal(runtime, path, opened, free_space)
     return LocalMetaStore(runtime, State(opened.items, opened.revision + 1), journal)
 
 
@@ -103,9 +103,9 @@ class SqliteJournal:
     """
 
     def __init__(
-        self, runtime: Runtime, path: str, opened: _OpenDatabase, make_room: Callable[[], bool] = bool
+        self, runtime: Runtime, path: str, opened: _OpenDatabase, free_space: Callable[[], bool] = bool
     ) -> None:
-        self._make_room = make_room
+        self._free_space = free_space
         self._runtime = runtime
         self._path = path
         self._connection = opened.connection
@@ -148,7 +148,7 @@ class SqliteJournal:
 
     def _commit(self, rows: list[tuple[Any, ...]], gone: list[tuple[str]], head: tuple[int, int, int]) -> None:
         connection = self._connection
-        if self._make_room():
+        if self._free_space():
             # After a checkpoint sqlite overwrites its journal instead of extending it. A failed one changes nothing.
             with suppress(sqlite3.OperationalError):
                 connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
@@ -167,8 +167,8 @@ class SqliteJournal:
 # --- opening --------------------------------------------------------------------------------------------------------
 def _open(runtime: Runtime, path: str, bytes_max: int) -> _OpenDatabase:
     """Open the file. Blocking. Its directory entry is durable on return."""
-    folder = path.rpartition("/")[0]
-    runtime.files.make_directory(folder)
+    directory = path.rpartition("/")[0]
+    runtime.files.make_directory(directory)
     fresh = not runtime.files.exists(path)
     if not fresh and 0 < runtime.files.size(path) < _PAGE_BYTES_MIN:
         raise CorruptedError(f"{path}: the file is truncated")  # sqlite would treat it as new
@@ -176,7 +176,7 @@ def _open(runtime: Runtime, path: str, bytes_max: int) -> _OpenDatabase:
     commits = commit_frames(runtime.files.read(journal)) if runtime.files.exists(journal) else []
     opened = _translate_errors(path, _open_file, path, bytes_max, commits)
     if fresh:
-        runtime.files.sync_directory(folder)
+        runtime.files.sync_directory(directory)
     return opened
 
 

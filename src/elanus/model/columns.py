@@ -207,11 +207,11 @@ def take_across(columns: Sequence[Column], rows: Rows) -> Column:
         block = rows[start : start + TAKE_BLOCK_ROWS]
         owners = np.searchsorted(ends, block, side="right")
         for number, column in enumerate(columns):
-            places = np.flatnonzero(owners == number)
-            at = block[places] - (ends[number] - len(column))
-            values[start + places] = column.values.take(at, axis=0)
+            positions = np.flatnonzero(owners == number)
+            at = block[positions] - (ends[number] - len(column))
+            values[start + positions] = column.values.take(at, axis=0)
             if valid is not None and column.valid is not None:
-                valid[start + places] = column.valid[at]
+                valid[start + positions] = column.valid[at]
     return Column(values, valid)
 
 

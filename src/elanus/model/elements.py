@@ -61,15 +61,15 @@ def fill_null_elements(elements: pa.Array) -> pa.Array:
     return elements.fill_null(pa.scalar("" if pa.types.is_large_string(elements.type) else 0).cast(elements.type))
 
 
-def with_nulls(present: pa.Array, is_given: Mask) -> pa.Array:
-    """Scatter `present` to the positions where `is_given` is true, with nulls elsewhere."""
-    return present.take(pa.array(np.cumsum(is_given) - 1, mask=~is_given))
+def with_nulls(present: pa.Array, is_non_null: Mask) -> pa.Array:
+    """Scatter `present` to the positions where `is_non_null` is true, with nulls elsewhere."""
+    return present.take(pa.array(np.cumsum(is_non_null) - 1, mask=~is_non_null))
 
 
 def non_null_vector_mask(vectors: npt.NDArray[Any]) -> Mask | None:
     """Return the mask of non-null vectors in a (vectors, dimension) array, or None if there are no nulls."""
-    is_given: Mask = ~is_nan(vectors[:, 0])
-    return None if is_given.all() else is_given
+    is_non_null: Mask = ~is_nan(vectors[:, 0])
+    return None if is_non_null.all() else is_non_null
 
 
 def all_null(field: FieldSchema, like: FieldSchema, column: Column) -> Column:

@@ -122,9 +122,9 @@ def timeout_s_of(options: Mapping[str, str]) -> float:
 
     Raises ImportFailedError if it is malformed.
     """
-    text, place, total = options.get("timeout", ""), 0, 0.0
-    while found := _TIME.match(text, place):
-        total, place = total + float(found[1]) * _UNITS[found[2]], found.end()
-    if place < len(text):
+    text, position, total = options.get("timeout", ""), 0, 0.0
+    while found := _TIME.match(text, position):
+        total, position = total + float(found[1]) * _UNITS[found[2]], found.end()
+    if position < len(text):
         raise ImportFailedError(f"timeout {text} is not a duration such as 300s")
     return total

@@ -62,13 +62,13 @@ NESTED: Final = "params"
 _ALWAYS_APART: Final = frozenset(("index_type", "metric_type"))
 
 
-def flatten_params(given: Mapping[str, str]) -> dict[str, str]:
+def flatten_params(provided: Mapping[str, str]) -> dict[str, str]:
     """Merge the members of the JSON object under `NESTED` into the top level, where they take precedence.
 
     Raises BadParameterError if it is not a JSON object.
     """
-    others = {key: value for key, value in given.items() if key != NESTED}
-    text = given.get(NESTED)
+    others = {key: value for key, value in provided.items() if key != NESTED}
+    text = provided.get(NESTED)
     return {**others, **_members(text), NESTED: text} if text else others
 
 
@@ -112,8 +112,8 @@ WARMUP_DEFAULTS: Final = {
 
 def warmup_of(own: Mapping[str, str], key: str, collection: Mapping[str, str]) -> Warmup:
     """Return the warmup policy from a field's or index's parameters, falling back to the collection property `key`."""
-    said = own.get(WARMUP) or collection.get(key) or ""
-    return Warmup(said.lower()) if is_warmup(said) else WARMUP_DEFAULTS[key]
+    configured = own.get(WARMUP) or collection.get(key) or ""
+    return Warmup(configured.lower()) if is_warmup(configured) else WARMUP_DEFAULTS[key]
 
 
 def is_warmup(text: str) -> bool:

@@ -42,9 +42,9 @@ def in_strings(json: npt.NDArray[np.uint8]) -> npt.NDArray[np.bool_]:
     escapes = json == _BACKSLASH
     if escapes.any():
         # A quote after an odd number of backslashes is part of the string.
-        places = np.flatnonzero(quotes)
+        positions = np.flatnonzero(quotes)
         others = np.maximum.accumulate(np.where(escapes, -1, np.arange(len(json))))
-        before = places - 1
+        before = positions - 1
         runs = np.where(before >= 0, before - others[before], 0)
-        quotes[places[runs % 2 == 1]] = False
+        quotes[positions[runs % 2 == 1]] = False
     return np.logical_xor.accumulate(quotes)

@@ -15,7 +15,7 @@ from elanus.model.segment import FileRef
 from elanus.model.ttl import Expiry
 from elanus.model.types import ConsistencyLevel, DataType, Metric
 
-ELEMENT_PLACES_ID: Final = -1
+ELEMENT_POSITIONS_ID: Final = -1
 
 
 class Grouping(msgspec.Struct, frozen=True, kw_only=True):
@@ -255,9 +255,10 @@ class Hits(msgspec.Struct, frozen=True, kw_only=True):
 class QueryResult(msgspec.Struct, frozen=True, kw_only=True):
     """Query results: rows in ascending key order or the requested order. A count query sets only `row_count`.
 
-    For an element-level filter on a struct array, `fields[ELEMENT_PLACES_ID]` holds the indexes of each row's matching
-    elements (large_list of int64), and a count counts elements. For an aggregation, `groups` has one column per GROUP
-    BY field, then one per partial state (see `search.merging.aggregate`). A term statistics request sets only `terms`.
+    For an element-level filter on a struct array, `fields[ELEMENT_POSITIONS_ID]` holds the indexes of each row's
+    matching elements (large_list of int64), and a count counts elements. For an aggregation, `groups` has one column
+    per GROUP BY field, then one per partial state (see `search.merging.aggregate`). A term statistics request sets only
+    `terms`.
     """
 
     row_count: int

@@ -546,7 +546,7 @@ class SearchReply(msgspec.Struct, frozen=True, kw_only=True):
 class QueryReply(msgspec.Struct, frozen=True, kw_only=True):
     """The columns of the matching rows, including the primary key.
 
-    For an element-level filter on a struct array, `element_places` holds the indexes of each row's matching elements
+    For an element-level filter on a struct array, `element_positions` holds the indexes of each row's matching elements
     (large_list of int64).
     """
 

@@ -39,7 +39,7 @@ class ShardChange(msgspec.Struct, frozen=True, kw_only=True):
     intent: bytes = b""
 
 
-class Definition(msgspec.Struct, frozen=True, kw_only=True):
+class DdlOperation(msgspec.Struct, frozen=True, kw_only=True):
     """A catalog change, logged just before its commit: the keys to set and the keys to remove.
 
     `number` increases with each record. `after` is the number of the last committed change. A record that was never
@@ -80,12 +80,12 @@ class ChangeRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class DefinitionRecord:
+class DdlRecord:
     """A catalog change, ordered among the writes. Its vchannel belongs to no shard."""
 
     vchannel: str
     timestamp: int
-    definition: Definition
+    operation: DdlOperation
 
 
-Record = WriteRecord | ChangeRecord | DefinitionRecord
+Record = WriteRecord | ChangeRecord | DdlRecord

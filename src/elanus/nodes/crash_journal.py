@@ -27,7 +27,7 @@ DEATHS_MAX: Final = 2
 PROBATION_S: Final = 2.0
 """The pause before a job runs again. A process that is killed right after each start does not count against it."""
 _DIGEST_LENGTH: Final = 16
-_TRAIL: Final = "trail"
+_STEP_JOURNAL: Final = "trail"
 _STEP_ENDED: Final = b"." * _DIGEST_LENGTH
 
 
@@ -47,16 +47,16 @@ class CrashJournal:
         self._deaths: dict[str, list[str]] = {}
         """Markers that earlier processes left, by the digest of their subject."""
         for name in runtime.files.list(directory) if directory else ():
-            if marker := self._marker_from_trail(name) if name.startswith(_TRAIL) else name:
+            if marker := self._marker_from_steps(name) if name.startswith(_STEP_JOURNAL) else name:
                 self._deaths.setdefault(marker.partition("-")[0], []).append(marker)
 
-    def _marker_from_trail(self, name: str) -> str:
+    def _marker_from_steps(self, name: str) -> str:
         """Rename a trail that ends within a step to that step's marker, and return it. Remove any other trail."""
         files, path = self._runtime.files, f"{self._directory}/{name}"
         with suppress(DiskFullError, StorageError):
             last = files.read(path, max(0, files.size(path) - _DIGEST_LENGTH))
             if len(last) == _DIGEST_LENGTH and last.isalnum():
-                marker = last.decode() + name.removeprefix(_TRAIL)
+                marker = last.decode() + name.removeprefix(_STEP_JOURNAL)
                 files.rename(path, f"{self._directory}/{marker}")
                 return marker
             files.remove(path)
@@ -70,15 +70,15 @@ class CrashJournal:
             raise JobCrashedError(f"the process died {DEATHS_MAX} times during {subject}; {way_out}")
 
     @contextmanager
-    def trail(self) -> Iterator[Trail]:
+    def open_step_journal(self) -> Iterator[StepJournal]:
         """Open a trail for the duration of the block."""
         file = None
         if self._directory:
-            name = f"{_TRAIL}-{self._runtime.random.token()}"
+            name = f"{_STEP_JOURNAL}-{self._runtime.random.token()}"
             with suppress(DiskFullError, StorageError):
                 file = self._create(name)
         try:
-            yield Trail(self, file)
+            yield StepJournal(self, file)
         finally:
             if file is not None:
                 file.close()
@@ -135,7 +135,7 @@ class CrashJournal:
                 self._runtime.files.remove(f"{self._directory}/{name}")
 
 
-class Trail:
+class StepJournal:
     """Records short steps that run one after another, at two unsynced appends each."""
 
     def __init__(self, journal: CrashJournal, file: AppendFile | None) -> None:

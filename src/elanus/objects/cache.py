@@ -108,7 +108,7 @@ class CachedObjectStore:
                 self.disk_bytes += int(match[2])
             else:
                 self._files.remove(path)
-        for path in self._make_room():
+        for path in self._free_space():
             self._files.remove(path)
 
     # --- pass-through operations ------------------------------------------------------------------------------------
@@ -131,11 +131,11 @@ class CachedObjectStore:
     # --- cached operations ------------------------------------------------------------------------------------------
     async def get(self, key: str) -> bytes:
         check_readable_key(key)
-        kept = self._small.get(key)
-        if kept is not None:
+        cached = self._small.get(key)
+        if cached is not None:
             self._small.move_to_end(key)
             self.hits += 1
-            return kept
+            return cached
         if _name(key) not in self._copies:
             info = await self._remote.stat(key)
             if info is not None and info.size_bytes <= self._limits.memory_object_bytes_max:
@@ -223,7 +223,7 @@ class CachedObjectStore:
             return memoryview(await self._remote.get(key))
         self.disk_bytes += needed
         try:
-            for doomed in self._make_room():
+            for doomed in self._free_space():
                 await self._remove(doomed)
             if self.disk_bytes > self._limits.disk_bytes_max:
                 raise DiskFullError(f"{key}: no cache space, because the cached files are in use")
@@ -251,12 +251,12 @@ class CachedObjectStore:
             ranges = [(offset, min(_FETCH_BYTES, size - offset)) for offset in range(0, size, _FETCH_BYTES)]
             for start in range(0, len(ranges), _FETCHES_AT_ONCE):
                 some = ranges[start : start + _FETCHES_AT_ONCE]
-                pieces = await asyncio.gather(*(self._remote.get_range(key, *one) for one in some))
-                for (offset, length), piece in zip(some, pieces, strict=True):
-                    if len(piece) != length:
-                        raise StorageError(f"object {key}: received {len(piece)} of {length} bytes at offset {offset}")
-                    state = await run_io(crc32, piece, state)
-                    await run_io(file.append, piece)
+                chunks = await asyncio.gather(*(self._remote.get_range(key, *one) for one in some))
+                for (offset, length), chunk in zip(some, chunks, strict=True):
+                    if len(chunk) != length:
+                        raise StorageError(f"object {key}: received {len(chunk)} of {length} bytes at offset {offset}")
+                    state = await run_io(crc32, chunk, state)
+                    await run_io(file.append, chunk)
             file.close()
             path = f"{self._root}/{name}-{size}-{state:08x}.copy"
             await run_io(files.rename, temporary, path)
@@ -284,7 +284,7 @@ class CachedObjectStore:
         self.hits += 1
         return mapped
 
-    def _make_room(self) -> Iterator[str]:
+    def _free_space(self) -> Iterator[str]:
         """Evict unpinned copies in LRU order until the limit holds, and yield their paths for removal."""
         while self.disk_bytes > self._limits.disk_bytes_max:
             name = next((one for one in self._copies if one not in self._pins), None)

@@ -60,8 +60,8 @@ async def map_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> me
         return data
     state = 0
     for offset in range(0, ref.size_bytes, READ_BYTES):
-        piece = await store.get_range(ref.key, offset, READ_BYTES)
-        state = await runtime.compute.run_io(crc32, piece, state)
+        chunk = await store.get_range(ref.key, offset, READ_BYTES)
+        state = await runtime.compute.run_io(crc32, chunk, state)
     _check_checksum(ref, state)
     return data
 
@@ -89,13 +89,13 @@ async def read_private_copy(runtime: Runtime, store: ObjectStore, ref: FileRef) 
     _check_size(ref, len(await store.map(ref.key)))  # also pulls a remote object into the cache
     own, state = np.empty(ref.size_bytes, np.uint8), 0
 
-    def take(piece: bytes, offset: int, state: int) -> int:
-        own[offset : offset + len(piece)] = np.frombuffer(piece, np.uint8)
-        return crc32(piece, state)
+    def take(chunk: bytes, offset: int, state: int) -> int:
+        own[offset : offset + len(chunk)] = np.frombuffer(chunk, np.uint8)
+        return crc32(chunk, state)
 
     for offset in range(0, ref.size_bytes, READ_BYTES):
-        piece = await store.get_range(ref.key, offset, READ_BYTES)
-        state = await runtime.compute.run_io(take, piece, offset, state)
+        chunk = await store.get_range(ref.key, offset, READ_BYTES)
+        state = await runtime.compute.run_io(take, chunk, offset, state)
     _check_checksum(ref, state)
     return own
 

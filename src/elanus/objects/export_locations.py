@@ -28,14 +28,14 @@ class OpenStore(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ExportLocation:
-    """A directory of an object store. `folder` ends with '/', or is empty for the whole store."""
+    """A directory of an object store. `directory` ends with '/', or is empty for the whole store."""
 
     objects: ObjectStore
-    folder: str = ""
+    directory: str = ""
 
     def at(self, file: FileRef) -> FileRef:
         """Convert a reference relative to this directory into one relative to the store."""
-        return msgspec.structs.replace(file, key=self.folder + file.key) if self.folder else file
+        return msgspec.structs.replace(file, key=self.directory + file.key) if self.directory else file
 
 
 class ExportLocations:
@@ -53,22 +53,22 @@ class ExportLocations:
 
     async def open(self, address: str, *, writes: bool) -> ExportLocation:
         """Open a location. Raises BadParameterError if it is not allowed, or the errors of opening its store."""
-        url, folder = self._parts(address)
-        return ExportLocation(await self._open_store(url, writes=writes) if url else self._own, folder)
+        url, directory = self._parts(address)
+        return ExportLocation(await self._open_store(url, writes=writes) if url else self._own, directory)
 
     def _parts(self, address: str) -> tuple[str, str]:
         """Split an address into the allowed URL (empty for the server's own store) and the directory below it."""
         if "://" not in address:
-            folder = address.strip("/")
-            if not folder or paths.imported(f"{folder}/x") is None:
+            directory = address.strip("/")
+            if not directory or paths.imported(f"{directory}/x") is None:
                 raise BadParameterError(f"{address!r} is not a usable directory of the server's object store: {_NAMES}")
-            return "", f"{folder}/"
+            return "", f"{directory}/"
         for url in self._allowed:
             if f"{address}/".startswith(f"{url}/"):
-                folder = f"{address[len(url) :].strip('/')}/".lstrip("/")
-                if not is_key(f"{folder}x"):
+                directory = f"{address[len(url) :].strip('/')}/".lstrip("/")
+                if not is_key(f"{directory}x"):
                     raise BadParameterError(f"{address!r} is not a valid directory below {url}: {_NAMES}")
-                return url, folder
+                return url, directory
         raise BadParameterError(
             f"{address!r} is not allowed: add it to the server's setting storage.places, or use a "
             "directory of the server's own object store, such as exports/films"

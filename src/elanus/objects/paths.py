@@ -100,9 +100,9 @@ def owner_of_term(term: int) -> FencingToken:
     return FencingToken(Committer.OWNER, term)
 
 
-def coordinator_of_term(lead: int) -> FencingToken:
+def coordinator_of_term(term: int) -> FencingToken:
     """Return the fencing token of a coordinator."""
-    return FencingToken(Committer.COORDINATOR, lead)
+    return FencingToken(Committer.COORDINATOR, term)
 
 
 def imported(name: str) -> str | None:
@@ -147,7 +147,7 @@ def collection_of(key: str) -> int:
     return int(parts[1]) if key.startswith(COLLECTIONS_PREFIX) and len(parts) > 2 and parts[1].isdecimal() else 0
 
 
-def moment(moment_id: int, token: str) -> str:
+def backup_point(moment_id: int, token: str) -> str:
     """Return the key of the manifest of a pinned backup point."""
     return f"{COLLECTIONS_PREFIX}{moment_id}-{_token(token)}.moment"
 
@@ -157,34 +157,34 @@ def restoration(restore_id: int, token: str) -> str:
     return f"{COLLECTIONS_PREFIX}{restore_id}-{_token(token)}.restore"
 
 
-def segment_folder(collection_id: int, vchannel: str, segment_id: int, token: str) -> str:
+def segment_directory(collection_id: int, vchannel: str, segment_id: int, token: str) -> str:
     """Return the directory of a segment's files, without a trailing '/'."""
     return f"{shard_prefix(collection_id, vchannel)}segments/{segment_id}-{_token(token)}"
 
 
-def folder_of(key: str) -> str:
-    """Return an object's directory. For any file of a segment this is its `segment_folder`."""
+def directory_of(key: str) -> str:
+    """Return an object's directory. For any file of a segment this is its `segment_directory`."""
     return key.rpartition("/")[0]
 
 
-def scalars(folder: str) -> str:
+def scalars(directory: str) -> str:
     """Return the key of the Parquet file of all non-vector columns."""
-    return f"{folder}/scalars.parquet"
+    return f"{directory}/scalars.parquet"
 
 
-def vector(folder: str, field_id: int) -> str:
+def vector(directory: str, field_id: int) -> str:
     """Return the key of a vector column's Arrow IPC file."""
-    return f"{folder}/vector-{field_id}.arrow"
+    return f"{directory}/vector-{field_id}.arrow"
 
 
-def texts(folder: str, field_id: int, number: int) -> str:
+def texts(directory: str, field_id: int, number: int) -> str:
     """Return the key of a TEXT field's Arrow IPC file. `number` is its index among the field's files."""
-    return f"{folder}/text-{field_id}-{number}.arrow"
+    return f"{directory}/text-{field_id}-{number}.arrow"
 
 
-def index(folder: str, index_id: int, token: str, resolved_type: str) -> str:
+def index(directory: str, index_id: int, token: str, resolved_type: str) -> str:
     """Return the key of a segment's index file. `token` is the builder's."""
-    return f"{folder}/index-{index_id}-{_token(token)}.{_word(resolved_type).lower().replace('-', '_')}"
+    return f"{directory}/index-{index_id}-{_token(token)}.{_word(resolved_type).lower().replace('-', '_')}"
 
 
 def deletes(collection_id: int, vchannel: str, through: Position, token: str) -> str:
@@ -273,8 +273,8 @@ def parse_log_truncated(key: str) -> tuple[int, int]:
 
 def token_of(key: str) -> str | None:
     """Return the writer token in a key, if any. GC uses it to tell whether the writer may still be active."""
-    folder, _, name = key.rpartition("/")
-    match = _TOKEN_IN_NAME.search(name if name.startswith("index-") or "/segments/" not in key else folder)
+    directory, _, name = key.rpartition("/")
+    match = _TOKEN_IN_NAME.search(name if name.startswith("index-") or "/segments/" not in key else directory)
     return match[1] if match and not key.startswith(LOG_PREFIX) else None
 
 

@@ -50,7 +50,7 @@ _PLAIN_ENDING: Final = ".object"
 _COMPARE_BYTES: Final = 4 * MIB
 LARGE_OBJECT_BYTES: Final = 128 * KIB
 """An object of this size or more is refused if it would cut into the store's `headroom_bytes`."""
-KNOWN_FOLDERS_MAX: Final = 65536
+KNOWN_DIRECTORIES_MAX: Final = 65536
 NAMING_ATTEMPTS_MAX: Final = 16
 """Attempts to link an object into a directory that concurrent deletes keep removing."""
 
@@ -90,10 +90,10 @@ class PosixObjectStore:
         self._root = root.rstrip("/")
         self._temporary = f"{self._root}/{_TEMPORARY}"
         self._pruned_below = f"{self._root}/{COLLECTIONS_PREFIX}"
-        self._folders: set[str] = set()
+        self._directories: set[str] = set()
         """Directories whose paths are known to be durable."""
         self._removing: list[str] = []
-        """Directories that a thread may have removed without yet taking them out of `_folders`."""
+        """Directories that a thread may have removed without yet taking them out of `_directories`."""
         self._is_sole_writer = False
         self._failure: str | None = None
         self._on_failure = on_failure
@@ -115,8 +115,8 @@ class PosixObjectStore:
             await self._runtime.compute.run_io(self._put, key, data)
         except StorageError as error:
             if self._on_failure is not None:
-                tell, self._on_failure = self._on_failure, None
-                tell(error)
+                notify, self._on_failure = self._on_failure, None
+                notify(error)
             raise
 
     async def get(self, key: str) -> bytes:
@@ -147,12 +147,12 @@ class PosixObjectStore:
             raise StorageError(f"the object store takes no more writes: {self._failure}")
         check_key(key)
         path = self._path(key)
-        folder = path.rpartition("/")[0]
+        directory = path.rpartition("/")[0]
         try:
             taken = self._files.exists(path) or not self._write_and_name(path, data)
             if taken and not self._same_bytes(path, data):
                 raise ObjectExistsError(f"object {key} exists with other bytes")
-            self._sync_name(folder)
+            self._sync_name(directory)
         except StorageError as error:
             self._failure = error.message
             raise
@@ -182,14 +182,14 @@ class PosixObjectStore:
 
     def _name_in_directory(self, temporary: str, path: str) -> None:
         """Name the file, creating its directory if needed. Raises FileExistsError if the name is taken."""
-        folder = path.rpartition("/")[0]
+        directory = path.rpartition("/")[0]
         for attempt in range(NAMING_ATTEMPTS_MAX):
-            if attempt or folder not in self._folders:
+            if attempt or directory not in self._directories:
                 with suppress(FileNotFoundError, FileExistsError):  # A parent was removed meanwhile.
-                    self._files.make_directory(folder)
+                    self._files.make_directory(directory)
             with suppress(FileNotFoundError):
                 return self._take_name(temporary, path)
-        raise UnavailableError(f"the directory {folder} is removed whenever it is created")
+        raise UnavailableError(f"the directory {directory} is removed whenever it is created")
 
     def _take_name(self, temporary: str, path: str) -> None:
         """Publish the temporary file under `path`. Raises FileExistsError if the name exists."""
@@ -209,54 +209,54 @@ class PosixObjectStore:
             offset = 0
             for view in buffers(data):
                 for start in range(0, view.nbytes, _COMPARE_BYTES):
-                    piece = view[start : start + _COMPARE_BYTES]
-                    if self._files.read(path, offset, piece.nbytes) != piece:
+                    chunk = view[start : start + _COMPARE_BYTES]
+                    if self._files.read(path, offset, chunk.nbytes) != chunk:
                         return False
-                    offset += piece.nbytes
+                    offset += chunk.nbytes
         except FileNotFoundError:
             return False
         return True
 
-    def _sync_name(self, folder: str) -> None:
+    def _sync_name(self, directory: str) -> None:
         """Make the entries of a directory, and the path to it, durable."""
         try:
-            self._sync_path(folder)
-            self._files.sync_directory(folder)
+            self._sync_path(directory)
+            self._files.sync_directory(directory)
         except FileNotFoundError:
             return  # The object was deleted already, and its directory with it.
         except DiskFullError as error:
             raise StorageError(f"the object's name may not be durable: {error.message}") from error
 
-    def _sync_path(self, folder: str) -> None:
+    def _sync_path(self, directory: str) -> None:
         """Sync the parents of a directory, once per process: it may have been created just before a crash.
 
         A directory that another process may remove and recreate is never assumed to be durable."""
-        if folder not in self._removing and folder in self._folders:
+        if directory not in self._removing and directory in self._directories:
             return
-        parent = folder
+        parent = directory
         while len(parent) > len(self._root):
             parent = parent.rpartition("/")[0]
             self._files.sync_directory(parent)
-        if len(self._folders) >= KNOWN_FOLDERS_MAX:
-            self._folders.clear()
-        if self._is_sole_writer or not folder.startswith(self._pruned_below):
-            self._folders.add(folder)
+        if len(self._directories) >= KNOWN_DIRECTORIES_MAX:
+            self._directories.clear()
+        if self._is_sole_writer or not directory.startswith(self._pruned_below):
+            self._directories.add(directory)
 
     def _delete(self, path: str) -> None:
         self._files.remove(path)
         self._prune(path.rpartition("/")[0])
 
-    def _prune(self, folder: str) -> None:
+    def _prune(self, directory: str) -> None:
         """Remove a directory under `collection/` if it is empty, and then each parent that becomes empty."""
-        while folder.startswith(self._pruned_below) and self.may_prune():
-            self._removing.append(folder)
+        while directory.startswith(self._pruned_below) and self.may_prune():
+            self._removing.append(directory)
             try:
-                if not self._files.remove_directory(folder):
+                if not self._files.remove_directory(directory):
                     return
-                self._folders.discard(folder)
+                self._directories.discard(directory)
             finally:
-                self._removing.remove(folder)
-            folder = folder.rpartition("/")[0]
+                self._removing.remove(directory)
+            directory = directory.rpartition("/")[0]
 
     def _read(self, key: str, offset: int, length: int | None) -> bytes:
         path = self._path(key)
@@ -279,16 +279,16 @@ class PosixObjectStore:
             return None
 
     def _list(self, prefix: str) -> _Keys:
-        folder, _, start = prefix.rpartition("/")
-        if "." in folder:
+        directory, _, start = prefix.rpartition("/")
+        if "." in directory:
             return []
         found: _Keys = []
-        self._walk(f"{folder}/" if folder else "", start, found)
+        self._walk(f"{directory}/" if directory else "", start, found)
         return sorted(found)
 
-    def _walk(self, folder: str, start: str, found: _Keys) -> None:
-        """Collect the keys below `folder` ('' or ending in '/') whose rest starts with `start`."""
-        path = f"{self._root}/{folder}".rstrip("/")
+    def _walk(self, directory: str, start: str, found: _Keys) -> None:
+        """Collect the keys below `directory` ('' or ending in '/') whose rest starts with `start`."""
+        path = f"{self._root}/{directory}".rstrip("/")
         names = self._files.list(path)
         if not names and self._is_sole_writer:
             self._prune(path)  # Left by a crash or by an earlier release.
@@ -298,9 +298,9 @@ class PosixObjectStore:
             if "." in name:
                 rest = name.removesuffix(_PLAIN_ENDING)
                 if rest.startswith(start):
-                    found.append(folder + rest)
+                    found.append(directory + rest)
             elif name.startswith(start):
-                self._walk(f"{folder}{name}/", "", found)
+                self._walk(f"{directory}{name}/", "", found)
 
     def _path(self, key: str) -> str:
         check_readable_key(key)

@@ -48,7 +48,7 @@ PUT_BYTES_MAX: Final = 5 * GIB
 """S3's size limit for a single request."""
 PARTS_FROM_BYTES: Final = 64 * MIB
 """Smaller objects are never uploaded in parts."""
-READ_PIECE_BYTES: Final = 32 * KIB
+READ_CHUNK_BYTES: Final = 32 * KIB
 """A read must receive this many bytes within one request timeout."""
 PACE_SPREAD: Final = 16
 """Ratio of a put's timeout on the slowest link to that on the fastest."""
@@ -123,12 +123,12 @@ class _MinimumThroughput:
 
 
 class _ResumableRead:
-    """State of a resumable read of the bytes [place, stop). `place` advances; `stop` is None for the object's end."""
+    """State of a resumable read of the bytes [offset, stop). `offset` advances; `stop` is None for the object's end."""
 
-    def __init__(self, place: int, stop: int | None) -> None:
-        self.place = place
+    def __init__(self, offset: int, stop: int | None) -> None:
+        self.offset = offset
         self.stop = stop
-        self.pieces: list[bytes] = []
+        self.chunks: list[bytes] = []
         self.tag: str | None = None
         """ETag of the content that the chunks came from."""
 
@@ -136,10 +136,10 @@ class _ResumableRead:
         """Return the obstore options that request the remaining bytes."""
         options: dict[str, Any] = {}
         if self.stop is not None:
-            options["range"] = (self.place, self.stop)
-        elif self.place:
-            options["range"] = {"offset": self.place}
-        if self.pieces and self.tag and not self.tag.startswith("W/"):  # a weak ETag never matches
+            options["range"] = (self.offset, self.stop)
+        elif self.offset:
+            options["range"] = {"offset": self.offset}
+        if self.chunks and self.tag and not self.tag.startswith("W/"):  # a weak ETag never matches
             options["if_match"] = self.tag
         return options
 
@@ -147,15 +147,15 @@ class _ResumableRead:
 class RemoteObjectStore:
     """An ObjectStore on S3, Azure Blob Storage or Google Cloud Storage. Create it with `open_remote`."""
 
-    def __init__(self, runtime: Runtime, location: Location, patience: StoreTimeouts) -> None:
+    def __init__(self, runtime: Runtime, location: Location, retry_timeout: StoreTimeouts) -> None:
         self._runtime = runtime
-        self._timeouts = patience
+        self._timeouts = retry_timeout
         self._name = f"{location.scheme}://{location.bucket}"
         self._library, self._store = connect_library(location)
         self._location = location
         self._sender: MultipartUploader | None = None
         self._request_slots = asyncio.Semaphore(REQUESTS_MAX)
-        self._pace = _MinimumThroughput(patience.bytes_per_s_min)
+        self._pace = _MinimumThroughput(retry_timeout.bytes_per_s_min)
 
     # --- operations -------------------------------------------------------------------------------------------------
     async def put(self, key: str, data: Content) -> None:
@@ -178,28 +178,28 @@ class RemoteObjectStore:
 
         attempt: Callable[[], Awaitable[None]]
         attempt, in_parts = whole, self._in_parts(key, parts, size)
-        patience_s = self._timeouts.calls_s + size / self._pace.bytes_per_s
+        retry_timeout_s = self._timeouts.calls_s + size / self._pace.bytes_per_s
         pauses = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
-        deadline_s = self._runtime.clock.monotonic_s() + patience_s
+        deadline_s = self._runtime.clock.monotonic_s() + retry_timeout_s
         while True:
             try:
                 await self._call(key, attempt)
                 return
             except CopiesUnsafeError as unsafe:
-                attempt, in_parts, trouble = whole, None, unsafe.message
+                attempt, in_parts, failure = whole, None, unsafe.message
             except ObjectExistsError as taken:
                 held = await self._holds(key, parts, size)
                 if held:
                     return
                 if held is not None:
                     raise
-                trouble = taken.message
+                failure = taken.message
             except ObjectNotFoundError:
                 raise StoreRefusesError(f"{self._name}: there is no such bucket") from None
             except _TransientFailure as unknown:
-                attempt, trouble = in_parts or whole, unknown.message
+                attempt, failure = in_parts or whole, unknown.message
             if self._runtime.clock.monotonic_s() >= deadline_s:
-                raise StorageError(f"{self._name}: object {key} may or may not be stored: {trouble}")
+                raise StorageError(f"{self._name}: object {key} may or may not be stored: {failure}")
             await self._runtime.clock.sleep(pauses.next_s())
 
     def _in_parts(self, key: str, parts: Sequence[memoryview], size: int) -> Callable[[], Awaitable[None]] | None:
@@ -246,16 +246,16 @@ class RemoteObjectStore:
 
     async def list(self, prefix: str) -> _Keys:
         """List the keys with `prefix`. Costs one request per thousand keys in the prefix's directory."""
-        folder, what = prefix.rpartition("/")[0], f"the list of {prefix}"
+        directory, what = prefix.rpartition("/")[0], f"the list of {prefix}"
 
         async def attempt() -> _Keys:
-            listing = self._library.list(self._store, folder or None, chunk_size=_LIST_ENTRIES)
+            listing = self._library.list(self._store, directory or None, chunk_size=_LIST_ENTRIES)
             found: _Keys = []
             while (entries := await self._in_time(what, _next(listing))) is not None:
                 found += (entry["path"] for entry in entries if entry["path"].startswith(prefix))
             return sorted(found)
 
-        return await self._repeat(what, attempt)
+        return await self._retry(what, attempt)
 
     async def delete(self, key: str) -> None:
 
@@ -265,7 +265,7 @@ class RemoteObjectStore:
             await self._in_time(key, self._library.delete_async(self._store, key))
 
         try:
-            await self._repeat(key, attempt)
+            await self._retry(key, attempt)
         except ObjectNotFoundError:
             return
 
@@ -278,7 +278,7 @@ class RemoteObjectStore:
             return ObjectInfo(key, found["size"])
 
         try:
-            return await self._repeat(key, attempt)
+            return await self._retry(key, attempt)
         except ObjectNotFoundError:
             return None
 
@@ -298,36 +298,36 @@ class RemoteObjectStore:
             options = received.options()
             found = await self._in_time(key, self._library.get_async(self._store, key, options=options))
             received.tag = found.meta["e_tag"]
-            pieces = found.stream(min_chunk_size=READ_PIECE_BYTES)
-            while received.place < found.range[1]:
-                piece = await self._in_time(key, _next(pieces))
-                if not piece:
+            chunks = found.stream(min_chunk_size=READ_CHUNK_BYTES)
+            while received.offset < found.range[1]:
+                chunk = await self._in_time(key, _next(chunks))
+                if not chunk:
                     raise _TransientFailure(
-                        f"{self._name}: the download of {key} was interrupted at byte {received.place}"
+                        f"{self._name}: the download of {key} was interrupted at byte {received.offset}"
                     )
-                received.pieces.append(piece)
-                received.place += len(piece)
+                received.chunks.append(chunk)
+                received.offset += len(chunk)
 
-        await self._repeat(key, attempt, lambda: received.place)
-        return b"".join(received.pieces)
+        await self._retry(key, attempt, lambda: received.offset)
+        return b"".join(received.chunks)
 
-    async def _repeat(self, key: str, attempt: Callable[[], Awaitable[T]], place: Callable[[], int] = lambda: 0) -> T:
+    async def _retry(self, key: str, attempt: Callable[[], Awaitable[T]], offset: Callable[[], int] = lambda: 0) -> T:
         """Retry an idempotent call. Raises StorageError at the retry deadline.
 
-        An attempt that advances `place` restarts the deadline.
+        An attempt that advances `offset` restarts the deadline.
         """
         clock, calls_s = self._runtime.clock, self._timeouts.calls_s
         pauses = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
-        deadline_s, reached = clock.monotonic_s() + calls_s, place()
+        deadline_s, reached = clock.monotonic_s() + calls_s, offset()
         while True:
             try:
                 return await self._call(key, attempt)
             except ObjectExistsError:
                 raise StorageError(f"{self._name}: {key} was replaced while it was read") from None
             except _TransientFailure as trouble:
-                if place() > reached:
+                if offset() > reached:
                     pauses.reset()
-                    deadline_s, reached = clock.monotonic_s() + calls_s, place()
+                    deadline_s, reached = clock.monotonic_s() + calls_s, offset()
                 elif clock.monotonic_s() >= deadline_s:
                     raise StorageError(trouble.message) from None
             await self._runtime.clock.sleep(pauses.next_s())
@@ -342,12 +342,12 @@ class RemoteObjectStore:
             except self._library.exceptions.BaseError as error:
                 raise self._classify_failure(key, error) from None
 
-    async def _in_time(self, key: str, answer: Awaitable[T], size: int = 0) -> T:
+    async def _in_time(self, key: str, request: Awaitable[T], size: int = 0) -> T:
         """Await a response, or its next chunk, to a request that sends `size` bytes. Raises `_TimeOut`."""
         limit_s = self._timeouts.attempt_s + size / self._pace.bytes_per_s
 
         async def wait() -> T:
-            return await answer
+            return await request
 
         try:
             return await self._runtime.tasks.timeout(limit_s, wait())
@@ -376,10 +376,10 @@ class RemoteObjectStore:
         try:
             for view in parts:
                 for start in range(0, view.nbytes, _COMPARE_BYTES):
-                    piece = view[start : start + _COMPARE_BYTES]
-                    if await self.get_range(key, offset, piece.nbytes) != piece:
+                    chunk = view[start : start + _COMPARE_BYTES]
+                    if await self.get_range(key, offset, chunk.nbytes) != chunk:
                         return False
-                    offset += piece.nbytes
+                    offset += chunk.nbytes
         except ObjectNotFoundError:
             return None
         return True
@@ -405,12 +405,14 @@ class _RangeError(StorageError):
     """The requested range starts at or beyond the end of the object."""
 
 
-async def open_remote(runtime: Runtime, location: Location, patience: StoreTimeouts | None = None) -> RemoteObjectStore:
+async def open_remote(
+    runtime: Runtime, location: Location, retry_timeout: StoreTimeouts | None = None
+) -> RemoteObjectStore:
     """Create a remote store. Verify it with `conditional_put_check` before trusting it.
 
     Raises MissingLibraryError if obstore is not installed, and StoreRefusesError if the scheme or options are wrong.
     """
-    return RemoteObjectStore(runtime, location, patience or StoreTimeouts())
+    return RemoteObjectStore(runtime, location, retry_timeout or StoreTimeouts())
 
 
 def connect_library(location: Location, *, repeats_after_s: float = 0.0) -> tuple[Any, Any]:

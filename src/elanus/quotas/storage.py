@@ -34,9 +34,9 @@ class StoredSize(msgspec.Struct, frozen=True):
 
 def quotas_of(settings: StorageQuotas, database: Mapping[str, str], collection: Mapping[str, str]) -> StorageQuotas:
     """Return the quotas that apply to a collection, given the settings and its database's and own properties."""
-    said = {QuotaLevel.DATABASE: limit_of(database, _DATABASE_PROPERTY)}
-    said.update((level, limit_of(collection, key)) for level, key in _COLLECTION_PROPERTIES.items())
-    return {**settings, **{level: quota for level, quota in said.items() if quota is not None}}
+    configured = {QuotaLevel.DATABASE: limit_of(database, _DATABASE_PROPERTY)}
+    configured.update((level, limit_of(collection, key)) for level, key in _COLLECTION_PROPERTIES.items())
+    return {**settings, **{level: quota for level, quota in configured.items() if quota is not None}}
 
 
 def is_full(stored_bytes: Mapping[QuotaLevel, int], quotas: StorageQuotas) -> bool:

@@ -21,12 +21,12 @@ from elanus.model.types import DataType
 def apply_array_operation(field: FieldSchema, operation: FieldOperation, current: Column, payload: Column) -> Column:
     """Apply APPEND or REMOVE row by row. `current` and `payload` are ARRAY columns of equal length."""
     if operation is FieldOperation.APPEND:
-        result = _appended(current.values, payload.values)
+        result = _append(current.values, payload.values)
         longest = int(np.asarray(pc.list_value_length(result)).max(initial=0))
         if longest > field.max_capacity:
             raise RequestError(f"array length {longest} exceeds max_capacity {field.max_capacity}")
     else:
-        result = _removed(current.values, payload.values)
+        result = _remove(current.values, payload.values)
     return Column(result, _either(current.valid, payload.valid))
 
 
@@ -36,17 +36,17 @@ def replace_elements(field: FieldSchema, index: int, current: Column, payload: C
     Every row must have an element at `index`.
     """
     lengths = element_counts(field, current.values).astype(np.int64)
-    places = np.cumsum(lengths) - lengths + index
+    positions = np.cumsum(lengths) - lengths + index
     values: pa.Array = current.values
     if field.data_type is DataType.ARRAY:
         elements = values.flatten()
         order = np.arange(len(elements))
-        order[places] = len(elements) + np.arange(len(places))
+        order[positions] = len(elements) + np.arange(len(positions))
         joined = pa.concat_arrays([elements, payload.values.flatten()])
         return Column(_lists(joined.take(pa.array(order)), lengths, values.type))
     width = vector_bytes(field)
     vectors = _vectors(values, width).copy()
-    vectors[places] = _vectors(payload.values, width)
+    vectors[positions] = _vectors(payload.values, width)
     buffers = [None, pa.py_buffer(_offsets(lengths) * width), pa.py_buffer(vectors)]
     return Column(pa.Array.from_buffers(pa.large_binary(), len(lengths), buffers))
 
@@ -80,7 +80,7 @@ def _lists(elements: pa.Array, lengths: Rows, kind: pa.DataType) -> pa.Array:
     return pa.LargeListArray.from_arrays(pa.array(_offsets(lengths)), elements, type=kind)
 
 
-def _appended(current: pa.Array, payload: pa.Array) -> pa.Array:
+def _append(current: pa.Array, payload: pa.Array) -> pa.Array:
     elements, lengths, rows = _parts(current)
     more, more_lengths, more_rows = _parts(payload)
     # A stable sort by row keeps each row's own elements before the appended ones.
@@ -89,7 +89,7 @@ def _appended(current: pa.Array, payload: pa.Array) -> pa.Array:
     return _lists(joined, lengths + more_lengths, current.type)
 
 
-def _removed(current: pa.Array, payload: pa.Array) -> pa.Array:
+def _remove(current: pa.Array, payload: pa.Array) -> pa.Array:
     elements, lengths, rows = _parts(current)
     unwanted, _, unwanted_rows = _parts(payload)
     joined = pa.concat_arrays([elements, unwanted])
@@ -97,6 +97,6 @@ def _removed(current: pa.Array, payload: pa.Array) -> pa.Array:
     codes = np.asarray(pc.dictionary_encode(joined, null_encoding="encode").indices).astype(np.int64)
     width = int(codes.max(initial=0)) + 1
     pairs = np.concatenate([rows, unwanted_rows]) * width + codes
-    kept = ~np.isin(pairs[: len(rows)], pairs[len(rows) :])
-    remaining = np.bincount(rows[kept], minlength=len(lengths)).astype(np.int64)
-    return _lists(elements.filter(pa.array(kept)), remaining, current.type)
+    retained = ~np.isin(pairs[: len(rows)], pairs[len(rows) :])
+    remaining = np.bincount(rows[retained], minlength=len(lengths)).astype(np.int64)
+    return _lists(elements.filter(pa.array(retained)), remaining, current.type)

@@ -79,9 +79,9 @@ def _in_field(field: FieldSchema, update: FieldUpdate) -> Change:
     if is_path and field.data_type is DataType.JSON and not field.is_dynamic:
         return Change(operation, json_steps(update.path))
     if field.data_type is not DataType.ARRAY:
-        wanted = "Array, Array of Struct or JSON" if is_path else "Array"
+        expected = "Array, Array of Struct or JSON" if is_path else "Array"
         raise BadParameterError(
-            f'op {_LABELS[operation]} requires {wanted} field, but field "{field.name}" is {field.data_type.label}'
+            f'op {_LABELS[operation]} requires {expected} field, but field "{field.name}" is {field.data_type.label}'
         )
     if not is_path:
         return Change(operation)
@@ -95,14 +95,18 @@ def _in_struct(rules: RowRules, update: FieldUpdate, sent: Mapping[str, Incoming
     """Validate replacing a struct element or one of its sub-fields. A whole element may omit nullable ones."""
     index, part = _element(update)
     parts = {field.name: field.part_name for field in rules.schema.fields_of(update.field)}
-    wanted = {name for name, own in parts.items() if part in ("", own)}
-    if not wanted:
+    expected = {name for name, own in parts.items() if part in ("", own)}
+    if not expected:
         raise BadParameterError(f'field "{update.field}" has no sub-field "{part}"')
-    given = parts.keys() & sent.keys()
-    if not given or given - wanted or any(not rules.fields[name].element_nullable for name in wanted - given):
-        told = ", ".join(sorted(parts[name] for name in wanted))
-        raise BadParameterError(f'PATH_REPLACE at {update.path} of field "{update.field}" takes exactly: {told}')
-    return {name: Change(update.operation, (index,)) for name in wanted}
+    provided = parts.keys() & sent.keys()
+    if (
+        not provided
+        or provided - expected
+        or any(not rules.fields[name].element_nullable for name in expected - provided)
+    ):
+        listed = ", ".join(sorted(parts[name] for name in expected))
+        raise BadParameterError(f'PATH_REPLACE at {update.path} of field "{update.field}" takes exactly: {listed}')
+    return {name: Change(update.operation, (index,)) for name in expected}
 
 
 def _element(update: FieldUpdate) -> tuple[int, str]:

@@ -25,12 +25,12 @@ from elanus.model.requests import IncomingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.rows.from_arrow import table_columns
 from elanus.rows.from_json import columns_of
-from elanus.rows.json_reader import PIECE_BYTES, json_objects_of
+from elanus.rows.json_reader import CHUNK_BYTES, json_objects_of
 from elanus.rows.parquet import open_parquet, parquet_batches
 
-TABLE_PIECE_BYTES: Final = 16 * MIB
+TABLE_CHUNK_BYTES: Final = 16 * MIB
 """Chunk size for columnar formats, whose values take the same space once read."""
-TABLE_PIECE_ROWS_MAX: Final = 65_536
+TABLE_CHUNK_ROWS_MAX: Final = 65_536
 _SCALAR_BYTES: Final = 32
 _HEADER_BYTES_MAX: Final = 1 * MIB
 _ARROW_MAGIC: Final = b"ARROW1"
@@ -100,9 +100,9 @@ def read_file_chunks(
     names = ", ".join(files)
     count = 0
     try:
-        for piece in _READERS[kind_of(list(files))](schema, files, form, threads):
-            yield piece
-            count += piece.row_count
+        for chunk in _READERS[kind_of(list(files))](schema, files, form, threads):
+            yield chunk
+            count += chunk.row_count
     except ElanusError as error:
         raise ImportFailedError(f"{names}, after {count} rows: {error.message}") from error
     except Exception as error:  # Libraries may raise anything on untrusted input.
@@ -129,38 +129,38 @@ def row_count_max(files: Mapping[str, memoryview]) -> int:
 def _rows_at_once(schema: CollectionSchema) -> int:
     """Return the rows per chunk, estimated from the schema."""
     row_bytes = sum(4 * field.dimension if field.data_type.is_vector else _SCALAR_BYTES for field in schema.fields)
-    return max(1, min(TABLE_PIECE_ROWS_MAX, TABLE_PIECE_BYTES // max(1, row_bytes)))
+    return max(1, min(TABLE_CHUNK_ROWS_MAX, TABLE_CHUNK_BYTES // max(1, row_bytes)))
 
 
 def _rows_within(byte_count: int, row_count: int) -> int:
     """Return the rows per chunk, estimated from the file's reported size, since strings may be long."""
-    return max(1, TABLE_PIECE_BYTES * row_count // max(1, byte_count))
+    return max(1, TABLE_CHUNK_BYTES * row_count // max(1, byte_count))
 
 
-def _table_pieces(schema: CollectionSchema, tables: Iterable[pa.RecordBatch]) -> Iterator[FileChunk]:
+def _table_chunks(schema: CollectionSchema, tables: Iterable[pa.RecordBatch]) -> Iterator[FileChunk]:
     for table in tables:
         if table.num_rows:
             yield FileChunk(table_columns(schema, table), table.num_rows)
 
 
-def _parquet_pieces(
+def _parquet_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
 ) -> Iterator[FileChunk]:
     (data,) = files.values()
     metadata = open_parquet(data).metadata
     byte_count = sum(metadata.row_group(number).total_byte_size for number in range(metadata.num_row_groups))
     rows = min(_rows_at_once(schema), _rows_within(byte_count, metadata.num_rows))
-    yield from _table_pieces(schema, parquet_batches(data, rows, threads))
+    yield from _table_chunks(schema, parquet_batches(data, rows, threads))
 
 
-def _arrow_pieces(
+def _arrow_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
 ) -> Iterator[FileChunk]:
     """Read an Arrow file. Uncompressed columns are not copied."""
     (data,) = files.values()
     for table in _arrow_batches(data):
         rows = min(_rows_at_once(schema), _rows_within(table.nbytes, table.num_rows))
-        yield from _table_pieces(schema, (table.slice(start, rows) for start in range(0, table.num_rows, rows)))
+        yield from _table_chunks(schema, (table.slice(start, rows) for start in range(0, table.num_rows, rows)))
 
 
 def _arrow_batches(data: memoryview, columns: list[int] | None = None) -> Iterator[pa.RecordBatch]:
@@ -178,7 +178,7 @@ def _arrow_batches(data: memoryview, columns: list[int] | None = None) -> Iterat
         yield batch
 
 
-def _numpy_pieces(
+def _numpy_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
 ) -> Iterator[FileChunk]:
     arrays = {name.rpartition("/")[2].rpartition(".")[0]: _array(data) for name, data in files.items()}
@@ -215,7 +215,7 @@ def _arrow(array: np.ndarray) -> pa.Array:
 
 
 # --- text formats ---------------------------------------------------------------------------------------------------
-def _json_pieces(
+def _json_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
 ) -> Iterator[FileChunk]:
     ((name, data),) = files.items()
@@ -223,7 +223,7 @@ def _json_pieces(
         yield FileChunk(columns_of(schema, rows, takes_meta=True), len(rows))
 
 
-def _csv_pieces(
+def _csv_chunks(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
 ) -> Iterator[FileChunk]:
     """Read every CSV value as a string, then convert it by its field's type."""
@@ -232,7 +232,7 @@ def _csv_pieces(
     names = next(islice(csv.reader(StringIO(head), delimiter=form.separator), 1), [])
     reader = pa_csv.open_csv(
         pa.BufferReader(pa.py_buffer(data)),
-        read_options=pa_csv.ReadOptions(block_size=PIECE_BYTES, use_threads=False),
+        read_options=pa_csv.ReadOptions(block_size=CHUNK_BYTES, use_threads=False),
         parse_options=pa_csv.ParseOptions(delimiter=form.separator, newlines_in_values=True),
         convert_options=pa_csv.ConvertOptions(
             column_types=dict.fromkeys(names, pa.string()),
@@ -259,10 +259,10 @@ def _takes_null_key_as_text(field: FieldSchema) -> bool:
 
 _Reader = Callable[[CollectionSchema, Mapping[str, memoryview], CsvFormat, int], Iterator[FileChunk]]
 _READERS: Final[Mapping[FileKind, _Reader]] = {
-    FileKind.PARQUET: _parquet_pieces,
-    FileKind.ARROW: _arrow_pieces,
-    FileKind.JSON: _json_pieces,
-    FileKind.JSON_LINES: _json_pieces,
-    FileKind.CSV: _csv_pieces,
-    FileKind.NUMPY: _numpy_pieces,
+    FileKind.PARQUET: _parquet_chunks,
+    FileKind.ARROW: _arrow_chunks,
+    FileKind.JSON: _json_chunks,
+    FileKind.JSON_LINES: _json_chunks,
+    FileKind.CSV: _csv_chunks,
+    FileKind.NUMPY: _numpy_chunks,
 }

@@ -88,50 +88,58 @@ def table_column(field: FieldSchema, array: pa.Array) -> IncomingField:
 
 def _column(field: FieldSchema, array: pa.Array) -> Column | None:
     """Convert a column with vectorized operations; return None if it needs per-value conversion."""
-    kind, given = field.data_type, array.type
-    if pa.types.is_null(given):
+    kind, provided = field.data_type, array.type
+    if pa.types.is_null(provided):
         return Column(filler(field, len(array)), np.zeros(len(array), np.bool_))
-    if kind.is_integer and (pa.types.is_integer(given) or pa.types.is_floating(given)):
+    if kind.is_integer and (pa.types.is_integer(provided) or pa.types.is_floating(provided)):
         return from_arrow(array.cast(pa.int64()))
-    if kind.is_floating and (pa.types.is_integer(given) or pa.types.is_floating(given)):
+    if kind.is_floating and (pa.types.is_integer(provided) or pa.types.is_floating(provided)):
         return from_arrow(array.cast(arrow_type(kind), safe=False))
-    if kind is DataType.BOOL and pa.types.is_boolean(given):
+    if kind is DataType.BOOL and pa.types.is_boolean(provided):
         return from_arrow(array)
-    if (kind.is_string or kind in (DataType.GEOMETRY, DataType.TIMESTAMPTZ)) and _is_text(given):
+    if (kind.is_string or kind in (DataType.GEOMETRY, DataType.TIMESTAMPTZ)) and _is_text(provided):
         return from_arrow(array.cast(pa.large_string()))
-    if kind is DataType.GEOMETRY and _is_bytes(given):
+    if kind is DataType.GEOMETRY and _is_bytes(provided):
         return from_arrow(array.cast(pa.large_binary()))
     if kind is DataType.TIMESTAMPTZ:
         return _times(array)
     if kind is DataType.JSON:
         return _documents(array)
-    if kind is DataType.ARRAY and _is_list(given):
+    if kind is DataType.ARRAY and _is_list(provided):
         return from_arrow(array.cast(pa.large_list(arrow_type(field.element_type))))
-    if kind in NUMPY_DTYPES and kind.is_vector and (_is_list(given) or _is_bytes(given)):
+    if kind in NUMPY_DTYPES and kind.is_vector and (_is_list(provided) or _is_bytes(provided)):
         return _vectors(field, array)
-    if kind is DataType.SPARSE_FLOAT_VECTOR and pa.types.is_struct(given):
+    if kind is DataType.SPARSE_FLOAT_VECTOR and pa.types.is_struct(provided):
         return _sparse_vectors(field, array)
     return None
 
 
-def _is_text(given: pa.DataType) -> bool:
-    return bool(pa.types.is_string(given) or pa.types.is_large_string(given) or pa.types.is_string_view(given))
+def _is_text(arrow_type: pa.DataType) -> bool:
+    return bool(
+        pa.types.is_string(arrow_type) or pa.types.is_large_string(arrow_type) or pa.types.is_string_view(arrow_type)
+    )
 
 
-def _is_bytes(given: pa.DataType) -> bool:
-    return bool(pa.types.is_binary(given) or pa.types.is_large_binary(given) or pa.types.is_fixed_size_binary(given))
+def _is_bytes(arrow_type: pa.DataType) -> bool:
+    return bool(
+        pa.types.is_binary(arrow_type)
+        or pa.types.is_large_binary(arrow_type)
+        or pa.types.is_fixed_size_binary(arrow_type)
+    )
 
 
-def _is_list(given: pa.DataType) -> bool:
-    return bool(pa.types.is_list(given) or pa.types.is_large_list(given) or pa.types.is_fixed_size_list(given))
+def _is_list(arrow_type: pa.DataType) -> bool:
+    return bool(
+        pa.types.is_list(arrow_type) or pa.types.is_large_list(arrow_type) or pa.types.is_fixed_size_list(arrow_type)
+    )
 
 
 def _times(array: pa.Array) -> Column | None:
     """Convert to microseconds, or to text if there is no time zone, so that the collection's zone applies."""
-    given = array.type
-    if pa.types.is_integer(given):
+    arrow_type = array.type
+    if pa.types.is_integer(arrow_type):
         return from_arrow(array.cast(pa.int64()))
-    if pa.types.is_date(given):
+    if pa.types.is_date(arrow_type):
         array = array.cast(pa.timestamp("us"))
     if not pa.types.is_timestamp(array.type):
         return None

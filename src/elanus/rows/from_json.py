@@ -79,7 +79,7 @@ def dynamic_field(column: Column) -> IncomingField:
 def _undeclared(row: Mapping[str, Any], unknown: Set[str], takes_meta: bool) -> bytes:
     found = {key: value for key, value in row.items() if key in unknown}
     if takes_meta and DYNAMIC_FIELD_NAME in found:
-        more = _decoded(found.pop(DYNAMIC_FIELD_NAME))
+        more = _decode(found.pop(DYNAMIC_FIELD_NAME))
         if not isinstance(more, dict | None):
             raise WrittenValueError(f"{DYNAMIC_FIELD_NAME} must be a JSON object of undeclared keys")
         found = {**(more or {}), **found}
@@ -98,7 +98,7 @@ def _split_struct(row: Mapping[str, Any], struct: str, parts: Sequence[FieldSche
     if struct not in row:
         return row
     others = {key: value for key, value in row.items() if key != struct}
-    elements = _decoded(row[struct])
+    elements = _decode(row[struct])
     if elements is None:
         return {**others, **{part.name: None for part in parts}}
     if not isinstance(elements, list) or not all(isinstance(one, dict) for one in elements):
@@ -120,18 +120,18 @@ def _is_sent(field: FieldSchema, values: list[Any], *, partial: bool) -> bool:
         raise WrittenValueError(f"some rows of a partial update name the field {field.name}, and some don't")
     if field.nullable or field.default is not None:
         return True
-    row = next(place for place, value in enumerate(values) if value is _MISSING)
+    row = next(position for position, value in enumerate(values) if value is _MISSING)
     raise WrittenValueError(f"row {row} has no field {field.name}")
 
 
 def incoming_field_of(field: FieldSchema, values: list[Any]) -> IncomingField:
     """Convert one field's values, where None is null. Raises WrittenValueError if one does not fit."""
     absent = np.fromiter((value is None or value is _MISSING for value in values), np.bool_, len(values))
-    given = [value for value, missing in zip(values, absent, strict=True) if not missing]
+    non_null = [value for value, missing in zip(values, absent, strict=True) if not missing]
     try:
-        column = _column(field, given)
+        column = _column(field, non_null)
     except (TypeError, ValueError, OverflowError, RecursionError, pa.ArrowException) as error:
-        raise WrittenValueError(_fault(field, given, error)) from error
+        raise WrittenValueError(_fault(field, non_null, error)) from error
     if absent.any():
         column = _with_nulls(field, column.values, ~absent)
     return IncomingField(
@@ -155,18 +155,18 @@ def _with_nulls(field: FieldSchema, values: Values, valid: Mask) -> Column:
         whole[valid] = values.reshape(-1, *shape[1:])
         return Column(whole, valid)
     empty: Any = [] if pa.types.is_large_list(values.type) else "" if pa.types.is_large_string(values.type) else b""
-    places = np.where(valid, np.cumsum(valid) - 1, len(values))
-    return Column(pa.concat_arrays([values, pa.array([empty], values.type)]).take(pa.array(places)), valid)
+    positions = np.where(valid, np.cumsum(valid) - 1, len(values))
+    return Column(pa.concat_arrays([values, pa.array([empty], values.type)]).take(pa.array(positions)), valid)
 
 
 def _fault(field: FieldSchema, values: list[Any], error: Exception) -> str:
     """Return an error message that names the first value that is not of the field's type."""
-    for place, value in enumerate(values):
+    for position, value in enumerate(values):
         try:
             _column(field, [value])
         except (TypeError, ValueError, OverflowError, RecursionError, pa.ArrowException):
             shown = msgspec.json.encode(value).decode()[:80]
-            return f"field {field.name} takes {field.data_type.label}, and value {place} is {shown}"
+            return f"field {field.name} takes {field.data_type.label}, and value {position} is {shown}"
     return f"field {field.name} takes {field.data_type.label}: {error}"
 
 
@@ -174,7 +174,7 @@ def _column(field: FieldSchema, values: list[Any]) -> Column:
     """Convert one field's non-null values."""
     kind = field.data_type
     if kind is DataType.ARRAY:
-        lists = [_decoded(value) for value in values]
+        lists = [_decode(value) for value in values]
         if not all(isinstance(one, list) for one in lists):
             raise TypeError("an array must be a list")
         elements = _elements(field, [element for one in lists for element in one])
@@ -183,7 +183,7 @@ def _column(field: FieldSchema, values: list[Any]) -> Column:
             pa.LargeListArray.from_arrays(pa.array(offsets), elements, type=arrow_type(kind, field.element_type))
         )
     if kind is DataType.ARRAY_OF_VECTOR:
-        return Column(pa.array([vector_list(field, _decoded(value)) for value in values], pa.large_binary()))
+        return Column(pa.array([vector_list(field, _decode(value)) for value in values], pa.large_binary()))
     if kind.is_vector:
         return vectors(kind, values)
     return Column(_scalars(kind, values))
@@ -233,7 +233,7 @@ def _shown(value: Any) -> str:
     return msgspec.json.encode(value).decode()
 
 
-def _decoded(value: Any) -> Any:
+def _decode(value: Any) -> Any:
     """Decode a string as JSON; return any other value unchanged."""
     return msgspec.json.decode(value) if isinstance(value, str) else value
 
@@ -253,13 +253,13 @@ def _document(value: Any) -> bytes:
 def vectors(kind: DataType, values: list[Any]) -> Column:
     """Convert row or query vectors of one type."""
     if kind is DataType.SPARSE_FLOAT_VECTOR:
-        return Column(pa.array([_sparse(_decoded(value)) for value in values], pa.large_binary()))
+        return Column(pa.array([_sparse(_decode(value)) for value in values], pa.large_binary()))
     dtype = np.dtype(NUMPY_DTYPES[kind])
     if not values:
         return Column(np.empty((0, 0), dtype))
     if any(_is_base64(value) for value in values):
         return Column(np.stack([_raw(kind, value) for value in values]))
-    return Column(_numbers(kind, [_decoded(value) for value in values]))
+    return Column(_numbers(kind, [_decode(value) for value in values]))
 
 
 @_BECOMES_INFINITE
@@ -267,16 +267,16 @@ def vector_list(field: FieldSchema, value: Any) -> bytes:
     """Return the concatenated vectors of one vector array row or query. Raises ValueError or TypeError."""
     if not isinstance(value, list):
         raise TypeError("a vector array is a list")
-    is_given = np.array([vector is not None for vector in value], np.bool_)
-    given = np.asarray(vectors(field.vector_type, [vector for vector in value if vector is not None]).values)
-    if len(given) and given.shape[1] != field.width:
+    is_non_null = np.array([vector is not None for vector in value], np.bool_)
+    non_null = np.asarray(vectors(field.vector_type, [vector for vector in value if vector is not None]).values)
+    if len(non_null) and non_null.shape[1] != field.width:
         raise ValueError(f"each vector must have {field.dimension} dimensions")
-    if is_given.all():
-        return given.tobytes()
+    if is_non_null.all():
+        return non_null.tobytes()
     if not field.element_nullable:
         raise TypeError("an element is null")
     stored = null_vectors(field.vector_type, len(value), field.width)
-    stored[is_given] = given.reshape(len(given), field.width)
+    stored[is_non_null] = non_null.reshape(len(non_null), field.width)
     return stored.tobytes()
 
 
@@ -288,7 +288,7 @@ def _raw(kind: DataType, value: Any) -> np.ndarray:
     """Convert one vector given as base64 or as a list."""
     if _is_base64(value):
         return np.frombuffer(b64decode(value, validate=True), NUMPY_DTYPES[kind])
-    return _numbers(kind, [_decoded(value)]).reshape(-1)
+    return _numbers(kind, [_decode(value)]).reshape(-1)
 
 
 @_BECOMES_INFINITE

@@ -19,7 +19,7 @@ from elanus.base.limits import MIB
 from elanus.model.nesting import in_strings
 from elanus.rows.from_json import WrittenValueError
 
-PIECE_BYTES: Final = 4 * MIB
+CHUNK_BYTES: Final = 4 * MIB
 OBJECT_BYTES_MAX: Final = 64 * MIB
 """The maximum size of one row."""
 _HEAD_BYTES: Final = 4096
@@ -45,7 +45,7 @@ def json_objects_of(
     data: memoryview,
     *,
     are_lines: bool,
-    piece_bytes: int = PIECE_BYTES,
+    chunk_bytes: int = CHUNK_BYTES,
     decode: Callable[[memoryview], dict[str, Any]] = _OBJECT.decode,
 ) -> Iterator[list[dict[str, Any]]]:
     """Yield a file's objects in order, one chunk at a time. Raises WrittenValueError if it is malformed.
@@ -54,20 +54,20 @@ def json_objects_of(
     """
     head = None if are_lines else _LIST.match(bytes(data[:_HEAD_BYTES]))
     at = head.end() if head else 3 * (bytes(data[:3]) == b"\xef\xbb\xbf")
-    size, count = piece_bytes, 0
+    size, count = chunk_bytes, 0
     while at < len(data):
-        piece = data[at : at + size]
-        spans = object_spans(np.frombuffer(piece, np.uint8), count)
+        chunk = data[at : at + size]
+        spans = object_spans(np.frombuffer(chunk, np.uint8), count)
         if len(spans.starts):
             yield [
-                _decoded(piece[start:end], count + place, decode)
-                for place, (start, end) in enumerate(zip(spans.starts.tolist(), spans.ends.tolist(), strict=True))
+                _decode(chunk[start:end], count + position, decode)
+                for position, (start, end) in enumerate(zip(spans.starts.tolist(), spans.ends.tolist(), strict=True))
             ]
             count += len(spans.starts)
         if spans.closed >= 0:
             return _check_end(bytes(data[at + spans.closed :][:_HEAD_BYTES]), head, count)
         if len(spans.ends):
-            at, size = at + int(spans.ends[-1]), piece_bytes
+            at, size = at + int(spans.ends[-1]), chunk_bytes
         elif at + size >= len(data):
             break
         elif size >= OBJECT_BYTES_MAX:
@@ -84,31 +84,31 @@ def _check_end(rest: bytes, head: re.Match[bytes] | None, count: int) -> None:
         raise WrittenValueError(f"unexpected content after row {count - 1}: {rest[:40].decode(errors='replace')!r}")
 
 
-def _decoded(text: memoryview, row: int, decode: Callable[[memoryview], dict[str, Any]]) -> dict[str, Any]:
+def _decode(text: memoryview, row: int, decode: Callable[[memoryview], dict[str, Any]]) -> dict[str, Any]:
     try:
         return decode(text)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors, too
         raise WrittenValueError(f"row {row} is not a JSON object: {error}") from error
 
 
-def object_spans(piece: npt.NDArray[np.uint8], first: int = 0) -> Spans:
+def object_spans(chunk: npt.NDArray[np.uint8], first: int = 0) -> Spans:
     """Find the complete objects in a chunk that starts between two objects. `first` numbers them in errors."""
-    steps = _STEPS[piece]
-    steps[in_strings(piece)] = 0
+    steps = _STEPS[chunk]
+    steps[in_strings(chunk)] = 0
     depth = np.cumsum(steps, dtype=np.int32)
     below = np.flatnonzero(depth < 0)
     closed = int(below[0]) if len(below) else -1
-    end = closed if closed >= 0 else len(piece)
+    end = closed if closed >= 0 else len(chunk)
     starts = np.flatnonzero((steps[:end] == 1) & (depth[:end] == 1))
     ends = np.flatnonzero((steps[:end] == -1) & (depth[:end] == 0)) + 1
     starts = starts[: len(ends)]
     looked_at = end if closed >= 0 else int(ends[-1]) if len(ends) else 0
     between = depth[:looked_at] == 0
     between[ends - 1] = False
-    stray = np.flatnonzero(between & ~_BETWEEN[piece[:looked_at]])
-    if len(stray) or (piece[starts] != _OPENING).any():
-        at = int(stray[0]) if len(stray) else int(starts[piece[starts] != _OPENING][0])
-        shown = piece[at : at + 40].tobytes().decode(errors="replace")
+    stray = np.flatnonzero(between & ~_BETWEEN[chunk[:looked_at]])
+    if len(stray) or (chunk[starts] != _OPENING).any():
+        at = int(stray[0]) if len(stray) else int(starts[chunk[starts] != _OPENING][0])
+        shown = chunk[at : at + 40].tobytes().decode(errors="replace")
         raise WrittenValueError(
             f"row {first + int(np.searchsorted(ends, at, side='right'))} is not a JSON object: {shown!r}"
         )

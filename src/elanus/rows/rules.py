@@ -15,7 +15,7 @@ class RowRules:
     """Validation rules, built once per schema. `timezone` applies to timestamps without an offset."""
 
     __slots__ = (
-        "allows_given_ids",
+        "allows_provided_ids",
         "dynamic",
         "fields",
         "fillable",
@@ -35,6 +35,6 @@ class RowRules:
         self.dynamic = schema.dynamic
         self.partition_key = schema.partition_key
         self.timezone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
-        self.allows_given_ids = properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false").lower() == "true"
+        self.allows_provided_ids = properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false").lower() == "true"
         self.layouts: dict[object, Sequence[FieldSchema]] = {}
         """Cache of `validate_request`: the fields of the column names that writes have sent."""

@@ -47,14 +47,14 @@ def check_timezone(name: str) -> None:
 
 def time_form_of(params: Mapping[str, str], zone: str) -> TimeForm:
     """Return the timestamp format that a read requests. `zone` is the collection's time zone."""
-    asked = params.get(TIMEZONE_PROPERTY, "")
-    if asked:
-        check_timezone(asked)
+    requested = params.get(TIMEZONE_PROPERTY, "")
+    if requested:
+        check_timezone(requested)
     parts = tuple(params.get("time_fields", "").replace(",", " ").split())
     unknown = next((part for part in parts if part not in time_zones.TIME_PARTS), None)
     if unknown is not None:
         raise BadParameterError(f"unsupported field for extraction: {unknown}")
-    return TimeForm(asked or zone, parts)
+    return TimeForm(requested or zone, parts)
 
 
 # --- in -------------------------------------------------------------------------------------------------------------

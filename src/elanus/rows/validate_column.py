@@ -75,7 +75,7 @@ def validate_column_values(field: FieldSchema, column: Column, zone: str = DEFAU
     if len(column) <= FEW_ROWS and _is_storable(field, column):
         return column
     if kind in (DataType.TIMESTAMPTZ, DataType.GEOMETRY):
-        return Column(_converted(field, column, zone), column.valid)
+        return Column(_convert(field, column, zone), column.valid)
     if kind.is_string:
         return Column(_strings(field, column), column.valid)
     if kind is DataType.JSON:
@@ -122,7 +122,7 @@ def _are_json(rows: Sequence[bytes]) -> bool:
     return True
 
 
-def _converted(field: FieldSchema, column: Column, zone: str) -> Values:
+def _convert(field: FieldSchema, column: Column, zone: str) -> Values:
     is_time = field.data_type is DataType.TIMESTAMPTZ
     stored = (
         stored_timestamps(column.values, column.valid, zone)
@@ -327,12 +327,12 @@ def _arrays(field: FieldSchema, column: Column) -> pa.Array:
             actual="array length exceeds max capacity",
         )
     flat = values.flatten()
-    is_given = non_null_mask(flat)
-    if is_given is not None and not field.element_nullable:
+    is_non_null = non_null_mask(flat)
+    if is_non_null is not None and not field.element_nullable:
         raise BadParameterError(f"array field {field.name} contains null elements")
-    checked = _elements(field, flat) if is_given is None else _elements(field, flat.drop_null())
-    if is_given is not None:
-        checked = with_nulls(checked, is_given)
+    checked = _elements(field, flat) if is_non_null is None else _elements(field, flat.drop_null())
+    if is_non_null is not None:
+        checked = with_nulls(checked, is_non_null)
     if checked is flat and values.type == arrow_type(DataType.ARRAY, element):
         return values
     offsets = np.r_[0, np.cumsum(lengths)].astype(np.int64)

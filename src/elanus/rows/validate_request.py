@@ -30,7 +30,7 @@ def validate_request_columns(rules: RowRules, request: InsertRequest, *, is_upse
         raise BadParameterError("num_rows should be greater than 0", expected="> 0", actual=request.row_count)
     columns: dict[str, Column] = {}
     for field, incoming in zip(_fields_of(rules, request, is_upsert), request.fields, strict=True):
-        columns[field.name] = _checked(field, incoming, request.row_count, rules.timezone)
+        columns[field.name] = _validate(field, incoming, request.row_count, rules.timezone)
     if rules.schema.structs:
         check_lengths(rules.fields, columns, [struct.name for struct in rules.schema.structs])
     if rules.dynamic is not None and (dynamic := columns.get(rules.dynamic.name)) is not None:
@@ -43,14 +43,14 @@ def _fields_of(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Sequ
     key = (is_upsert, *map(_IDENTITY, request.fields))
     fields = rules.layouts.get(key)
     if fields is None:
-        fields = _checked_fields(rules, request, is_upsert)
+        fields = _validate_fields(rules, request, is_upsert)
         if len(rules.layouts) >= LAYOUTS_MAX:
             rules.layouts.clear()
         rules.layouts[key] = fields
     return fields
 
 
-def _checked_fields(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Sequence[FieldSchema]:
+def _validate_fields(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Sequence[FieldSchema]:
     sent = _by_name(rules, request)
     if not is_upsert:
         _check_surplus(rules, sent)
@@ -82,8 +82,10 @@ def _by_name(rules: RowRules, request: InsertRequest) -> dict[str, IncomingField
 
 def _check_surplus(rules: RowRules, sent: Mapping[str, IncomingField]) -> None:
     """Reject more columns than there are input fields. An auto id counts only if clients may supply it."""
-    given = rules.allows_given_ids or not rules.primary.auto_id
-    accepted = sum(not field.is_function_output and (given or not field.is_primary) for field in rules.schema.fields)
+    allows_ids = rules.allows_provided_ids or not rules.primary.auto_id
+    accepted = sum(
+        not field.is_function_output and (allows_ids or not field.is_primary) for field in rules.schema.fields
+    )
     if len(sent) > accepted:
         raise BadParameterError("more fieldData has pass in", expected=accepted, actual=len(sent))
 
@@ -92,13 +94,13 @@ def _check_primary(rules: RowRules, sent: Mapping[str, IncomingField], *, is_ups
     primary = rules.primary
     if is_upsert and primary.name not in sent:
         raise BadParameterError(f"must assign pk when upsert, primary field: {primary.name}")
-    if primary.auto_id and primary.name in sent and not is_upsert and not rules.allows_given_ids:
+    if primary.auto_id and primary.name in sent and not is_upsert and not rules.allows_provided_ids:
         raise BadParameterError(
             "can not assign primary field data when auto id enabled and allow_insert_auto_id is false " + primary.name
         )
 
 
-def _checked(field: FieldSchema, incoming: IncomingField, row_count: int, zone: str) -> Column:
+def _validate(field: FieldSchema, incoming: IncomingField, row_count: int, zone: str) -> Column:
     column = incoming.column
     if len(column) != row_count:
         if not len(column) and field.data_type.is_vector:

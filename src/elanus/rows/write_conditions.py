@@ -31,18 +31,20 @@ def check_condition(
         raise BadParameterError("write_condition gte requires all fields to be replaced whole: use gt")
 
 
-def rows_to_write(condition: WriteCondition, keys: Column, places: Rows, sent: Column, stored: Column | None) -> Mask:
+def rows_to_write(
+    condition: WriteCondition, keys: Column, positions: Rows, sent: Column, stored: Column | None
+) -> Mask:
     """Return the mask of rows to write. A stored null is lower than every version.
 
-    `places` is each key's row in `stored`, or -1 if it does not exist.
+    `positions` is each key's row in `stored`, or -1 if it does not exist.
     """
-    there = places >= 0
+    there = positions >= 0
     if condition.missing is MissingRow.REFUSE and not there.all():
         key = key_at(keys, int(np.argmin(there)))
         raise BadParameterError(f"write_condition: there is no row with primary key {key!r}")
     if stored is None or not there.any():
         return there if condition.missing is MissingRow.SKIP else np.ones(len(there), np.bool_)
-    known = stored.take(np.where(there, places, 0))
+    known = stored.take(np.where(there, positions, 0))
     is_newer = sent.values > known.values if condition.comparison is Comparison.GREATER else sent.values >= known.values
     if known.valid is not None:
         is_newer = is_newer | ~known.valid

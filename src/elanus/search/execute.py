@@ -20,8 +20,8 @@ import numpy as np
 from elanus.base.errors import check
 from elanus.base.runtime.interfaces import Compute, Random
 from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX, LoopBudget, run_or_offload
-from elanus.base.telemetry.profile import carried, stage
-from elanus.expr import Filter, element_places, evaluate, named_values, parse_filter, parse_filter_offloaded
+from elanus.base.telemetry.profile import bind_to_profile, stage
+from elanus.expr import Filter, element_positions, evaluate, named_values, parse_filter, parse_filter_offloaded
 from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
@@ -32,7 +32,7 @@ from elanus.index.profiling import POSTINGS
 from elanus.index.scan.faiss_kernels import threads_set
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Column, Rows
-from elanus.model.reads import ELEMENT_PLACES_ID, Hits, QueryResult, ShardRead, TermStatisticsRequest, VectorQuery
+from elanus.model.reads import ELEMENT_POSITIONS_ID, Hits, QueryResult, ShardRead, TermStatisticsRequest, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
 from elanus.search.fulltext.bm25_stats import count_segment_terms, count_terms_inline, sum_statistics
@@ -64,7 +64,7 @@ from elanus.search.sizing import (
     SMALL_ROWS,
     SORTING_BYTES,
     Partials,
-    check_answer,
+    check_response_size,
     of_all_chunks,
     query_chunks,
     taken_bytes,
@@ -159,12 +159,12 @@ class SegmentSearch(NamedTuple):
 class SegmentExecutor:
     """Searches and queries segments on at most `threads` threads, and owns the mask cache."""
 
-    def __init__(self, compute: Compute, chance: Random, threads: int) -> None:
+    def __init__(self, compute: Compute, rng: Random, threads: int) -> None:
         self._compute = compute
         self._threads = threads
         self._lanes = Lanes(threads)
         self.masks = MaskCache()
-        self.masking = MaskContext(self.masks, chance)
+        self.masking = MaskContext(self.masks, rng)
 
     @staticmethod
     def larger_is_better(vector: VectorQuery) -> bool:
@@ -187,9 +187,9 @@ class SegmentExecutor:
         await self._make_masks(readers, filter_)
         if (indexes := postings_of(readers, vector)) is not None:
             masks = [self._filter(reader, filter_, visibility, vector.field_id) for reader in readers]
-            asked = [SegmentPostings(*one) for one in zip(readers, indexes, masks, strict=True)]
-            with stage("vector_search", segments=len(asked)) as span:
-                found = search_postings(asked, read, with_range(vector))
+            postings = [SegmentPostings(*one) for one in zip(readers, indexes, masks, strict=True)]
+            with stage("vector_search", segments=len(postings)) as span:
+                found = search_postings(postings, read, with_range(vector))
                 if span is not None and found is not None:
                     span.note(strategy=POSTINGS, index=indexes[0].index_type)
             if found is not None:
@@ -216,12 +216,12 @@ class SegmentExecutor:
 
         partials = Partials[Hits](self._compute, read, partial(_merged_before_chain, vector))
 
-        async def add_hits(place: int) -> None:
+        async def add_hits(position: int) -> None:
             with stage("segment") as span:
-                note_segment(span, readers[place])
-                hits = await hits_of(readers[place])
+                note_segment(span, readers[position])
+                hits = await hits_of(readers[position])
             if hits is not None:
-                await partials.add(place, hits, len(hits.scores))
+                await partials.add(position, hits, len(hits.scores))
 
         await self._lanes.each(range(len(readers)), add_hits)
         parts = partials.parts
@@ -237,7 +237,9 @@ class SegmentExecutor:
         for unknown in uncached_masks(readers, filter_, self.masks, INLINE_US_MAX):
             with stage("filter") as span:
                 note_segment(span, unknown.reader)
-                cache_mask(unknown, await self._compute.run(carried(evaluate), filter_, unknown.source), self.masks)
+                cache_mask(
+                    unknown, await self._compute.run(bind_to_profile(evaluate), filter_, unknown.source), self.masks
+                )
 
     def _filter(self, reader: SegmentReader, filter_: Filter, visibility: Visibility, field_id: int) -> RowMask | None:
         """Run `mask` as a stage of the request's profile."""
@@ -266,13 +268,13 @@ class SegmentExecutor:
             return await search(one, read)
         field_bytes = sum(one.reader.value_bytes(field_id) for field_id in read.output_field_ids)
         if vector.radius is None and grouping is None:  # Otherwise there may be far fewer hits.
-            check_answer(read, len(vector.queries) * hit_count * (HIT_BYTES + field_bytes))
+            check_response_size(read, len(vector.queries) * hit_count * (HIT_BYTES + field_bytes))
         chunks: list[Hits] = []
         size_bytes = 0
         for queries in query_chunks(vector.queries, hit_count * (SORTING_BYTES + field_bytes)):
             chunks.append(await search(one.of_queries(queries), read))
             size_bytes += chunks[-1].nbytes
-            check_answer(read, size_bytes)
+            check_response_size(read, size_bytes)
         return chunks[0] if len(chunks) == 1 else await self._compute.run(of_all_chunks, chunks)
 
     async def _search_groups(self, one: SegmentSearch, read: ShardRead) -> Hits:
@@ -281,8 +283,8 @@ class SegmentExecutor:
         assert vector.grouping is not None
 
         async def nearest(queries: Rows, k: int, mask: RowMask | None) -> BestRows:
-            asked = msgspec.structs.replace(vector, queries=vector.queries[queries])
-            return await self._nearest(one._replace(vector=asked, mask=mask), k)
+            group_query = msgspec.structs.replace(vector, queries=vector.queries[queries])
+            return await self._nearest(one._replace(vector=group_query, mask=mask), k)
 
         larger = self.larger_is_better(vector)
         search = GroupedSearch(one.reader, vector, vector.grouping, one.mask, larger, nearest, self._compute)
@@ -320,7 +322,7 @@ class SegmentExecutor:
             if k == one.first_k and nearest.rows.size > SMALL_ROWS and read.output_field_ids:
                 found = nearest.rows[nearest.rows >= 0]
                 rows = found if one.lists is None else one.lists.rows_of(found)
-                check_answer(read, taken_bytes(one.reader, read.output_field_ids, rows))
+                check_response_size(read, taken_bytes(one.reader, read.output_field_ids, rows))
             with stage("fetch", fields=len(read.output_field_ids)):
                 hits = await run_or_offload(
                     self._compute, cost_us, self.as_hits, one, nearest, read.output_field_ids, read.at_timestamp
@@ -342,7 +344,7 @@ class SegmentExecutor:
             return one.hits(nearest, field_ids, timestamp)
         larger = self.larger_is_better(vector)
         if vector.boosting is not None:
-            nearest = apply_boosts(nearest, one.reader, vector.boosting, one.boosts, self.masking.chance, larger)
+            nearest = apply_boosts(nearest, one.reader, vector.boosting, one.boosts, self.masking.rng, larger)
         hits = one.hits(nearest, field_ids, timestamp)
         if vector.segment_chain is not None:
             hits = apply_chain(hits, vector.segment_chain, turned=not larger)
@@ -367,10 +369,13 @@ class SegmentExecutor:
             return await self._compute.run_background(_on_one_core, search, request)
         count = len(vector.queries)
         if self._threads < 2 or count < PARALLEL_QUERIES_MIN:
-            return await self._compute.run(carried(search.run), request)
+            return await self._compute.run(bind_to_profile(search.run), request)
         blocks = [VectorSearch(block, k, one.metric, params) for block in np.array_split(vector.queries, self._threads)]
         found = await asyncio.gather(
-            *(self._compute.run(carried(plan_search(index, vectors, block, mask).run), block) for block in blocks)
+            *(
+                self._compute.run(bind_to_profile(plan_search(index, vectors, block, mask).run), block)
+                for block in blocks
+            )
         )
         return BestRows(np.concatenate([part.scores for part in found]), np.concatenate([part.rows for part in found]))
 
@@ -404,13 +409,13 @@ class SegmentExecutor:
                     return first
                 await self._make_masks((reader,), filter_)
             cost_us = 0.0 if keys is None else HIT_US * len(keys)
-            match = carried(matching_rows)
+            match = bind_to_profile(matching_rows)
             return await run_or_offload(compute, cost_us, match, reader, filter_, visibility, schema, masking)
 
         partials = Partials[QueryResult](self._compute, read, partial(merge_query_results, read=read))
 
-        async def add_found(place: int) -> None:
-            reader = readers[place]
+        async def add_found(position: int) -> None:
+            reader = readers[position]
             with stage("segment") as span:
                 note_segment(span, reader)
                 with stage("filter") as span:
@@ -424,7 +429,7 @@ class SegmentExecutor:
                     found = await run_or_offload(
                         self._compute, cost_us, segment_result, reader, rows, read, filter_, visibility.timestamp
                     )
-            await partials.add(place, found, 0 if read.count_only else found.row_count)
+            await partials.add(position, found, 0 if read.count_only else found.row_count)
 
         await self._lanes.each(range(len(readers)), add_found)
         parts = partials.parts
@@ -452,18 +457,20 @@ class SegmentExecutor:
     async def _count_terms(
         self,
         readers: Sequence[SegmentReader],
-        asked: TermStatisticsRequest,
+        request: TermStatisticsRequest,
         schema: CollectionSchema,
         visibility: Visibility,
     ) -> QueryResult:
         """Return the BM25 statistics of these terms over all visible rows."""
         everything = parse_filter("", schema)
-        masks = [self.mask(reader, everything, visibility, asked.field_id) for reader in readers]
-        parts = count_terms_inline(readers, asked, masks)
+        masks = [self.mask(reader, everything, visibility, request.field_id) for reader in readers]
+        parts = count_terms_inline(readers, request, masks)
         if parts is None:
             each = list(zip(readers, masks, strict=True))
-            parts = await self._lanes.each(each, lambda one: count_segment_terms(self._compute, one[0], asked, one[1]))
-        return QueryResult(row_count=0, terms=sum_statistics(parts, asked), read_timestamp=visibility.timestamp)
+            parts = await self._lanes.each(
+                each, lambda one: count_segment_terms(self._compute, one[0], request, one[1])
+            )
+        return QueryResult(row_count=0, terms=sum_statistics(parts, request), read_timestamp=visibility.timestamp)
 
 
 def _on_one_core(search: VectorSearchPlan, request: VectorSearch) -> BestRows:
@@ -524,7 +531,7 @@ def _last_scores(hits: Hits) -> np.ndarray:
 def segment_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, timestamp: int) -> QueryResult:
     """Build one segment's query result from its matching rows."""
     if read.count_only:
-        count = len(rows) if filter_.elements is None else len(element_places(filter_.elements, reader, rows).values)
+        count = len(rows) if filter_.elements is None else len(element_positions(filter_.elements, reader, rows).values)
         return QueryResult(row_count=count, read_timestamp=timestamp)
     if read.aggregation is not None:
         return partial_groups(reader, rows, read.aggregation, timestamp)
@@ -536,10 +543,10 @@ def segment_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: 
     elif read.limit >= 0:
         rows = rows[: read.limit]
     if len(rows) > SMALL_ROWS:
-        check_answer(read, taken_bytes(reader, read.output_field_ids, rows))
+        check_response_size(read, taken_bytes(reader, read.output_field_ids, rows))
     fields = {field_id: reader.column(field_id).take(rows) for field_id in read.output_field_ids}
     if filter_.elements is not None:
-        fields[ELEMENT_PLACES_ID] = Column(element_places(filter_.elements, reader, rows))
+        fields[ELEMENT_POSITIONS_ID] = Column(element_positions(filter_.elements, reader, rows))
     return QueryResult(
         row_count=len(rows),
         keys=Column(reader.keys).take(rows),

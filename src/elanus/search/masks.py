@@ -72,10 +72,10 @@ class MaskCache:
         while self._bytes > CACHE_BYTES_MAX or len(self._masks) > CACHE_ENTRIES_MAX:
             self._evict_oldest()
 
-    def evict(self, wanted_bytes: int) -> int:
-        """Free at least `wanted_bytes`, or everything, and return how much that was."""
+    def evict(self, needed_bytes: int) -> int:
+        """Free at least `needed_bytes`, or everything, and return how much that was."""
         before = self._bytes
-        while self._masks and before - self._bytes < wanted_bytes:
+        while self._masks and before - self._bytes < needed_bytes:
             self._evict_oldest()
         return before - self._bytes
 
@@ -109,7 +109,7 @@ class MaskContext:
     """What computing a mask needs: the cache for sealed segments and the random source for `random_sample`."""
 
     cache: MaskCache
-    chance: Random
+    rng: Random
 
 
 def row_mask(reader: SegmentReader, filter_: Filter, visibility: Visibility, masking: MaskContext) -> RowMask | None:
@@ -123,10 +123,10 @@ def row_mask(reader: SegmentReader, filter_: Filter, visibility: Visibility, mas
     mask = _visible(reader, visibility, masking.cache)
     if filter_.sample is not None:
         # Sample only visible rows, so that a deleted row does not take a live row's slot.
-        mask = evaluate(filter_, reader, chance=masking.chance, among=mask)
+        mask = evaluate(filter_, reader, rng=masking.rng, among=mask)
     elif filter_.root is not None:
-        kept = _growing_mask(reader, filter_) if isinstance(reader, GrowingReader) else evaluate(filter_, reader)
-        mask = kept if mask is None else mask & kept
+        passing = _growing_mask(reader, filter_) if isinstance(reader, GrowingReader) else evaluate(filter_, reader)
+        mask = passing if mask is None else mask & passing
     return None if mask is None else RowMask.of(mask)
 
 
@@ -183,8 +183,8 @@ def _sealed_mask(segment: SealedSegment, filter_: Filter, visibility: Visibility
         return known
     mask = segment.visible(visibility)
     if filter_.root is not None:
-        kept = _filter_mask(segment, filter_, cache)
-        mask = kept if mask is None else mask & kept
+        passing = _filter_mask(segment, filter_, cache)
+        mask = passing if mask is None else mask & passing
     if mask is None:
         return None
     combined = RowMask.of(mask)
@@ -311,4 +311,4 @@ def matching_among(
     """Return those of `rows` that are visible and match."""
     if len(rows) == 0:
         return rows
-    return rows[evaluate(filter_, reader, rows, masking.chance, _visible(reader, visibility, masking.cache, rows))]
+    return rows[evaluate(filter_, reader, rows, masking.rng, _visible(reader, visibility, masking.cache, rows))]

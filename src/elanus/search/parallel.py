@@ -46,15 +46,15 @@ class Lanes:
                     raise error
         finally:
             lanes.cancel()
-        return [found[place] for place in range(len(work))]
+        return [found[position] for position in range(len(work))]
 
     async def _own_lane(
         self, left: Iterator[tuple[int, T]], do: Callable[[T], Awaitable[R]], found: dict[int, R]
     ) -> None:
         self._busy += 1
         try:
-            for place, one in left:
-                found[place] = await do(one)
+            for position, one in left:
+                found[position] = await do(one)
         finally:
             self._busy -= 1
 

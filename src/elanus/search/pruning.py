@@ -121,7 +121,7 @@ class SegmentRanges:
         if known is not None:
             return known
         mask = self._may_be_true(filter_.root)
-        found = self._entries if mask.all() else [self._entries[place] for place in np.flatnonzero(mask).tolist()]
+        found = self._entries if mask.all() else [self._entries[position] for position in np.flatnonzero(mask).tolist()]
         if filter_.cache_key is not None:
             if len(self._needed) >= CACHED_FILTERS_MAX:
                 self._needed.clear()

@@ -2,7 +2,7 @@
 
 Three rules keep the working set within a small multiple of the answer:
 
-- An answer above the read's limit is refused before it is built (`check_answer`).
+- An answer above the read's limit is refused before it is built (`check_response_size`).
 - A search of many queries runs in chunks of queries (`query_chunks`).
 - The results of many segments are merged as they arrive, not all at the end (`Partials`).
 
@@ -37,7 +37,7 @@ SORTING_BYTES: Final = 128
 """Temporary memory for each hit while hits are merged."""
 
 
-def check_answer(read: ShardRead, size_bytes: float) -> None:
+def check_response_size(read: ShardRead, size_bytes: float) -> None:
     """Raise RequestError if an answer of this size exceeds the read's limit."""
     if not read.answer_bytes_max or size_bytes <= read.answer_bytes_max:
         return
@@ -89,22 +89,22 @@ class Partials(Generic[P]):
         self._read = read
         self._merge: Callable[[Sequence[P]], P] = merge
         self._parts: dict[int, P] = {}
-        self._room = CHUNK_BYTES
+        self._free_bytes = CHUNK_BYTES
 
-    async def add(self, place: int, part: P, row_count: int) -> None:
-        """Add the result of the segment at `place`. Raises RequestError if the merged answer is too large."""
-        self._parts[place] = part
+    async def add(self, position: int, part: P, row_count: int) -> None:
+        """Add the result of the segment at `position`. Raises RequestError if the merged answer is too large."""
+        self._parts[position] = part
         if row_count <= SMALL_ROWS:
             return
-        self._room -= part.nbytes
-        if self._room < 0 and len(self._parts) > 1:
+        self._free_bytes -= part.nbytes
+        if self._free_bytes < 0 and len(self._parts) > 1:
             parts, self._parts = self.parts, {}
             merged = await run_or_offload(self._compute, merging_us(parts), self._merge, parts)
-            check_answer(self._read, sum(column.nbytes for column in merged.fields.values()))
-            self._parts[place] = merged
-            self._room = max(CHUNK_BYTES, merged.nbytes)
+            check_response_size(self._read, sum(column.nbytes for column in merged.fields.values()))
+            self._parts[position] = merged
+            self._free_bytes = max(CHUNK_BYTES, merged.nbytes)
 
     @property
     def parts(self) -> list[P]:
         """The results so far, in the order of their segments."""
-        return [self._parts[place] for place in sorted(self._parts)]
+        return [self._parts[position] for position in sorted(self._parts)]

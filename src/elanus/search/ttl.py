@@ -46,7 +46,7 @@ class LiveRowCache:
             known = _unexpired(reader.column(expiry.field_id), expiry.now_us)
             self._known.pop(key, None)
             self._known[key] = known
-            self._make_room()
+            self._free_space()
         return known.mask
 
     def forget_segment(self, segment_id: int) -> None:
@@ -55,7 +55,7 @@ class LiveRowCache:
             if key[0] == segment_id:
                 self._known.pop(key, None)
 
-    def _make_room(self) -> None:
+    def _free_space(self) -> None:
         """Evict the oldest masks down to the limit. Entries without a mask take no space."""
         masks = {key: one.mask.nbytes for key, one in list(self._known.items()) if one.mask is not None}
         excess = sum(masks.values()) - CACHE_BYTES_MAX

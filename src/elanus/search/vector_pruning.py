@@ -68,12 +68,12 @@ class _ProbeBackoff:
 class PruningPlan:
     """The two-phase plan of a search.
 
-    `wanted` has the search's segments by node. `others` are the segments deferred to the second phase. `bounds`, of
+    `requested` has the search's segments by node. `others` are the segments deferred to the second phase. `bounds`, of
     shape (others, queries), is the best score that each query can reach in them. `near` marks the deferred segments
     that are searched if their bound does not rule them out.
     """
 
-    wanted: ByNode
+    requested: ByNode
     others: npt.NDArray[np.int64]
     bounds: npt.NDArray[np.float64]
     near: Mask
@@ -100,7 +100,7 @@ class PruningPlan:
         return self._those(chosen.__contains__)
 
     def _those(self, are_chosen: Callable[[int], bool]) -> ByNode:
-        found = {node_id: tuple(filter(are_chosen, segment_ids)) for node_id, segment_ids in self.wanted.items()}
+        found = {node_id: tuple(filter(are_chosen, segment_ids)) for node_id, segment_ids in self.requested.items()}
         return {node_id: segment_ids for node_id, segment_ids in found.items() if segment_ids}
 
 
@@ -120,7 +120,7 @@ class SegmentRegions:
         self._entries = [entry for entry in entries if entry.regions]
         self._fields: dict[int, _Field | None] = {}
 
-    def plan_phases(self, vector: VectorQuery, wanted: ByNode, segment_ratio: float = 0.0) -> PruningPlan | None:
+    def plan_phases(self, vector: VectorQuery, requested: ByNode, segment_ratio: float = 0.0) -> PruningPlan | None:
         """Plan a two-phase search of these segments. Return None to search all of them at once."""
         if not self._entries or not (vector.is_plain and Metric(vector.metric) in FLOAT_METRICS):
             return None
@@ -137,7 +137,7 @@ class SegmentRegions:
         if np.abs(queries).max(initial=0) > NUMBER_MAX:
             return None
         known = np.isin(
-            field.segment_ids, [segment_id for segment_ids in wanted.values() for segment_id in segment_ids]
+            field.segment_ids, [segment_id for segment_ids in requested.values() for segment_id in segment_ids]
         )
         segment_ids = field.segment_ids[known]
         nearest, bounds = (scores[known] for scores in field.balls.scores(queries, metric))
@@ -147,7 +147,7 @@ class SegmentRegions:
         is_near[order[: math.ceil(segment_ratio * math.sqrt(len(order))) or len(order)]] = True
         if not is_other.any():
             return None
-        return PruningPlan(wanted, segment_ids[is_other], bounds[is_other], is_near[is_other], field.trials)
+        return PruningPlan(requested, segment_ids[is_other], bounds[is_other], is_near[is_other], field.trials)
 
 
 def _field(entries: Sequence[SegmentEntry], field_id: int) -> _Field | None:

@@ -247,12 +247,12 @@ class GrowingSegment:
         return GrowingReader(self, self.row_count)
 
 
-def _among(ids: Rows, wanted: Collection[int]) -> Mask:
-    """Return the mask of `ids` that are in `wanted`, which is usually small."""
-    if len(wanted) > COMPARED_MAX:
-        return np.isin(ids, np.fromiter(wanted, np.int64, len(wanted)))
+def _among(ids: Rows, requested: Collection[int]) -> Mask:
+    """Return the mask of `ids` that are in `requested`, which is usually small."""
+    if len(requested) > COMPARED_MAX:
+        return np.isin(ids, np.fromiter(requested, np.int64, len(requested)))
     found = np.zeros(len(ids), np.bool_)
-    for one in wanted:
+    for one in requested:
         found |= ids == one
     return found
 
@@ -370,10 +370,10 @@ class GrowingReader:
         chosen = slice(None) if rows is None else rows
         deleted_at = segment.deleted_at(count)[chosen] if segment.deleted_count else None
         mask = visible_rows(segment.timestamps(count)[chosen], deleted_at, visibility, segment.timestamp_max)
-        for partition_ids, wanted in ((visibility.partition_ids, True), (visibility.dropped_partitions, False)):
-            if partition_ids is None or (not wanted and not partition_ids):
+        for partition_ids, requested in ((visibility.partition_ids, True), (visibility.dropped_partitions, False)):
+            if partition_ids is None or (not requested and not partition_ids):
                 continue
             inside = _among(segment.partition_ids(count)[chosen], partition_ids)
-            inside = inside if wanted else ~inside
+            inside = inside if requested else ~inside
             mask = inside if mask is None else mask & inside
         return mask

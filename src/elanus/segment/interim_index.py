@@ -16,7 +16,7 @@ from elanus.index.contract import VectorIndex
 from elanus.index.inverted_index.sparse_index import PostingsIndex
 from elanus.index.inverted_index.sparse_interim import SparseInterim, build_postings, is_worth_postings
 from elanus.index.scan.interim import InterimIndex, build_head, is_worth_a_head
-from elanus.index.scan.two_bit import CoarseCodes
+from elanus.index.scan.two_bit import TwoBitCodes
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
@@ -25,8 +25,8 @@ def build_interim_head(
     vectors: Vectors | ScoredVectors,
     metric: Metric,
     params: Mapping[str, object],
-    before: CoarseCodes | PostingsIndex | None = None,
-) -> CoarseCodes | PostingsIndex | None:
+    before: TwoBitCodes | PostingsIndex | None = None,
+) -> TwoBitCodes | PostingsIndex | None:
     """Build the head over these rows. Return None if it would not speed up searches.
 
     `params` are the parameters of those searches. `before` is the previous head, if any.
@@ -34,7 +34,7 @@ def build_interim_head(
     if isinstance(vectors, SparseVectors):
         return build_postings(vectors, metric, params)
     if isinstance(vectors, Vectors):
-        return build_head(vectors, metric, before if isinstance(before, CoarseCodes) else None)
+        return build_head(vectors, metric, before if isinstance(before, TwoBitCodes) else None)
     return None
 
 
@@ -42,7 +42,7 @@ class InterimHeads:
     """The heads of one segment, by field."""
 
     def __init__(self) -> None:
-        self._heads: dict[int, CoarseCodes | PostingsIndex] = {}
+        self._heads: dict[int, TwoBitCodes | PostingsIndex] = {}
         self._busy: set[int] = set()
 
     def index(self, field_id: int, vectors: Vectors | ScoredVectors) -> VectorIndex | None:
@@ -54,7 +54,7 @@ class InterimHeads:
             return SparseInterim(head, vectors) if isinstance(vectors, SparseVectors) else None
         return InterimIndex(head, vectors) if isinstance(vectors, Vectors) else None
 
-    def head(self, field_id: int) -> CoarseCodes | PostingsIndex | None:
+    def head(self, field_id: int) -> TwoBitCodes | PostingsIndex | None:
         """Return the current head, which the next build can extend."""
         return self._heads.get(field_id)
 
@@ -74,10 +74,10 @@ class InterimHeads:
 
         If so, the caller must finish with `end`, or with `record_failure`. Until then, other callers get False.
         """
-        wanted = self.wants(field_id, vectors, metric)
-        if wanted:
+        requested = self.wants(field_id, vectors, metric)
+        if requested:
             self._busy.add(field_id)
-        return wanted
+        return requested
 
     def wants(self, field_id: int, vectors: Vectors | ScoredVectors, metric: Metric) -> bool:
         """Return what `begin` would return, without starting a build."""
@@ -94,7 +94,7 @@ class InterimHeads:
         """Record that the build failed, so that another may start."""
         self._busy.discard(field_id)
 
-    def end(self, field_id: int, head: CoarseCodes | PostingsIndex | None) -> None:
+    def end(self, field_id: int, head: TwoBitCodes | PostingsIndex | None) -> None:
         """Publish the built head.
 
         None means that a head does not pay off for this field, and disables further builds.

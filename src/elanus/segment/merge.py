@@ -55,9 +55,9 @@ class OrderedRows:
     timestamps: Timestamps
     deleted_at: Timestamps
 
-    def copied(self, places: Rows | None = None) -> SegmentData:
+    def copied(self, positions: Rows | None = None) -> SegmentData:
         """Materialize the rows at these ascending positions, or all rows."""
-        chosen = slice(None) if places is None else places
+        chosen = slice(None) if positions is None else positions
         rows, marks = self.rows[chosen], self.deleted_at[chosen]
         runs = runs_of(rows)
         columns = {field_id: _taken([part[field_id] for part in self.parts], rows, runs) for field_id in self.parts[0]}
@@ -76,14 +76,14 @@ class OrderedRows:
 
 def split_by_value(values: Values, count: int) -> list[Rows]:
     """Split the positions of `values` into at most `count` equal-sized groups of adjacent values."""
-    return [np.sort(places) for places in np.array_split(sort_order(values), count) if len(places)]
+    return [np.sort(positions) for positions in np.array_split(sort_order(values), count) if len(positions)]
 
 
 def _taken(columns: Sequence[Column], rows: Rows, runs: Sequence[Run] | None) -> Column:
     if isinstance(columns[0], VirtualColumn) and all(isinstance(column, VirtualColumn) for column in columns):
         return VirtualColumn(columns[0].one, len(rows)).unless_small()
     if any(isinstance(column, TextLocatorColumn) for column in columns):
-        return concatenate_texts(columns).placed(rows)
+        return concatenate_texts(columns).select_locators(rows)
     return take_across(columns, rows) if runs is None else stacked(columns, runs)
 
 
@@ -113,7 +113,7 @@ def sealed_rows(
         deleted_at = segment.deleted_at(count)[rows]
         deleted_at[deleted_at > np.uint64(timestamp)] = TIMESTAMP_MAX
         chosen.append(_Part(columns, rows, segment.timestamps(count)[rows], deleted_at))
-    ordered = _ordered(chosen, schema, purge_before, 0)
+    ordered = _order_rows(chosen, schema, purge_before, 0)
     return None if ordered is None else ordered.copied()
 
 
@@ -134,10 +134,10 @@ def merged_rows(
         )
         for part in parts
     ]
-    return _ordered(whole, schema, purge_before, expire_before, expiry)
+    return _order_rows(whole, schema, purge_before, expire_before, expiry)
 
 
-def _ordered(
+def _order_rows(
     parts: Sequence[_Part],
     schema: CollectionSchema,
     purge_before: int,
@@ -151,11 +151,11 @@ def _ordered(
     rows = np.concatenate([start + part.rows for start, part in zip(starts, parts, strict=False)])
     timestamps = np.concatenate([part.timestamps for part in parts])
     deleted_at = np.concatenate([part.deleted_at for part in parts])
-    kept = (deleted_at > np.uint64(purge_before)) & (timestamps >= np.uint64(expire_before))
+    retained = (deleted_at > np.uint64(purge_before)) & (timestamps >= np.uint64(expire_before))
     if expiry is not None:
-        kept &= unexpired_mask(take_across([part.columns[expiry.field_id] for part in parts], rows), expiry.now_us)
+        retained &= unexpired_mask(take_across([part.columns[expiry.field_id] for part in parts], rows), expiry.now_us)
     order = sort_order(take_across(keys, rows).values)
-    order = order[kept[order]]
+    order = order[retained[order]]
     if len(order) == 0:
         return None
     return OrderedRows([part.columns for part in parts], rows[order], timestamps[order], deleted_at[order])

@@ -138,13 +138,13 @@ class KeyRuns:
         runs, recent = self._state
         if len(keys) > _FEW_KEYS:
             order = sort_order(keys)
-            self._state = _merged([*runs, (take_values(keys, order), order + first_row)]), recent
+            self._state = _merge_last_run([*runs, (take_values(keys, order), order + first_row)]), recent
             return
         for row, key in enumerate(keys.tolist(), first_row):
             recent[key] = (*recent.get(key, ()), row)
         self._recent_count += len(keys)
         if self._recent_count >= _SHORT_ROWS:
-            self._state, self._recent_count = (_merged([*runs, _run_of(recent)]), {}), 0
+            self._state, self._recent_count = (_merge_last_run([*runs, _run_of(recent)]), {}), 0
 
     def find(self, probes: Values) -> tuple[Rows, Rows]:
         """Return all pairs (index in `probes`, row) with equal keys."""
@@ -156,9 +156,9 @@ class KeyRuns:
             table = np.array(found)
             pairs.append((table[:, 0], table[:, 1]))
         for keys, rows in runs:
-            probe_rows, places = find_rows(keys, probes)
-            if len(places):
-                pairs.append((probe_rows, rows[places]))
+            probe_rows, positions = find_rows(keys, probes)
+            if len(positions):
+                pairs.append((probe_rows, rows[positions]))
         if len(pairs) < 2:
             return pairs[0] if pairs else _NOTHING
         return np.concatenate([pair[0] for pair in pairs]), np.concatenate([pair[1] for pair in pairs])
@@ -171,7 +171,7 @@ class KeyRuns:
         return np.concatenate([_NOTHING[1], *(rows[part] for (_, rows), part in zip(runs, ranges, strict=True))]), last
 
 
-def _merged(runs: list[_Run]) -> Sequence[_Run]:
+def _merge_last_run(runs: list[_Run]) -> Sequence[_Run]:
     """Merge the last run into those before it while they are of similar size."""
     while len(runs) > 1 and len(runs[-2][1]) < max(2 * len(runs[-1][1]), _SHORT_ROWS):
         (old_keys, old_rows), (new_keys, new_rows) = runs[-2:]

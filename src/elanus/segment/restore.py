@@ -75,36 +75,41 @@ async def restore_segment(
     carrier: FileCopier,
     entry: SegmentEntry,
     origin: SourceShard,
-    place: SegmentDestination,
+    destination: SegmentDestination,
     index_ids: Mapping[int, int],
 ) -> SegmentEntry | None:
-    """Copy a segment to `place` and return its new entry, or None if it has no visible row.
+    """Copy a segment to `destination` and return its new entry, or None if it has no visible row.
 
     `index_ids` maps the old ids of the indexes to copy to their new ids.
     """
     data = await carrier.read(entry.scalars)
-    marks, changed = await runtime.compute.run_io(_marked, data, entry, origin)
+    marks, changed = await runtime.compute.run_io(_mark_deleted, data, entry, origin)
     if (marks != TIMESTAMP_MAX).all():
         return None
-    folder = paths.segment_folder(place.collection_id, place.vchannel, place.segment_id, place.token)
-    scalars = await carrier.write(paths.scalars(folder), data if changed is None else changed)
+    directory = paths.segment_directory(
+        destination.collection_id, destination.vchannel, destination.segment_id, destination.token
+    )
+    scalars = await carrier.write(paths.scalars(directory), data if changed is None else changed)
     vectors = {
-        field_id: await carrier.copy(file, paths.vector(folder, field_id)) for field_id, file in entry.vectors.items()
+        field_id: await carrier.copy(file, paths.vector(directory, field_id))
+        for field_id, file in entry.vectors.items()
     }
     texts = {
-        field_id: tuple([await _texts(carrier, one, paths.texts(folder, field_id, at)) for at, one in enumerate(files)])
+        field_id: tuple(
+            [await _texts(carrier, one, paths.texts(directory, field_id, at)) for at, one in enumerate(files)]
+        )
         for field_id, files in entry.texts.items()
     }
     indexes = [
-        await _index(carrier, index, folder, place.token, index_ids[index.index_id])
+        await _index(carrier, index, directory, destination.token, index_ids[index.index_id])
         for index in entry.indexes
         if index.index_id in index_ids
     ]
     return msgspec.structs.replace(
         entry,
-        segment_id=place.segment_id,
-        partition_id=place.partition_id,
-        deletes_through=place.deletes_through,
+        segment_id=destination.segment_id,
+        partition_id=destination.partition_id,
+        deletes_through=destination.deletes_through,
         scalars=scalars,
         vectors=vectors,
         indexes=tuple(indexes),
@@ -112,7 +117,9 @@ async def restore_segment(
     )
 
 
-def _marked(data: bytes | memoryview, entry: SegmentEntry, origin: SourceShard) -> tuple[Timestamps, memoryview | None]:
+def _mark_deleted(
+    data: bytes | memoryview, entry: SegmentEntry, origin: SourceShard
+) -> tuple[Timestamps, memoryview | None]:
     """Return the new `deleted_at` and the rewritten scalar file, or None for the file if it is unchanged."""
     scalars = ScalarFile(data, entry.scalars.key)
     marks, before = origin.marks(scalars, entry), scalars.deleted_at()
@@ -126,6 +133,6 @@ async def _texts(carrier: FileCopier, texts: TextFile, key: str) -> TextFile:
     return msgspec.structs.replace(texts, file=await carrier.copy(texts.file, key))
 
 
-async def _index(carrier: FileCopier, index: IndexFile, folder: str, token: str, index_id: int) -> IndexFile:
-    key = paths.index(folder, index_id, token, index.resolved_type)
+async def _index(carrier: FileCopier, index: IndexFile, directory: str, token: str, index_id: int) -> IndexFile:
+    key = paths.index(directory, index_id, token, index.resolved_type)
     return msgspec.structs.replace(index, index_id=index_id, file=await carrier.copy(index.file, key))

@@ -61,7 +61,7 @@ class SealedSegment:
         schema: CollectionSchema,
         scalars: FileHandle[ScalarFile],
         vectors: Mapping[int, FileHandle[VectorFile]],
-        far_rows: Mapping[int, RemoteRows] = NO_ROWS,
+        remote_rows: Mapping[int, RemoteRows] = NO_ROWS,
         texts: Mapping[int, Sequence[TextSource]] = NO_TEXTS,
     ) -> None:
         opened = scalars.get()
@@ -82,10 +82,10 @@ class SealedSegment:
         self.index_ids: tuple[int, ...] = ()
         self._scalars = scalars
         self._vectors = vectors
-        self._remote_rows = far_rows
+        self._remote_rows = remote_rows
         self._texts = texts
         keys = opened.column(schema.primary.field_id)
-        self._kept = {schema.primary.field_id: keys}
+        self._cached = {schema.primary.field_id: keys}
         """Columns that do not depend on an evictable file: the key, fields added after the segment was written, and the
         lazy vector columns.
         """
@@ -142,9 +142,9 @@ class SealedSegment:
             self._scalars.value.forget()
 
     def column(self, field_id: int) -> Column:
-        kept = self._kept.get(field_id)
-        if kept is not None:
-            return kept
+        cached = self._cached.get(field_id)
+        if cached is not None:
+            return cached
         file = self._vectors.get(field_id)
         if file is None and self._is_stored(field_id):
             stored, texts = self._scalars.get().column(field_id), self._texts.get(field_id)
@@ -158,7 +158,7 @@ class SealedSegment:
                 if file.may_leave
                 else file.get().column
             )
-        return self._kept.setdefault(field_id, column)
+        return self._cached.setdefault(field_id, column)
 
     def value_bytes(self, field_id: int) -> float:
         """Return the mean value size, cached because every search needs it and Arrow's `nbytes` is slow."""
@@ -200,7 +200,7 @@ class SealedSegment:
         built = self.indexes.get(field_id)
         if built is None or (built.value is None and self.can_search_without_index(field_id)):
             if built is not None:
-                built.ask()
+                built.request()
             return self.interim.index(field_id, self.vectors(field_id))
         return built.get()
 

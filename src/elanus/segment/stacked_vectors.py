@@ -39,12 +39,12 @@ def stacked(columns: Sequence[Column], runs: Sequence[Run]) -> Column:
     """Return the rows of these runs, in order, from the concatenation of `columns`."""
     ends = np.cumsum([len(column) for column in columns]).tolist()
     slices: list[Column] = []
-    for place, stop in runs:
-        while place < stop:
-            number = bisect_right(ends, place)
+    for position, stop in runs:
+        while position < stop:
+            number = bisect_right(ends, position)
             first, end = ends[number] - len(columns[number]), min(stop, ends[number])
-            slices.append(columns[number].slice(place - first, end - first))
-            place = end
+            slices.append(columns[number].slice(position - first, end - first))
+            position = end
     arrays = [one.values for one in slices if isinstance(one.values, np.ndarray) and one.valid is None]
     if 1 < len(arrays) == len(slices) and arrays[0].ndim == 2:
         return StackedVectors(arrays)

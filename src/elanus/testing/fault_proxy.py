@@ -40,7 +40,7 @@ class FaultProxy:
         self.behind: tuple[str, int] | None = None
         self.address = ""
         self._outage = CALM
-        self._chance = random.Random(0)
+        self._rng = random.Random(0)
         self._server: asyncio.Server | None = None
         self._open: dict[asyncio.StreamWriter, None] = {}
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -53,7 +53,7 @@ class FaultProxy:
     def meet(self, outage: Outage) -> None:
         """Inject these faults from now on."""
         self._outage = outage
-        self._chance = random.Random(outage.seed)
+        self._rng = random.Random(outage.seed)
 
     def cut(self) -> None:
         """Break every connection now."""
@@ -106,8 +106,8 @@ class FaultProxy:
 
     async def _breaks(self, is_reply: bool) -> bool:
         """Possibly delay a chunk, and return whether the connection breaks at it."""
-        outage, chance = self._outage, self._chance
-        if outage.delayed and chance.random() < outage.delayed:
-            await asyncio.sleep(chance.random() * outage.delay_s)
+        outage, rng = self._outage, self._rng
+        if outage.delayed and rng.random() < outage.delayed:
+            await asyncio.sleep(rng.random() * outage.delay_s)
         likely = outage.reply_lost if is_reply else outage.refused
-        return bool(likely) and chance.random() < likely
+        return bool(likely) and rng.random() < likely

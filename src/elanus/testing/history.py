@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from elanus.wal.log import Payload
 
 
-class BrokenPromise(AssertionError):
+class GuaranteeViolation(AssertionError):
     """A store violated a guarantee of its interface."""
 
 
@@ -42,7 +42,7 @@ class LogHistory:
         """Record a durable log record."""
         known = self.records.setdefault(pchannel, {})
         if known.setdefault(position, data) != data:
-            raise BrokenPromise(f"T3: {pchannel} {position} was seen with two different contents")
+            raise GuaranteeViolation(f"T3: {pchannel} {position} was seen with two different contents")
         order = self.positions(pchannel)
         at = bisect_right(order, position)
         if at == 0 or order[at - 1] != position:
@@ -51,9 +51,9 @@ class LogHistory:
     def forget_moved(self) -> None:
         """Keep only the latest position of each record, after a log migration has assigned new ones."""
         for pchannel, known in self.records.items():
-            places = {known[position]: position for position in self.positions(pchannel)}
-            self.records[pchannel] = {position: data for data, position in places.items()}
-            self._order[pchannel] = sorted(places.values())
+            positions = {known[position]: position for position in self.positions(pchannel)}
+            self.records[pchannel] = {position: data for data, position in positions.items()}
+            self._order[pchannel] = sorted(positions.values())
 
 
 class _RecordingWriter:
@@ -74,7 +74,7 @@ class _RecordingWriter:
         first = await self._writer.append(records)
         successor = self._history.replayed.get(self._pchannel, 0)
         if first.term < successor and first not in self._history.records.get(self._pchannel, ()):
-            raise BrokenPromise(
+            raise GuaranteeViolation(
                 f"T3: {self._pchannel} {first} was acknowledged after term {successor} replayed the log without it"
             )
         for offset, record in enumerate(records):
@@ -136,7 +136,7 @@ class RecordingLog:
         known += [one for one in self._history.positions(pchannel) if one.term < term]
         missing = {one for one in known if one > after} - set(seen)
         if missing:
-            raise BrokenPromise(f"T3: {pchannel} lost acknowledged records: {sorted(missing)[:3]}")
+            raise GuaranteeViolation(f"T3: {pchannel} lost acknowledged records: {sorted(missing)[:3]}")
         self._history.replayed[pchannel] = max(self._history.replayed.get(pchannel, 0), term)
 
     async def extent(self, pchannel: str) -> Extent:
@@ -166,7 +166,7 @@ class ObjectHistory:
         for view in buffers(data):
             state, size = zlib.crc32(view, state), size + view.nbytes
         if self.contents.setdefault(key, (state, size)) != (state, size):
-            raise BrokenPromise(f"T9: {key} is written again with different content")
+            raise GuaranteeViolation(f"T9: {key} is written again with different content")
 
 
 class RecordingObjects:

@@ -58,7 +58,7 @@ from elanus.segment.deletes import decode_deletes
 from elanus.segment.formats.storage import open_segment
 from elanus.testing.client import python_values
 from elanus.testing.harness.standalone import World
-from elanus.testing.history import BrokenPromise, LogHistory
+from elanus.testing.history import GuaranteeViolation, LogHistory
 from elanus.wal.records import decode_record
 
 TIMESTAMPS_TRIED_MAX: Final = 10
@@ -66,7 +66,7 @@ _ATTEMPTS_MAX: Final = 20
 _HEARS_WITHIN_S: Final = 2.0
 
 
-class Violation(BrokenPromise):
+class Violation(GuaranteeViolation):
     """An invariant does not hold."""
 
 
@@ -267,12 +267,12 @@ async def _contents(world: World, manifest: Manifest, schema: CollectionSchema) 
 def _replayed(contents: Contents, truth: ShardTruth, at: int) -> Counter[RowVersion]:
     """Return the rows at `at` for an owner that recovers from this manifest and the log after it."""
     rows, deletes = truth.after(contents.manifest.flushed_through)
-    answer = visible((row for row in rows if row.partition_id not in truth.dropped_partitions), deletes, at)
+    result = visible((row for row in rows if row.partition_id not in truth.dropped_partitions), deletes, at)
     for _, sealed, pending in contents.segments:
         unmarked = [one.row for one in sealed if one.deleted_at > at]
-        answer += visible(unmarked, [*pending, *deletes], at)
+        result += visible(unmarked, [*pending, *deletes], at)
     dropped = set(contents.manifest.dropped_partitions) | truth.dropped_partitions
-    return Counter({row: count for row, count in answer.items() if row.partition_id not in dropped})
+    return Counter({row: count for row, count in result.items() if row.partition_id not in dropped})
 
 
 # --- checks ---------------------------------------------------------------------------------------------------------
@@ -292,9 +292,9 @@ async def check_all(world: World, *, comes_to_rest: bool = True) -> None:
             truth = known.get(vchannel, ShardTruth())
             await check_shard(world, collection, vchannel, truth)
             if collection.collection_id in loads:
-                await check_answers(world, collection, vchannel, truth, loads[collection.collection_id])
+                await check_results(world, collection, vchannel, truth, loads[collection.collection_id])
     records = [record for one in world.process.leader.pchannels for record in await check_log(world, one)]
-    await check_definitions(world, records)
+    await check_catalog(world, records)
 
 
 async def check_quiet(world: World) -> None:
@@ -360,8 +360,10 @@ def check_replay(contents: Contents, truth: ShardTruth) -> None:
     """Check T7: the manifest plus the log after it equals the whole log, at every readable timestamp."""
     manifest = contents.manifest
     for at in truth.moments(manifest.readable_from):
-        asked_us = max(1000 * physical_ms(at), manifest.expired_us)
-        found, expected = (truth.living(rows, asked_us) for rows in (_replayed(contents, truth, at), truth.alive(at)))
+        requested_us = max(1000 * physical_ms(at), manifest.expired_us)
+        found, expected = (
+            truth.living(rows, requested_us) for rows in (_replayed(contents, truth, at), truth.alive(at))
+        )
         _same(f"T7: {manifest.vchannel} v{manifest.version}", at, found, expected)
 
 
@@ -388,7 +390,7 @@ async def check_log(world: World, pchannel: str) -> list[Record]:
     return [decode_record(data) async for _, data in world.process.log.read(pchannel, stored.record.position)]
 
 
-async def check_definitions(world: World, records: Iterable[Record]) -> None:
+async def check_catalog(world: World, records: Iterable[Record]) -> None:
     """Check T10: the latest catalog checkpoint plus the log after it reproduces the catalog."""
     objects = world.process.objects
     name = max(await objects.list(paths.CATALOG_PREFIX), default="")
@@ -422,7 +424,7 @@ def defined(values: Mapping[str, bytes]) -> dict[str, bytes]:
     return {key: value for key, value in values.items() if key.startswith(DDL_PREFIXES) and not key.startswith(gone)}
 
 
-async def check_answers(
+async def check_results(
     world: World, collection: Collection, vchannel: str, truth: ShardTruth, load: LoadRecord
 ) -> None:
     """Check T1, T4 and T6: reads now and at every readable timestamp return each expected row exactly once."""

@@ -40,10 +40,10 @@ class ServerProcess:
         line = self._process.stdout.readline()
         if not line:
             raise RuntimeError(f"the process of the test servers ended with code {self._process.wait()}")
-        answer = json.loads(line)
-        if answer.get("error"):
-            raise RuntimeError(f"{do}: {answer['error']}")
-        return str(answer["address"])
+        response = json.loads(line)
+        if response.get("error"):
+            raise RuntimeError(f"{do}: {response['error']}")
+        return str(response["address"])
 
     def close(self) -> None:
         """Stop the process and all its servers."""
@@ -53,10 +53,10 @@ class ServerProcess:
 class ElanusServer:
     """A running server with its own data directory."""
 
-    def __init__(self, process: ServerProcess, folder: str) -> None:
+    def __init__(self, process: ServerProcess, directory: str) -> None:
         self._process = process
-        self.folder = folder
-        self.address = process.ask("start", folder=folder)
+        self.folder = directory
+        self.address = process.ask("start", folder=directory)
 
     @property
     def uri(self) -> str:
@@ -95,8 +95,8 @@ def elanus_server_process() -> Iterator[ServerProcess]:
 @pytest.fixture
 def elanus_server(elanus_server_process: ServerProcess) -> Iterator[ElanusServer]:
     """Provide an empty server for one test."""
-    folder = tempfile.mkdtemp(prefix="elanus-test-")
-    server = ElanusServer(elanus_server_process, folder)
+    directory = tempfile.mkdtemp(prefix="elanus-test-")
+    server = ElanusServer(elanus_server_process, directory)
     yield server
     server.close()
-    shutil.rmtree(folder, ignore_errors=True)
+    shutil.rmtree(directory, ignore_errors=True)

@@ -30,7 +30,7 @@ class Command(msgspec.Struct, frozen=True):
     outage: Outage = CALM
 
 
-class Answer(msgspec.Struct, frozen=True):
+class Reply(msgspec.Struct, frozen=True):
     """One line of output; `error` is empty on success."""
 
     address: str = ""
@@ -40,11 +40,11 @@ class Answer(msgspec.Struct, frozen=True):
 class ManagedServer:
     """A server on a data directory, behind a fault proxy whose address survives restarts."""
 
-    def __init__(self, folder: str) -> None:
+    def __init__(self, directory: str) -> None:
         self.front = FaultProxy()
         self._settings = Settings(
             server=ServerSettings(host="127.0.0.1", port=0, metrics_port=-1),
-            storage=StorageSettings(data=folder),
+            storage=StorageSettings(data=directory),
             logging=LoggingSettings(level="error"),
         )
         self._server: Standalone | None = None
@@ -96,31 +96,31 @@ class ServerPool:
     """All servers of this process."""
 
     def __init__(self) -> None:
-        self._kept: dict[str, ManagedServer] = {}
+        self._servers: dict[str, ManagedServer] = {}
 
-    async def obey(self, command: Command) -> Answer:
+    async def obey(self, command: Command) -> Reply:
         """Execute a command."""
         match command.do:
             case "start":
-                kept = ManagedServer(command.folder)
-                await kept.front.start()
-                await kept.start()
-                self._kept[kept.front.address] = kept
-                return Answer(kept.front.address)
+                managed = ManagedServer(command.folder)
+                await managed.front.start()
+                await managed.start()
+                self._servers[managed.front.address] = managed
+                return Reply(managed.front.address)
             case "restart":
-                await self._kept[command.address].restart()
+                await self._servers[command.address].restart()
             case "meet":
-                await self._kept[command.address].meet(command.outage)
+                await self._servers[command.address].meet(command.outage)
             case "stop":
-                await self._kept.pop(command.address).stop()
+                await self._servers.pop(command.address).stop()
             case _:
-                return Answer(error=f"unknown command {command.do!r}")
-        return Answer(command.address)
+                return Reply(error=f"unknown command {command.do!r}")
+        return Reply(command.address)
 
     async def close(self) -> None:
         """Stop all servers."""
-        for kept in self._kept.values():
-            await kept.stop()
+        for managed in self._servers.values():
+            await managed.stop()
 
 
 def _next_command() -> bytes:
@@ -131,17 +131,17 @@ def _next_command() -> bytes:
 
 async def main() -> None:
     """Execute commands until standard input is closed."""
-    keeper = ServerPool()
+    pool = ServerPool()
     try:
         while line := await asyncio.to_thread(_next_command):
             try:
-                answer: Any = await keeper.obey(msgspec.json.decode(line, type=Command))
+                response: Any = await pool.obey(msgspec.json.decode(line, type=Command))
             except ElanusError as error:
-                answer = Answer(error=error.message)
-            sys.stdout.buffer.write(msgspec.json.encode(answer) + b"\n")
+                response = Reply(error=error.message)
+            sys.stdout.buffer.write(msgspec.json.encode(response) + b"\n")
             sys.stdout.buffer.flush()
     finally:
-        await keeper.close()
+        await pool.close()
 
 
 if __name__ == "__main__":

@@ -103,7 +103,7 @@ def jieba(parameters: Parameters) -> Tokenizer:
 
     def tokenize(texts: pa.Array) -> Tokens:
         cut = _jieba(entries, simplifies).tokenize
-        found = [cut(_simplified(text) if simplifies else text, library_mode, guesses) for text in texts.to_pylist()]
+        found = [cut(_simplify(text) if simplifies else text, library_mode, guesses) for text in texts.to_pylist()]
         spans = [(start, end) for of_text in found for _, start, end in of_text]
         return _of_characters(texts, [len(of_text) for of_text in found], _pairs(spans))
 
@@ -118,7 +118,7 @@ def _jieba(entries: tuple[tuple[str, int | None], ...], simplifies: bool) -> Any
     dictionary = rjieba.Jieba() if is_default else rjieba.Jieba.empty()
     for word, frequency in entries:
         if word not in _JIEBA_OWN:
-            dictionary.add_word(_simplified(word) if simplifies else word, frequency, None)
+            dictionary.add_word(_simplify(word) if simplifies else word, frequency, None)
     return dictionary
 
 
@@ -130,7 +130,7 @@ def _dictionary_entry(line: str) -> tuple[str, int | None]:
     return word, int(more[0]) if more else None
 
 
-def _simplified(text: str) -> str:
+def _simplify(text: str) -> str:
     """Convert Traditional Chinese character by character, so that offsets stay valid for the original text."""
     return text.translate(_simplified_characters())
 
@@ -177,8 +177,8 @@ def lindera(parameters: Parameters) -> Tokenizer:
     def tokenize(texts: pa.Array) -> Tokens:
         found = [find(text) for text in texts.to_pylist()]
         spans = [(token.byte_start, token.byte_end) for of_text in found for token in of_text]
-        places = [(token.position, token.position + 1) for of_text in found for token in of_text]
-        return _of_bytes(texts, [len(of_text) for of_text in found], _pairs(spans), _pairs(places))
+        positions = [(token.position, token.position + 1) for of_text in found for token in of_text]
+        return _of_bytes(texts, [len(of_text) for of_text in found], _pairs(spans), _pairs(positions))
 
     return Tokenizer(_in_blocks(tokenize), (package, "mode==decompose") if decomposes else (package,))
 
@@ -217,7 +217,7 @@ def thai(parameters: Parameters) -> Tokenizer:
     def tokenize(texts: pa.Array) -> Tokens:
         found = every.tokenize(texts)
         spoken = [any(alphanumeric()[ord(one)] for one in term) for term in found.terms.to_pylist()]
-        places = np.flatnonzero(np.array(spoken, np.bool_))
-        return found.rewritten(FilteredTerms(found.terms.take(pa.array(places)), places))
+        positions = np.flatnonzero(np.array(spoken, np.bool_))
+        return found.rewritten(FilteredTerms(found.terms.take(pa.array(positions)), positions))
 
     return Tokenizer(tokenize, every.packages)

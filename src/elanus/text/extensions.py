@@ -56,15 +56,15 @@ def find_tokenizer(name: str, parameters: Parameters) -> Tokenizer | None:
         return None
 
     def tokenize(texts: pa.Array) -> Tokens:
-        given = texts.to_pylist()
+        inputs = texts.to_pylist()
         try:
-            found = [list(of_text) for of_text in extension.tokenize(given, parameters)]
+            found = [list(of_text) for of_text in extension.tokenize(inputs, parameters)]
             terms = pa.array([term for of_text in found for term, _, _ in of_text], pa.large_string())
             spans = np.array([(start, end) for of_text in found for _, start, end in of_text], np.int64).reshape(-1, 2)
         except Exception as error:
             raise AnalyzerError(f"analyzer {name}: {type(error).__name__}: {error}") from error
         counts = np.array([len(of_text) for of_text in found], np.int64)
-        _check(name, given, counts, terms, spans)
+        _check(name, inputs, counts, terms, spans)
         offsets = np.cumsum([0, *counts.tolist()])
         numbers, distinct = dictionary_encode_terms(terms)
         starts, ends = byte_spans(texts, counts, spans).astype(np.int32).T

@@ -64,8 +64,8 @@ def predicate_filter(passes: Callable[[pa.Array], pa.Array], packages: tuple[str
     """Build a filter that removes the terms that fail `passes`."""
 
     def apply(terms: pa.Array) -> FilteredTerms:
-        places = np.flatnonzero(passes(terms).to_numpy(zero_copy_only=False))
-        return FilteredTerms(terms.take(pa.array(places)), places)
+        positions = np.flatnonzero(passes(terms).to_numpy(zero_copy_only=False))
+        return FilteredTerms(terms.take(pa.array(positions)), positions)
 
     return TokenFilter(apply, packages)
 
@@ -111,7 +111,7 @@ def by_tantivy(make: Callable[[Any], Any]) -> TokenFilter:
 
 
 # --- filters that are named by a string -----------------------------------------------------------------------------
-def _lowered(terms: pa.Array) -> pa.Array:
+def _lowercase(terms: pa.Array) -> pa.Array:
     """Lowercase each character independently. U+0130 is the only one whose lower case has two characters."""
     return pc.utf8_lower(pc.replace_substring(terms, "\u0130", "i\u0307"))
 
@@ -134,7 +134,7 @@ _ARABIC_LETTERS: Final = str.maketrans("\u0622\u0623\u0625\u0629\u0649", "\u0627
 _ARABIC_MARKS: Final = dict.fromkeys([0x640, *range(0x64B, 0x660)])
 """The tatweel and the vowel marks."""
 
-lowercase: Final = mapping(_lowered)
+lowercase: Final = mapping(_lowercase)
 chinese_alphanumeric: Final = _matching(r"[\p{Han}0-9A-Za-z]")
 decimal_digits: Final = expansion_filter(lambda term: (_with_ascii_digits(term),))
 arabic_normalized: Final = expansion_filter(lambda term: (term.translate(_ARABIC_LETTERS | _ARABIC_MARKS),))

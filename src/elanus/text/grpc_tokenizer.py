@@ -32,7 +32,7 @@ from elanus.text.tokens import Tokens, dictionary_encode_terms
 T = TypeVar("T")
 
 METHOD: Final = "/milvus.proto.tokenizer.Tokenizer/Tokenize"
-ANSWER_WITHIN_S: Final = 10.0
+RESPONSE_WITHIN_S: Final = 10.0
 CALLS_MAX: Final = 32
 """Concurrent calls per batch of texts."""
 THREADS: Final = 8
@@ -108,21 +108,21 @@ def _call_tokenizer(address: Address, options: bytes, texts: Sequence[str]) -> l
     """Call the server for each text and return the responses."""
     import grpc
 
-    call, pending, answers = _method(address.origin), deque[Any](), list[bytes]()
+    call, pending, responses = _method(address.origin), deque[Any](), list[bytes]()
     try:
         for text in texts:
             if len(pending) == CALLS_MAX:
-                answers.append(pending.popleft().result())
-            pending.append(call.future(chunk(1, text.encode()) + options, timeout=ANSWER_WITHIN_S))
-        answers += [one.result() for one in pending]
+                responses.append(pending.popleft().result())
+            pending.append(call.future(chunk(1, text.encode()) + options, timeout=RESPONSE_WITHIN_S))
+        responses += [one.result() for one in pending]
     except grpc.RpcError as error:
         for one in pending:
             one.cancel()
-        told = f"the tokenizer at {address.origin} returned {error.code().name}: {error.details()}"
+        subject = f"the tokenizer at {address.origin} returned {error.code().name}: {error.details()}"
         if error.code() is grpc.StatusCode.INVALID_ARGUMENT:
-            raise AnalyzerError(told) from None
-        raise FunctionUnavailableError(told) from None
-    return answers
+            raise AnalyzerError(subject) from None
+        raise FunctionUnavailableError(subject) from None
+    return responses
 
 
 @cache
@@ -148,10 +148,10 @@ class _Token(NamedTuple):
     position: int
 
 
-def _tokens(texts: pa.Array, answers: Sequence[bytes]) -> Tokens:
+def _tokens(texts: pa.Array, responses: Sequence[bytes]) -> Tokens:
     """Decode the responses. Raises FunctionUnavailableError if one is invalid."""
     try:
-        found = [[_token(one) for one in contents(fields(answer), 1)] for answer in answers]
+        found = [[_token(one) for one in contents(fields(response), 1)] for response in responses]
     except (CorruptedError, UnicodeDecodeError) as error:
         raise FunctionUnavailableError(f"the tokenizer returned an invalid response: {error}") from None
     every = [token for of_text in found for token in of_text]

@@ -111,21 +111,21 @@ class _Span:
 
 
 def highlight_fragments(
-    texts: pa.Array, tokens: Tokens, wanted: Sequence[Collection[str]], how: HighlightOptions
+    texts: pa.Array, tokens: Tokens, requested: Sequence[Collection[str]], how: HighlightOptions
 ) -> list[list[str]]:
-    """Return each text's fragments, highlighting those of its `tokens` whose terms are in its `wanted` set."""
+    """Return each text's fragments, highlighting those of its `tokens` whose terms are in its `requested` set."""
     terms = tokens.terms.to_pylist()
     numbers = tokens.term_numbers.tolist()
     found = []
-    room, tag_length = OUTPUT_BYTES_MAX, max(map(len, how.pre_tags)) + max(map(len, how.post_tags))
+    free, tag_length = OUTPUT_BYTES_MAX, max(map(len, how.pre_tags)) + max(map(len, how.post_tags))
     for row, text in enumerate(texts.to_pylist()):
         first, last = int(tokens.offsets[row]), int(tokens.offsets[row + 1])
-        hits = [place for place in range(first, last) if terms[numbers[place]] in wanted[row]]
+        hits = [position for position in range(first, last) if terms[numbers[position]] in requested[row]]
         characters = _character_numbers(text)
         spans = zip(characters[tokens.starts[hits]].tolist(), characters[tokens.ends[hits]].tolist(), strict=True)
-        fragments = _fragments(deque(_joined(spans)), how)
-        room -= sum(min(span.end, len(text)) - span.start + len(marks) * tag_length for span, marks in fragments)
-        if room < 0:
+        fragments = _fragments(deque(_merge_spans(spans)), how)
+        free -= sum(min(span.end, len(text)) - span.start + len(marks) * tag_length for span, marks in fragments)
+        if free < 0:
             raise BadParameterError(
                 f"the highlights would exceed {OUTPUT_BYTES_MAX // MIB} MiB: "
                 "use shorter tags, or fewer or smaller fragments"
@@ -144,7 +144,7 @@ def _character_numbers(text: str) -> np.ndarray:
     return numbers
 
 
-def _joined(spans: Iterable[tuple[int, int]]) -> list[_Span]:
+def _merge_spans(spans: Iterable[tuple[int, int]]) -> list[_Span]:
     """Sort the spans and merge those that touch or overlap."""
     joined: list[_Span] = []
     for start, end in sorted(spans):

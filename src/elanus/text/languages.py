@@ -63,9 +63,9 @@ def by_choice(texts: pa.Array, choices: Rows, analyzers: Sequence[AnalyzerLike])
         for analyzer, first, last in zip(analyzers, cuts, cuts[1:], strict=False)
         if last > first
     ]
-    places: Rows = np.empty(len(order), np.int64)
-    places[order] = np.arange(len(order))
-    return concatenate_tokens(parts).take(places) if parts else analyzers[0].tokens(texts)
+    positions: Rows = np.empty(len(order), np.int64)
+    positions[order] = np.arange(len(order))
+    return concatenate_tokens(parts).take(positions) if parts else analyzers[0].tokens(texts)
 
 
 def language_identifier(parameters: Parameters, make: Callable[[Mapping[str, Any]], AnalyzerLike]) -> Tokenizer:

@@ -81,17 +81,17 @@ class Phrase:
     def passing(self, occurrences: Occurrences, spans: Sequence[slice]) -> Mask:
         if len(spans) <= 1:
             return occurrences.mask(spans)
-        order = sorted(range(len(spans)), key=lambda place: spans[place].stop - spans[place].start)
-        asked = PhraseQuery(
-            np.array([spans[place].start for place in order]),
-            np.array([spans[place].stop for place in order]),
-            np.array([self.positions[place] for place in order]),
+        order = sorted(range(len(spans)), key=lambda position: spans[position].stop - spans[position].start)
+        query = PhraseQuery(
+            np.array([spans[position].start for position in order]),
+            np.array([spans[position].stop for position in order]),
+            np.array([self.positions[position] for position in order]),
             self.slop,
         )
         stands = PhraseOccurrences(_read_only(occurrences.texts), _read_only(occurrences.positions))
         if len(stands.texts) < COMPILED_MIN or stands.positions.dtype != np.uint16:
-            return texts_with_phrase.reference(stands, asked, occurrences.text_count).view(np.bool_)
-        return texts_with_phrase.soon(stands, asked, occurrences.text_count).view(np.bool_)
+            return texts_with_phrase.reference(stands, query, occurrences.text_count).view(np.bool_)
+        return texts_with_phrase.soon(stands, query, occurrences.text_count).view(np.bool_)
 
 
 def _read_only(values: npt.NDArray[Any]) -> npt.NDArray[Any]:

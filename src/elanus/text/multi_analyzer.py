@@ -34,13 +34,13 @@ class MultiAnalyzer:
 
     def analyzer(self, name: str | None) -> Analyzer:
         """Return the analyzer with this name or alias, or the default one for None and unknown names."""
-        given = name or DEFAULT
-        return self._analyzers.get(self._aliases.get(given, given), self._analyzers[DEFAULT])
+        provided = name or DEFAULT
+        return self._analyzers.get(self._aliases.get(provided, provided), self._analyzers[DEFAULT])
 
     def tokens(self, texts: Sequence[str] | pa.Array, names: Sequence[str | None] | pa.Array) -> Tokens:
         """Tokenize each text with the analyzer named at the same index."""
-        given = names if isinstance(names, pa.Array) else pa.array(names, pa.large_string())
-        numbers, distinct = dictionary_encode_terms(pc.fill_null(given, DEFAULT))
+        provided = names if isinstance(names, pa.Array) else pa.array(names, pa.large_string())
+        numbers, distinct = dictionary_encode_terms(pc.fill_null(provided, DEFAULT))
         analyzers = [self.analyzer(name) for name in distinct.to_pylist()]
         return by_choice(as_texts(texts), numbers.astype(np.int64), analyzers or [self.analyzer(None)])
 

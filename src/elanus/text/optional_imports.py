@@ -24,5 +24,5 @@ def library(module: str, package: str, what: str) -> Any:
     try:
         return import_module(module)
     except ImportError:
-        wanted = f"elanus[{_EXTRAS[package]}]" if package in _EXTRAS else package
-        raise AnalyzerError(f"{what} needs the library {package}: pip install '{wanted}'") from None
+        requirement = f"elanus[{_EXTRAS[package]}]" if package in _EXTRAS else package
+        raise AnalyzerError(f"{what} needs the library {package}: pip install '{requirement}'") from None

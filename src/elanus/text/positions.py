@@ -40,14 +40,14 @@ class Occurrences:
         order = np.asarray(pc.array_sort_indices(tokens.terms)).astype(np.int64)
         ranks = np.empty(len(order), np.uint32)
         ranks[order] = np.arange(len(order), dtype=np.uint32)
-        places = ranks[tokens.term_numbers]
-        by_term = stable_order(places)
-        starts = np.searchsorted(places[by_term], np.arange(len(order) + 1))
+        indices = ranks[tokens.term_numbers]
+        by_term = stable_order(indices)
+        starts = np.searchsorted(indices[by_term], np.arange(len(order) + 1))
         positions = tokens.positions[by_term]
         narrow = not len(positions) or int(positions.max()) <= np.iinfo(np.uint16).max
         return cls(
             tokens.terms.take(pa.array(order)),
-            starts.astype(np.uint32 if len(places) <= np.iinfo(np.uint32).max else np.int64),
+            starts.astype(np.uint32 if len(indices) <= np.iinfo(np.uint32).max else np.int64),
             tokens.text_numbers[by_term].astype(np.uint32),
             positions.astype(np.uint16 if narrow else np.uint32),
             tokens.text_count,
@@ -63,20 +63,20 @@ class Occurrences:
         ranks = np.empty(len(order), np.int64)
         ranks[order] = np.arange(len(order))
         lasts = np.cumsum([len(part.terms) for part in parts])
-        places = np.split(ranks[numbers], lasts[:-1])
+        indices = np.split(ranks[numbers], lasts[:-1])
         lengths: list[Rows] = [part.starts[1:].astype(np.int64) - part.starts[:-1] for part in parts]
         counts = np.zeros(len(order), np.int64)
-        for place, length in zip(places, lengths, strict=True):
-            counts[place] += length
+        for position, length in zip(indices, lengths, strict=True):
+            counts[position] += length
         starts = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
         texts = np.empty(int(starts[-1]), np.uint32)
         positions = np.empty(int(starts[-1]), np.result_type(*(part.positions for part in parts)))
         free, text_count = starts[:-1].copy(), 0
-        for part, place, length in zip(parts, places, lengths, strict=True):
-            to = np.arange(len(part.texts)) + repeat_in_chunks(free[place] - part.starts[:-1], length)
+        for part, position, length in zip(parts, indices, lengths, strict=True):
+            to = np.arange(len(part.texts)) + repeat_in_chunks(free[position] - part.starts[:-1], length)
             texts[to] = part.texts + np.uint32(text_count)
             positions[to] = part.positions
-            free[place] += length
+            free[position] += length
             text_count += part.text_count
         narrow = starts[-1] <= np.iinfo(np.uint32).max
         terms = words.take(pa.array(order))
@@ -87,13 +87,13 @@ class Occurrences:
         """Size in memory."""
         return int(self.terms.nbytes) + self.starts.nbytes + self.texts.nbytes + self.positions.nbytes
 
-    def spans(self, wanted: Sequence[str]) -> list[slice]:
+    def spans(self, requested: Sequence[str]) -> list[slice]:
         """Return each term's slice of `texts` and `positions`, which is empty if the term does not occur."""
         found = []
-        places = search_sorted(self.terms, pa.array(wanted, self.terms.type)).tolist() if wanted else []
-        for term, place in zip(wanted, places, strict=True):
-            is_known = place < len(self.terms) and self.terms[place].as_py() == term
-            found.append(slice(int(self.starts[place]), int(self.starts[place + 1])) if is_known else slice(0, 0))
+        positions = search_sorted(self.terms, pa.array(requested, self.terms.type)).tolist() if requested else []
+        for term, position in zip(requested, positions, strict=True):
+            is_known = position < len(self.terms) and self.terms[position].as_py() == term
+            found.append(slice(int(self.starts[position]), int(self.starts[position + 1])) if is_known else slice(0, 0))
         return found
 
     def mask(self, spans: Sequence[slice]) -> Mask:

@@ -80,11 +80,11 @@ def short_runs(text: str, inside: Mask) -> list[tuple[int, int]]:
 def _split_short(text: str, inside: Mask) -> Tokens:
     """Tokenize one short ASCII text, such as a query, for which plain Python is faster than arrays."""
     edges = short_runs(text, inside)
-    places: dict[str, int] = {}
-    numbers = [places.setdefault(text[start:end], len(places)) for start, end in edges]
+    positions: dict[str, int] = {}
+    numbers = [positions.setdefault(text[start:end], len(positions)) for start, end in edges]
     spans = np.array(edges, np.int32).reshape(-1, 2)
     return Tokens(
-        pa.array(places, pa.large_string()),
+        pa.array(positions, pa.large_string()),
         np.array(numbers, np.int32),
         np.arange(len(edges), dtype=np.int32),
         np.ones(len(edges), np.int32),
@@ -104,8 +104,8 @@ def cut_out(data: npt.NDArray[np.uint8], starts: Rows, ends: Rows) -> pa.Array:
     """Return the strings at these byte ranges, which may overlap."""
     lengths = ends - starts
     stops = np.cumsum(lengths)
-    places = np.arange(int(stops[-1]) if len(stops) else 0) + repeat_in_chunks(starts - stops + lengths, lengths)
-    return strings(data[places], lengths)
+    positions = np.arange(int(stops[-1]) if len(stops) else 0) + repeat_in_chunks(starts - stops + lengths, lengths)
+    return strings(data[positions], lengths)
 
 
 def character_starts(data: npt.NDArray[np.uint8]) -> Rows:
@@ -116,10 +116,10 @@ def character_starts(data: npt.NDArray[np.uint8]) -> Rows:
 def byte_spans(texts: pa.Array, counts: Rows, spans: Rows) -> Rows:
     """Convert character `spans` (words, 2) to byte spans within their texts. Text i has counts[i] words."""
     text = Utf8.of(texts)
-    places = np.append(character_starts(text.data), len(text.data))
+    positions = np.append(character_starts(text.data), len(text.data))
     owners = repeat_in_chunks(np.arange(len(texts)), counts)
-    firsts = np.searchsorted(places, text.offsets[:-1])[owners]
-    found: Rows = places[firsts[:, None] + spans] - text.offsets[owners][:, None]
+    firsts = np.searchsorted(positions, text.offsets[:-1])[owners]
+    found: Rows = positions[firsts[:, None] + spans] - text.offsets[owners][:, None]
     return found
 
 
@@ -144,11 +144,11 @@ def _block_runs(data: npt.NDArray[np.uint8], text_starts: Rows, inside: Mask) ->
     for width in range(2, 5):
         leads = wide[widths == width]
         codes = (data[leads] & (0x7F >> width)).astype(np.int64)
-        for place in range(1, width):
-            codes = codes << 6 | data[leads + place] & 0x3F
+        for position in range(1, width):
+            codes = codes << 6 | data[leads + position] & 0x3F
         chosen_codes = inside[codes]
-        for place in range(width):
-            chosen[leads + place] = chosen_codes
+        for position in range(width):
+            chosen[leads + position] = chosen_codes
     starts, ends = _edges(chosen, text_starts[text_starts < len(data)])
     return Runs(starts, ends, data[chosen])
 

@@ -16,17 +16,17 @@ from elanus.text.analyzer import Analyzer
 from elanus.text.matching import TextTest, passing
 from elanus.text.positions import Occurrences
 
-PIECE_ROWS_MAX: Final = 1 << 17
-PIECE_BYTES_MAX: Final = 64 * MIB
+CHUNK_ROWS_MAX: Final = 1 << 17
+CHUNK_BYTES_MAX: Final = 64 * MIB
 """Limits on the text analyzed at once, since intermediate data is several times its size."""
 
 
-def piece_rows(texts: Column) -> int:
+def chunk_rows(texts: Column) -> int:
     """Return the rows per chunk, based on the column's average text length."""
-    return max(1, min(PIECE_ROWS_MAX, PIECE_BYTES_MAX * len(texts) // max(1, texts.nbytes)))
+    return max(1, min(CHUNK_ROWS_MAX, CHUNK_BYTES_MAX * len(texts) // max(1, texts.nbytes)))
 
 
-class _Piece(NamedTuple):
+class _Chunk(NamedTuple):
     first: int
     occurrences: Occurrences
 
@@ -46,31 +46,31 @@ class AnalyzedTextCache:
     """
 
     def __init__(self) -> None:
-        self._pieces: tuple[_Piece, ...] = ()
+        self._chunks: tuple[_Chunk, ...] = ()
 
     @property
     def nbytes(self) -> int:
         """Size in memory."""
-        return sum(piece.occurrences.nbytes for piece in self._pieces)
+        return sum(chunk.occurrences.nbytes for chunk in self._chunks)
 
     def passing(self, test: TextTest, texts: Column, analyzer: Analyzer, first: int = 0) -> Mask:
         """Return the match mask for the rows from `first` on. `texts` is the whole column."""
-        pieces = self._covering(texts, analyzer)
-        masks = [passing(test, piece.occurrences) for piece in pieces if piece.stop > first]
-        skipped = next((piece.first for piece in pieces if piece.stop > first), first)
+        chunks = self._covering(texts, analyzer)
+        masks = [passing(test, chunk.occurrences) for chunk in chunks if chunk.stop > first]
+        skipped = next((chunk.first for chunk in chunks if chunk.stop > first), first)
         return np.concatenate([np.zeros(0, np.bool_), *masks])[first - skipped : len(texts) - skipped]
 
-    def _covering(self, texts: Column, analyzer: Analyzer) -> tuple[_Piece, ...]:
-        pieces = self._pieces
-        stop = pieces[-1].stop if pieces else 0
+    def _covering(self, texts: Column, analyzer: Analyzer) -> tuple[_Chunk, ...]:
+        chunks = self._chunks
+        stop = chunks[-1].stop if chunks else 0
         if stop >= len(texts):
-            return pieces
-        step = piece_rows(texts)
+            return chunks
+        step = chunk_rows(texts)
         for first in range(stop, len(texts), step):
-            made = _Piece(first, Occurrences.of(analyzer.tokens(texts.slice(first, first + step).values)))
-            while pieces and pieces[-1].row_count <= made.row_count <= PIECE_ROWS_MAX // 2:
-                made = _Piece(pieces[-1].first, Occurrences.merged([pieces[-1].occurrences, made.occurrences]))
-                pieces = pieces[:-1]
-            pieces = (*pieces, made)
-        self._pieces = pieces
-        return pieces
+            made = _Chunk(first, Occurrences.of(analyzer.tokens(texts.slice(first, first + step).values)))
+            while chunks and chunks[-1].row_count <= made.row_count <= CHUNK_ROWS_MAX // 2:
+                made = _Chunk(chunks[-1].first, Occurrences.merged([chunks[-1].occurrences, made.occurrences]))
+                chunks = chunks[:-1]
+            chunks = (*chunks, made)
+        self._chunks = chunks
+        return chunks

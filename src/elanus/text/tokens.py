@@ -90,9 +90,11 @@ class Tokens:
         total = int(ends[-1]) if len(ends) else 0
         check_expansion(len(self), total)
         firsts = (np.cumsum(counts) - counts)[self.term_numbers]
-        places = np.arange(total) + repeat_in_chunks(firsts - ends + token_counts, token_counts)
+        positions = np.arange(total) + repeat_in_chunks(firsts - ends + token_counts, token_counts)
         chosen = repeat_in_chunks(np.arange(len(self)), token_counts)
-        return self._chosen(terms, numbers[places], chosen, np.concatenate((np.zeros(1, np.int64), ends))[self.offsets])
+        return self._chosen(
+            terms, numbers[positions], chosen, np.concatenate((np.zeros(1, np.int64), ends))[self.offsets]
+        )
 
     def _chosen(self, terms: pa.Array, numbers: Numbers, chosen: Rows, offsets: Rows) -> Tokens:
         """Return the `chosen` tokens with new terms and text offsets."""

@@ -47,8 +47,8 @@ class _Channel:
 
     def next_of(self, term: int) -> Position:
         """Return the position that the term's next record would get."""
-        place = bisect_left(self.positions, Position(term + 1, 0))
-        last = self.positions[place - 1] if place else self.before
+        index = bisect_left(self.positions, Position(term + 1, 0))
+        last = self.positions[index - 1] if index else self.before
         return Position(term, last.sequence + 1 if last.term == term else 0)
 
     def still(self, term: int) -> None:

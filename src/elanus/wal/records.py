@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from elanus.base.errors import CorruptedError, InvariantError
 from elanus.model.columns import IPC_OPTIONS, Batch, Column, decode_batch, encode_batch, from_arrow, to_arrow
-from elanus.model.wal_records import ChangeRecord, Definition, DefinitionRecord, Record, ShardChange, WriteRecord
+from elanus.model.wal_records import ChangeRecord, DdlOperation, DdlRecord, Record, ShardChange, WriteRecord
 from elanus.wal.short_stream import short_stream
 
 RECORD_VERSION: Final = 1
@@ -39,7 +39,7 @@ class _Head(msgspec.Struct, frozen=True, omit_defaults=True):
     delete_keys: bytes = b""
     delete_partition_id: int = 0
     change: ShardChange | None = None
-    definition: Definition | None = None
+    definition: DdlOperation | None = None
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -49,8 +49,8 @@ _DECODER = msgspec.msgpack.Decoder(_Head)
 def encode_record(record: Record) -> pa.Buffer:
     if isinstance(record, ChangeRecord):
         return _stream(_Head(RECORD_VERSION, record.vchannel, record.timestamp, change=record.change), {})
-    if isinstance(record, DefinitionRecord):
-        return _stream(_Head(RECORD_VERSION, record.vchannel, record.timestamp, definition=record.definition), {})
+    if isinstance(record, DdlRecord):
+        return _stream(_Head(RECORD_VERSION, record.vchannel, record.timestamp, definition=record.operation), {})
     columns: dict[str, Column] = {}
     if record.batch is not None:
         columns = dict(zip(map(str, record.batch.columns), record.batch.columns.values(), strict=True))
@@ -87,7 +87,7 @@ def _stream(head: _Head, columns: dict[str, Column]) -> pa.Buffer:
 def decode_record(data: bytes | memoryview) -> Record:
     """Decode a record, with columns that view `data`. Raises CorruptedError if it is malformed."""
     try:
-        return _decoded(data)
+        return _decode(data)
     except MemoryError:  # Says nothing about the record.
         raise
     except (
@@ -102,7 +102,7 @@ def decode_record(data: bytes | memoryview) -> Record:
         raise CorruptedError(f"log record does not decode: {error}") from error
 
 
-def _decoded(data: bytes | memoryview) -> Record:
+def _decode(data: bytes | memoryview) -> Record:
     with pa.ipc.open_stream(pa.BufferReader(pa.py_buffer(data))) as reader:
         head = _DECODER.decode(reader.schema.metadata[_HEAD_KEY])
         batches = list(reader)
@@ -132,14 +132,14 @@ def peek_record(data: memoryview) -> Record:
     return _ddl_record(head) or WriteRecord(head.vchannel, head.timestamp, head.schema_version)
 
 
-def _ddl_record(head: _Head) -> ChangeRecord | DefinitionRecord | None:
+def _ddl_record(head: _Head) -> ChangeRecord | DdlRecord | None:
     """Return the record unless it is a write. Raises CorruptedError if its version is unknown."""
     if head.version != RECORD_VERSION:
         raise CorruptedError(f"log record of version {head.version}, this program reads {RECORD_VERSION}")
     if head.change is not None:
         return ChangeRecord(head.vchannel, head.timestamp, head.change)
     if head.definition is not None:
-        return DefinitionRecord(head.vchannel, head.timestamp, head.definition)
+        return DdlRecord(head.vchannel, head.timestamp, head.definition)
     return None
 
 

@@ -89,17 +89,17 @@ def _arrow_type(kind: Any) -> pa.DataType:
 def _batch_message(row_count: int, nodes: list[int], buffers: list[bytes]) -> list[bytes]:
     """Return the parts of a record batch message. `nodes` has each array's length and null count."""
     body: list[bytes] = []
-    places: list[int] = []
+    positions: list[int] = []
     body_bytes = 0
     for buffer in buffers:
         size = len(buffer)
-        places += (body_bytes, size)
+        positions += (body_bytes, size)
         if size:
             body += (buffer, _PADDINGS[size % 8])
             body_bytes += size + -size % 8
-    layout = f"<32sq24sI4xq4xI{len(nodes)}q4xI{len(places)}q"
+    layout = f"<32sq24sI4xq4xI{len(nodes)}q4xI{len(positions)}q"
     to_buffers = 28 + 8 * len(nodes)
     metadata = struct.pack(
-        layout, _MESSAGE, body_bytes, _BATCH, to_buffers, row_count, len(nodes) // 2, *nodes, len(buffers), *places
+        layout, _MESSAGE, body_bytes, _BATCH, to_buffers, row_count, len(nodes) // 2, *nodes, len(buffers), *positions
     )
     return [_CONTINUATION, struct.pack("<i", len(metadata)), metadata, *body]

@@ -57,7 +57,7 @@ class _Feed:
         self.begins = ORIGIN
         """The buffer has every record after this one, through `last`."""
         self._followers: dict[str, Position] = {}
-        self._kept: deque[tuple[Position, Payload | StoredRecord, int]] = deque()
+        self._buffered: deque[tuple[Position, Payload | StoredRecord, int]] = deque()
         self._size_bytes = 0
         self._durable: deque[tuple[Position, Sequence[Payload], StoredAt | None]] = deque()
         """Durable batches that are not applied yet."""
@@ -69,36 +69,36 @@ class _Feed:
         The replay may include records that were never added here because their append had an unknown outcome.
         """
         self._durable.clear()
-        self._kept.clear()
+        self._buffered.clear()
         self._size_bytes = 0
         self.begins = self.last = through
         self._notify_waiters()
 
-    def add(self, first: Position, records: Sequence[Payload], place: StoredAt | None) -> None:
-        """Add a durable batch, stored contiguously at `place` if that is given."""
-        self._durable.append((first, records, place))
+    def add(self, first: Position, records: Sequence[Payload], location: StoredAt | None) -> None:
+        """Add a durable batch, stored contiguously at `location` if that is given."""
+        self._durable.append((first, records, location))
 
     def applied(self, through: Position) -> None:
         """Publish the records through this position, which the primary has applied."""
         while self._durable and self._durable[0][0] <= through:
-            first, records, place = self._durable.popleft()
+            first, records, location = self._durable.popleft()
             if first > self.last:
-                self._keep(first, records, place)
+                self._keep(first, records, location)
         self.last = max(self.last, through)
-        while self._size_bytes > BUFFERED_BYTES_MAX and len(self._kept) > 1:
+        while self._size_bytes > BUFFERED_BYTES_MAX and len(self._buffered) > 1:
             self._drop_first()
         self._notify_waiters()
 
-    def _keep(self, first: Position, records: Sequence[Payload], place: StoredAt | None) -> None:
+    def _keep(self, first: Position, records: Sequence[Payload], location: StoredAt | None) -> None:
         if not self._followers:
             return
         for offset, data in enumerate(records):
             size_bytes = memoryview(data).nbytes
-            kept: Payload | StoredRecord = data
-            if place is not None:
-                kept = StoredRecord(*place, size_bytes)
-                place, size_bytes = place._replace(offset=place.offset + size_bytes), 0
-            self._kept.append((first._replace(offset=offset), kept, size_bytes))
+            retained: Payload | StoredRecord = data
+            if location is not None:
+                retained = StoredRecord(*location, size_bytes)
+                location, size_bytes = location._replace(offset=location.offset + size_bytes), 0
+            self._buffered.append((first._replace(offset=offset), retained, size_bytes))
             self._size_bytes += size_bytes
 
     def has(self, follower: str, through: Position) -> None:
@@ -125,7 +125,7 @@ class _Feed:
 
     def above(self, position: Position) -> list[Entry]:
         """Return the buffered records after `position`."""
-        return [(at, data) for at, data, _ in self._kept if at > position]
+        return [(at, data) for at, data, _ in self._buffered if at > position]
 
     async def more(self) -> None:
         """Wait for the next change."""
@@ -134,11 +134,11 @@ class _Feed:
     def _drop_read(self) -> None:
         """Drop the records that all followers have."""
         through = self.needed_from(self.last)
-        while self._kept and self._kept[0][0] <= through:
+        while self._buffered and self._buffered[0][0] <= through:
             self._drop_first()
 
     def _drop_first(self) -> None:
-        self.begins, _, size_bytes = self._kept.popleft()
+        self.begins, _, size_bytes = self._buffered.popleft()
         self._size_bytes -= size_bytes
 
     def _notify_waiters(self) -> None:
@@ -167,8 +167,8 @@ class _FedWriter:
 
     async def append(self, records: Sequence[Payload]) -> Position:
         first = await self._writer.append(records)
-        place = self._writer.stored_at(first) if isinstance(self._writer, PlacingWriter) else None
-        self._feed.add(first, records, place)
+        location = self._writer.stored_at(first) if isinstance(self._writer, PlacingWriter) else None
+        self._feed.add(first, records, location)
         return first
 
     async def close(self) -> None:

@@ -87,7 +87,7 @@ class RpcDispatcher:
         """Return the authenticated user, or "" without access control. Raises CallerError."""
         return "" if self.gate is None else await self.gate.identify(caller)
 
-    async def answer(self, name: str, data: bytes, caller: Caller) -> bytes | None:
+    async def handle_bytes(self, name: str, data: bytes, caller: Caller) -> bytes | None:
         """Return the encoded response, or None if the request cannot be parsed.
 
         Raises only CancelledError, and CallerError if the caller is not authenticated or authorized.
@@ -102,7 +102,7 @@ class RpcDispatcher:
             request = await run_or_offload(compute, _DECODED_BYTE_US * len(data), call.decode, data, caller.database)
             if observer is not None and observer.is_alert:
                 recording = observer.begin(name, request, caller)
-            handling = self._handle(call, request, user)
+            handling = self._run_handler(call, request, user)
             reply = await (handling if recording is None else recording.run(handling))
             response = await run_or_offload(compute, BYTE_US * _column_bytes(reply), call.encode, request, reply)
             if len(response) > RESPONSE_BYTES_MAX:
@@ -116,13 +116,13 @@ class RpcDispatcher:
             if error.action is Action.CORRUPTED:
                 self.report(error)
             # The traceback's frames hold the request and, through a future, the error: free them now, not at a GC.
-            return self._refused(call, request, error.with_traceback(None))
+            return self._encode_error(call, request, error.with_traceback(None))
         except DecodeError:
             code = INTERNAL_CODE
             return None
         except TimeoutError:
             code = ReadTimeoutError.code
-            return self._refused(call, request, ReadTimeoutError("context deadline exceeded"))
+            return self._encode_error(call, request, ReadTimeoutError("context deadline exceeded"))
         except Exception as error:
             code = INTERNAL_CODE
             self.report(error)
@@ -133,7 +133,7 @@ class RpcDispatcher:
             if observer is not None and (observer.count(name, request, reply, code, seconds) or recording):
                 observer.report(EndedRequest(name, caller, user, request, code, seconds, recording))
 
-    async def _handle(self, call: Call, request: Any, user: str) -> Any:
+    async def _run_handler(self, call: Call, request: Any, user: str) -> Any:
         """Check privileges and quota, run the call, and return the filtered reply."""
         if self.gate is not None:
             request = await self.gate.check(user, call, request)
@@ -144,23 +144,23 @@ class RpcDispatcher:
         reply = await call.handle(self._frontend, request)
         return reply if self.gate is None else self.gate.seen(user, call, reply)
 
-    def _refused(self, call: Call, request: Any, error: ElanusError) -> bytes:
+    def _encode_error(self, call: Call, request: Any, error: ElanusError) -> bytes:
         if call.refuse is not None:
             return call.refuse(request, error)
         return in_response(self._status_numbers[call.name], status_of(error))
 
-    async def perform(self, caller: Caller, name: str, request: Any) -> Any:
+    async def handle(self, caller: Caller, name: str, request: Any) -> Any:
         """Run a call on a decoded request and return its reply. Raises the roles' errors and CallerError."""
-        return await self.make(caller, CALLS[name], request)
+        return await self.handle_call(caller, CALLS[name], request)
 
-    async def make(self, caller: Caller, call: Call, request: Any) -> Any:
-        """Like `perform`, for a call that need not be in the table."""
+    async def handle_call(self, caller: Caller, call: Call, request: Any) -> Any:
+        """Like `handle`, for a call that need not be in the table."""
         code = INTERNAL_CODE
         observer, user, reply, recording = self.observer, "", None, None
         started_s = self._runtime.clock.monotonic_s()
         try:
             user = await self.identify(caller)
-            handling = self._handle(call, request, user)
+            handling = self._run_handler(call, request, user)
             if observer is not None and observer.is_alert and (recording := observer.begin(call.name, request, caller)):
                 handling = recording.run(handling)
             reply = await (self.run_shielded(call.name, handling) if call.mutates else handling)
@@ -175,7 +175,7 @@ class RpcDispatcher:
             if observer is not None and (observer.count(call.name, request, reply, code, seconds) or recording):
                 observer.report(EndedRequest(call.name, caller, user, request, code, seconds, recording))
 
-    async def exchange(self, caller: Caller, name: str, fields: dict[str, Any], database: str) -> Any:
+    async def handle_message(self, caller: Caller, name: str, fields: dict[str, Any], database: str) -> Any:
         """Run a call on a request message built from `fields`, and return the response message. Raises on failure."""
         method = messages().methods[name]
         try:
@@ -184,7 +184,7 @@ class RpcDispatcher:
             raise BadParameterError(f"{name}: {error}") from error
         call = CALLS[name]
         request = call.decode(message.SerializeToString(), database)
-        return method.response.FromString(call.encode(request, await self.perform(caller, name, request)))
+        return method.response.FromString(call.encode(request, await self.handle(caller, name, request)))
 
     async def run_shielded(self, name: str, work: Coroutine[Any, Any, T]) -> T:
         """Return the result of `work`, which is shielded from the caller's cancellation."""

@@ -40,22 +40,26 @@ def needs(privilege: str, *fields: str, into: str = "") -> RequiredPrivilege:
 
 
 def visible_collections(
-    rights: Authorizer, user: str, replies: tuple[CollectionReply, ...]
+    privileges: Authorizer, user: str, replies: tuple[CollectionReply, ...]
 ) -> tuple[CollectionReply, ...]:
     """Return the collections on which the user has some grant."""
-    return tuple([reply for reply in replies if rights.sees_collection(user, reply.database, reply.name)])
+    return tuple([reply for reply in replies if privileges.sees_collection(user, reply.database, reply.name)])
 
 
-def visible_databases(rights: Authorizer, user: str, replies: tuple[DatabaseReply, ...]) -> tuple[DatabaseReply, ...]:
+def visible_databases(
+    privileges: Authorizer, user: str, replies: tuple[DatabaseReply, ...]
+) -> tuple[DatabaseReply, ...]:
     """Return the databases in which the user has some grant."""
-    return tuple([reply for reply in replies if rights.sees_database(user, reply.name)])
+    return tuple([reply for reply in replies if privileges.sees_database(user, reply.name)])
 
 
-def visible_sizes(rights: Authorizer, user: str, sizes: tuple[StoredSize, ...] | None) -> tuple[StoredSize, ...] | None:
+def visible_sizes(
+    privileges: Authorizer, user: str, sizes: tuple[StoredSize, ...] | None
+) -> tuple[StoredSize, ...] | None:
     """Return the sizes of the collections on which the user has some grant. None is passed through."""
     if sizes is None:
         return None
-    return tuple([size for size in sizes if rights.sees_collection(user, size.database, size.collection)])
+    return tuple([size for size in sizes if privileges.sees_collection(user, size.database, size.collection)])
 
 
 Decode: TypeAlias = Callable[[bytes, str], Any]

@@ -61,21 +61,21 @@ EXPECTED = {number: f"w{number}" for number in range(ROWS) if number % 10}
 def test_promote_and_demote_keep_all_rows(
     etcd: Service, store_url: str, tmp_path: Path, serve: Callable[..., LocalServer]
 ) -> None:
-    folder = tmp_path / "data"
+    directory = tmp_path / "data"
     urls = ("--meta", f"etcd://127.0.0.1:{etcd.port}/elanus", "--store", store_url)
-    server = serve(folder=folder)
+    server = serve(directory=directory)
     client = MilvusClient(f"http://{server.address}")
     fill(client)
-    running = elanus("promote", str(folder), *urls)
+    running = elanus("promote", str(directory), *urls)
     assert running.returncode == 3 and "in use" in running.stderr, running.stderr
     client.close()
     server.kill()  # unflushed rows remain in the WAL
 
-    moved = elanus("promote", str(folder), *urls)
+    moved = elanus("promote", str(directory), *urls)
     assert moved.returncode == 0 and "moved: " in moved.stdout, moved.stderr
-    again = elanus("serve", "--data", str(folder), "--port", "0", "--metrics-port", "-1")
+    again = elanus("serve", "--data", str(directory), "--port", "0", "--metrics-port", "-1")
     assert again.returncode != 0 and "was moved to" in again.stderr
-    twice = elanus("promote", str(folder), *urls)
+    twice = elanus("promote", str(directory), *urls)
     assert twice.returncode != 0 and "complete already" in twice.stderr
 
     counts = ("--coordinators", "1", "--streaming", "1", "--query", "1", "--data", "1", "--proxies", "1")
@@ -101,7 +101,7 @@ def test_promote_and_demote_keep_all_rows(
         up.wait(60)
     back = elanus("demote", str(tmp_path / "back"), *urls)
     assert back.returncode == 0, back.stderr
-    server = serve(folder=tmp_path / "back")
+    server = serve(directory=tmp_path / "back")
     client = MilvusClient(f"http://{server.address}")
     assert stored(client) == EXPECTED | {number: f"w{number}" for number in range(ROWS, ROWS + 50)}
     client.insert("things", word_rows(ROWS + 50, ROWS + 60, DIM))
@@ -112,51 +112,51 @@ def test_promote_and_demote_keep_all_rows(
 def test_promote_resumes_after_kill_at_any_point(
     etcd: Service, tmp_path: Path, serve: Callable[..., LocalServer]
 ) -> None:
-    folder = tmp_path / "data"
+    directory = tmp_path / "data"
     urls = ("--meta", f"etcd://127.0.0.1:{etcd.port}/elanus", "--store", f"file://{tmp_path / 'shared'}")
-    server = serve(folder=folder)
+    server = serve(directory=directory)
     client = MilvusClient(f"http://{server.address}")
     fill(client)
     client.close()
     server.stop()
     for line, delay_s in (("flushing", 0.0), (" bytes", 0.0), (" of ", 0.0), (" of ", 0.02), (" of ", 0.05)):
         moving = subprocess.Popen(
-            [sys.executable, "-m", "elanus", "promote", str(folder), *urls], stderr=subprocess.PIPE, text=True
+            [sys.executable, "-m", "elanus", "promote", str(directory), *urls], stderr=subprocess.PIPE, text=True
         )
         assert moving.stderr is not None
-        said = next((one for one in moving.stderr if line in one or one.startswith("elanus: ")), "")
-        assert line in said or "complete already" in said, said
+        output = next((one for one in moving.stderr if line in one or one.startswith("elanus: ")), "")
+        assert line in output or "complete already" in output, output
         time.sleep(delay_s)
         moving.kill()
         moving.wait()
-    last = elanus("promote", str(folder), *urls)
+    last = elanus("promote", str(directory), *urls)
     assert last.returncode == 0 or "complete already" in last.stderr, last.stderr
-    assert elanus("promote", str(folder), *urls).stderr.count("complete already") == 1
-    assert "was moved to" in elanus("serve", "--data", str(folder), "--port", "0", "--metrics-port", "-1").stderr
+    assert elanus("promote", str(directory), *urls).stderr.count("complete already") == 1
+    assert "was moved to" in elanus("serve", "--data", str(directory), "--port", "0", "--metrics-port", "-1").stderr
 
 
 def test_damaged_file_aborts_promote_and_source_stays_usable(
     etcd: Service, tmp_path: Path, serve: Callable[..., LocalServer]
 ) -> None:
-    folder = tmp_path / "data"
+    directory = tmp_path / "data"
     urls = ("--meta", f"etcd://127.0.0.1:{etcd.port}/elanus", "--store", f"file://{tmp_path / 'shared'}")
-    server = serve(folder=folder)
+    server = serve(directory=directory)
     client = MilvusClient(f"http://{server.address}")
     fill(client)
     client.flush("things")
     client.release_collection("things")
     client.close()
     server.stop()
-    victim = next((folder / "objects").rglob("vector-*.arrow"))
+    victim = next((directory / "objects").rglob("vector-*.arrow"))
     whole = victim.read_bytes()
     victim.write_bytes(whole[:-1] + bytes([whole[-1] ^ 1]))
-    moved = elanus("promote", str(folder), *urls)
+    moved = elanus("promote", str(directory), *urls)
     assert moved.returncode != 0 and victim.name in moved.stderr, moved.stderr
     victim.write_bytes(whole)
-    server = serve(folder=folder)
+    server = serve(directory=directory)
     client = MilvusClient(f"http://{server.address}")
     assert stored(client) == EXPECTED
     client.insert("things", word_rows(ROWS, ROWS + 5, DIM))
     client.close()
     server.stop()
-    assert elanus("promote", str(folder), *urls).returncode == 0
+    assert elanus("promote", str(directory), *urls).returncode == 0

@@ -56,7 +56,7 @@ from elanus.model.requests import PartitionInfo
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, SegmentEntry
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.model.wal_records import ChangeKind, ChangeRecord, Definition, DefinitionRecord, ShardChange, WriteRecord
+from elanus.model.wal_records import ChangeKind, ChangeRecord, DdlOperation, DdlRecord, ShardChange, WriteRecord
 from elanus.objects import paths
 from elanus.objects.memory import MemoryObjectStore
 from elanus.testing.fakes.virtual_time import run
@@ -100,21 +100,21 @@ def changed(kind: ChangeKind, intent_id: int, number: int = 7, **more: Any) -> S
     return ShardChange(vchannel="", collection_id=number, kind=kind, intent_id=intent_id, **more)
 
 
-def after(changes: Sequence[ShardChange | Definition], *more: CatalogRecord) -> CatalogDraft:
+def after(changes: Sequence[ShardChange | DdlOperation], *more: CatalogRecord) -> CatalogDraft:
     made = draft(*more)
     for change in changes:
         for _ in range(2):  # it appears in every shard's WAL
-            if isinstance(change, Definition):
-                made.saw(DefinitionRecord("", change.number, change))
+            if isinstance(change, DdlOperation):
+                made.saw(DdlRecord("", change.number, change))
             else:
                 made.saw(ChangeRecord("", change.intent_id, change))
     made.take_changes()
     return made
 
 
-def defined(number: int, after: int, *records: CatalogRecord, removed: Sequence[str] = ()) -> Definition:
+def defined(number: int, after: int, *records: CatalogRecord, removed: Sequence[str] = ()) -> DdlOperation:
     values = {record.key: encode(record) for record in records}
-    return Definition(vchannel="", number=number, after=after, values=values, removed=tuple(removed))
+    return DdlOperation(vchannel="", number=number, after=after, values=values, removed=tuple(removed))
 
 
 def names_of(made: CatalogDraft) -> dict[str, int]:
@@ -156,12 +156,12 @@ def test_ddl_record_without_successor_link_is_treated_as_uncommitted() -> None:
 
 def test_ddl_logged_by_only_some_shards_is_left_to_next_coordinator() -> None:
     intent = Intent(intent_id=8, kind="DropPartition", collection_id=7)
-    told = changed(ChangeKind.DROP_PARTITION, 8, partition_ids=(2,), intent=encode(intent))
-    made = after([told])
+    message = changed(ChangeKind.DROP_PARTITION, 8, partition_ids=(2,), intent=encode(intent))
+    made = after([message])
     assert made.get(Intent, intent.key) == intent and partitions_of(made) == {1: "_default", 2: "p"}
     smaller = msgspec.structs.replace(collection(7), partitions=collection(7).partitions[:1])
     for known in ((), (intent,)):
-        made = after([told, defined(9, 0, smaller, removed=[intent.key])], *known)
+        made = after([message, defined(9, 0, smaller, removed=[intent.key])], *known)
         assert partitions_of(made) == {1: "_default"} and made.dropped_partitions == {7: {2}}
         assert not any(key.startswith(INTENTS) for key in made.values)
 
@@ -274,11 +274,11 @@ def test_rebuild_resumes_after_any_interruption() -> None:
     async def main(runtime: Runtime) -> None:
         store = await store_of_a_lost_cluster(runtime)
         meta = Fragile(runtime, State(), None)
-        said: list[str] = []
+        output: list[str] = []
         for left in range(20):
             meta.left = left
             try:
-                made = await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), said.append)
+                made = await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), output.append)
                 break
             except UnavailableError:
                 assert await fetch(meta, Cluster, CLUSTER) is None
@@ -304,7 +304,7 @@ def test_rebuild_resumes_after_any_interruption() -> None:
         await after_that.open(PCHANNEL, channel.owner.record.term + 1, Position(3, 19, 0), confirmed)
         assert len([one async for one in after_that.read(PCHANNEL, Position(3, 19, 0))]) == 21
         with pytest.raises(TransferError, match="complete"):
-            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), said.append)
+            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), output.append)
 
     run(main)
 

@@ -28,13 +28,13 @@ def test_the_sample_is_small() -> None:
 
 @pytest.mark.slow
 def test_bundled_questions(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
-    folders = {"TMPDIR": str(tmp_path), "XDG_CACHE_HOME": str(tmp_path_factory.mktemp("cache"))}
+    directories = {"TMPDIR": str(tmp_path), "XDG_CACHE_HOME": str(tmp_path_factory.mktemp("cache"))}
     ended = subprocess.run(
         [sys.executable, "-m", "elanus", "demo"],
         capture_output=True,
         text=True,
         timeout=120,
-        env={**folders, "PATH": "/usr/bin:/bin", "PYTHONPATH": ":".join(sys.path)},
+        env={**directories, "PATH": "/usr/bin:/bin", "PYTHONPATH": ":".join(sys.path)},
     )
     assert ended.returncode == 0, ended.stderr
     assert not without_lag_warnings(ended.stderr)

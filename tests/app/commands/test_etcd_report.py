@@ -59,20 +59,20 @@ def test_suggested_commands_recover_a_full_etcd(tmp_path: Path) -> None:
         options = Options(endpoints=(address,), prefix="p")
         store = await open_etcd(runtime, options)
 
-        async def ask() -> MemberReport:
+        async def call() -> MemberReport:
             found, missing = await query_members(runtime, f"etcd://{address},{silent}/p", {}, QUOTA_BYTES, 2.0)
             assert missing == MemberReport(address=silent)
             return found
 
-        assert not (await ask()).warning
+        assert not (await call()).warning
         with pytest.raises((DiskFullError, OutcomeUnknownError)):
             while True:
                 revision = (await store.transact((), [Put("a", b"x" * MIB)])).revision
         async with EtcdMaintenanceClient(runtime, options) as upkeep:  # as the active coordinator does
             await upkeep.compact(revision)
-        for command in re.findall(r"`(etcdctl [^`]*)`", (await ask()).warning):
+        for command in re.findall(r"`(etcdctl [^`]*)`", (await call()).warning):
             await runtime.compute.run_io(run, shlex.split(command))
-        assert not (await ask()).warning
+        assert not (await call()).warning
         assert (await store.transact((), [Put("a", b"x")])).succeeded
         await store.close()
         await runtime.stop_tasks()

@@ -57,8 +57,8 @@ def test_text_output() -> None:
     assert ["2", "streaming", "silent", "h:2"] in lines
     assert ["3", "query", "leaving", "61", "s", "3", "MiB", "1", "(5", "MiB)", "h:3"] in lines
     assert ["c_1", "none", "1"] in lines
-    told = ["c_0_7v0", "films", "2", "4", "3", "11", "700", "2.5", "s", "4", "(1.5", "s),", "5", "(0.0", "s)"]
-    assert told in lines
+    message = ["c_0_7v0", "films", "2", "4", "3", "11", "700", "2.5", "s", "4", "(1.5", "s),", "5", "(0.0", "s)"]
+    assert message in lines
     assert ["c_1_7v1", "films", "none", "2", "silent"] in lines
     assert ["11", "3"] in lines
 
@@ -84,8 +84,8 @@ def test_warning_shared_by_processes_is_printed_once() -> None:
         for role, found in processes.items()
         for number, process in enumerate(found, 1)
     ]
-    (told,) = warnings(nodes, 0)
-    assert told.startswith("proxy 1, proxy 2: anyone who can reach 0.0.0.0:19530 can read")
+    (message,) = warnings(nodes, 0)
+    assert message.startswith("proxy 1, proxy 2: anyone who can reach 0.0.0.0:19530 can read")
 
 
 def test_json_output() -> None:

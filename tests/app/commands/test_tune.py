@@ -46,8 +46,8 @@ def test_the_choice_keeps_the_limits_and_is_best_in_the_rest(goal: Goal, expecte
 
 @pytest.mark.extended
 def test_the_recommendation_can_be_applied(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    chance = np.random.default_rng(0)
-    vectors = (chance.standard_normal((4100, 8)) @ chance.standard_normal((8, 32))).astype(np.float32)
+    rng = np.random.default_rng(0)
+    vectors = (rng.standard_normal((4100, 8)) @ rng.standard_normal((8, 32))).astype(np.float32)
     np.save(tmp_path / "queries.npy", vectors[4000:])
     client = elanus.connect(tmp_path / "db")
     client.create_collection("c", 32, metric_type="L2")

@@ -68,7 +68,7 @@ def test_invalid_keys_file_error_hides_keys(tmp_path: Path, content: str | None,
 def test_server_does_not_start_with_invalid_model_settings(tmp_path: Path) -> None:
     with pytest.raises(StartRefusedError) as caught:
         LocalServer(tmp_path / "data", "--set", "models.addresses=here").wait_ready()
-    code, said = caught.value.args
+    code, output = caught.value.args
     assert code == 2
-    assert "a setting of models is wrong: 'here' is not a valid http or https address" in said
-    assert "Traceback" not in said
+    assert "a setting of models is wrong: 'here' is not a valid http or https address" in output
+    assert "Traceback" not in output

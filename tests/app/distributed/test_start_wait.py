@@ -51,8 +51,8 @@ def wait_for(error: ElanusError, available_s: float) -> tuple[object, float, lis
 def test_a_late_service_is_waited_for_and_logged(error: ElanusError) -> None:
     outcome, seconds, logged = wait_for(error, 60.0)
     assert outcome == "open" and 60.0 <= seconds <= 60.0 + PAUSE_S_MAX
-    said = {(one.name, one.fields["service"], one.fields["error"]) for one in logged}
-    assert said == {("start.waiting", "etcd", "cannot be reached")}
+    output = {(one.name, one.fields["service"], one.fields["error"]) for one in logged}
+    assert output == {("start.waiting", "etcd", "cannot be reached")}
 
 
 def test_the_wait_is_bounded() -> None:

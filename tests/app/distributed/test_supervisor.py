@@ -59,21 +59,21 @@ def keep_until_started(one: Child, starts: int) -> None:
 
 
 def test_misconfigured_child_stops_supervisor_with_its_message() -> None:
-    said: list[str] = []
-    one = child(ends(EXIT_WRONG_SETTINGS, "no such library"), said)
+    output: list[str] = []
+    one = child(ends(EXIT_WRONG_SETTINGS, "no such library"), output)
     with pytest.raises(SettingsError, match=r"^no such library$"):
         keep_until_started(one, 2)
-    assert one.starts == 1 and said == []
+    assert one.starts == 1 and output == []
 
 
 def test_misconfigured_child_stops_the_other_children(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    said: list[str] = []
-    lasting = child(ANNOUNCES + "sys.stdin.read()", said)
-    refusing = child(ends(EXIT_WRONG_SETTINGS, "no such library"), said)
-    monkeypatch.setattr(supervisor, "children", lambda plan, say: [lasting, refusing])
+    output: list[str] = []
+    lasting = child(ANNOUNCES + "sys.stdin.read()", output)
+    refusing = child(ends(EXIT_WRONG_SETTINGS, "no such library"), output)
+    monkeypatch.setattr(supervisor, "children", lambda plan, print_line: [lasting, refusing])
     plan = Plan({"query": 2}, "etcd://a/b", "file:///c", tmp_path, 0)
     with pytest.raises(SettingsError, match=r"^no such library$"):
-        asyncio.run(asyncio.wait_for(supervise(plan, said.append), 20))
+        asyncio.run(asyncio.wait_for(supervise(plan, output.append), 20))
     assert lasting.starts == refusing.starts == 1
     assert lasting._process is not None and lasting._process.returncode == -signal.SIGTERM
 
@@ -95,17 +95,17 @@ def test_role_reports_startup_error_to_supervisor(tmp_path: Path) -> None:
     ids=["what may pass", "what was right before"],
 )
 def test_child_with_transient_error_is_restarted(program: str) -> None:
-    said: list[str] = []
-    one = child(program, said)
+    output: list[str] = []
+    one = child(program, output)
     keep_until_started(one, 2)
-    assert "query 1: etcd does not answer; starting again in 0.2 s\n" in said
+    assert "query 1: etcd does not answer; starting again in 0.2 s\n" in output
 
 
 @pytest.mark.slow
 def test_child_that_exits_silently_is_restarted() -> None:
-    said: list[str] = []
-    keep_until_started(child("sys.exit(7)", said), 2)
-    assert said[0] == "query 1: ended with code 7; starting again in 0.2 s\n"
+    output: list[str] = []
+    keep_until_started(child("sys.exit(7)", output), 2)
+    assert output[0] == "query 1: ended with code 7; starting again in 0.2 s\n"
 
 
 def test_all_roles_but_proxies_use_unix_sockets_when_configured(tmp_path: Path) -> None:

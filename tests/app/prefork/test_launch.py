@@ -43,11 +43,11 @@ def test_unix_socket_and_grpc_transport_need_single_process(monkeypatch: pytest.
 
 def test_proxy_with_fixed_cluster_port_defaults_to_one_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(launch, "available_cores", lambda: 16)
-    asked, known = ServerSettings(processes=3), ClusterSettings(port=19531)
+    request, known = ServerSettings(processes=3), ClusterSettings(port=19531)
     assert [proxy_count(Settings()), proxy_count(Settings(cluster=known))] == [8, 1]
-    assert proxy_count(Settings(server=asked, cluster=known)) == 3
+    assert proxy_count(Settings(server=request, cluster=known)) == 3
     with pytest.raises(SettingsError, match=r"cluster\.port = 65534 is too high"):
-        proxy_count(Settings(server=asked, cluster=ClusterSettings(port=65534)))
+        proxy_count(Settings(server=request, cluster=ClusterSettings(port=65534)))
 
 
 def listen(port: int, *, shares_port: bool) -> socket.socket:
@@ -98,7 +98,9 @@ def test_three_processes_serve_one_store(serve: Callable[..., LocalServer]) -> N
         counted = clients[number - 1].query("c", output_fields=["count(*)"])
         assert counted == [{"count(*)": number + 1}]
     with pytest.raises(StartRefusedError):
-        serve("--processes", "2", "--port", server.address.rpartition(":")[2], folder=server.folder.with_name("other"))
+        serve(
+            "--processes", "2", "--port", server.address.rpartition(":")[2], directory=server.folder.with_name("other")
+        )
 
     killed = family(server)[1:]
     for process in killed:

@@ -11,7 +11,7 @@ import pytest
 SCRIPT = """
 import os, signal, sys, time
 from pathlib import Path
-from elanus.app.prefork.process_pool import ProcessPool, KeptProcess
+from elanus.app.prefork.process_pool import ProcessPool, SupervisedProcess
 
 ended = Path(sys.argv[1])
 
@@ -29,8 +29,8 @@ def second():
     ended.with_name("killed").touch()
     os.kill(os.getpid(), signal.SIGKILL)
 
-keeper = ProcessPool(lambda _: [KeptProcess("2", second)])
-keeper.run(KeptProcess("1", first))
+keeper = ProcessPool(lambda _: [SupervisedProcess("2", second)])
+keeper.run(SupervisedProcess("1", first))
 """
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import mmap
 
-from elanus.app.prefork.shared_metrics import PAGE_BYTES_MAX, SILENCE_S_MAX, MetricsSlot, create_slots
+from elanus.app.prefork.shared_metrics import PAGE_BYTES_MAX, STALE_S_MAX, MetricsSlot, create_slots
 
 
 def test_written_metrics_are_read_by_other_processes() -> None:
@@ -15,7 +15,7 @@ def test_written_metrics_are_read_by_other_processes() -> None:
     assert first.others(6.0) == {"2": b"a 1\nb 2", "3": b"a 3"}
     second.write(b"a 2\n", 7.0)
     assert third.others(7.0) == {"1": b"", "2": b"a 2"}
-    assert first.others(6.5 + SILENCE_S_MAX) == {"2": b"a 2", "3": b""}, "one has not written for a while"
+    assert first.others(6.5 + STALE_S_MAX) == {"2": b"a 2", "3": b""}, "one has not written for a while"
 
 
 def test_partially_written_page_is_ignored() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from elanus.app.server.data_directory import check_folder, take_folder
+from elanus.app.server.data_directory import check_directory, lock_directory
 from elanus.base.errors import StorageError
 from tests.support.servers import elanus
 
@@ -26,22 +26,22 @@ client.insert("notes", [{"id": 1, "vector": [1, 2]}])
 @pytest.fixture
 def lite(tmp_path: Path) -> Path:
     """Create a directory with the layout of milvus-lite 3."""
-    folder = tmp_path / "notes.db"
-    (folder / "collections" / "notes").mkdir(parents=True)
-    (folder / "LOCK").touch()
-    return folder
+    directory = tmp_path / "notes.db"
+    (directory / "collections" / "notes").mkdir(parents=True)
+    (directory / "LOCK").touch()
+    return directory
 
 
 def test_milvus_lite_directory_is_reported_and_untouched(lite: Path) -> None:
     before = sorted(lite.rglob("*"))
     with pytest.raises(StorageError, match=r"store of milvus-lite.*milvus-lite>=3.*another name"):
-        take_folder(str(lite))
+        lock_directory(str(lite))
     assert sorted(lite.rglob("*")) == before
 
 
 def test_elanus_directory_opened_by_milvus_lite_is_still_accepted(lite: Path) -> None:
     (lite / "meta.db").touch()
-    take_folder(str(lite)).release()
+    lock_directory(str(lite)).release()
 
 
 def test_error_for_a_file_says_what_kind_it_is(tmp_path: Path) -> None:
@@ -50,14 +50,14 @@ def test_error_for_a_file_says_what_kind_it_is(tmp_path: Path) -> None:
     database.execute("CREATE TABLE notes (id INTEGER)")
     database.close()
     with pytest.raises(StorageError, match=r"milvus-lite 2.*milvus-lite<3"):
-        check_folder(str(tmp_path / "old.db"))
+        check_directory(str(tmp_path / "old.db"))
     (tmp_path / "letter").write_text("Dear")
     with pytest.raises(StorageError, match=r"is a file.*not taken"):
-        check_folder(str(tmp_path / "letter"))
+        check_directory(str(tmp_path / "letter"))
 
 
 def test_directory_is_created_and_locked(tmp_path: Path) -> None:
-    lock = take_folder(str(tmp_path / "new" / "notes.db"))
+    lock = lock_directory(str(tmp_path / "new" / "notes.db"))
     assert os.listdir(tmp_path / "new" / "notes.db") == ["LOCK"]
     lock.release()
 
@@ -80,4 +80,4 @@ def test_real_milvus_lite_store_is_recognized(tmp_path: Path) -> None:
     pytest.importorskip("milvus_lite", reason="milvus-lite is not installed")
     subprocess.run([sys.executable, "-c", FILL, str(tmp_path / "notes.db")], check=True, timeout=120)
     with pytest.raises(StorageError, match="milvus-lite"):
-        check_folder(str(tmp_path / "notes.db"))
+        check_directory(str(tmp_path / "notes.db"))

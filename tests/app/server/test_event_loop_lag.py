@@ -32,14 +32,14 @@ main(["serve", *flags, "--data", sys.argv[1]])
 class Watched:
     """The server, a client, and the server's output."""
 
-    def __init__(self, folder: Path) -> None:
-        self._said = folder / "said"
+    def __init__(self, directory: Path) -> None:
+        self._said = directory / "said"
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
-        with self._said.open("a") as said:
+        with self._said.open("a") as output:
             self._process = subprocess.Popen(
-                [sys.executable, "-c", PROGRAM, str(folder / "data")],
+                [sys.executable, "-c", PROGRAM, str(directory / "data")],
                 stdout=subprocess.PIPE,
-                stderr=said,
+                stderr=output,
                 text=True,
                 env=environment,
             )
@@ -135,16 +135,16 @@ def test_heavy_request_does_not_block_event_loop(watched: Watched, name: str) ->
 def test_large_rest_requests_do_not_block_event_loop(watched: Watched) -> None:
     def requests() -> None:
         body = {"collectionName": "c", "filter": "id >= 0", "limit": ROWS // 2, "outputFields": ["vector", "title"]}
-        asked = urllib.request.Request(f"{watched.uri}/v2/vectordb/entities/query", json.dumps(body).encode())
-        with urllib.request.urlopen(asked) as answer:
-            found = json.load(answer)["data"]
+        request = urllib.request.Request(f"{watched.uri}/v2/vectordb/entities/query", json.dumps(body).encode())
+        with urllib.request.urlopen(request) as response:
+            found = json.load(response)["data"]
         assert len(found) == ROWS // 2
-        told = {
+        message = {
             "collectionName": "c",
-            "data": [{**row, "id": 10**6 + place, "source": 0} for place, row in enumerate(found)],
+            "data": [{**row, "id": 10**6 + position, "source": 0} for position, row in enumerate(found)],
         }
-        asked = urllib.request.Request(f"{watched.uri}/v2/vectordb/entities/insert", json.dumps(told).encode())
-        with urllib.request.urlopen(asked) as answer:
-            assert json.load(answer)["data"]["insertCount"] == ROWS // 2
+        request = urllib.request.Request(f"{watched.uri}/v2/vectordb/entities/insert", json.dumps(message).encode())
+        with urllib.request.urlopen(request) as response:
+            assert json.load(response)["data"]["insertCount"] == ROWS // 2
 
     watched.assert_not_blocked_by(requests)

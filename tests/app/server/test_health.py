@@ -15,8 +15,8 @@ from elanus.base.errors import InUseError
 def get(port: int, path: str, accept: str = "*/*") -> tuple[int, bytes]:
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", headers={"Accept": accept})
     try:
-        with urllib.request.urlopen(request, timeout=5) as answer:
-            return answer.status, answer.read()
+        with urllib.request.urlopen(request, timeout=5) as response:
+            return response.status, response.read()
     except urllib.error.HTTPError as error:
         return error.code, error.read()
 
@@ -28,19 +28,19 @@ def test_probes() -> None:
         nonlocal fault
         probes = Probes(lambda: fault, lambda: b"elanus_up 1\n", lambda: warnings)
         server = HealthServer(bind("127.0.0.1", 0, "x"), probes)
-        ask = asyncio.to_thread
-        assert await ask(get, server.port, "/livez") == (200, b"OK")
-        assert await ask(get, server.port, "/healthz") == (200, b"OK")
-        assert await ask(get, server.port, "/metrics") == (200, b"elanus_up 1\n")
+        call = asyncio.to_thread
+        assert await call(get, server.port, "/livez") == (200, b"OK")
+        assert await call(get, server.port, "/healthz") == (200, b"OK")
+        assert await call(get, server.port, "/metrics") == (200, b"elanus_up 1\n")
         fault = "the log is closed"
-        assert await ask(get, server.port, "/healthz") == (503, b"the log is closed")
-        assert await ask(get, server.port, "/healthz", "application/json") == (503, b'{"state":"the log is closed"}')
-        assert await ask(get, server.port, "/livez") == (200, b"OK")
+        assert await call(get, server.port, "/healthz") == (503, b"the log is closed")
+        assert await call(get, server.port, "/healthz", "application/json") == (503, b'{"state":"the log is closed"}')
+        assert await call(get, server.port, "/livez") == (200, b"OK")
         fault, warnings[:] = "", ["it ends"]
-        assert await ask(get, server.port, "/healthz") == (200, b"OK\nwarning: it ends")
-        told = await ask(get, server.port, "/healthz", "application/json")
-        assert told == (200, b'{"state":"OK","warnings":["it ends"]}')
-        assert (await ask(get, server.port, "/nothing"))[0] == 404
+        assert await call(get, server.port, "/healthz") == (200, b"OK\nwarning: it ends")
+        message = await call(get, server.port, "/healthz", "application/json")
+        assert message == (200, b'{"state":"OK","warnings":["it ends"]}')
+        assert (await call(get, server.port, "/nothing"))[0] == 404
         with pytest.raises(InUseError, match=f"127.0.0.1:{server.port}.*choose another metrics port"):
             bind("127.0.0.1", server.port, "metrics port")
         await server.stop()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from elanus.app.server.metrics import ServerMetrics, merged
+from elanus.app.server.metrics import ServerMetrics, merge_pages
 
 
 def test_page() -> None:
@@ -23,7 +23,7 @@ def test_page() -> None:
 def test_processes_share_a_page() -> None:
     own = b'# HELP a_total A.\n# TYPE a_total counter\na_total{code="0"} 1\n# HELP up Up.\n# TYPE up gauge\nup 1\n'
     other = own + b"# HELP b B.\n# TYPE b gauge\nb 3\n"
-    assert merged(own, {"2": other, "3": b""}).decode().splitlines() == [
+    assert merge_pages(own, {"2": other, "3": b""}).decode().splitlines() == [
         *("# HELP a_total A.", "# TYPE a_total counter", 'a_total{code="0"} 1', 'a_total{process="2",code="0"} 1'),
         *("# HELP up Up.", "# TYPE up gauge", "up 1", 'up{process="2"} 1'),
         *("# HELP b B.", "# TYPE b gauge", 'b{process="2"} 3'),

@@ -61,5 +61,5 @@ def test_importing_every_role_loads_no_heavy_library() -> None:
         " import elanus.app.distributed.process;"
         "print([name for name in ('pandas', 'pymilvus', 'numba', 'tantivy', 'shapely') if name in sys.modules])"
     )
-    told = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
-    assert told.stdout.split() == ["False", "[]"]
+    message = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
+    assert message.stdout.split() == ["False", "[]"]

@@ -18,8 +18,8 @@ from elanus.app.server.health import bind
 from elanus.app.server.serve import (
     EXIT_FAILED,
     EXIT_WRONG_SETTINGS,
-    Companion,
     ServerAddresses,
+    ServerHooks,
     forever,
     run,
     run_and_exit,
@@ -56,12 +56,12 @@ class MemoryServer:
         self.stopped_with.append(grace_s)
 
 
-def play(server: MemoryServer, settings: Settings, companion: Companion) -> None:
-    async def start(given: Settings) -> MemoryServer:
-        assert given is settings
+def play(server: MemoryServer, settings: Settings, hooks: ServerHooks) -> None:
+    async def start(provided: Settings) -> MemoryServer:
+        assert provided is settings
         return server
 
-    run(start, settings, companion)
+    run(start, settings, hooks)
 
 
 async def at_once() -> None:
@@ -69,9 +69,9 @@ async def at_once() -> None:
 
 
 def test_stops_cleanly_when_companion_finishes() -> None:
-    server, told = MemoryServer(QUIET), list[ServerAddresses]()
-    play(server, QUIET, Companion(told.append, at_once))
-    assert told == [ServerAddresses("127.0.0.1:19530", -1)]
+    server, message = MemoryServer(QUIET), list[ServerAddresses]()
+    play(server, QUIET, ServerHooks(message.append, at_once))
+    assert message == [ServerAddresses("127.0.0.1:19530", -1)]
     assert server.stopped_with == [QUIET.server.stop_grace_s]
 
 
@@ -79,7 +79,7 @@ def test_stops_cleanly_when_companion_finishes() -> None:
 def test_stops_cleanly_on_signal(number: signal.Signals) -> None:
     before = signal.getsignal(number)
     server = MemoryServer(QUIET)
-    play(server, QUIET, Companion(lambda _: os.kill(os.getpid(), number), forever))
+    play(server, QUIET, ServerHooks(lambda _: os.kill(os.getpid(), number), forever))
     assert server.stopped_with == [QUIET.server.stop_grace_s]
     assert signal.getsignal(number) == before
 
@@ -94,11 +94,11 @@ def test_settings_error_is_permanent_only_during_startup(serves: bool, monkeypat
         return MemoryServer(QUIET, fails=SettingsError("the bucket is gone"))
 
     monkeypatch.setattr("elanus.app.server.serve.leave", sys.exit)  # exiting would also end the test run
-    told = io.StringIO()
+    message = io.StringIO()
     with pytest.raises(SystemExit) as ended:
-        run_and_exit(start, QUIET, Companion(lambda _: None, forever), told)
+        run_and_exit(start, QUIET, ServerHooks(lambda _: None, forever), message)
     assert ended.value.code == (EXIT_FAILED if serves else EXIT_WRONG_SETTINGS)
-    assert told.getvalue() == "elanus: the bucket is gone\n"
+    assert message.getvalue() == "elanus: the bucket is gone\n"
 
 
 def test_signal_interrupts_slow_startup() -> None:
@@ -110,14 +110,14 @@ def test_signal_interrupts_slow_startup() -> None:
         await forever()
         raise AssertionError
 
-    run(start, QUIET, Companion(lambda _: None, forever))
+    run(start, QUIET, ServerHooks(lambda _: None, forever))
     assert begun
 
 
 def test_failure_is_raised_after_shutdown() -> None:
     server = MemoryServer(QUIET, fails=StorageError("the disk is gone"))
     with pytest.raises(StorageError, match="the disk is gone"):
-        play(server, QUIET, Companion(lambda _: None, forever))
+        play(server, QUIET, ServerHooks(lambda _: None, forever))
     assert len(server.stopped_with) == 1
 
 
@@ -126,16 +126,16 @@ def test_metrics_port_in_use_fails_before_startup() -> None:
         settings = msgspec.structs.replace(QUIET, server=ServerSettings(metrics_port=holder.getsockname()[1]))
         server = MemoryServer(settings)
         with pytest.raises(InUseError, match="--metrics-port"):
-            play(server, settings, Companion(lambda _: None, at_once))
+            play(server, settings, ServerHooks(lambda _: None, at_once))
     assert server.stopped_with == []
 
 
 def test_metrics_port_is_released_on_shutdown() -> None:
     settings = msgspec.structs.replace(QUIET, server=ServerSettings(metrics_port=0))
-    told: list[ServerAddresses] = []
-    play(MemoryServer(settings), settings, Companion(told.append, at_once))
-    assert told[0].metrics_port > 0
-    with contextlib.closing(socket.create_server(("127.0.0.1", told[0].metrics_port))):
+    message: list[ServerAddresses] = []
+    play(MemoryServer(settings), settings, ServerHooks(message.append, at_once))
+    assert message[0].metrics_port > 0
+    with contextlib.closing(socket.create_server(("127.0.0.1", message[0].metrics_port))):
         pass
 
 
@@ -152,20 +152,20 @@ def test_server_is_live_but_not_ready_while_it_starts() -> None:
         await probe()
         return MemoryServer(settings)
 
-    run(start, settings, Companion(lambda _: None, probe))
+    run(start, settings, ServerHooks(lambda _: None, probe))
     assert seen == [(200, b"OK"), (503, b"starting"), (200, b"OK"), (200, b"OK")]
 
 
 def test_server_is_unready_but_still_serves_while_it_drains(monkeypatch: pytest.MonkeyPatch) -> None:
     settings = Settings(server=ServerSettings(metrics_port=0, drain_s=123.0))
-    server, told, seen, sleep = MemoryServer(settings), list[ServerAddresses](), list[object](), asyncio.sleep
+    server, message, seen, sleep = MemoryServer(settings), list[ServerAddresses](), list[object](), asyncio.sleep
 
     async def probe_instead(seconds: float) -> None:
         if seconds == settings.server.drain_s:
-            seen.extend([await asyncio.to_thread(get, told[0].metrics_port, "/healthz"), len(server.stopped_with)])
+            seen.extend([await asyncio.to_thread(get, message[0].metrics_port, "/healthz"), len(server.stopped_with)])
         else:
             await sleep(seconds)
 
     monkeypatch.setattr(asyncio, "sleep", probe_instead)
-    play(server, settings, Companion(told.append, at_once))
+    play(server, settings, ServerHooks(message.append, at_once))
     assert seen == [(503, b"stopping"), 0] and len(server.stopped_with) == 1

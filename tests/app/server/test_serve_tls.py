@@ -26,9 +26,9 @@ def test_server_reloads_renewed_certificate(serve: Callable[..., LocalServer], t
     port = int(server.address.rpartition(":")[2])
     health = f"http://127.0.0.1:{server.announcement.rpartition(' ')[2]}/healthz"
 
-    def told() -> str:
-        with urllib.request.urlopen(health, timeout=10) as answer:
-            return str(answer.read(), "utf-8")
+    def message() -> str:
+        with urllib.request.urlopen(health, timeout=10) as response:
+            return str(response.read(), "utf-8")
 
     def shown() -> int:
         context = ssl.create_default_context(cafile=authority.certificate)
@@ -39,14 +39,14 @@ def test_server_reloads_renewed_certificate(serve: Callable[..., LocalServer], t
 
     client = MilvusClient(f"https://localhost:{port}", secure=True, server_pem_path=str(authority.certificate))
     client.create_collection("a", 2)
-    assert "server.tls_certificate expires on" in told()
+    assert "server.tls_certificate expires on" in message()
     first = shown()
     pair.key.write_text("no key")
     wait_until(lambda: "certificate.refused" in server.errors())
     assert shown() == first
     authority.issue("server", days=100)
     wait_until(lambda: shown() != first)
-    wait_until(lambda: told() == "OK")
+    wait_until(lambda: message() == "OK")
     assert client.list_collections() == ["a"], "connections of before go on"
     client.close()
 

@@ -21,8 +21,8 @@ def test_caches_are_evicted_before_growing_rows_are_flushed() -> None:
         budget, held = MemoryBudget(100 * MIB, runtime.clock), {Consumer.GROWING: 40 * MIB, Consumer.CACHES: 20 * MIB}
 
         def hold(consumer: Consumer) -> None:
-            def reclaim(wanted: int) -> int:
-                freed = min(wanted, held[consumer])
+            def reclaim(requested: int) -> int:
+                freed = min(requested, held[consumer])
                 held[consumer] -= freed
                 return freed
 
@@ -75,7 +75,7 @@ def test_measured_memory_counts_once() -> None:
 
 @pytest.mark.parametrize(("text", "mib"), [("600M", 600), ("1.5G", 1536), ("2 GiB", 2048), ("314572800", 300)])
 def test_limit_is_parsed(text: str, mib: int) -> None:
-    assert settings.load(flags={"memory.limit": text}).memory.given_bytes() == mib * MIB
+    assert settings.load(flags={"memory.limit": text}).memory.configured_bytes() == mib * MIB
 
 
 @pytest.mark.parametrize("text", ["600", "0", "M", "-1G", "much"])

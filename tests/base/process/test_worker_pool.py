@@ -57,10 +57,10 @@ def test_a_cancelled_job_leaves_no_process_and_no_files(module: str) -> None:
     async def scenario(pool: WorkerPool) -> None:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(None) as deadline, pool.start("job", module) as worker:
-                pid, scratch = (await worker.ask(b"where")).decode().split(" ", 1)
+                pid, scratch = (await worker.call(b"where")).decode().split(" ", 1)
                 assert os.listdir(scratch) == ["file"]
                 deadline.reschedule(asyncio.get_running_loop().time() + 0.05)
-                await worker.ask(b"0")
+                await worker.call(b"0")
         assert not psutil.pid_exists(int(pid))
         assert not os.path.isdir(scratch)  # noqa: ASYNC240
 
@@ -73,9 +73,9 @@ def test_a_job_that_outgrows_its_memory_fails(module: str, monkeypatch: pytest.M
 
     async def scenario(pool: WorkerPool) -> None:
         async with pool.start("job", module) as worker:
-            await worker.ask(b"where")
+            await worker.call(b"where")
             with pytest.raises(CompanionError, match="its process ended"):
-                await worker.ask(b"%d" % (160 * MIB))
+                await worker.call(b"%d" % (160 * MIB))
 
     with_pool(scenario)
 

@@ -101,13 +101,13 @@ def test_background_work_leaves_one_core_free_while_serving(
     work.update(0)
     assert calls[0].cores() == everywhere and work.share(4) == 4
     work.update(1)
-    kept = calls[0].cores()
-    assert kept < everywhere and len(kept) == len(everywhere) - 1
+    retained = calls[0].cores()
+    assert retained < everywhere and len(retained) == len(everywhere) - 1
     assert (work.share(4), work.share(1)) == (3, 1)
     calls.append(LongCall(work))
-    assert calls[1].cores() == kept
+    assert calls[1].cores() == retained
     work.update(1)
-    assert calls[0].cores() == kept
+    assert calls[0].cores() == retained
     monkeypatch.setattr(cores, "IDLE_AFTER_S", 0.0)
     work.update(1)
     assert calls[0].cores() == calls[1].cores() == everywhere and work.share(4) == 4
@@ -155,9 +155,9 @@ def refuse_from_now_on(numbers: tuple[int, ...], error: int) -> bool:
 
     Return False if filters are not allowed.
     """
-    load, equal, answer = 0x20, 0x15, 0x06
+    load, equal, response = 0x20, 0x15, 0x06
     steps = [(load, 0, 0, 0), *((equal, len(numbers) - at, 0, number) for at, number in enumerate(numbers))]
-    steps += [(answer, 0, 0, 0x7FFF0000), (answer, 0, 0, 0x00050000 | error)]
+    steps += [(response, 0, 0, 0x7FFF0000), (response, 0, 0, 0x00050000 | error)]
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
     program = ctypes.create_string_buffer(struct.pack("HP", len(steps), ctypes.addressof(code)))
     control = ctypes.CDLL(None).prctl
@@ -192,6 +192,6 @@ def test_work_continues_when_scheduler_calls_are_denied(error: int) -> None:
 
 def turn_ns() -> int:
     """Return the calling thread's time slice, or 0 if the system does not report it."""
-    told = Path(f"/proc/self/task/{threading.get_native_id()}/sched")
-    lines = told.read_text().splitlines() if told.is_file() else []
+    message = Path(f"/proc/self/task/{threading.get_native_id()}/sched")
+    lines = message.read_text().splitlines() if message.is_file() else []
     return next((int(line.split()[-1]) for line in lines if line.startswith("se.slice")), 0)

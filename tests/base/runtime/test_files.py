@@ -127,16 +127,16 @@ def test_a_volume_without_a_size_is_not_full(tmp_path: Path, monkeypatch: pytest
 
 @pytest.fixture(scope="module", params=KINDS)
 def volume(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    with mounted(request.param, tmp_path_factory.mktemp("volume")) as folder:
-        yield folder
+    with mounted(request.param, tmp_path_factory.mktemp("volume")) as directory:
+        yield directory
 
 
 @pytest.mark.slow
 @cases
 def test_mounted_volume(volume: Path, case: Case) -> None:
-    folder = volume / case_name(case)
-    folder.mkdir()
-    case(SystemFiles(), str(folder))
+    directory = volume / case_name(case)
+    directory.mkdir()
+    case(SystemFiles(), str(directory))
 
 
 @pytest.mark.parametrize("has_call", [True, False])
@@ -175,7 +175,7 @@ def test_reading_a_directory_is_a_storage_error(tmp_path: Path) -> None:
 
 
 def test_only_synced_bytes_under_synced_names_survive() -> None:
-    kept, torn, nameless = set(), set(), set()
+    retained, torn, nameless = set(), set(), set()
     for seed in range(60):
         disk = ForgettingDisk()
         disk.make_directory("/d")
@@ -186,12 +186,12 @@ def test_only_synced_bytes_under_synced_names_survive() -> None:
         file.append(b"unsynced")
         disk.create("/d/b").append(b"x")
         found = disk.crash(seed)
-        kept.add(found.read("/d/a")[:7])
+        retained.add(found.read("/d/a")[:7])
         torn.add(len(found.read("/d/a")))
         nameless.add(found.exists("/d/b"))
         with pytest.raises(PowerCut):
             disk.read("/d/a")
-    assert kept == {b"synced."}
+    assert retained == {b"synced."}
     assert torn == set(range(7, 16))
     assert nameless == {False, True}
 

@@ -17,10 +17,10 @@ def test_first_outcome_wins_and_unobserved_error_is_not_logged() -> None:
 
     async def main() -> None:
         asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context))
-        told, failed, left, unseen = (create_detached_future() for _ in range(4))
-        settle(told, 1)
-        settle(told, UnavailableError("late"))
-        assert await told == 1
+        message, failed, left, unseen = (create_detached_future() for _ in range(4))
+        settle(message, 1)
+        settle(message, UnavailableError("late"))
+        assert await message == 1
         settle(failed, UnavailableError("not now"))
         settle(failed, 1)
         with pytest.raises(UnavailableError, match="not now"):

@@ -84,7 +84,7 @@ def test_transient_failure_is_logged_once_counted_and_retried_with_backoff() -> 
         await runtime.clock.sleep(100)
         pauses = [later - sooner for sooner, later in zip(steps.at_s, steps.at_s[1:], strict=False)]
         assert all(due / 2 <= pause <= due for due, pause in zip((1, 2, 4, 4), pauses, strict=True))
-        assert [event.name for event in events.kept()] == ["loop.failed", "loop.mended"]
+        assert [event.name for event in events.recent()] == ["loop.failed", "loop.mended"]
         assert metric("elanus_loop_failures_total", "failing") == 4
         succeeded = metric("elanus_loop_success_seconds", "failing")
         assert succeeded == pytest.approx(runtime.clock.now_ms() / 1000 - 100.1 + steps.at_s[-1], abs=0.01)

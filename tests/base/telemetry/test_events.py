@@ -10,7 +10,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from elanus.base.errors import InvariantError
-from elanus.base.telemetry.events import EVENTS_KEPT_MAX, Event, Events, Level
+from elanus.base.telemetry.events import RECENT_EVENTS_MAX, Event, Events, Level
 from elanus.base.telemetry.metrics import Registry
 
 
@@ -23,13 +23,13 @@ def test_sink_is_filtered_by_level_and_all_events_are_buffered() -> None:
     events.error("task.died", node="other")
     events.debug("noise")
     assert [event.name for event in shown] == ["wal.tail_cut", "task.died"]
-    assert [event.name for event in node.kept()] == ["wal.opened", "wal.tail_cut", "task.died", "noise"]
-    assert events.kept("wal.opened")[0].fields == {"node": "n1", "term": 3}
+    assert [event.name for event in node.recent()] == ["wal.opened", "wal.tail_cut", "task.died", "noise"]
+    assert events.recent("wal.opened")[0].fields == {"node": "n1", "term": 3}
     line = msgspec.json.decode(shown[0].line())
     assert line["event"] == "wal.tail_cut" and line["level"] == "warning" and line["node"] == "n1"
-    for _ in range(EVENTS_KEPT_MAX * 2):
+    for _ in range(RECENT_EVENTS_MAX * 2):
         events.debug("noise")
-    assert len(events.kept()) == EVENTS_KEPT_MAX
+    assert len(events.recent()) == RECENT_EVENTS_MAX
 
 
 def test_the_level_can_be_lowered() -> None:
@@ -44,7 +44,7 @@ def test_a_scraper_reads_what_was_counted() -> None:
     calls.of("Search", "0").inc()
     calls.of("Search", "0").inc(2)
     calls.of('odd "\\\n', "1").inc()
-    registry.gauge("elanus_segments", "Loaded segments.").of().ask(lambda: 7)
+    registry.gauge("elanus_segments", "Loaded segments.").of().set_function(lambda: 7)
     latency = registry.histogram("elanus_wait_seconds", "Wait.", bounds=(0.1, 1.0)).of()
     for value in (0.05, 0.1, 0.5, 3.0):
         latency.observe(value)

@@ -26,7 +26,7 @@ def watched(work: object, *, seconds: float) -> tuple[list[float], list[tuple[fl
     steps: list[tuple[float, str]] = []
 
     async def main() -> None:
-        watch = LoopWatch(delays.append, lambda held_s, place: steps.append((held_s, place)), 0.01, HELD_S)
+        watch = LoopWatch(delays.append, lambda held_s, position: steps.append((held_s, position)), 0.01, HELD_S)
         await asyncio.sleep(0.05)
         assert callable(work)
         work(seconds)
@@ -55,9 +55,9 @@ def test_descheduled_loop_is_late_but_not_blocked() -> None:
 def test_reported_location_is_in_elanus_code() -> None:
     frames = []
 
-    def told() -> None:
+    def message() -> None:
         frames.append(format_stack(__import__("sys")._getframe()))
 
-    asyncio.run(offload.run_or_offload(None, 0.0, told))  # type: ignore[arg-type]
+    asyncio.run(offload.run_or_offload(None, 0.0, message))  # type: ignore[arg-type]
     assert frames[0].startswith("elanus.base.runtime.offload:")
     assert frames[0].endswith(" run_or_offload")

@@ -11,7 +11,16 @@ from collections.abc import Callable
 import pytest
 
 from elanus.base.telemetry import profile
-from elanus.base.telemetry.profile import Stage, breakdown, carried, is_recording, note, record, record_apart, stage
+from elanus.base.telemetry.profile import (
+    Stage,
+    bind_to_profile,
+    breakdown,
+    is_recording,
+    note,
+    record,
+    record_apart,
+    stage,
+)
 from elanus.base.telemetry.profile_report import as_html, as_text
 
 
@@ -32,7 +41,7 @@ def test_hooks_do_nothing_unless_a_profile_is_recorded() -> None:
     with stage("filter") as span:
         note(rows=1)
         assert span is None and not is_recording()
-    assert carried(len) is len
+    assert bind_to_profile(len) is len
     with pytest.raises(KeyError), stage("filter"):
         raise KeyError
 
@@ -51,7 +60,7 @@ def test_threads_and_tasks_add_to_the_open_stage_until_it_ends() -> None:
             task = asyncio.ensure_future(background())
             await asyncio.sleep(0)
             with stage("threaded"):
-                thread = threading.Thread(target=carried(note), kwargs={"rows": 3})
+                thread = threading.Thread(target=bind_to_profile(note), kwargs={"rows": 3})
                 thread.start()
                 thread.join()
         go_on.set()
@@ -96,14 +105,12 @@ def test_the_number_of_stages_is_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
 
 @pytest.mark.parametrize("seed", range(10))
 def test_shares_agree_with_counting_every_millisecond(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
 
     def tree(start: int, end: int, depth: int) -> Stage:
-        bounds = [
-            sorted(chance.choices(range(start, end + 1), k=2)) for _ in range(chance.randrange(4) if depth else 0)
-        ]
+        bounds = [sorted(rng.choices(range(start, end + 1), k=2)) for _ in range(rng.randrange(4) if depth else 0)]
         children = tuple(tree(first, last, depth - 1) for first, last in bounds)
-        return Stage(name=chance.choice("abcd"), start_ms=start, duration_ms=end - start, children=children)
+        return Stage(name=rng.choice("abcd"), start_ms=start, duration_ms=end - start, children=children)
 
     root, expected = tree(0, 40, 3), dict.fromkeys("abcd", 0.0)
     for at in (tick + 0.5 for tick in range(40)):

@@ -29,33 +29,33 @@ def needed(*programs: str) -> None:
             pytest.skip(f"needs {program}")
 
 
-def fetch(folder: Path, *command: str) -> None:
+def fetch(directory: Path, *command: str) -> None:
     """Fetch the packages, or skip the test if that fails."""
     try:
-        done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=FETCH_S_MAX)
+        done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=FETCH_S_MAX)
     except subprocess.TimeoutExpired:
         pytest.skip(f"{command[0]} fetched no packages within {FETCH_S_MAX} s")
     if done.returncode:
         pytest.skip(f"{command[0]} cannot fetch the packages: {(done.stderr or done.stdout).strip()[-300:]}")
 
 
-def go(folder: Path) -> list[str]:
+def go(directory: Path) -> list[str]:
     needed("go")
-    fetch(folder, "go", "mod", "download")
-    subprocess.run(["go", "build", "-o", "roundtrip", "."], cwd=folder, check=True, timeout=FETCH_S_MAX)
-    return [str(folder / "roundtrip")]
+    fetch(directory, "go", "mod", "download")
+    subprocess.run(["go", "build", "-o", "roundtrip", "."], cwd=directory, check=True, timeout=FETCH_S_MAX)
+    return [str(directory / "roundtrip")]
 
 
-def node(folder: Path) -> list[str]:
+def node(directory: Path) -> list[str]:
     needed("node", "npm")
-    fetch(folder, "npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund")
-    return ["node", str(folder / "roundtrip.js")]
+    fetch(directory, "npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund")
+    return ["node", str(directory / "roundtrip.js")]
 
 
-def java(folder: Path) -> list[str]:
+def java(directory: Path) -> list[str]:
     needed("java", "javac", "mvn")
-    fetch(folder, "mvn", "-q", "-B", CLASSPATH, "-Dmdep.outputFile=classpath")
-    return ["java", "-cp", (folder / "classpath").read_text(), str(folder / "RoundTrip.java")]
+    fetch(directory, "mvn", "-q", "-B", CLASSPATH, "-Dmdep.outputFile=classpath")
+    return ["java", "-cp", (directory / "classpath").read_text(), str(directory / "RoundTrip.java")]
 
 
 @pytest.mark.extended
@@ -63,11 +63,11 @@ def java(folder: Path) -> list[str]:
 @pytest.mark.apart
 @pytest.mark.parametrize("language", [go, node, java])
 def test_a_round_trip(language: Callable[[Path], list[str]], serve: Callable[..., LocalServer], tmp_path: Path) -> None:
-    folder = tmp_path / language.__name__
-    shutil.copytree(HERE / language.__name__, folder)
-    program = language(folder)
+    directory = tmp_path / language.__name__
+    shutil.copytree(HERE / language.__name__, directory)
+    program = language(directory)
     for transport in ("http", "grpc"):
-        server = serve("--set", f"server.transport={transport}", folder=tmp_path / transport)
+        server = serve("--set", f"server.transport={transport}", directory=tmp_path / transport)
         done = subprocess.run([*program, server.address], capture_output=True, text=True, timeout=RUN_S_MAX)
         assert done.returncode == 0, done.stderr
         server.stop()

@@ -49,14 +49,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=60.0)
     parser.add_argument("--plot", type=Path, help="write the measures to this PNG file")
-    given = parser.parse_args()
+    provided = parser.parse_args()
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
-    with tempfile.TemporaryDirectory() as folder, closing(RealServer(Path(folder), ROUND_S)) as server:
-        samples = asyncio.run(soak(server, max(10, int(60 * given.minutes / ROUND_S))))
+    with tempfile.TemporaryDirectory() as directory, closing(RealServer(Path(directory), ROUND_S)) as server:
+        samples = asyncio.run(soak(server, max(10, int(60 * provided.minutes / ROUND_S))))
     for name, (early, late) in tenths(samples).items():
         print(f"{name:16}{early:16,.1f} -> {late:16,.1f}  {'GROWS' if name in grown(samples) else 'flat'}")
-    if given.plot:
-        draw(samples, given.plot, f"round of {ROUND_S:g} s")
+    if provided.plot:
+        draw(samples, provided.plot, f"round of {ROUND_S:g} s")
     return bool(grown(samples))
 
 

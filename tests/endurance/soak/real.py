@@ -25,8 +25,8 @@ _DIRECT: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 class RealServer:
     """A `workload.Server` whose rounds last `round_s` seconds. Its calls block: nothing else runs on their loop."""
 
-    def __init__(self, folder: Path, round_s: float) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, round_s: float) -> None:
+        self._directory = directory
         self._tick_s = round_s / TICKS
         self._ticked_s = time.monotonic()
         settings = {
@@ -40,21 +40,21 @@ class RealServer:
         self._start()
 
     def _start(self) -> None:
-        self._server = LocalServer(self._folder, *self._flags).wait_ready()
+        self._server = LocalServer(self._directory, *self._flags).wait_ready()
         self._client = MilvusClient(self._server.uri, dedicated=True)
 
     def close(self) -> None:
         self._client.close()
-        said = self._server.errors()
+        output = self._server.errors()
         self._server.kill()
-        assert "task.failed" not in said and "work.failed" not in said, said
+        assert "task.failed" not in output and "work.failed" not in output, output
 
     def _post(self, path: str, **body: str) -> None:
         request = urllib.request.Request(f"{self._server.uri}/v2/vectordb/{path}", json.dumps(body).encode())
         request.add_header("Content-Type", "application/json")
         with _DIRECT.open(request, timeout=60) as response:
-            answer = json.load(response)
-        assert answer["code"] == 0, answer
+            reply = json.load(response)
+        assert reply["code"] == 0, reply
 
     async def create(self, name: str) -> None:
         schema = MilvusClient.create_schema().add_field("id", DataType.INT64, is_primary=True)
@@ -107,16 +107,16 @@ class RealServer:
         return {
             "search CPU ms": (sum(process.cpu_times()[:2]) - began) * 1000 / SEARCHES_TIMED,
             "memory bytes": anonymous_bytes(process.pid),
-            "WAL bytes": _size(self._folder / "wal"),
-            "disk bytes": _size(self._folder / "objects"),
+            "WAL bytes": _size(self._directory / "wal"),
+            "disk bytes": _size(self._directory / "objects"),
             "descriptors": process.num_fds(),
             "threads": process.num_threads(),
         }
 
 
-def _size(folder: Path) -> int:
+def _size(directory: Path) -> int:
     total = 0
-    for parent, _, names in os.walk(folder):
+    for parent, _, names in os.walk(directory):
         for name in names:
             with suppress(FileNotFoundError):
                 total += Path(parent, name).stat().st_size

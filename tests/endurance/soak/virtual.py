@@ -78,16 +78,16 @@ def reachable_bytes(roots: Sequence[object], skipped: Sequence[object] = ()) -> 
     return total
 
 
-def entries(world: World, folder: str) -> Iterator[int]:
+def entries(world: World, directory: str) -> Iterator[int]:
     """Yield the size of each file below a directory of the store, and 0 for each directory."""
     assert isinstance(world.backend, VirtualBackend)
     disk = world.backend.disk
-    for name in disk.list(f"{world.backend.folder}/{folder}"):
+    for name in disk.list(f"{world.backend.folder}/{directory}"):
         try:
-            yield disk.size(f"{world.backend.folder}/{folder}/{name}")
+            yield disk.size(f"{world.backend.folder}/{directory}/{name}")
         except FileNotFoundError:
             yield 0
-            yield from entries(world, f"{folder}/{name}")
+            yield from entries(world, f"{directory}/{name}")
 
 
 class VirtualServer:

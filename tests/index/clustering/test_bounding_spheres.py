@@ -25,9 +25,9 @@ DTYPES = {"<f4": 1.0, "<f2": 1.0, "<i1": 20.0}
 
 def topics(seed: int, count: int, dimension: int, spread: float) -> np.ndarray[Any, np.dtype[np.float32]]:
     """Return vectors clustered around a few points."""
-    chance = np.random.default_rng(seed)
-    centres = chance.normal(size=(5, dimension))
-    return (centres[chance.integers(0, 5, count)] + spread * chance.normal(size=(count, dimension))).astype(np.float32)
+    rng = np.random.default_rng(seed)
+    centres = rng.normal(size=(5, dimension))
+    return (centres[rng.integers(0, 5, count)] + spread * rng.normal(size=(count, dimension))).astype(np.float32)
 
 
 @pytest.mark.slow
@@ -77,9 +77,9 @@ def test_empty_and_identical_vectors() -> None:
 
 def test_neighbours_are_in_neighbouring_cells() -> None:
     """Each of eight topics gets its own contiguous run of cells."""
-    chance = np.random.default_rng(3)
-    centres, topic = 10 * chance.normal(size=(8, 16)), chance.integers(0, 8, 4000)
-    vectors = (centres[topic] + chance.normal(size=(4000, 16))).astype(np.float32)
+    rng = np.random.default_rng(3)
+    centres, topic = 10 * rng.normal(size=(8, 16)), rng.integers(0, 8, 4000)
+    vectors = (centres[topic] + rng.normal(size=(4000, 16))).astype(np.float32)
     regions = [region_of(Vectors(part)) for part in np.array_split(vectors, 10)]
     numbers = cell_numbers(cells_of(regions, 16, 7), Vectors(vectors))
     runs = sorted((numbers[topic == one].min(), numbers[topic == one].max()) for one in range(8))

@@ -54,18 +54,18 @@ def test_signature_search_matches_reference(
     table = random.integers(0, 3, (int(random.integers(1, 30)), PLACES)).astype(f"u{bits // 8}")
     query, keep = table[-1:].copy(), random.random(len(table)) < 0.8
     query[0, : int(random.integers(0, PLACES))] += 1
-    given = registry.validate_definition(LSH | {"mh_element_bit_width": str(bits), "mh_lsh_band": str(bands)}, field)
-    params = search_params(given, field, {"mh_search_with_jaccard": ranks_all})
+    provided = registry.validate_definition(LSH | {"mh_element_bit_width": str(bits), "mh_lsh_band": str(bands)}, field)
+    params = search_params(provided, field, {"mh_search_with_jaccard": ranks_all})
     ranged = params if radius is None else params | {"radius": radius}
-    wanted = reference(table, query[0], 0 if ranks_all else bands, radius, keep)[:k]
+    requested = reference(table, query[0], 0 if ranks_all else bands, radius, keep)[:k]
     stored = table.view(np.uint8)
-    index = registry.load(memoryview(b"".join(registry.build(registry.resolve(given, field), stored, 1))))
-    asked = VectorSearch(query.view(np.uint8), k, Metric.MHJACCARD, ranged)
+    index = registry.load(memoryview(b"".join(registry.build(registry.resolve(provided, field), stored, 1))))
+    request = VectorSearch(query.view(np.uint8), k, Metric.MHJACCARD, ranged)
     column = column_for_metric(BinaryVectors(stored), Metric.MHJACCARD, params)
     for way in (index, None):
-        scores, rows = search_planned(way, column, asked, RowMask.of(keep))
+        scores, rows = search_planned(way, column, request, RowMask.of(keep))
         found = [(row, score) for row, score in zip(rows[0].tolist(), scores[0].tolist(), strict=True) if row >= 0]
-        assert found == wanted
+        assert found == requested
 
 
 def test_signature_index_definitions() -> None:

@@ -27,7 +27,7 @@ def match(metric: Metric, a: np.ndarray, b: np.ndarray) -> float:
 
 def score(metric: Metric, row: list[list[float]], query: list[list[float]]) -> float:
     best = min if metric is Metric.MAX_SIM_L2 else max
-    return sum(best(match(metric, np.array(one), np.array(asked)) for one in row) for asked in query)
+    return sum(best(match(metric, np.array(one), np.array(request)) for one in row) for request in query)
 
 
 def encoded(row: list[list[float]]) -> bytes:
@@ -48,11 +48,11 @@ def test_scores_match_reference(
     keep = np.arange(len(rows)) % 3 != 1
     request = VectorSearch(pack_vector_array_queries(list(map(encoded, queries))), len(rows), metric)
     found = search_planned(None, MultiVectors(column, DIMENSION), request, RowMask.of(keep))
-    for place, query in enumerate(queries):
-        wanted = {at: score(metric, row, query) for at, row in enumerate(rows) if row and keep[at]}
-        got = {int(r): float(s) for r, s in zip(found.rows[place], found.scores[place], strict=True) if r >= 0}
-        assert got.keys() == wanted.keys()
-        assert all(abs(got[at] - wanted[at]) < 1e-4 for at in wanted)
+    for position, query in enumerate(queries):
+        requested = {at: score(metric, row, query) for at, row in enumerate(rows) if row and keep[at]}
+        got = {int(r): float(s) for r, s in zip(found.rows[position], found.scores[position], strict=True) if r >= 0}
+        assert got.keys() == requested.keys()
+        assert all(abs(got[at] - requested[at]) < 1e-4 for at in requested)
         ordered = list(got.values())
         assert ordered == sorted(ordered, reverse=metric.larger_is_better)
 
@@ -69,27 +69,27 @@ def test_elements_are_found_as_rows_of_their_own(
     column = pa.array([encoded([[9.0] * DIMENSION]), *map(encoded, rows)], pa.large_binary())[1:]
     lists = MultiVectors(column, DIMENSION)
     keep = np.arange(len(rows)) % 3 != 1
-    asked = np.array(queries, np.float32)
+    request = np.array(queries, np.float32)
     count = sum(map(len, rows))
     found = search_planned(
-        None, lists.elements, VectorSearch(asked, count + 1, metric), lists.elements_in(RowMask.of(keep))
+        None, lists.elements, VectorSearch(request, count + 1, metric), lists.elements_in(RowMask.of(keep))
     )
     alike = {Metric.L2: Metric.MAX_SIM_L2, Metric.IP: Metric.MAX_SIM_IP, Metric.COSINE: Metric.MAX_SIM_COSINE}[metric]
-    for place, query in enumerate(queries):
-        wanted = {
+    for position, query in enumerate(queries):
+        requested = {
             (at, offset): match(alike, np.array(one), np.array(query))
             for at, row in enumerate(rows)
             for offset, one in enumerate(row)
             if keep[at]
         }
-        elements = found.rows[place][found.rows[place] >= 0]
+        elements = found.rows[position][found.rows[position] >= 0]
         owners = lists.rows_of(elements)
         got = dict(
             zip(
                 zip(owners.tolist(), (elements - lists.bounds[owners]).tolist(), strict=True),
-                found.scores[place].tolist(),
+                found.scores[position].tolist(),
                 strict=False,
             )
         )
-        assert got.keys() == wanted.keys()
-        assert all(abs(got[at] - wanted[at]) < 1e-4 for at in wanted)
+        assert got.keys() == requested.keys()
+        assert all(abs(got[at] - requested[at]) < 1e-4 for at in requested)

@@ -22,7 +22,7 @@ SETTINGS = settings(max_examples=60, deadline=None)
 
 
 def bits(row: bytes) -> set[int]:
-    return {8 * place + bit for place, byte in enumerate(row) for bit in range(8) if byte >> bit & 1}
+    return {8 * position + bit for position, byte in enumerate(row) for bit in range(8) if byte >> bit & 1}
 
 
 def binary_score(metric: Metric, row: bytes, query: bytes) -> float | None:
@@ -42,9 +42,9 @@ def best(scores: dict[int, float], k: int, larger: bool) -> list[tuple[int, floa
     return sorted(scores.items(), key=lambda one: (-one[1] if larger else one[1], one[0]))[:k]
 
 
-def answers(found: tuple[np.ndarray, np.ndarray], place: int) -> list[tuple[int, float]]:
+def answers(found: tuple[np.ndarray, np.ndarray], position: int) -> list[tuple[int, float]]:
     scores, rows = found
-    return [(int(r), float(s)) for r, s in zip(rows[place], scores[place], strict=True) if r >= 0]
+    return [(int(r), float(s)) for r, s in zip(rows[position], scores[position], strict=True) if r >= 0]
 
 
 @SETTINGS
@@ -65,12 +65,12 @@ def test_binary_search_matches_reference(
     rows, queries = data
     keep = np.array([chance.random() < 0.7 for _ in rows])  # type: ignore[attr-defined]
     table = np.frombuffer(b"".join(rows), np.uint8).reshape(len(rows), -1)
-    asked = np.frombuffer(b"".join(queries), np.uint8).reshape(len(queries), -1)
-    found = search_planned(None, BinaryVectors(table), VectorSearch(asked, k, metric), RowMask.of(keep))
-    for place, query in enumerate(queries):
+    request = np.frombuffer(b"".join(queries), np.uint8).reshape(len(queries), -1)
+    found = search_planned(None, BinaryVectors(table), VectorSearch(request, k, metric), RowMask.of(keep))
+    for position, query in enumerate(queries):
         scores = {row: binary_score(metric, one, query) for row, one in enumerate(rows) if keep[row]}
-        wanted = best({row: float(np.float32(s)) for row, s in scores.items() if s is not None}, k, False)
-        assert answers(found, place) == wanted
+        requested = best({row: float(np.float32(s)) for row, s in scores.items() if s is not None}, k, False)
+        assert answers(found, position) == requested
 
 
 entries = st.dictionaries(
@@ -91,26 +91,26 @@ def encoded(row: dict[int, float]) -> bytes:
 @given(st.lists(entries, min_size=1, max_size=30), st.lists(entries, min_size=1, max_size=3), st.integers(1, 12))
 def test_sparse_search_matches_reference(rows: list[dict[int, float]], queries: list[dict[int, float]], k: int) -> None:
     column = pa.array([b"skipped", *map(encoded, rows)], pa.large_binary())[1:]
-    asked = pack_sparse_queries(list(map(encoded, queries)))
+    request = pack_sparse_queries(list(map(encoded, queries)))
     keep = np.arange(len(rows)) % 4 != 3
-    found = search_planned(None, SparseVectors(column), VectorSearch(asked, k, Metric.IP), RowMask.of(keep))
-    for place, query in enumerate(queries):
+    found = search_planned(None, SparseVectors(column), VectorSearch(request, k, Metric.IP), RowMask.of(keep))
+    for position, query in enumerate(queries):
         scores = {
             at: float(np.float32(math.fsum(row[one] * query[one] for one in row.keys() & query.keys())))
             for at, row in enumerate(rows)
             if keep[at] and row.keys() & query.keys()
         }
-        assert answers(found, place) == best(scores, k, True)
+        assert answers(found, position) == best(scores, k, True)
 
 
 def test_unindexed_sparse_search_retains_no_copy() -> None:
     """The segment's memory estimate counts the column once, so a search must not retain a copy."""
     rows = [encoded(dict.fromkeys(range(row % 7, 2000, 7), 1.0)) for row in range(500)]
     column = pa.array(rows, pa.large_binary())
-    vectors, asked = SparseVectors(column), pack_sparse_queries(rows[:1])
+    vectors, request = SparseVectors(column), pack_sparse_queries(rows[:1])
     tracemalloc.start()
     try:
-        search_planned(None, vectors, VectorSearch(asked, 5, Metric.IP))
+        search_planned(None, vectors, VectorSearch(request, 5, Metric.IP))
         held, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

@@ -99,15 +99,15 @@ def test_graph_search_matches_numpy_fallback(
     words = pack(Layout(4, 6), points, graph).reshape(-1)
     codes = random.integers(0, 256, (len(points), 3)).astype(np.uint8)
     queries = whole_numbers(3, 4, seed)
-    asked = BeamQueries(queries, random.integers(-50, 50, (len(queries), 3, 256)).astype(np.float32), is_distance)
+    request = BeamQueries(queries, random.integers(-50, 50, (len(queries), 3, 256)).astype(np.float32), is_distance)
     walks = [start_beam_search(len(queries), len(points), capacity, beam) for _ in range(2)]
     for _ in range(200):
-        groups, places = np.divmod(walks[0].frontier.astype(np.int64), placing.group_nodes)
-        starts = groups * placing.group_words + places * placing.record_words
+        groups, positions = np.divmod(walks[0].frontier.astype(np.int64), placing.group_nodes)
+        starts = groups * placing.group_words + positions * placing.record_words
         views = words.view(np.float32), words.view(np.int32)
         records = Records(*views, starts, *views, kept_count, placing)
         left = [
-            run(codes, asked, records, walk) for run, walk in zip((step.compiled, step.reference), walks, strict=True)
+            run(codes, request, records, walk) for run, walk in zip((step.compiled, step.reference), walks, strict=True)
         ]
         assert left[0] == left[1]
         for name in ("counts", "met", "found", "scores", "found_counts", "frontier_counts"):
@@ -164,29 +164,31 @@ def test_equal_vectors_are_all_found() -> None:
 @pytest.fixture(scope="module")
 def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, np.ndarray]:
     """Return a directory with an index, queries and their true neighbours, plus the vectors."""
-    folder = tmp_path_factory.mktemp("stored")
+    directory = tmp_path_factory.mktemp("stored")
     everything = gaussian(4050, 1000)
     vectors, queries = everything[:4000], everything[4000:]
     scores = 2 * queries @ vectors.T - (vectors * vectors).sum(axis=1)
-    np.save(folder / "queries.npy", queries)
-    np.save(folder / "truth.npy", np.argsort(-scores, axis=1)[:, :10])
-    (folder / "index").write_bytes(built(vectors, pq_code_budget_gb_ratio="0.01", search_cache_budget_gb_ratio="0.02"))
-    (folder / "small").write_bytes(built(gaussian(300, 8)))
-    return folder, vectors
+    np.save(directory / "queries.npy", queries)
+    np.save(directory / "truth.npy", np.argsort(-scores, axis=1)[:, :10])
+    (directory / "index").write_bytes(
+        built(vectors, pq_code_budget_gb_ratio="0.01", search_cache_budget_gb_ratio="0.02")
+    )
+    (directory / "small").write_bytes(built(gaussian(300, 8)))
+    return directory, vectors
 
 
 @pytest.mark.slow
 def test_disk_reads_are_explicit_and_counted(stored: tuple[Path, np.ndarray]) -> None:
-    folder, vectors = stored
-    path, files = str(folder / "index"), local_files()
+    directory, vectors = stored
+    path, files = str(directory / "index"), local_files()
     file = files.open(path)
     from_disk, from_memory = registry.load(files.map(path), file), registry.load(files.map(path))
     params = {"search_list": 40}
     counts = []
     for _ in range(2):
-        before = file.piece_count
+        before = file.chunk_count
         found = from_disk.search(vectors[:20], 10, None, params)
-        counts.append((file.piece_count - before) / 20)
+        counts.append((file.chunk_count - before) / 20)
     assert found.rows.tobytes() == from_memory.search(vectors[:20], 10, None, params).rows.tobytes()
     # The first search also reads the cached nodes; a search reads about as many nodes as its list holds.
     assert counts[0] > counts[1]
@@ -212,7 +214,7 @@ index, file = opened("index")
 found = [index.search(query[None, :], 10, None, {}).rows[0].tolist() for query in queries]
 grown = resident() - before
 recall = np.mean([len(set(a) & set(b)) / 10 for a, b in zip(found, truth.tolist())])
-print(json.dumps({"grown": grown, "recall": recall, "reads": file.piece_count, "numba": "numba" in sys.modules}))
+print(json.dumps({"grown": grown, "recall": recall, "reads": file.chunk_count, "numba": "numba" in sys.modules}))
 """
 """Memory that any first search in a process needs is not counted."""
 
@@ -221,10 +223,10 @@ print(json.dumps({"grown": grown, "recall": recall, "reads": file.piece_count, "
 @pytest.mark.skipif(sys.platform != "linux", reason="memory is read from /proc")
 def test_search_memory_is_at_most_a_quarter_of_the_data(stored: tuple[Path, np.ndarray]) -> None:
     """`python -m bench.parts.diskann` measures the same on 600 MB."""
-    folder, vectors = stored
-    words = [sys.executable, "-c", MEASURE, str(folder)]
-    told = subprocess.run(words, capture_output=True, text=True, timeout=300, check=True)
-    measured = json.loads(told.stdout)
+    directory, vectors = stored
+    words = [sys.executable, "-c", MEASURE, str(directory)]
+    message = subprocess.run(words, capture_output=True, text=True, timeout=300, check=True)
+    measured = json.loads(message.stdout)
     assert measured["grown"] <= vectors.nbytes / 4, measured
     assert measured["recall"] >= 0.95, measured
     assert measured["reads"] > 10 * 50, measured

@@ -24,15 +24,15 @@ def fingerprints(count: int, random: np.random.Generator) -> Bytes:
     """Return sparse and dense fingerprints, in families that share most of their bits."""
     families = np.random.default_rng(1)
     bits = families.random((60, DIMENSION)) < families.uniform(0.04, 0.4, (60, 1))
-    is_kept = random.random((count, DIMENSION)) < 0.85
+    is_retained = random.random((count, DIMENSION)) < 0.85
     added = random.random((count, DIMENSION)) < 0.01
-    return np.packbits((bits[random.integers(0, 60, count)] & is_kept) | added, axis=1)
+    return np.packbits((bits[random.integers(0, 60, count)] & is_retained) | added, axis=1)
 
 
 def built(vectors: Bytes, metric: Metric) -> VectorIndex:
     field = FieldSchema(100, "v", DataType.BINARY_VECTOR, type_params={"dim": str(DIMENSION)})
-    given = {"index_type": "HNSW", "metric_type": metric.value, "M": "16", "efConstruction": "80"}
-    resolved = registry.resolve(registry.validate_definition(given, field), field)
+    provided = {"index_type": "HNSW", "metric_type": metric.value, "M": "16", "efConstruction": "80"}
+    resolved = registry.resolve(registry.validate_definition(provided, field), field)
     return registry.load(memoryview(b"".join(registry.build(resolved, vectors, 1))))
 
 

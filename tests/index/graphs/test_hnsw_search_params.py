@@ -47,11 +47,12 @@ def test_unbounded_queue_matches_bounded_queue(kind: str) -> None:
 
 def test_graph_with_fewer_rows_than_k() -> None:
     values = np.random.default_rng(8).normal(size=(30, DIMENSION)).astype(np.float32)
-    graph, wanted = graph_over("METRIC_L2", values), WIDE_EF
+    graph, requested = graph_over("METRIC_L2", values), WIDE_EF
     for chosen in (None, selector(RowMask.of(np.arange(30) % 3 == 0))):
-        usual = library().SearchParametersHNSW(efSearch=wanted, sel=chosen)
+        usual = library().SearchParametersHNSW(efSearch=requested, sel=chosen)
         found, reference = (
-            graph.search(values[:3], wanted, params=one) for one in (hnsw_search_parameters(wanted, chosen), usual)
+            graph.search(values[:3], requested, params=one)
+            for one in (hnsw_search_parameters(requested, chosen), usual)
         )
         assert found[1].tolist() == reference[1].tolist()
         assert found[0].tolist() == reference[0].tolist()

@@ -38,9 +38,9 @@ def test_kernel_matches_numpy_fallback(
     lists, random = lists_of(rows, width, seed), np.random.default_rng(seed)
     keep = np.empty(0, np.uint8) if share is None else (random.random(rows) < share).view(np.uint8)
     queries = np.concatenate((lists.vectors[:2], np.zeros_like(lists.vectors[:1]), lists.vectors[-1:]))
-    wanted = BitSearchOptions(min(k, rows), list_count, is_jaccard, keep)
-    mine, reference = (run(lists, queries, wanted) for run in (nearest_bits.compiled, nearest_bits.reference))
+    requested = BitSearchOptions(min(k, rows), list_count, is_jaccard, keep)
+    mine, reference = (run(lists, queries, requested) for run in (nearest_bits.compiled, nearest_bits.reference))
     assert mine[2].tolist() == reference[2].tolist()
-    for place, count in enumerate(reference[2]):
-        assert mine[1][place, :count].tolist() == reference[1][place, :count].tolist()
-        assert mine[0][place, :count].tobytes() == reference[0][place, :count].tobytes()
+    for position, count in enumerate(reference[2]):
+        assert mine[1][position, :count].tolist() == reference[1][position, :count].tolist()
+        assert mine[0][position, :count].tobytes() == reference[0][position, :count].tobytes()

@@ -116,8 +116,8 @@ def test_statistics_respect_row_mask(seeds: list[int]) -> None:
         by_index, by_scan = (term_statistics(one, column, terms, mask) for one in (index, None))
         assert (by_index.row_count, by_index.token_count) == (by_scan.row_count, by_scan.token_count)
         assert by_index.holder_counts.tolist() == by_scan.holder_counts.tolist()
-    kept = ROWS if mask is None else mask.count
-    assert by_scan.row_count == kept
+    retained = ROWS if mask is None else mask.count
+    assert by_scan.row_count == retained
 
 
 def test_rare_terms_have_higher_weight() -> None:

@@ -53,8 +53,8 @@ def zipf_column(rows: int, seed: int, sizes: tuple[int, int] = (0, 40)) -> tuple
     dense = np.zeros((rows, 500), np.float32)
     for row, count in zip(dense, random.integers(*sizes, rows).tolist(), strict=True):
         # Taking the earliest exponential arrivals at these rates samples without replacement.
-        places = np.argpartition(random.standard_exponential(500) / share, count)[:count]
-        row[places] = random.standard_gamma(2.0, count) / (1 + 20 * share[places])
+        positions = np.argpartition(random.standard_exponential(500) / share, count)[:count]
+        row[positions] = random.standard_gamma(2.0, count) / (1 + 20 * share[positions])
     return pa.array([entries_of(row) for row in dense], pa.large_binary()), dense
 
 
@@ -94,16 +94,18 @@ def test_every_algorithm_matches_plain_inner_product(
     for mask in (None, RowMask.of(keep)):
         found = search_planned(index, SparseVectors(column), request, mask)
         plain = search_planned(None, SparseVectors(column), request, mask)
-        for place, query in enumerate(queries):
+        for position, query in enumerate(queries):
             scores = {
                 at: float(np.float32(math.fsum(row[one] * query[one] for one in row.keys() & query.keys())))
                 for at, row in enumerate(rows)
                 if (mask is None or keep[at]) and row.keys() & query.keys()
             }
             inside = {r: s for r, s in scores.items() if radius is None or radius < s <= radius + 5}
-            wanted = sorted(inside.items(), key=lambda one: (-one[1], one[0]))[:k]
-            got = [(int(r), float(s)) for r, s in zip(found.rows[place], found.scores[place], strict=True) if r >= 0]
-            assert got == wanted
+            requested = sorted(inside.items(), key=lambda one: (-one[1], one[0]))[:k]
+            got = [
+                (int(r), float(s)) for r, s in zip(found.rows[position], found.scores[position], strict=True) if r >= 0
+            ]
+            assert got == requested
         assert found.rows.tobytes() == plain.rows.tobytes()
         assert found.scores.tobytes() == plain.scores.tobytes()
 
@@ -116,19 +118,21 @@ def test_windows_masks_and_many_terms(algorithm: str) -> None:
     index = opened(column, algorithm)
     random = np.random.default_rng(4)
     for terms in (1, 5, 60):
-        packed, asked = zipf_queries(3, terms, terms)
-        products = asked.astype(np.float64) @ dense.T.astype(np.float64)
+        packed, request = zipf_queries(3, terms, terms)
+        products = request.astype(np.float64) @ dense.T.astype(np.float64)
         for share in (0.0005, 0.5, 1.0):
             keep = random.random(len(column)) < share
             for k in (1, 50):
                 found = index.search(packed, k, RowMask.of(keep), {})
-                for place in range(3):
-                    wanted = np.where(keep & ((dense[:, asked[place] > 0] != 0).any(axis=1)), products[place], -np.inf)
-                    best = np.sort(wanted[wanted > -np.inf])[::-1][:k]
+                for position in range(3):
+                    requested = np.where(
+                        keep & ((dense[:, request[position] > 0] != 0).any(axis=1)), products[position], -np.inf
+                    )
+                    best = np.sort(requested[requested > -np.inf])[::-1][:k]
                     count = len(best)
-                    np.testing.assert_allclose(found.scores[place][:count], best, rtol=1e-6)
-                    assert (found.rows[place][count:] == -1).all()
-                    assert keep[found.rows[place][:count]].all()
+                    np.testing.assert_allclose(found.scores[position][:count], best, rtol=1e-6)
+                    assert (found.rows[position][count:] == -1).all()
+                    assert keep[found.rows[position][:count]].all()
 
 
 @SETTINGS
@@ -161,13 +165,13 @@ def test_kernel_matches_numpy_fallback(seed: int, terms: int, k: int, algorithm:
 def test_drop_ratio_barely_changes_results() -> None:
     column, dense = zipf_column(2000, 5)
     index = opened(column)
-    packed, asked = zipf_queries(20, 20, 6)
+    packed, request = zipf_queries(20, 20, 6)
     whole = index.search(packed, 10, None, {})
     for params in ({"drop_ratio_search": 0.3}, {"dim_max_score_ratio": 0.7}):
         found = index.search(packed, 10, None, params)
         share = np.mean([len(set(a) & set(b)) / 10 for a, b in zip(found.rows, whole.rows, strict=True)])
         assert share > 0.8
-        own = np.take_along_axis(asked @ dense.T, np.maximum(found.rows, 0), axis=1)
+        own = np.take_along_axis(request @ dense.T, np.maximum(found.rows, 0), axis=1)
         np.testing.assert_allclose(found.scores, own, rtol=1e-5)
     same = index.search(packed, 10, None, {"dim_max_score_ratio": 1.2, "drop_ratio_search": 0.0})
     assert same.rows.tobytes() == whole.rows.tobytes()

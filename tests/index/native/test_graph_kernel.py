@@ -23,11 +23,11 @@ from elanus.index.planner import EXACT, VectorSearch, VectorSearchPlan, plan_vec
 from elanus.index.scan.brute_force import search_exact
 from elanus.index.scan.faiss_kernels import faiss_metric, library
 from elanus.index.scan.refine import quantizer
-from elanus.index.vectors import Vectors, normalised
+from elanus.index.vectors import Vectors, normalize
 from elanus.model.types import DataType, Metric
 from elanus.testing.conformance import index as conformance
 from elanus.testing.conformance.datasets import assert_well_formed, recall_by_score, reference_best, reference_scores
-from elanus.testing.conformance.filtered_search import kept_rows
+from elanus.testing.conformance.filtered_search import passing_rows
 
 K = 10
 QUERIES = 100
@@ -47,9 +47,9 @@ def _compiled() -> None:
 
 def drawn(seed: int = 1, rows: int = KERNEL_ROWS_MIN, dimension: int = DIMENSION) -> tuple[Floats, Floats]:
     """Return vectors and queries near a subspace, like embeddings."""
-    chance = np.random.default_rng(seed)
-    made = chance.normal(size=(rows + QUERIES, 16)) @ chance.normal(size=(16, dimension))
-    made = (made + chance.normal(size=made.shape)).astype(np.float32)
+    rng = np.random.default_rng(seed)
+    made = rng.normal(size=(rows + QUERIES, 16)) @ rng.normal(size=(16, dimension))
+    made = (made + rng.normal(size=made.shape)).astype(np.float32)
     return made[:rows], made[rows:]
 
 
@@ -79,7 +79,7 @@ def faiss_recall(vectors: Floats, queries: Floats, metric: Metric, ef: int) -> f
     """Return the recall of faiss's graph over the raw vectors."""
     plain = library().IndexHNSWFlat(vectors.shape[1], BUILT["M"], faiss_metric(metric))
     plain.hnsw.efConstruction = BUILT["efConstruction"]
-    plain.add(normalised(vectors) if metric is Metric.COSINE else vectors)
+    plain.add(normalize(vectors) if metric is Metric.COSINE else vectors)
     rows = plain.search(queries, K, params=library().SearchParametersHNSW(efSearch=ef))[1]
     return recall_of(rows, vectors, queries, metric)
 
@@ -162,7 +162,7 @@ def test_filtered_walk_keeps_recall_however_the_filter_correlates(
     for share in (0.02, 0.3, 0.9, 0.98):
         recalls = []
         for query, own in zip(queries, scores[:, None], strict=False):
-            keep = kept_rows(kind, share, own[0], metric)
+            keep = passing_rows(kind, share, own[0], metric)
             found = search_planned(index, column, VectorSearch(query[None], K, metric, {"ef": K}), RowMask.of(keep))
             assert_well_formed(found, own, K, metric, keep)
             assert found.is_full
@@ -172,7 +172,7 @@ def test_filtered_walk_keeps_recall_however_the_filter_correlates(
 
 def small_graph(vectors: Floats, metric: Metric, code: str = "BYTE") -> KernelGraph:
     """Build a graph on these codes, however few the rows are and however badly the codes fit."""
-    values = normalised(vectors) if metric is Metric.COSINE else vectors
+    values = normalize(vectors) if metric is Metric.COSINE else vectors
     index = library().IndexHNSWSQ(values.shape[1], quantizer(code), 4, faiss_metric(metric))
     index.train(values)
     build_graph(index, values, metric, 1)
@@ -249,8 +249,8 @@ def test_graph_is_well_formed_and_faiss_can_walk_it(threads: int) -> None:
         assert not (own == rows[:, None]).any()
         assert not ((ordered[:, 1:] == ordered[:, :-1]) & (ordered[:, 1:] >= 0)).any()
         assert len(rows) == 1 or (own[:, 0] >= 0).all()
-    asked = library().IndexRefineSearchParameters(k_factor=2, base_index_params=hnsw.hnsw_search_parameters(64))
-    assert recall_of(refined.search(queries, K, params=asked)[1], vectors, queries, Metric.L2) > 0.95
+    request = library().IndexRefineSearchParameters(k_factor=2, base_index_params=hnsw.hnsw_search_parameters(64))
+    assert recall_of(refined.search(queries, K, params=request)[1], vectors, queries, Metric.L2) > 0.95
 
 
 @pytest.mark.parametrize("metric", [Metric.L2, Metric.COSINE])
@@ -275,7 +275,7 @@ def test_faiss_serves_until_the_kernel_is_ready_and_plans_then_switch(monkeypatc
     monkeypatch.setattr(KERNEL, "request", lambda: False)
     data = file_of(vectors, Metric.L2)
     assert data != by_kernel
-    assert read_trailer(data).params == {**BUILT, hnsw.WALKED: hnsw.BYTES}
+    assert read_trailer(data).params == {**BUILT, hnsw.TRAVERSAL_CODES: hnsw.BYTES}
     request = VectorSearch(queries[:5], K, Metric.L2, {"ef": 40})
     plan = plan_vector_search(loaded(data), Vectors(vectors), request)
     before = plan.run(request)

@@ -15,7 +15,7 @@ from elanus.index.native.builder import build_graph
 from elanus.index.native.graph import KERNEL, KernelGraph, Widths
 from elanus.index.scan.faiss_kernels import faiss_metric, library
 from elanus.index.scan.refine import quantizer
-from elanus.index.vectors import Vectors, normalised
+from elanus.index.vectors import Vectors, normalize
 from elanus.model.types import Metric
 
 pytestmark = pytest.mark.extended
@@ -27,8 +27,8 @@ DIMENSION = 64 + 32 + 16 + 8 + 3
 
 def digest_of(entries: Mapping[str, Callable[..., int]]) -> str:
     """Return a hash of the graphs, rows and scores that these entry points give for each metric and vector type."""
-    digest, chance, faiss = hashlib.sha256(), np.random.default_rng(3), library()
-    vectors, queries = np.split((40 * chance.normal(size=(ROWS + 3, DIMENSION))).astype(np.float32), [ROWS])
+    digest, rng, faiss = hashlib.sha256(), np.random.default_rng(3), library()
+    vectors, queries = np.split((40 * rng.normal(size=(ROWS + 3, DIMENSION))).astype(np.float32), [ROWS])
     queries[0] *= 50
     halves = (vectors.view(np.uint32) >> 16).astype(np.uint16)
     columns = vectors, vectors.astype(np.float16), halves, vectors.clip(-128, 127).astype(np.int8)
@@ -36,7 +36,7 @@ def digest_of(entries: Mapping[str, Callable[..., int]]) -> str:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(KERNEL, "entries", entries)
         for metric in (Metric.L2, Metric.IP, Metric.COSINE):
-            values = normalised(vectors) if metric is Metric.COSINE else vectors
+            values = normalize(vectors) if metric is Metric.COSINE else vectors
             coded = faiss.IndexHNSWSQ(DIMENSION, quantizer("BYTE"), 4, faiss_metric(metric))
             for index in (coded, faiss.IndexHNSWFlat(DIMENSION, 4, faiss_metric(metric))):
                 index.train(values)

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from elanus.index.contract import BestRows, RowMask
 from elanus.index.scan.brute_force import FEW_QUERIES, best_of, cost_us, score_all, search_exact, search_rows
-from elanus.index.vectors import Vectors, as_float32, normalised
+from elanus.index.vectors import Vectors, as_float32, normalize
 from elanus.model.types import Metric
 from elanus.testing.conformance.datasets import assert_well_formed, recall_by_score, reference_best, reference_scores
 
@@ -61,12 +61,12 @@ def test_every_path_gives_the_same_bits(metric: Metric, share: float, k: int, se
     queries = random.normal(size=(9, 13)).astype(np.float32)
     mask = RowMask.of(random.random(400) < share)
     column = Vectors(vectors)
-    together = search_exact(column, queries, k, metric, mask)
+    combined = search_exact(column, queries, k, metric, mask)
     alone = [search_exact(column, query[None, :], k, metric, mask) for query in queries]
     by_rows = search_rows(column, queries, k, metric, mask.rows)
     for other in (BestRows(*(np.concatenate(part) for part in zip(*alone, strict=True))), by_rows):
-        assert other.rows.tobytes() == together.rows.tobytes()
-        assert other.scores.tobytes() == together.scores.tobytes()
+        assert other.rows.tobytes() == combined.rows.tobytes()
+        assert other.scores.tobytes() == combined.scores.tobytes()
 
 
 @pytest.mark.parametrize("query_count", [1, 50])
@@ -103,7 +103,7 @@ def test_cosine_of_zero_tiny_and_huge_vectors() -> None:
     rows, growing = np.array([4, 2, 0]), Vectors(vectors, Vectors(vectors).squares)
     for _ in range(2):
         assert growing.inverse_norms_of(rows).tolist() == growing.inverse_norms[rows].tolist()
-    np.testing.assert_allclose(np.linalg.norm(normalised(vectors), axis=1), [0, 1, 1, 1, 1], rtol=1e-6)
+    np.testing.assert_allclose(np.linalg.norm(normalize(vectors), axis=1), [0, 1, 1, 1, 1], rtol=1e-6)
 
 
 def test_precomputed_norms_give_the_same_scores() -> None:
@@ -150,25 +150,25 @@ def narrowed(values: np.ndarray, kind: str) -> np.ndarray:
 def test_narrow_types_match_their_float32_copies(
     kind: str, metric: Metric, query_count: int, seed: int, share: float
 ) -> None:
-    chance = np.random.default_rng(seed)
-    dimension = int(chance.choice([2, 7, 16, 70000]))
+    rng = np.random.default_rng(seed)
+    dimension = int(rng.choice([2, 7, 16, 70000]))
     rows = 12 if dimension == 70000 else 200
-    stored = narrowed(chance.normal(size=(rows, dimension)).round(1), kind)
-    queries = as_float32(narrowed(chance.normal(size=(query_count, dimension)).round(1), kind))
-    keep = chance.random(rows) < share
+    stored = narrowed(rng.normal(size=(rows, dimension)).round(1), kind)
+    queries = as_float32(narrowed(rng.normal(size=(query_count, dimension)).round(1), kind))
+    keep = rng.random(rows) < share
     plain = Vectors(as_float32(stored))
     found = search_exact(Vectors(stored), queries, 10, metric, RowMask.of(keep))
-    wanted = search_exact(plain, queries, 10, metric, RowMask.of(keep))
-    assert (found.rows == wanted.rows).all()
-    assert (found.scores == wanted.scores).all()
+    requested = search_exact(plain, queries, 10, metric, RowMask.of(keep))
+    assert (found.rows == requested.rows).all()
+    assert (found.scores == requested.scores).all()
 
 
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 1000), st.sampled_from([1, 40, 900]), st.sampled_from([Metric.L2, Metric.IP]), st.integers(0, 99))
 def test_large_top_k_has_the_same_order_as_small(count: int, k: int, metric: Metric, seed: int) -> None:
-    chance = np.random.default_rng(seed)
-    scores = chance.choice(np.array([-2.5, -1, -0.0, 0.0, 1e-30, 3, np.inf, -np.inf], np.float32), count)
-    rows = chance.permutation(5 * count)[:count]
+    rng = np.random.default_rng(seed)
+    scores = rng.choice(np.array([-2.5, -1, -0.0, 0.0, 1e-30, 3, np.inf, -np.inf], np.float32), count)
+    rows = rng.permutation(5 * count)[:count]
     found = best_of(scores, rows, k, metric)
     order = np.lexsort((rows, -scores if metric.larger_is_better else scores))[:k]
     assert found.rows[0, : len(order)].tolist() == rows[order].tolist()

@@ -15,8 +15,8 @@ from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask
 from elanus.index.scan.brute_force import search_exact
 from elanus.index.scan.faiss_kernels import faiss_metric
 from elanus.index.scan.refine import scalar_codes
-from elanus.index.scan.sq8 import ByteCoded, ByteCodes, search_coded
-from elanus.index.vectors import Vectors, normalised
+from elanus.index.scan.sq8 import ByteCoded, Sq8Codes, search_coded
+from elanus.index.vectors import Vectors, normalize
 from elanus.model.types import Metric
 
 METRICS = st.sampled_from([Metric.L2, Metric.IP, Metric.COSINE])
@@ -24,9 +24,9 @@ METRICS = st.sampled_from([Metric.L2, Metric.IP, Metric.COSINE])
 
 def made(seed: int, rows: int, dimension: int, offset: float = 0.0) -> Floats:
     """Return clustered vectors, some of them duplicates."""
-    chance = np.random.default_rng(seed)
-    centres = chance.normal(size=(7, dimension))
-    vectors = centres[chance.integers(0, 7, rows)] + 0.3 * chance.normal(size=(rows, dimension)) + offset
+    rng = np.random.default_rng(seed)
+    centres = rng.normal(size=(7, dimension))
+    vectors = centres[rng.integers(0, 7, rows)] + 0.3 * rng.normal(size=(rows, dimension)) + offset
     vectors[::5] = vectors[0]
     return vectors.astype(np.float32)
 
@@ -47,20 +47,20 @@ def test_sq8_prefilter_matches_plain_scan(
     vectors = made(seed, 400, dimension, offset)
     queries = vectors[:2] + np.float32(far) * made(seed + 1, 2, dimension)
     keep = np.random.default_rng(seed).random(len(vectors)) < share
-    storage = scalar_codes(normalised(vectors) if metric is Metric.COSINE else vectors, faiss_metric(metric), "BYTE")
-    codes, column, mask = ByteCodes.of(storage, storage), Vectors(vectors), RowMask.of(keep)
+    storage = scalar_codes(normalize(vectors) if metric is Metric.COSINE else vectors, faiss_metric(metric), "BYTE")
+    codes, column, mask = Sq8Codes.of(storage, storage), Vectors(vectors), RowMask.of(keep)
     assume(mask.count > k)
     found = search_coded(codes, column, queries, k, metric, mask)
-    wanted = search_exact(column, queries, k, metric, mask)
-    assert found.rows.tolist() == wanted.rows.tolist()
-    assert found.scores.tobytes() == wanted.scores.tobytes()
+    requested = search_exact(column, queries, k, metric, mask)
+    assert found.rows.tolist() == requested.rows.tolist()
+    assert found.scores.tobytes() == requested.scores.tobytes()
 
 
 def test_few_rows_are_rescored() -> None:
-    vectors = normalised(made(3, 4000, 64))
+    vectors = normalize(made(3, 4000, 64))
     storage = scalar_codes(vectors, faiss_metric(Metric.COSINE), "BYTE")
     for metric in (Metric.L2, Metric.COSINE):
-        likely = ByteCodes.of(storage, storage).likely(vectors[7], 100, metric, None)
+        likely = Sq8Codes.of(storage, storage).likely(vectors[7], 100, metric, None)
         assert 100 <= len(likely) < 1600  # 800 of these are duplicates
 
 
@@ -68,10 +68,10 @@ def test_few_rows_are_rescored() -> None:
 @pytest.mark.parametrize("is_distance", [True, False])
 def test_kernel_matches_numpy_fallback(is_distance: bool) -> None:
     pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
-    chance = np.random.default_rng(2)
-    codes = chance.integers(0, 256, (500, 37), np.uint8)
+    rng = np.random.default_rng(2)
+    codes = rng.integers(0, 256, (500, 37), np.uint8)
     codes.flags.writeable = False
-    query = (200 * chance.random(37)).astype(np.float32)
+    query = (200 * rng.random(37)).astype(np.float32)
     found, reference = (way(codes, query, is_distance) for way in (scan_codes.compiled, scan_codes.reference))
     np.testing.assert_allclose(found, reference, rtol=1e-5)
 
@@ -87,17 +87,17 @@ def test_hnsw_sq8_storage_is_reused_for_scans(metric: Metric, monkeypatch: pytes
     assert isinstance(index, ByteCoded)
     assert index.byte_codes is not None
     scan_codes(index.byte_codes.codes[:1], np.zeros(96, np.float32), False)  # compiles it
-    column, query, asked = Vectors(vectors), vectors[5:6] + np.float32(0.1), list[int]()
+    column, query, request = Vectors(vectors), vectors[5:6] + np.float32(0.1), list[int]()
 
-    def recorded(codes: ByteCodes, vectors: Vectors, queries: Floats, k: int, *more: Any) -> BestRows:
-        asked.append(k)
+    def recorded(codes: Sq8Codes, vectors: Vectors, queries: Floats, k: int, *more: Any) -> BestRows:
+        request.append(k)
         return search_coded(codes, vectors, queries, k, *more)
 
     monkeypatch.setattr(planner, "coded_cost_us", lambda *sizes: 0.0)
     monkeypatch.setattr(planner, "search_coded", recorded)
     for k, params in ((10, {planner.EXACT: True}), (900, {})):
         found = planner.search_planned(index, column, planner.VectorSearch(query, k, metric, params))
-        wanted = search_exact(column, query, k, metric)
-        assert found.rows.tolist() == wanted.rows.tolist()
-        assert found.scores.tobytes() == wanted.scores.tobytes()
-    assert asked == [10, 900]
+        requested = search_exact(column, query, k, metric)
+        assert found.rows.tolist() == requested.rows.tolist()
+        assert found.scores.tobytes() == requested.scores.tobytes()
+    assert request == [10, 900]

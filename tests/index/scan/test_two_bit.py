@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from elanus.index.contract import BestRows, Floats
 from elanus.index.scan.brute_force import cost_us, search_exact
-from elanus.index.scan.two_bit import CoarseCodes, can_be_coarse
+from elanus.index.scan.two_bit import TwoBitCodes, can_be_coarse
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
@@ -44,7 +44,7 @@ def values_of(kind: str, count: int, dimension: int, seed: int) -> Floats:
     return np.asarray(values, np.float32)
 
 
-def found_share(codes: CoarseCodes, vectors: Vectors, queries: Floats, k: int) -> float:
+def found_share(codes: TwoBitCodes, vectors: Vectors, queries: Floats, k: int) -> float:
     """Return the mean recall at k over the queries that the prefilter accepts; tied scores count as found."""
     shares = []
     for query in queries:
@@ -73,7 +73,7 @@ def test_candidates_are_valid_and_unique_for_any_vectors(
 ) -> None:
     vectors = Vectors(np.float32(scale) * values_of(kind, count, dimension, seed))
     if can_be_coarse(vectors, metric):
-        codes = CoarseCodes(vectors, metric)
+        codes = TwoBitCodes(vectors, metric)
         for query in values_of(asked, QUERIES, dimension, seed + 1):
             found = codes.candidates(query[None], min(k, count))
             if found is not None:
@@ -88,7 +88,7 @@ def test_candidates_are_valid_and_unique_for_any_vectors(
 def test_the_best_are_among_the_candidates(metric: Metric, kind: str) -> None:
     for dimension in (32, 33, 100):
         vectors = Vectors(values_of(kind, 6000, dimension, 1))
-        codes = CoarseCodes(vectors, metric)
+        codes = TwoBitCodes(vectors, metric)
         for k in (1, 10, 150):
             assert found_share(codes, vectors, values_of(kind, QUERIES, dimension, 2), k) >= 0.95
 
@@ -97,15 +97,15 @@ def test_the_best_are_among_the_candidates(metric: Metric, kind: str) -> None:
 def test_out_of_distribution_queries_keep_most_recall(metric: Metric) -> None:
     for kind in ("normal", "clustered", "sparse", "skewed"):
         vectors = Vectors(values_of(kind, 6000, 100, 1))
-        codes = CoarseCodes(vectors, metric)
-        for asked in ("normal", "clustered", "one number is large", "whole", "sparse"):
-            assert found_share(codes, vectors, values_of(asked, QUERIES, 100, 2), 10) >= 0.8
+        codes = TwoBitCodes(vectors, metric)
+        for request in ("normal", "clustered", "one number is large", "whole", "sparse"):
+            assert found_share(codes, vectors, values_of(request, QUERIES, 100, 2), 10) >= 0.8
 
 
 @pytest.mark.parametrize("metric", METRICS)
 def test_few_candidates_are_left_of_many_rows(metric: Metric) -> None:
     vectors, queries = Vectors(values_of("clustered", 20_000, 128, 1)), values_of("clustered", QUERIES, 128, 2)
-    codes = CoarseCodes(vectors, metric)
+    codes = TwoBitCodes(vectors, metric)
     found = [codes.candidates(query[None], 10) for query in queries]
     assert all(rows is not None and rows.size < len(vectors) / 40 for rows in found)
     assert found_share(codes, vectors, queries, 10) >= 0.99
@@ -118,7 +118,7 @@ def test_codes_are_extended_over_later_rows(metric: Metric, first_count: int, co
     vectors = Vectors(values_of("clustered", count, dimension, 1))
     queries = values_of("clustered", QUERIES, dimension, 2)
     first = Vectors(vectors.values[:first_count])
-    before = CoarseCodes(first, metric)
+    before = TwoBitCodes(first, metric)
     codes = before.extended(vectors)
     assert codes is not None
     assert (codes.row_count, codes.size_bytes) == (count, count * dimension // 4)
@@ -130,21 +130,21 @@ def test_codes_are_extended_over_later_rows(metric: Metric, first_count: int, co
 @pytest.mark.parametrize("later", ["far", "skewed", "one is long", "equal"])
 def test_drifted_rows_are_found_or_extension_is_declined(later: str, metric: Metric) -> None:
     values = np.concatenate((values_of("clustered", 5000, 100, 1), values_of(later, 2000, 100, 2)))
-    codes = CoarseCodes(Vectors(values[:5000]), metric).extended(Vectors(values))
-    for asked in ("clustered", later) if codes is not None else ():
-        assert found_share(codes, Vectors(values), values_of(asked, QUERIES, 100, 3), 10) >= 0.95
+    codes = TwoBitCodes(Vectors(values[:5000]), metric).extended(Vectors(values))
+    for request in ("clustered", later) if codes is not None else ():
+        assert found_share(codes, Vectors(values), values_of(request, QUERIES, 100, 3), 10) >= 0.95
 
 
 @pytest.mark.parametrize("k", [1, 10, 100])
 def test_hardly_any_query_scans_the_codes_twice(k: int, monkeypatch: pytest.MonkeyPatch) -> None:
     vectors = Vectors(values_of("clustered", 20_000, 64, 1))
-    codes, scans, scan = CoarseCodes(vectors, Metric.L2), [0], CoarseCodes._search
+    codes, scans, scan = TwoBitCodes(vectors, Metric.L2), [0], TwoBitCodes._search
 
-    def counted(codes: CoarseCodes, queries: Floats, count: int) -> BestRows:
+    def counted(codes: TwoBitCodes, queries: Floats, count: int) -> BestRows:
         scans[0] += 1
         return scan(codes, queries, count)
 
-    monkeypatch.setattr(CoarseCodes, "_search", counted)
+    monkeypatch.setattr(TwoBitCodes, "_search", counted)
     for query in values_of("clustered", QUERIES, 64, 2):
         assert codes.candidates(query[None], k) is not None
     assert scans[0] <= 1.02 * QUERIES
@@ -155,7 +155,7 @@ def test_cost_is_infinite_when_two_bits_cannot_discriminate() -> None:
     values = np.ones((20_000, 32), np.float32)
     values[:10] = 1000
     values[10:] += 1e-3 * values_of("normal", 19_990, 32, 1)
-    codes = CoarseCodes(Vectors(values), Metric.L2)
+    codes = TwoBitCodes(Vectors(values), Metric.L2)
     assert codes.cost_us(Vectors(values), 10) == math.inf
     assert codes.candidates(values[50:51], 10) is None
 
@@ -164,7 +164,7 @@ def test_float16_and_int8_columns_can_be_quantized() -> None:
     for dtype in (np.float16, np.int8):
         vectors = Vectors(values_of("whole", 3000, 40, 3).astype(dtype))
         for metric in METRICS:
-            codes = CoarseCodes(vectors, metric)
+            codes = TwoBitCodes(vectors, metric)
             assert found_share(codes, vectors, values_of("whole", QUERIES, 40, 4), 10) >= 0.95
 
 

@@ -25,7 +25,7 @@ ROLES = ("coordinator", "streaming", "query", "data")
 )
 def test_all_roles_are_replaced_at_once_without_a_failed_call(seed: int) -> None:
     """As in `helm upgrade`, each role rolls independently of the others. The client retries nothing."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
 
     async def scenario(world: ClusterWorld) -> None:
         client = Client(cast("Any", world), "c")
@@ -33,10 +33,10 @@ def test_all_roles_are_replaced_at_once_without_a_failed_call(seed: int) -> None
 
         async def roll(role: str) -> None:
             for name in [one for one in world.members if one.startswith(role)]:
-                await world.sleep(chance.random())
+                await world.sleep(rng.random())
                 await world.join(role)
-                await world.sleep(chance.random() / 4)
-                await world.leave(name, patience_s=20.0)
+                await world.sleep(rng.random() / 4)
+                await world.leave(name, retry_timeout_s=20.0)
 
         rolling = asyncio.gather(*map(roll, ROLES))
         for turn in itertools.count():

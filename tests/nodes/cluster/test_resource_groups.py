@@ -318,8 +318,8 @@ def test_new_leader_knows_node_load(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("elanus.nodes.coordinator.leader.PLACEMENTS_MAX", 1)
 
     async def scenario(world: ClusterWorld) -> None:
-        for place, (segment_count, row_count) in enumerate(((1, 1700), (1, 1200), (6, 150), (1, 1900), (1, 1500))):
-            client = Client(cast("Any", world), f"c{place}")
+        for position, (segment_count, row_count) in enumerate(((1, 1700), (1, 1200), (6, 150), (1, 1900), (1, 1500))):
+            client = Client(cast("Any", world), f"c{position}")
             await client.create(load=False, shard_count=1)
             for number in range(segment_count):
                 await client.insert(rows(range(number * row_count, (number + 1) * row_count)))

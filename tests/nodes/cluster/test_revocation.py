@@ -64,10 +64,10 @@ async def revoke(world: ClusterWorld, trouble: Trouble) -> None:
     looking = world.tasks.spawn(look(), name="looking")
     await trouble(world)
     await change(world, DropUser(user="ada"))
-    answered_s = world.clock.monotonic_s()
+    responded_s = world.clock.monotonic_s()
     await world.sleep(2 * POLICY_TTL_S)
     looking.cancel()
-    late = {name: at_s - answered_s for name, at_s in allowed_s.items() if at_s > answered_s}
+    late = {name: at_s - responded_s for name, at_s in allowed_s.items() if at_s > responded_s}
     assert not late, f"still allowed, in seconds after the answer: {late}"
 
 
@@ -131,29 +131,29 @@ def test_revoked_privilege_is_never_honoured(trouble: Trouble) -> None:
     play_cluster(lambda world: revoke(world, trouble), OPTIONS, seed=7)
 
 
-async def anything(world: ClusterWorld, chance: random.Random) -> None:
+async def anything(world: ClusterWorld, rng: random.Random) -> None:
     """Randomly cut and heal links, and kill and start coordinators."""
-    for _ in range(chance.randint(1, 4)):
-        proxy, other = chance.choice(("proxy 1", "proxy 2")), chance.choice(("coordinator 1", "coordinator 2", "meta"))
+    for _ in range(rng.randint(1, 4)):
+        proxy, other = rng.choice(("proxy 1", "proxy 2")), rng.choice(("coordinator 1", "coordinator 2", "meta"))
         leaders = [name for name in world.members if name.startswith("coordinator")]
-        match chance.choice(("cut", "cut", "mend", "die")):
+        match rng.choice(("cut", "cut", "mend", "die")):
             case "cut":
                 world.cut(proxy, other)
             case "mend":
                 world.mend(proxy, other)
             case "die" if len(leaders) > 1:
-                await world.kill(chance.choice(leaders))
+                await world.kill(rng.choice(leaders))
                 await world.join("coordinator")
-        await world.sleep(chance.choice((0.0, 0.5, 3.0, 15.0)))
+        await world.sleep(rng.choice((0.0, 0.5, 3.0, 15.0)))
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_revocation_holds_under_random_faults(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
 
     async def scenario(world: ClusterWorld) -> None:
         for _ in range(2):
-            await revoke(world, lambda world: anything(world, chance))
+            await revoke(world, lambda world: anything(world, rng))
             for proxy in proxies(world):
                 world.mend(proxy, "coordinator 1", "coordinator 2", "meta")
 
@@ -183,10 +183,10 @@ FORGETFUL: dict[str, tuple[Trouble, Any, str, Any]] = {
 
 @pytest.mark.parametrize("fault", FORGETFUL)
 def test_mutant_coordinator_is_detected(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    trouble, *instead = FORGETFUL[fault]
+    failure, *instead = FORGETFUL[fault]
     monkeypatch.setattr(*instead)
     with pytest.raises(AssertionError, match="still allowed"):
-        play_cluster(lambda world: revoke(world, trouble), OPTIONS, seed=7)
+        play_cluster(lambda world: revoke(world, failure), OPTIONS, seed=7)
 
 
 def test_resumed_proxy_does_not_use_stale_policy() -> None:
@@ -194,15 +194,15 @@ def test_resumed_proxy_does_not_use_stale_policy() -> None:
 
     async def scenario(world: ClusterWorld) -> None:
         await change(world, CreateUser(user=ADA))
-        answer = await cast("Any", world.members[world.active].process.coordinator).policy()
+        response = await cast("Any", world.members[world.active].process.coordinator).policy()
 
         class Late:
             async def lend_policy(self, *who: Any) -> Any:
                 await world.sleep(POLICY_TTL_S + 1.0)
-                return answer
+                return response
 
         frozen = PolicyCache(world.clock, cast("Coordinator", Late()))
-        await frozen.ask(99)
+        await frozen.fetch(99)
         with pytest.raises(UnavailableError, match="has not heard from the coordinator"):
             frozen.rights()
 

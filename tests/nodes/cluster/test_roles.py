@@ -28,7 +28,7 @@ from elanus.nodes.coordinator.balance.channel_assignment import RETRY_S_MAX
 from elanus.nodes.coordinator.balance.placement import LOAD_BATCH_MAX
 from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S
 from elanus.nodes.coordinator.leader import CLEANUP_S
-from elanus.nodes.coordinator.metadata.catalog_checkpoints import KEPT
+from elanus.nodes.coordinator.metadata.catalog_checkpoints import RETAINED_COUNT
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask, SegmentLoad, ShardWrite
 from elanus.nodes.query.node import QueryNode
@@ -86,8 +86,8 @@ def test_query_node_loads_missing_segments_on_first_read(clustered: Callable[...
         await client.flush()
         await client.delete_ids([3, 25])
         await client.insert(rows(range(40, 50)))
-        wanted = [one for one in range(50) if one not in (3, 25)]
-        assert await client.ids() == wanted
+        requested = [one for one in range(50) if one not in (3, 25)]
+        assert await client.ids() == requested
         held = world.holders()
         assert sum(map(len, held.values())) >= 2
         term = world.process.leader.term
@@ -98,7 +98,7 @@ def test_query_node_loads_missing_segments_on_first_read(clustered: Callable[...
             await node.release(tuple(segments), term)
         assert not any(world.holders().values())
         assert (await client.search([3.0, 0.0], 1))[0][0] in (2, 4)
-        assert await client.ids() == wanted
+        assert await client.ids() == requested
         assert world.holders() == held
         await world.join("coordinator")
         while not world.has_leader:
@@ -799,13 +799,13 @@ def test_unneeded_segments_are_released(clustered: Callable[..., None]) -> None:
         held = sum(map(len, world.holders().values()))
         assert held == 6
         others = [name for name in world.members if name != "query 1"]
-        kept = world.holders()["query 1"]
+        retained = world.holders()["query 1"]
         world.cut("query 1", "meta", *others)
         await world.sleep(5)
         await client.release()
         world.mend("query 1", "meta", *others)
         await world.sleep(3)
-        assert world.holders()["query 1"] == kept, "nobody has told it"
+        assert world.holders()["query 1"] == retained, "nobody has told it"
         await world.kill(world.active)
         await world.sleep(3 * CLEANUP_S)
         assert sum(map(len, world.holders().values())) == 2
@@ -863,11 +863,11 @@ class UnloadableRoles(Roles):
 
 
 def test_load_failure_is_logged_once_and_does_not_block_placement() -> None:
-    told: list[Event] = []
+    message: list[Event] = []
 
     class Telling(UnloadableRoles):
         def __init__(self, context: ProcessContext) -> None:
-            events = Events(context.runtime.clock.now_ms, level=Level.INFO, sink=told.append)
+            events = Events(context.runtime.clock.now_ms, level=Level.INFO, sink=message.append)
             super().__init__(replace(context, events=events))
 
     async def scenario(world: ClusterWorld) -> None:
@@ -879,12 +879,12 @@ def test_load_failure_is_logged_once_and_does_not_block_placement() -> None:
         await other.insert(rows(range(3)))
         assert await other.count() == 3
         await world.sleep(20)
-        failed = [event for event in told if event.name == "placement.failed" and "not now" in str(event.fields)]
+        failed = [event for event in message if event.name == "placement.failed" and "not now" in str(event.fields)]
         assert len(failed) == 1
         Unloadable.fails = False
         await world.sleep(3)
         assert await client.count() == 18
-        assert [event.name for event in told].count("placement.mended") == 1
+        assert [event.name for event in message].count("placement.mended") == 1
 
     play_cluster(scenario, ClusterOptions(compacts=False), make=Telling, check=check_all)
 
@@ -897,7 +897,7 @@ def test_ddl_burst_writes_few_catalog_checkpoints(clustered: Callable[..., None]
             await world.sleep(0.4)
         await world.sleep(5)
         names = await world.objects.list(paths.CATALOG_PREFIX)
-        assert len(names) == KEPT
+        assert len(names) == RETAINED_COUNT
         written = [key for key in world.object_history.contents if key.startswith(paths.CATALOG_PREFIX)]
         assert len(written) <= 8
         assert await collections_in_snapshot(world) == 12

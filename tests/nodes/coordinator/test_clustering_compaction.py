@@ -64,10 +64,10 @@ class Store:
             number = max([*self.parts, *names]) + 1
             self.parts[number] = share
             made.append(entry(number, share, FIELD_ID))
-        kept = [one for one in self.manifest.segments if one.segment_id not in names]
+        retained = [one for one in self.manifest.segments if one.segment_id not in names]
         self.indexed_in_vain += len(self.indexed.intersection(names))
-        self.indexed |= {one.segment_id for one in made} - overlapping_segments(made, kept, Order(FIELD_ID))
-        self.manifest = msgspec.structs.replace(self.manifest, segments=(*kept, *made))
+        self.indexed |= {one.segment_id for one in made} - overlapping_segments(made, retained, Order(FIELD_ID))
+        self.manifest = msgspec.structs.replace(self.manifest, segments=(*retained, *made))
 
     def opened(self, share: float) -> float:
         """Return the average fraction of segments that a range covering `share` of the rows touches."""
@@ -81,8 +81,8 @@ class Store:
 
 @pytest.mark.parametrize(("count", "passes"), [(1, 1), (8, 1), (40, 5), (64, 5), (400, 8)])
 def test_a_filter_opens_few_segments(count: int, passes: int) -> None:
-    chance = np.random.default_rng(count)
-    store = Store([chance.normal(size=ROWS) for _ in range(count)])
+    rng = np.random.default_rng(count)
+    store = Store([rng.normal(size=ROWS) for _ in range(count)])
     assert store.cluster() <= passes
     assert store.opened(0.01) <= max(0.035, 1.1 / count)
     assert store.rewritten <= 5 * count
@@ -90,18 +90,18 @@ def test_a_filter_opens_few_segments(count: int, passes: int) -> None:
 
 
 def test_nearly_sorted_values_are_rewritten_once() -> None:
-    chance = np.random.default_rng(1)
-    store = Store([number + 1.5 * chance.random(ROWS) for number in range(64)])
+    rng = np.random.default_rng(1)
+    store = Store([number + 1.5 * rng.random(ROWS) for number in range(64)])
     assert store.cluster() <= 3
     assert store.opened(0.01) <= 0.035 and store.rewritten <= 100
 
 
 def test_new_segment_causes_few_rewrites() -> None:
-    chance = np.random.default_rng(2)
-    store = Store([chance.integers(0, 10_000, ROWS) for _ in range(64)])
+    rng = np.random.default_rng(2)
+    store = Store([rng.integers(0, 10_000, ROWS) for _ in range(64)])
     store.cluster()
     before, store.rewritten = len(store.parts), 0
-    store.parts[10_000] = np.sort(chance.integers(3000, 3100, ROWS))
+    store.parts[10_000] = np.sort(rng.integers(3000, 3100, ROWS))
     added = entry(10_000, store.parts[10_000])
     store.manifest = msgspec.structs.replace(store.manifest, segments=(*store.manifest.segments, added))
     store.cluster()

@@ -90,13 +90,13 @@ def test_the_defaults_are_those_of_milvus() -> None:
 
 @pytest.mark.slow
 def test_ten_thousand_users_roles_and_partitions_fit_and_outlast_a_lower_limit() -> None:
-    chance, names = random.Random(0), [f"tenant_{number}" for number in range(MANY)]
+    rng, names = random.Random(0), [f"tenant_{number}" for number in range(MANY)]
     users = tuple(
         User(
             name=name,
-            password_hash="$2b$10$" + base64.b64encode(chance.randbytes(40)).decode()[:53],
+            password_hash="$2b$10$" + base64.b64encode(rng.randbytes(40)).decode()[:53],
             roles=(name,),
-            created_ms=(created_ms := 1_800_000_000_000 + chance.randrange(10**10)),
+            created_ms=(created_ms := 1_800_000_000_000 + rng.randrange(10**10)),
             modified_ms=created_ms,
         )
         for name in names

@@ -60,19 +60,19 @@ async def unnamed(world: ClusterWorld | World) -> list[str]:
 # --- fencing tokens in file names ---
 def file_of(right: paths.FencingToken | None, unique: str = "ab") -> str:
     token = unique if right is None else right.token(unique)
-    return paths.scalars(paths.segment_folder(7, SHARD, 1, token))
+    return paths.scalars(paths.segment_directory(7, SHARD, 1, token))
 
 
 def test_file_is_garbage_only_after_its_fencing_token_is_stale() -> None:
-    owner, lead = paths.owner_of_term, paths.coordinator_of_term
-    stock = FencingState(term=5, lead=9, version=3, given_up={lead(9).token("cd")})
-    gone = [file_of(owner(4)), file_of(owner(1)), file_of(lead(8)), file_of(lead(9), "cd")]
-    index = paths.index(paths.folder_of(file_of(owner(5))), 3, lead(8).token("ef"), "HNSW")
-    living = [file_of(owner(5)), file_of(lead(9)), file_of(None)]
+    owner, leadership = paths.owner_of_term, paths.coordinator_of_term
+    stock = FencingState(term=5, leader_term=9, version=3, abandoned={leadership(9).token("cd")})
+    gone = [file_of(owner(4)), file_of(owner(1)), file_of(leadership(8)), file_of(leadership(9), "cd")]
+    index = paths.index(paths.directory_of(file_of(owner(5))), 3, leadership(8).token("ef"), "HNSW")
+    living = [file_of(owner(5)), file_of(leadership(9)), file_of(None)]
     manifests = [paths.manifest(7, SHARD, version, owner(5).token("ab")) for version in (1, 3, 4)]
     assert stock.over([*gone, *living, *manifests, index]) == {*gone, index}
     assert stock.newer([*gone, *living, *manifests, index]) is None
-    too_new = [file_of(owner(6)), file_of(lead(10)), paths.manifest(7, SHARD, 5, "ab")]
+    too_new = [file_of(owner(6)), file_of(leadership(10)), paths.manifest(7, SHARD, 5, "ab")]
     for key in too_new:
         assert stock.newer([*living, key]) == key
 
@@ -246,7 +246,7 @@ async def dropped_under_a_later_lead(world: ClusterWorld) -> list[str]:
 def test_late_task_output_for_collection_dropped_by_new_leader_is_collected(codec: bool) -> None:
     async def scenario(world: ClusterWorld) -> None:
         await dropped_under_a_later_lead(world)
-        foreign = paths.scalars(paths.segment_folder(3, SHARD, 1, paths.coordinator_of_term(1).token("ab")))
+        foreign = paths.scalars(paths.segment_directory(3, SHARD, 1, paths.coordinator_of_term(1).token("ab")))
         await world.objects.put(foreign, b"of a collection that nobody knows, and that nobody dropped")
         await world.kill(world.active)
         await world.sleep(80)
@@ -285,7 +285,7 @@ def test_nothing_is_collected_if_meta_store_is_older_than_files(sign: str) -> No
         ((vchannel, collection_id),) = [
             (one.record.vchannel, one.record.collection_id) for one in await fetch_all(world.meta, ShardPointer, SHARDS)
         ]
-        old = paths.scalars(paths.segment_folder(collection_id, vchannel, 1, paths.owner_of_term(0).token("ab")))
+        old = paths.scalars(paths.segment_directory(collection_id, vchannel, 1, paths.owner_of_term(0).token("ab")))
         newer = {
             "term": paths.deletes(collection_id, vchannel, ORIGIN, paths.owner_of_term(99).token("ab")),
             "lead": paths.deletes(collection_id, vchannel, ORIGIN, paths.coordinator_of_term(1 << 62).token("ab")),

@@ -225,7 +225,7 @@ def test_a_kill_at_any_step_leaves_all_rows_or_none(seed: int) -> None:
 @pytest.mark.parametrize("shard_count", [1, 3])
 def test_a_large_file_becomes_several_segments(shard_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Imports two files at a time, one sorted and one not."""
-    monkeypatch.setattr(files, "TABLE_PIECE_ROWS_MAX", 100)
+    monkeypatch.setattr(files, "TABLE_CHUNK_ROWS_MAX", 100)
     monkeypatch.setattr(imports, "BUFFER_BYTES_MAX", 16_000)
     ordered = rows(range(1500))
     tables = {"ordered": ordered, "mixed": random.Random(1).sample(ordered, len(ordered))}
@@ -327,7 +327,7 @@ def test_truncate_or_drop_supersedes_earlier_import() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("role", ["data", "coordinator", "streaming"])
 def test_import_resumes_after_cluster_process_crash(role: str) -> None:
-    chance = random.Random(role)
+    rng = random.Random(role)
 
     async def scenario(world: ClusterWorld) -> None:
         client = Client(world)
@@ -339,7 +339,7 @@ def test_import_resumes_after_cluster_process_crash(role: str) -> None:
             await world.objects.put(name, json.dumps({"rows": many[5:]}).encode())
         request = ImportRequest(collection="c", groups=tuple((name,) for name in names))
         job_id = await world.proxy.begin_import(request)
-        for _ in range(chance.randrange(300)):
+        for _ in range(rng.randrange(300)):
             await asyncio.sleep(0)
         await world.kill(world.active if role == "coordinator" else f"{role} 1")
         await world.join(role)

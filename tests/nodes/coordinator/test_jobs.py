@@ -17,7 +17,7 @@ from elanus.base.process.memory_budget import Consumer, MemoryBudget
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.scan import interim
 from elanus.index.scan.interim import InterimIndex
-from elanus.index.scan.two_bit import CoarseCodes
+from elanus.index.scan.two_bit import TwoBitCodes
 from elanus.meta.manifests import Manifests
 from elanus.model.channel import ORIGIN
 from elanus.model.errors import BadParameterError
@@ -45,7 +45,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
 )
 from elanus.nodes.coordinator.jobs.manual_compaction import ManualCompactions, Merge
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
-from elanus.nodes.data.memory import ROOM_VALID_S, WAIT_S_MAX, TaskMemory
+from elanus.nodes.data.memory import FREE_BYTES_TTL_S, WAIT_S_MAX, TaskMemory
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data
 from elanus.nodes.query import node as query_node
@@ -210,7 +210,7 @@ def test_a_merged_segment_has_its_index_before_it_replaces_others() -> None:
 @pytest.mark.slow
 def test_sealed_rows_have_an_interim_index_until_theirs_is_built(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interim, "EXACT_US_MIN", 0.0)  # Build one even for small segments, where a scan is faster.
-    monkeypatch.setattr(query_node, "build_interim_head", lambda vectors, metric, params: CoarseCodes(vectors, metric))
+    monkeypatch.setattr(query_node, "build_interim_head", lambda vectors, metric, params: TwoBitCodes(vectors, metric))
     wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "32"})
     vectors = np.random.default_rng(3).normal(size=(ROWS, 32)).astype(np.float32)
 
@@ -447,7 +447,7 @@ def test_a_backlog_of_oversized_tasks_waits_only_once() -> None:
         used[0] = 700
         await clock.sleep(1)  # until the budget measures again
         assert await refused_after_s(250) == pytest.approx(WAIT_S_MAX), "it fitted during the previous wait"
-        await clock.sleep(ROOM_VALID_S)
+        await clock.sleep(FREE_BYTES_TTL_S)
         assert await refused_after_s(500) == pytest.approx(WAIT_S_MAX)
         used[0] = 100
         await clock.sleep(1)
@@ -462,8 +462,8 @@ async def _hold(memory: TaskMemory, size_bytes: int) -> None:
 
 
 # --- manual compaction ---
-async def _compacted(world: World, client: Client, **asked: Any) -> tuple[CompactReply, CompactionState]:
-    reply = await client.proxy.compact(CompactRequest(collection=client.name, **asked))
+async def _compacted(world: World, client: Client, **request: Any) -> tuple[CompactReply, CompactionState]:
+    reply = await client.proxy.compact(CompactRequest(collection=client.name, **request))
     while (state := await client.proxy.compaction_state(reply.compaction_id)).state is not CompactionStatus.COMPLETED:
         await world.sleep(0.1)
     return reply, state
@@ -528,7 +528,7 @@ def test_manual_compaction_includes_output_of_running_merge(composed: Any) -> No
                 await world.sleep(5)
         assert node.long_tasks == 1, "the first two are being merged"
         before = set(await _segments(client))
-        asked = [await client.proxy.compact(CompactRequest(collection=client.name)) for _ in range(2)]
+        request = [await client.proxy.compact(CompactRequest(collection=client.name)) for _ in range(2)]
         await world.sleep(5)
         assert set(await _segments(client)) == before
         node.held.set()
@@ -536,7 +536,7 @@ def test_manual_compaction_includes_output_of_running_merge(composed: Any) -> No
         (whole,) = (await _segments(client)).values()
         assert whole.row_count == 300
         assert node.merge_count == 2, "the last caller finds it done"
-        for reply in asked:
+        for reply in request:
             state = await client.proxy.compaction_state(reply.compaction_id)
             assert (state.state, state.failed) == (CompactionStatus.COMPLETED, 0)
             ((sources, target),) = state.merges
@@ -585,12 +585,12 @@ def test_compaction_completes_when_collection_is_dropped(composed: Any, monkeypa
         await client.create()
         await client.insert(rows(range(10)))
         await client.flush()
-        asked = [await client.proxy.compact(CompactRequest(collection=client.name)) for _ in range(3)]
+        request = [await client.proxy.compact(CompactRequest(collection=client.name)) for _ in range(3)]
         await world.sleep(1)
         await client.drop()
         _node(world).held.set()
         await world.sleep(30)
-        for reply in asked:
+        for reply in request:
             state = await world.proxy.compaction_state(reply.compaction_id)
             assert state.state is CompactionStatus.COMPLETED
 
@@ -598,18 +598,18 @@ def test_compaction_completes_when_collection_is_dropped(composed: Any, monkeypa
 
 
 # --- plans ----------------------------------------------------------------------------------------------------------
-def _manifest(chance: np.random.Generator, count: int) -> Manifest:
+def _manifest(rng: np.random.Generator, count: int) -> Manifest:
     entries = [
         SegmentEntry(
             segment_id=number,
-            partition_id=int(chance.integers(2)),
+            partition_id=int(rng.integers(2)),
             row_count=1,
             schema_version=1,
             deletes_through=ORIGIN,
             timestamp_min=0,
             timestamp_max=0,
-            scalars=FileRef(str(number), int(chance.integers(1, 120)) * MIB, 0),
-            bytes_max=int(chance.choice([0, 0, 30 * MIB])),
+            scalars=FileRef(str(number), int(rng.integers(1, 120)) * MIB, 0),
+            bytes_max=int(rng.choice([0, 0, 30 * MIB])),
         )
         for number in range(count)
     ]
@@ -617,23 +617,23 @@ def _manifest(chance: np.random.Generator, count: int) -> Manifest:
 
 
 def test_plans_respect_size_bounds() -> None:
-    chance = np.random.default_rng(5)
+    rng = np.random.default_rng(5)
     bound = 100 * MIB
     for count in range(40):
-        manifest = _manifest(chance, count)
+        manifest = _manifest(rng, count)
         merging = [
             {entry.segment_id for entry in plan} for plan in plan_compactions(manifest, CompactionPolicy(bound, 2))
         ]
-        together = plan_rewrites(manifest, bound, merging)
-        assert all(sum(not ids.isdisjoint(e.segment_id for e in plan) for plan in together) == 1 for ids in merging)
+        combined = plan_rewrites(manifest, bound, merging)
+        assert all(sum(not ids.isdisjoint(e.segment_id for e in plan) for plan in combined) == 1 for ids in merging)
         plans = plan_rewrites(manifest, bound)
         assert sorted(entry.segment_id for plan in plans for entry in plan) == list(range(count))
-        for plan in (*plans, *together, *plan_compactions(manifest, CompactionPolicy(bound, 2))):
+        for plan in (*plans, *combined, *plan_compactions(manifest, CompactionPolicy(bound, 2))):
             assert len({entry.partition_id for entry in plan}) == 1
             assert len(plan) == 1 or sum(entry.size_bytes for entry in plan) <= bound
         for plan in plan_compactions(manifest, CompactionPolicy(bound, 2)):
-            (asked,) = {entry.bytes_max for entry in plan}
-            assert not asked or sum(entry.size_bytes for entry in plan) <= asked
+            (request,) = {entry.bytes_max for entry in plan}
+            assert not request or sum(entry.size_bytes for entry in plan) <= request
         # No two groups would fit together, except for one remainder per partition.
         sizes = [sum(entry.size_bytes for entry in plan) for plan in plans]
         assert sum(2 * size <= bound for size in sizes) <= 2
@@ -669,17 +669,17 @@ def test_merged_soon_accounts_for_running_merges() -> None:
 
 def test_merge_omits_text_files_of_concurrently_dropped_field() -> None:
     """The file was passed on when the merge began and may be deleted before it ends."""
-    kept, dropped = (TextFile(FileRef(name, 9 * MIB, 0), 1) for name in ("kept", "dropped"))
+    retained, dropped = (TextFile(FileRef(name, 9 * MIB, 0), 1) for name in ("kept", "dropped"))
     key, first, second = (FieldSchema(number, str(number), DataType.TEXT) for number in (100, 101, 102))
     old = _manifest(np.random.default_rng(1), 2)
-    texts = [{101: (kept,), 102: (dropped,)}, {}]
+    texts = [{101: (retained,), 102: (dropped,)}, {}]
     inputs = [msgspec.structs.replace(one, texts=own) for one, own in zip(old.segments, texts, strict=True)]
     output = msgspec.structs.replace(inputs[0], segment_id=9)
     schema = CollectionSchema("c", (key, first, second)).without({102})
     before = msgspec.structs.replace(old, segments=tuple(inputs))
     meanwhile = drop_files(LiveDefinitions(schema, ()))(before)
     assert isinstance(meanwhile, Manifest)
-    for manifest, expected in ((before, texts[0]), (meanwhile, {101: (kept,)})):
+    for manifest, expected in ((before, texts[0]), (meanwhile, {101: (retained,)})):
         after = replace_segments(inputs, [output], 0)(manifest)
         assert isinstance(after, Manifest)
         assert [entry.texts for entry in after.segments] == [expected]

@@ -120,9 +120,11 @@ def test_wal_is_truncated_after_sealing(composed: Any) -> None:
             await second.flush()
         await world.settle()
         files = world.process.runtime.files
-        folder = f"{world.backend.folder}/wal"
+        directory = f"{world.backend.folder}/wal"
         sizes = [
-            files.size(f"{folder}/{one}/{name}") for one in files.list(folder) for name in files.list(f"{folder}/{one}")
+            files.size(f"{directory}/{one}/{name}")
+            for one in files.list(directory)
+            for name in files.list(f"{directory}/{one}")
         ]
         assert sum(sizes) < 100_000
         await world.restart()
@@ -503,17 +505,17 @@ def test_index_parameters_are_described_as_given(composed: Any) -> None:
         client = Client(world)
         await client.create(load=False)
 
-        async def told(**given: str) -> dict[str, str]:
+        async def message(**provided: str) -> dict[str, str]:
             await world.proxy.drop_index(IndexRequest(collection="c"))
-            await client.index("vector", flatten_params(given))
+            await client.index("vector", flatten_params(provided))
             (index,) = await world.proxy.describe_index(IndexRequest(collection="c"))
             return index.params
 
-        given = {"index_type": "HNSW", "metric_type": "L2", "params": '{"M": 8}'}
-        assert await told(**given) == given
+        provided = {"index_type": "HNSW", "metric_type": "L2", "params": '{"M": 8}'}
+        assert await message(**provided) == provided
         await client.index("vector", {"index_type": "HNSW", "metric_type": "L2", "M": "8"})  # It already exists.
         chosen = {"index_type": "AUTOINDEX", "metric_type": "L2"}
-        assert await told(**chosen, params="{}") == chosen
+        assert await message(**chosen, params="{}") == chosen
 
     composed(scenario)
 
@@ -575,7 +577,7 @@ def test_concurrent_writers_and_readers(composed: Any) -> None:
         await world.sleep(1)
         running = False
         assert min(await asyncio.gather(*readers)) > 5
-        kept = [start + n for start in (1000, 2000) for n in range(120) if n % 10 >= 5]
-        assert await client.ids() == [*range(50), *kept]
+        retained = [start + n for start in (1000, 2000) for n in range(120) if n % 10 >= 5]
+        assert await client.ids() == [*range(50), *retained]
 
     composed(scenario, query_nodes=2)

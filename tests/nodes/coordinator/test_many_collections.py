@@ -61,7 +61,7 @@ def test_work_per_collection_does_not_grow_with_their_number(monkeypatch: pytest
     monkeypatch.setattr(CatalogCheckpoints, "mark", lambda self: None)  # Checkpoints are limited by rate instead.
 
     async def scenario(world: World) -> None:
-        async def life() -> None:
+        async def incarnation() -> None:
             client, alias = Client(world, "passing"), AliasRequest(collection="passing", alias="other")
             await client.create()
             await world.proxy.create_alias(alias)
@@ -73,7 +73,7 @@ def test_work_per_collection_does_not_grow_with_their_number(monkeypatch: pytest
 
         for first, count in ((0, FEW), (FEW, MANY)):
             await add_collections(world, range(first, count), flushed=True)
-            work["life of one"].append(await lines_of(life, world))
+            work["life of one"].append(await lines_of(incarnation, world))
             work["start, for each"].append(await lines_of(world.restart, world) / count)
 
     play(scenario, Options(query_nodes=2))

@@ -28,9 +28,9 @@ SIZES = st.dictionaries(st.integers(1, 40), st.integers(0, 1 << 30), max_size=30
 NAMES = st.sampled_from("abc")
 
 
-def loads_of(sizes: dict[int, int], places: SegmentNodes) -> dict[int, int]:
+def loads_of(sizes: dict[int, int], positions: SegmentNodes) -> dict[int, int]:
     loads: dict[int, int] = {}
-    for segment_id, nodes in places.items():
+    for segment_id, nodes in positions.items():
         for node in nodes:
             loads[node] = loads.get(node, 0) + sizes[segment_id] + SEGMENT_WEIGHT
     return loads
@@ -72,8 +72,8 @@ def test_replicas_are_inferred_from_segment_placement(
     segments = st.tuples(*(st.sampled_from(group) for group in groups))
     holders = data.draw(st.lists(segments, max_size=12))
     members = {"a": nodes}
-    wanted = ["a"] * len(groups)
-    for replica in plan_replicas(replicas_by_holders(holders, wanted, members), wanted, members):
+    requested = ["a"] * len(groups)
+    for replica in plan_replicas(replicas_by_holders(holders, requested, members), requested, members):
         assert all(len({*one} & {*replica.nodes}) == 1 for one in holders), "each holds every segment once"
 
 
@@ -107,12 +107,12 @@ class Cluster:
 def evened_out(sizes: dict[int, int], group: Sequence[int]) -> SegmentNodes:
     """Place each segment on the least loaded node, ignoring shards."""
     loads = dict.fromkeys(group, 0)
-    places: SegmentNodes = {}
+    positions: SegmentNodes = {}
     for segment_id in sorted(sizes, key=lambda one: -sizes[one]):
         node = min(loads, key=lambda one: loads[one])
-        places[segment_id] = (node,)
+        positions[segment_id] = (node,)
         loads[node] += sizes[segment_id] + SEGMENT_WEIGHT
-    return places
+    return positions
 
 
 @settings(deadline=None)
@@ -120,7 +120,9 @@ def evened_out(sizes: dict[int, int], group: Sequence[int]) -> SegmentNodes:
 def test_shards_stay_colocated_as_nodes_join_and_leave(
     shards: list[dict[int, int]], members: list[list[int]], count: int
 ) -> None:
-    cluster = Cluster([{100 * place + one: size for one, size in sizes.items()} for place, sizes in enumerate(shards)])
+    cluster = Cluster(
+        [{100 * position + one: size for one, size in sizes.items()} for position, sizes in enumerate(shards)]
+    )
     largest = max([COLOCATED_BYTES, *(size + SEGMENT_WEIGHT for size in cluster.sizes.values())])
     groups: Groups = ()
     for nodes in members:
@@ -141,7 +143,7 @@ def test_shards_of_a_large_cluster_share_its_nodes() -> None:
     """Checked after loading, losing a tenth of the nodes, doubling them, and upgrading from a release that spread each
     shard over all nodes.
     """
-    cluster = Cluster([{100 * place + one: 1 << 30 for one in range(32)} for place in range(8)])
+    cluster = Cluster([{100 * position + one: 1 << 30 for one in range(32)} for position in range(8)])
 
     def widths_on(node_count: int) -> list[int]:
         group = range(node_count)
@@ -154,15 +156,15 @@ def test_shards_of_a_large_cluster_share_its_nodes() -> None:
     assert sum(widths_on(30)) <= 8 * 5
     assert sum(widths_on(27)) <= 8 * 6.5
     assert sum(widths_on(60)) <= 8 * 11
-    cluster.places = {one: (place % 30,) for place, one in enumerate(cluster.sizes)}
+    cluster.places = {one: (position % 30,) for position, one in enumerate(cluster.sizes)}
     assert max(widths_on(30)) <= SCATTERED * 4
 
 
 def test_small_nodes_share_a_shard() -> None:
     sizes = dict.fromkeys(range(4), 50 << 20)
     widths = [
-        len(set(plan_segment_locations(sizes, {}, ((1, 2),), {}, rooms={1: room, 2: room}).values()))
-        for room in (0, 1 << 30, 400 << 20)
+        len(set(plan_segment_locations(sizes, {}, ((1, 2),), {}, rooms={1: free, 2: free}).values()))
+        for free in (0, 1 << 30, 400 << 20)
     ]
     assert widths == [1, 1, 2]
 

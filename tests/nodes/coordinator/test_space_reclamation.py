@@ -32,9 +32,9 @@ COLLECTIONS = "/store/objects/collection"
 
 
 def made_rows(count: int, note_bytes: int = 0) -> list[Row]:
-    chance = np.random.default_rng(count)
-    vectors = chance.random((count, DIMENSION)).tolist()
-    return [{"id": key, "vector": one, "note": chance.bytes(note_bytes).hex()} for key, one in enumerate(vectors)]
+    rng = np.random.default_rng(count)
+    vectors = rng.random((count, DIMENSION)).tolist()
+    return [{"id": key, "vector": one, "note": rng.bytes(note_bytes).hex()} for key, one in enumerate(vectors)]
 
 
 def bytes_below(disk: ForgettingDisk, path: str) -> int:

@@ -84,13 +84,13 @@ def test_snapshot_that_failed_to_store_does_not_exist() -> None:
 
         await client.create()
         await client.insert(rows(range(10)))
-        wanted, named = CreateSnapshotRequest(collection=client.name, name="s"), CollectionRequest(collection="c")
+        requested, named = CreateSnapshotRequest(collection=client.name, name="s"), CollectionRequest(collection="c")
         vars(objects).update(put=failing)
         with pytest.raises(StorageError):
-            await world.proxy.create_snapshot(wanted)
+            await world.proxy.create_snapshot(requested)
         vars(objects).update(put=put)
         assert await world.proxy.list_snapshots(named) == ()
-        await world.proxy.create_snapshot(wanted)
+        await world.proxy.create_snapshot(requested)
         assert [one.name for one in await world.proxy.list_snapshots(named)] == ["s"]
 
     run(scenario)

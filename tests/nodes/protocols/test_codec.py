@@ -35,7 +35,7 @@ from elanus.nodes.protocols.codec import (
     through_codec,
 )
 from elanus.nodes.protocols.contracts import DeleteRange, Query, ShardWrite, WriteReply
-from elanus.nodes.protocols.reads import ReadAnswer
+from elanus.nodes.protocols.reads import ReadOutcome
 
 DTYPES = ("?", "<i1", "<i2", "<i4", "<i8", "<u1", "<u2", "<u8", "<f2", "<f4", "<f8")
 
@@ -216,7 +216,7 @@ def test_errors_keep_class_and_message() -> None:
 def test_batched_read_results_round_trip_with_errors() -> None:
     found = QueryResult(row_count=1, keys=Column(np.ones(1, np.int64)))
     hits = Hits(counts=np.ones(1, np.int64), keys=Column(np.ones(1, np.int64)), scores=np.ones(1, np.float32))
-    kind = tuple[ReadAnswer, ...]
+    kind = tuple[ReadOutcome, ...]
     one, error, other = decode_as(encode_as((hits, CollectionNotFoundError("d", "c"), found), kind), kind)
     assert same(one, hits) and same(other, found)
     assert type(error) is CollectionNotFoundError and "collection=c" in error.message
@@ -255,7 +255,7 @@ class _Node:
 
 def test_role_behind_codec_receives_equal_copies() -> None:
     node = _Node()
-    border = through_codec(node, Query)  # type: ignore[type-abstract]
+    boundary = through_codec(node, Query)  # type: ignore[type-abstract]
     deletes = DeleteRange(
         vchannel="v",
         after=ORIGIN,
@@ -264,12 +264,12 @@ def test_role_behind_codec_receives_equal_copies() -> None:
         timestamps=np.arange(3, dtype=np.uint64),
         partition_ids=np.zeros(3, np.int64),
     )
-    asyncio.run(border.apply_deletes(deletes, segment_ids=(1, 2)))
+    asyncio.run(boundary.apply_deletes(deletes, segment_ids=(1, 2)))
     assert node.got is not deletes
     assert same(node.got, deletes)
     with pytest.raises(CollectionNotFoundError, match="collection=9"):
-        asyncio.run(border.apply_deletes(deletes, (9,)))
+        asyncio.run(boundary.apply_deletes(deletes, (9,)))
     with pytest.raises(InvariantError, match="cannot cross"):
-        asyncio.run(border.apply_deletes(deletes, [1]))  # type: ignore[arg-type]
+        asyncio.run(boundary.apply_deletes(deletes, [1]))  # type: ignore[arg-type]
     with pytest.raises(AttributeError):
-        border.got  # type: ignore[attr-defined]  # noqa: B018
+        boundary.got  # type: ignore[attr-defined]  # noqa: B018

@@ -53,11 +53,11 @@ def test_unclaimed_spills_expire() -> None:
         await client.create()
         await client.insert(rows(range(3)))
         now_ms = world.clock.now_ms()
-        left, kept = paths.spill(now_ms + 1000, "ab"), paths.spill(now_ms + 600_000, "cd")
-        for key in (left, kept):
+        left, retained = paths.spill(now_ms + 1000, "ab"), paths.spill(now_ms + 600_000, "cd")
+        for key in (left, retained):
             await world.objects.put(key, b"...")
         await world.sleep(CLEANUP_S + 5)
-        assert await world.objects.list(paths.SPILL_PREFIX) == [kept]
+        assert await world.objects.list(paths.SPILL_PREFIX) == [retained]
 
     play_cluster(scenario)
 

@@ -64,13 +64,13 @@ from elanus.nodes.protocols.contracts import (
     FlushReply,
     Range,
     ShardChange,
-    ShardPlace,
+    ShardRoute,
     ShardStatus,
     ShardTarget,
     ShardWrite,
     WriteReply,
 )
-from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, run_reads_singly
+from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_reads_singly
 from elanus.nodes.proxy.proxy import Proxy
 
 
@@ -271,8 +271,8 @@ class FakeStreaming:
             scored = [
                 (float(np.float32(score(vector.metric, query, row.values[vector.field_id]))), row) for row in rows
             ]
-            kept = [pair for pair in scored if in_range(pair[0], vector.radius, vector.range_filter, larger)]
-            best = sorted(kept, key=lambda pair: (-pair[0] if larger else pair[0], pair[1].key))[: vector.k]
+            retained = [pair for pair in scored if in_range(pair[0], vector.radius, vector.range_filter, larger)]
+            best = sorted(retained, key=lambda pair: (-pair[0] if larger else pair[0], pair[1].key))[: vector.k]
             hits.extend(best)
             counts.append(len(best))
         return Hits(
@@ -300,7 +300,7 @@ class FakeStreaming:
             read_position=Position(1, shard.sequence),
         )
 
-    async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
+    async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
         return await run_reads_singly(self, reads)
 
     def _fields(self, shard: ReferenceShard, rows: list[Row], field_ids: tuple[int, ...]) -> dict[int, Column]:
@@ -430,7 +430,7 @@ class FakeCoordinator:
                 created_timestamp=now,
                 updated_timestamp=now,
             ),
-            shards=tuple(ShardPlace(v, p, 1) for v, p in zip(vchannels, pchannels, strict=True)),
+            shards=tuple(ShardRoute(v, p, 1) for v, p in zip(vchannels, pchannels, strict=True)),
             indexes=(),
         )
 
@@ -461,10 +461,10 @@ class FakeCoordinator:
 
     async def drop_partition(self, request: PartitionRequest) -> None:
         description = self._view(request).description
-        kept = tuple(info for info in description.partitions if info.name != request.partition)
-        if len(kept) == len(description.partitions):
+        retained = tuple(info for info in description.partitions if info.name != request.partition)
+        if len(retained) == len(description.partitions):
             raise PartitionNotFoundError(request.partition)
-        await self._edit(request, description=msgspec.structs.replace(description, partitions=kept))
+        await self._edit(request, description=msgspec.structs.replace(description, partitions=retained))
 
     async def create_alias(self, request: AliasRequest) -> None:
         self._view(request)

@@ -109,9 +109,9 @@ def test_outputs_are_filled_on_every_write_path(lengths: Lengths, shards: int) -
         assert await stored(bench) == {number: [number, 0] for number in range(6)}
         await bench.proxy.upsert(insert(ids([1, 9]), texts(["four", "seven77"])))
         await bench.proxy.upsert(insert(ids([2, 3]), texts(["eight888", ""]), partial_update=True))
-        asked = lengths.asked
+        requested = lengths.asked
         await bench.proxy.upsert(insert(ids([2, 3]), sent("rank", DataType.INT16, [1, 1]), partial_update=True))
-        assert lengths.asked == asked, "asked again about texts that stay as they are"
+        assert lengths.asked == requested, "asked again about texts that stay as they are"
         assert await stored(bench) == {0: [0, 0], 1: [4, 0], 2: [8, 0], 3: [0, 0], 4: [4, 0], 5: [5, 0], 9: [7, 0]}
         request = SearchRequest(
             collection="c",

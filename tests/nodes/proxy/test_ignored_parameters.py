@@ -20,7 +20,7 @@ def test_unused_parameters_are_logged_once_and_up_to_a_limit() -> None:
         return Roles(replace(context, events=events))
 
     def logged() -> list[tuple[str, str]]:
-        return [(one.fields["call"], one.fields["parameter"]) for one in events.kept("parameter.ignored")]
+        return [(one.fields["call"], one.fields["parameter"]) for one in events.recent("parameter.ignored")]
 
     async def scenario(world: World) -> None:
         client, (row,) = Client(world), rows([1])

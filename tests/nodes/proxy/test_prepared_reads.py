@@ -43,10 +43,10 @@ def test_shard_reads_do_not_depend_on_earlier_searches(asked: list[SearchRequest
         await bench.proxy.insert(insert(ids(range(6)), vectors([[n, 0] for n in range(6)])))
         for one in asked:
             await bench.proxy.search(one)
-        together, bench.node.reads = bench.node.reads, []
+        combined, bench.node.reads = bench.node.reads, []
         for one in asked:
             await bench.proxy.invalidate(0)
             await bench.proxy.search(one)
-        assert list(map(told, together)) == list(map(told, bench.node.reads))
+        assert list(map(told, combined)) == list(map(told, bench.node.reads))
 
     asyncio.run(main())

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from elanus.model.columns import Column
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.proxy.reads.reduce import cut_found, merge_parts, page_of, reduce_hits, rounded
+from elanus.nodes.proxy.reads.reduce import cut_found, merge_parts, page_of, reduce_hits, round_scores
 from tests.nodes.proxy.fake_roles import python_values
 
 KEYS = st.integers(-9, 9)
@@ -27,10 +27,10 @@ def keys_column(keys: list[int], text: bool) -> Column:
 def shard_hits(answers: list[dict[int, float]], larger: bool, text: bool) -> Hits:
     """Build a shard result: each query's hits, best first, with unique keys."""
     flat: list[tuple[int, float]] = []
-    for answer in answers:
-        flat += sorted(answer.items(), key=lambda hit: (-hit[1] if larger else hit[1], hit[0]))
+    for response in answers:
+        flat += sorted(response.items(), key=lambda hit: (-hit[1] if larger else hit[1], hit[0]))
     return Hits(
-        counts=np.array([len(answer) for answer in answers], np.int64),
+        counts=np.array([len(response) for response in answers], np.int64),
         keys=keys_column([key for key, _ in flat], text),
         scores=np.array([score for _, score in flat], np.float32),
         fields={7: Column(np.array([key * 10 for key, _ in flat], np.int64))},
@@ -46,10 +46,10 @@ def asked(queries: int, k: int, larger: bool) -> VectorQuery:
 @pytest.mark.slow
 @given(st.data(), st.integers(1, 3), st.integers(1, 4), st.booleans(), st.booleans())
 def test_merged_hits_match_global_sort(data: Any, shards: int, queries: int, larger: bool, text: bool) -> None:
-    answer = st.dictionaries(KEYS, SCORES, max_size=8)
-    answers = [[data.draw(answer) for _ in range(queries)] for _ in range(shards)]
+    response = st.dictionaries(KEYS, SCORES, max_size=8)
+    responses = [[data.draw(response) for _ in range(queries)] for _ in range(shards)]
     limit, offset = data.draw(st.integers(1, 6)), data.draw(st.integers(0, 4))
-    parts = [shard_hits(one, larger, text) for one in answers]
+    parts = [shard_hits(one, larger, text) for one in responses]
     if shards == 1:  # A shard never returns more than the limit.
         limit = max(limit, 8)
     reduced = page_of(reduce_hits(parts, asked(queries, limit + offset, larger)), limit, offset)
@@ -57,7 +57,7 @@ def test_merged_hits_match_global_sort(data: Any, shards: int, queries: int, lar
     expected, counts = [], []
     for query in range(queries):
         best: dict[int, float] = {}
-        for shard in answers:
+        for shard in responses:
             for key, score in shard[query].items():
                 better = max if larger else min
                 best[key] = better(best.get(key, score), score)
@@ -110,6 +110,6 @@ def test_merged_query_rows_match_global_sort(data: Any, shards: int, text: bool)
 
 def test_rounding() -> None:
     scores = np.array([0.12345, -1.5, 2.0], np.float32)
-    assert rounded(scores, -1) is scores
-    assert rounded(scores, 2).tolist() == np.array([0.12, -1.5, 2.0], np.float32).tolist()
-    assert rounded(scores, 0).tolist() == [0.0, -2.0, 2.0]
+    assert round_scores(scores, -1) is scores
+    assert round_scores(scores, 2).tolist() == np.array([0.12, -1.5, 2.0], np.float32).tolist()
+    assert round_scores(scores, 0).tolist() == [0.0, -2.0, 2.0]

@@ -24,7 +24,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema_changes import DropField
 from elanus.model.types import DataType
-from elanus.nodes.protocols.contracts import Definitions, Frontend
+from elanus.nodes.protocols.contracts import DdlCalls, Frontend
 from elanus.nodes.protocols.data_management import SchemaChanges
 from tests.nodes.proxy.fake_roles import Bench
 from tests.nodes.proxy.requests import ID, VECTOR, expect, query, schema, search
@@ -456,7 +456,7 @@ NEEDED: dict[str, dict[str, Any]] = {
 def calls_about_a_collection() -> dict[str, type[CollectionRequest]]:
     """Return every declared frontend call whose request names a collection."""
     kinds = {name: get_type_hints(call).get("request") for name, call in vars(Frontend).items() if callable(call)}
-    for part in (Definitions, SchemaChanges):
+    for part in (DdlCalls, SchemaChanges):
         kinds |= {name: get_type_hints(call).get("request") for name, call in vars(part).items() if callable(call)}
     return {
         name: kind for name, kind in kinds.items() if isinstance(kind, type) and issubclass(kind, CollectionRequest)

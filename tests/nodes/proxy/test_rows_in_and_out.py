@@ -289,11 +289,11 @@ def test_only_requested_dynamic_keys_are_returned() -> None:
         await collection(bench, schema(ID, VECTOR, dynamic=True))
         row = sent("$meta", DataType.JSON, [b'{"other":[2],"k":1}'], is_dynamic=True)
         await bench.proxy.insert(insert(ids([1]), vectors([[0, 0]]), row))
-        wanted = ('$meta["k"]', "k", "absent")
-        rows = await bench.proxy.query(query("id == 1", wanted))
-        assert rows.output_fields == (*wanted, "id")
-        hits = await bench.proxy.search(search([[0, 0]], 1, output_fields=wanted))
-        assert hits.output_fields == wanted
+        requested = ('$meta["k"]', "k", "absent")
+        rows = await bench.proxy.query(query("id == 1", requested))
+        assert rows.output_fields == (*requested, "id")
+        hits = await bench.proxy.search(search([[0, 0]], 1, output_fields=requested))
+        assert hits.output_fields == requested
         assert table(rows)["$meta"] == table(hits)["$meta"] == [b'{"k":1}']
 
     run(main())

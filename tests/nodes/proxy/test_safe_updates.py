@@ -75,20 +75,20 @@ def test_rows_are_written_where_their_version_is_newer(seed: int) -> None:
     """Checked against a dict, on several shards, with other writes between the read and the WAL append."""
 
     async def main() -> None:
-        chance, bench = random.Random(seed), Bench()
-        await collection(bench, schema(ID, VECTOR, VERSION), shard_count=chance.choice([1, 3]))
+        rng, bench = random.Random(seed), Bench()
+        await collection(bench, schema(ID, VECTOR, VERSION), shard_count=rng.choice([1, 3]))
         model: dict[int, int] = {}
 
         async def intrude() -> None:
-            key = chance.randrange(6)
-            model[key] = chance.randrange(20)
+            key = rng.randrange(6)
+            model[key] = rng.randrange(20)
             await bench.proxy.upsert(insert(ids([key]), versions([model[key]]), vectors([[0, 0]])))
 
         for _ in range(12):
-            keys = chance.sample(range(6), chance.randrange(1, 5))
-            values = [chance.randrange(20) for _ in keys]
-            condition = WriteCondition("version", chance.choice(list(Comparison)), chance.choice(list(MissingRow)[:2]))
-            if len(bench.node.shards) == 1 and chance.random() < 0.5:
+            keys = rng.sample(range(6), rng.randrange(1, 5))
+            values = [rng.randrange(20) for _ in keys]
+            condition = WriteCondition("version", rng.choice(list(Comparison)), rng.choice(list(MissingRow)[:2]))
+            if len(bench.node.shards) == 1 and rng.random() < 0.5:
                 bench.node.before_write.append(intrude)
             reply = await bench.proxy.upsert(newer(keys, values, condition))
             bench.node.before_write.clear()

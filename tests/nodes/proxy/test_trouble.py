@@ -233,11 +233,11 @@ def test_description_older_than_invalidation_is_not_cached() -> None:
         slow = SlowCoordinator(bench)
         cache = CollectionCache(slow, bench.services, bench.tasks)
         request = CollectionRequest(collection="c")
-        asking = asyncio.ensure_future(cache.get(request))
+        caller = asyncio.ensure_future(cache.get(request))
         await asyncio.sleep(0)
         await cache.invalidate((await bench.proxy.describe_collection(request)).collection_id)
         slow.gate.set()
-        assert (await asking).name == "c"
+        assert (await caller).name == "c"
         assert cache.peek(request) is None
         await cache.get(request)
         assert cache.peek(request) is not None
@@ -274,7 +274,7 @@ def test_consistency_level_is_passed_to_shards() -> None:
         await collection(bench, schema(ID, VECTOR), consistency_level=ConsistencyLevel.SESSION)
         written = (await bench.proxy.insert(insert(*TEN))).timestamp
         level = ConsistencyLevel
-        for sent_level, guarantee, default, wanted in [
+        for sent_level, guarantee, default, requested in [
             (level.STRONG, 0, False, (level.STRONG, 0, 0)),
             (level.STRONG, 1, False, (level.EVENTUALLY, 0, 0)),
             (level.STRONG, 2, False, (level.BOUNDED, 0, 0)),
@@ -286,7 +286,7 @@ def test_consistency_level_is_passed_to_shards() -> None:
         ]:
             await bench.proxy.query(query("id < 3", consistency=Consistency(sent_level, guarantee, default)))
             read = bench.node.reads[-1]
-            assert (read.level, read.guarantee_timestamp, read.at_timestamp) == wanted
+            assert (read.level, read.guarantee_timestamp, read.at_timestamp) == requested
         pinned = Consistency(level.BOUNDED, written, True)
         await bench.proxy.query(query("id < 3", params={"iterator": "True", "limit": "2"}, consistency=pinned))
         assert bench.node.reads[-1].at_timestamp == written

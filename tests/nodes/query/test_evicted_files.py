@@ -261,8 +261,8 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
 @pytest.mark.slow
 def test_search_works_without_index_that_does_not_fit_cache() -> None:
     wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "128"})
-    chance = np.random.default_rng(3)
-    vectors = (chance.normal(size=(4 * 1100, 12)) @ chance.normal(size=(12, 128))).astype(np.float32)
+    rng = np.random.default_rng(3)
+    vectors = (rng.normal(size=(4 * 1100, 12)) @ rng.normal(size=(12, 128))).astype(np.float32)
 
     async def scenario(world: World) -> None:
         client = Client(world, fields=(ID, wide))

@@ -52,11 +52,11 @@ class TextClient(Client):
 
     async def ask(self, *texts: str, limit: int = 5, **more: Any) -> SearchReply:
         params = {"topk": str(limit), "anns_field": "terms", **more.pop("params", {})}
-        asked = {"queries": np.array(texts, object), "query_type": DataType.VARCHAR} if texts else NO_QUERIES
+        request = {"queries": np.array(texts, object), "query_type": DataType.VARCHAR} if texts else NO_QUERIES
         return await self.proxy.search(
             SearchRequest(
                 collection="c",
-                **asked,
+                **request,
                 params=params,
                 consistency=STRONG,
                 **more,
@@ -91,10 +91,10 @@ def check_reply(reply: SearchReply, texts: Mapping[int, str], queries: Sequence[
         np.testing.assert_allclose(scores, sorted(known.values(), reverse=True)[:count], rtol=3e-7)
 
 
-def text_of(chance: np.random.Generator) -> str:
+def text_of(rng: np.random.Generator) -> str:
     """Return up to twelve random words, skewed towards the start of the alphabet."""
-    places = np.minimum(chance.exponential(5, chance.integers(0, 13)), 25)
-    return " ".join(WORDS[int(place)] for place in places)
+    positions = np.minimum(rng.exponential(5, rng.integers(0, 13)), 25)
+    return " ".join(WORDS[int(position)] for position in positions)
 
 
 KEYS = st.sets(st.integers(0, 30), min_size=1, max_size=8).map(sorted)
@@ -110,7 +110,7 @@ STEPS = st.lists(
 
 async def step(world: World, client: TextClient, texts: dict[int, str], what: str, keys: list[int], seed: int) -> None:
     """Apply one step of a history to both the server and the reference."""
-    chance = np.random.default_rng(seed)
+    rng = np.random.default_rng(seed)
     match what:
         case "fill":
             keys = list(range(1000, 1000 + MANY))
@@ -120,7 +120,7 @@ async def step(world: World, client: TextClient, texts: dict[int, str], what: st
     if what == "insert":
         keys = [key for key in keys if key not in texts]
     if what in ("insert", "upsert") and keys:
-        made = {key: text_of(chance) for key in keys}
+        made = {key: text_of(rng) for key in keys}
         rows = [{"id": key, "text": text} for key, text in made.items()]
         await (client.insert(rows) if what == "insert" else client.upsert(rows))
         texts |= made
@@ -151,10 +151,10 @@ def test_scores_always_use_collection_wide_statistics(
     async def scenario(world: World) -> None:
         client, texts = TextClient(world), dict[int, str]()
         await client.create_texts(shards)
-        chance = np.random.default_rng(seed)
+        rng = np.random.default_rng(seed)
         for number, (what, keys) in enumerate(steps):
             await step(world, client, texts, what, keys, seed + number)
-            queries = [text_of(chance) for _ in range(3)]
+            queries = [text_of(rng) for _ in range(3)]
             check_reply(await client.ask(*queries), texts, queries, 5)
 
     with pytest.MonkeyPatch.context() as patch:
@@ -190,7 +190,7 @@ def test_all_search_variants_use_the_same_scores(shards: int) -> None:
         scores = reference(TALES, "fox hound fox", 1.5, 0.5)
         ranked = sorted(scores, key=lambda key: -scores[key])
 
-        async def asked(*texts: str, **more: Any) -> dict[int, float]:
+        async def request(*texts: str, **more: Any) -> dict[int, float]:
             reply = await client.ask(*(texts or ("fox hound fox",)), **more)
             return dict(zip(python_values(reply.keys), reply.scores.tolist(), strict=True))
 
@@ -198,15 +198,17 @@ def test_all_search_variants_use_the_same_scores(shards: int) -> None:
             assert list(found) == list(keys)
             np.testing.assert_allclose(list(found.values()), [scores[key] for key in keys], rtol=3e-7)
 
-        near(await asked(), ranked)
-        near(await asked(filter="value > 1"), [key for key in ranked if key > 1])
-        near(await asked(partitions=("p",)), [key for key in ranked if not key % 2])
-        near(await asked(params={"ignore_growing": "true"}), [key for key in ranked if key % 2])
-        near(await asked(limit=2, params={"offset": "1"}), ranked[1:3])
+        near(await request(), ranked)
+        near(await request(filter="value > 1"), [key for key in ranked if key > 1])
+        near(await request(partitions=("p",)), [key for key in ranked if not key % 2])
+        near(await request(params={"ignore_growing": "true"}), [key for key in ranked if key % 2])
+        near(await request(limit=2, params={"offset": "1"}), ranked[1:3])
         edge = (scores[ranked[0]] + scores[ranked[1]]) / 2
-        near(await asked(params={"params": f'{{"radius": {edge}}}'}), ranked[:1])
-        assert await asked("of words that nobody uses") == {4: pytest.approx(reference(TALES, "of that", 1.5, 0.5)[4])}
-        assert await asked("", "...") == {}
+        near(await request(params={"params": f'{{"radius": {edge}}}'}), ranked[:1])
+        assert await request("of words that nobody uses") == {
+            4: pytest.approx(reference(TALES, "of that", 1.5, 0.5)[4])
+        }
+        assert await request("", "...") == {}
         known = reference(TALES, TALES[2], 1.5, 0.5)
         by_key = await client.ask(ids=Column(np.array([2, 5])))
         assert by_key.counts.tolist() == [len(known), 0]
@@ -242,8 +244,8 @@ def test_analyzer_is_selected_by_language_field() -> None:
         client = TextClient(world)
         client.fields = (ID, msgspec.structs.replace(TEXT, type_params=params), language)
         await client.create_texts()
-        said = ["en", "english", "french", None]
-        await client.insert([{"id": key, "text": "running foxes", "language": one} for key, one in enumerate(said)])
+        output = ["en", "english", "french", None]
+        await client.insert([{"id": key, "text": "running foxes", "language": one} for key, one in enumerate(output)])
 
         async def found(query: str, **more: str) -> set[int]:
             return set(python_values((await client.ask(query, params=more)).keys))

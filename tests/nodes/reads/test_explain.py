@@ -179,8 +179,10 @@ def test_advice_needs_a_share_of_the_time() -> None:
         await client.insert(rows(range(3)))
         reply = await client.query("value < 3")
         entry = await cast("Proxy", world.proxy)._cache.get(query(""))
-        (given,) = advice.advice_for(entry, spending(8), reply)
-        assert given.message == "An index on `value` would spare up to 80% of the time: the filter scanned 50,000 rows."
+        (provided,) = advice.advice_for(entry, spending(8), reply)
+        assert (
+            provided.message == "An index on `value` would spare up to 80% of the time: the filter scanned 50,000 rows."
+        )
         assert advice.advice_for(entry, spending(1), reply) == ()
 
     on_server(scenario)

@@ -52,20 +52,20 @@ def test_strict_groups_are_filled_across_segments(composed: Callable[..., World]
 @pytest.mark.parametrize("shards", [1, 3])
 def test_members_of_strict_groups_are_the_nearest_of_all(composed: Callable[..., World], shards: int) -> None:
     """This includes members in segments that have enough other groups with nearer rows."""
-    chance = np.random.default_rng(7)
-    places = chance.permutation(240).reshape(3, 80)
-    value_of = dict(enumerate(chance.integers(0, 12, 240).tolist()))
+    rng = np.random.default_rng(7)
+    positions = rng.permutation(240).reshape(3, 80)
+    value_of = dict(enumerate(rng.integers(0, 12, 240).tolist()))
 
     def expected(at: int, limit: int) -> list[tuple[int, int]]:
         groups: dict[int, list[int]] = {}
-        for place in sorted(range(240), key=lambda place: abs(place - at - 0.25)):
-            groups.setdefault(value_of[place], []).append(place)
-        return [(value, place) for value, members in [*groups.items()][:limit] for place in members[:3]]
+        for position in sorted(range(240), key=lambda position: abs(position - at - 0.25)):
+            groups.setdefault(value_of[position], []).append(position)
+        return [(value, position) for value, members in [*groups.items()][:limit] for position in members[:3]]
 
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=shards)
-        for segment in places.tolist():
+        for segment in positions.tolist():
             await client.insert([row(at, value_of[at], vector=[float(at), 0.0]) for at in segment])
             await client.flush()
         params = {"group_by_field": "value", "group_size": "3", "strict_group_size": "true"}
@@ -80,16 +80,16 @@ def test_members_of_strict_groups_are_the_nearest_of_all(composed: Callable[...,
 @pytest.mark.parametrize(("shards", "size"), [(1, 2), (2, 1)])
 def test_group_pages_are_consistent_under_ties(composed: Callable[..., World], shards: int, size: int) -> None:
     """Pages are slices of one ranking, although rows are not stored in key order."""
-    places = {key: (key % 3, key) for key in range(300)}
+    positions = {key: (key % 3, key) for key in range(300)}
     groups: dict[int, list[int]] = {}
-    for key in sorted(places, key=places.__getitem__):
+    for key in sorted(positions, key=positions.__getitem__):
         groups.setdefault(key % 40, []).append(key)
     expected = [(group, key) for group, keys in groups.items() for key in keys[:size]]
 
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=shards)
-        await client.insert([row(key, key % 40, vector=[float(key % 3), 0.0]) for key in reversed(places)])
+        await client.insert([row(key, key % 40, vector=[float(key % 3), 0.0]) for key in reversed(positions)])
         params = {"group_by_field": "value", "group_size": str(size), "strict_group_size": "true"}
         found: list[tuple[Any, Any]] = []
         for offset in range(0, 40, 7):

@@ -31,19 +31,19 @@ MIDST = 29.5
 """The query's position. Keys are pairwise equidistant from it, and the smaller key comes first."""
 
 
-async def write(client: Client, kept: set[int], step: tuple[str, list[int]]) -> None:
+async def write(client: Client, retained: set[int], step: tuple[str, list[int]]) -> None:
     kind, keys = step
     match kind:
         case "insert":
             # An existing key is stored twice but read once.
             await client.insert([row(key) for key in keys])
-            kept.update(keys)
+            retained.update(keys)
         case "upsert":
             await client.upsert([row(key) for key in keys])
-            kept.update(keys)
+            retained.update(keys)
         case "delete":
             await client.delete_ids(keys)
-            kept.difference_update(keys)
+            retained.difference_update(keys)
         case _:
             await client.flush()
 
@@ -60,7 +60,7 @@ async def keys_of(client: Client, limit: int, **params: Any) -> list[int]:
     return python_values((await search(client, limit, **params)).keys)
 
 
-async def iterated(client: Client, batch: int, kept: set[int], meanwhile: tuple[str, list[int]]) -> list[list[int]]:
+async def iterated(client: Client, batch: int, retained: set[int], meanwhile: tuple[str, list[int]]) -> list[list[int]]:
     """Return the batches of a search iterator, applying another write after the first batch."""
     pages: list[list[int]] = []
     params: dict[str, Any] = {"iterator": True, "search_iter_v2": True, "search_iter_batch_size": batch}
@@ -71,7 +71,7 @@ async def iterated(client: Client, batch: int, kept: set[int], meanwhile: tuple[
         pages.append(python_values(reply.keys))
         if len(pages) == 1:
             consistency = {"consistency": at(reply.session_timestamp)}
-            await write(client, kept, meanwhile)
+            await write(client, retained, meanwhile)
         params |= {"search_iter_id": reply.iterator_token, "search_iter_last_bound": reply.iterator_last_bound}
         if not pages[-1]:
             return pages
@@ -95,19 +95,19 @@ def test_pages_hold_every_row_once(
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=shards)
-        kept: set[int] = set()
+        retained: set[int] = set()
         for step in steps:
-            await write(client, kept, step)
-        everything, nearest = sorted(kept), by_distance(kept)
+            await write(client, retained, step)
+        everything, nearest = sorted(retained), by_distance(retained)
         assert await keys_of(client, 100) == nearest
-        for start in range(0, len(kept) + batch, batch):
+        for start in range(0, len(retained) + batch, batch):
             assert await keys_of(client, batch, offset=start) == nearest[start : start + batch]
             assert await client.ids(limit=batch, offset=start) == everything[start : start + batch]
         pages = await queried(client, batch)
         assert list(chain.from_iterable(pages)) == everything
-        pages = await iterated(client, batch, kept, meanwhile)
+        pages = await iterated(client, batch, retained, meanwhile)
         assert {len(page) for page in pages[:-2]} <= {batch}
         assert list(chain.from_iterable(pages)) == nearest
-        assert await keys_of(client, 100) == by_distance(kept)
+        assert await keys_of(client, 100) == by_distance(retained)
 
     run(scenario, Options())

@@ -51,13 +51,13 @@ def test_iterator_fails_after_truncate() -> None:
         client = Client(world)
         await client.create()
         await client.insert(rows(range(9)))
-        asked: dict[str, Any] = {"output_fields": ("name",)}
+        request: dict[str, Any] = {"output_fields": ("name",)}
         params = {"iterator": "True", "search_iter_v2": "True", "search_iter_batch_size": "3"}
-        page = await client.search_reply([0, 0], 3, params=params, **asked)
+        page = await client.search_reply([0, 0], 3, params=params, **request)
         await world.proxy.truncate_collection(CollectionRequest(collection="c"))
         params |= {"search_iter_id": page.iterator_token, "search_iter_last_bound": str(page.iterator_last_bound)}
-        asked["consistency"] = at(page.session_timestamp)
-        await refused(client.search_reply([0, 0], 3, params=params, **asked), RequestError, "begin it again")
+        request["consistency"] = at(page.session_timestamp)
+        await refused(client.search_reply([0, 0], 3, params=params, **request), RequestError, "begin it again")
 
     run(scenario)
 
@@ -75,7 +75,7 @@ def test_iterator_fails_after_truncate() -> None:
 def test_tied_rows_are_returned_once_each(
     places: list[int], batch: int, stretch: int, flushed: int, shards: int, knows: bool
 ) -> None:
-    rows = [row(key, vector=[float(place), 0.0]) for key, place in enumerate(places)]
+    rows = [row(key, vector=[float(position), 0.0]) for key, position in enumerate(places)]
     rows = rows[::-1]
 
     async def scenario(world: World) -> None:
@@ -111,10 +111,10 @@ def test_iterator_by_id_uses_vector_at_its_read_timestamp(monkeypatch: pytest.Mo
         await client.insert([row(key) for key in range(6)])
         changes = iter([client.upsert([row(0, vector=[5.0, 0.0])])])
 
-        async def search_read(self: Reader, *asked: Any) -> ShardRead:
+        async def search_read(self: Reader, *request: Any) -> ShardRead:
             for change in changes:
                 await change
-            return await usual(self, *asked)
+            return await usual(self, *request)
 
         monkeypatch.setattr(Reader, "search_read", search_read)
         assert await iterated(client, 2, ids=Column(np.array([0]))) == [[0, 1], [2, 3], [4, 5]]

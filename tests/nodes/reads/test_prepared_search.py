@@ -25,7 +25,7 @@ from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.prepared_search import collection, segments
 from elanus.nodes.prepared_search.contract import PreparedShardRead
-from elanus.nodes.protocols.reads import ReadAnswer, ShardReads
+from elanus.nodes.protocols.reads import ReadOutcome, ShardReads
 from elanus.nodes.query import node as query_node
 from elanus.testing.harness.standalone import Options, World
 from elanus.wire.convert import encode_data
@@ -138,7 +138,7 @@ class Player:
     async def play(self, steps: list[Any], shard_count: int) -> None:
         await self.client.create(shard_count=shard_count)
         await self.client.insert(rows(range(6)))
-        chance = random.Random(len(steps))
+        rng = random.Random(len(steps))
         for what in ["seal", *steps]:
             self.turn += 1
             await self.step(what)
@@ -146,8 +146,8 @@ class Player:
             for pattern, shape in enumerate(SHAPES, 1):
                 await self.compare(partial(outcome, self.client, vector), pattern, shape)
             for pattern, shape in enumerate(QUERY_SHAPES, 100):
-                for text in chance.sample(FILTERS, 3):
-                    keys = chance.sample(range(13), chance.randint(1, 4))
+                for text in rng.sample(FILTERS, 3):
+                    keys = rng.sample(range(13), rng.randint(1, 4))
                     await self.compare(partial(queried, self.client, text.format(keys, keys[0])), pattern, shape)
 
     async def compare(self, read: Callable[..., Awaitable[Any]], pattern: int, shape: dict[str, Any]) -> None:
@@ -181,7 +181,7 @@ class Calls:
             self.reads += 1
             return await search(read)
 
-        async def of_several(reads: ShardReads) -> tuple[ReadAnswer, ...]:
+        async def of_several(reads: ShardReads) -> tuple[ReadOutcome, ...]:
             self.reads += 1
             return await read_shards(reads)
 
@@ -297,9 +297,9 @@ def test_strong_prepared_read_needs_the_term(monkeypatch: pytest.MonkeyPatch) ->
 def test_plan_of_filtered_search_is_evicted_with_its_mask(monkeypatch: pytest.MonkeyPatch) -> None:
     masks: list[weakref.ref[Any]] = []
 
-    def noted(*asked: Any) -> VectorSearchPlan:
-        masks.append(weakref.ref(asked[3]))
-        return plan_vector_search(*asked)
+    def noted(*request: Any) -> VectorSearchPlan:
+        masks.append(weakref.ref(request[3]))
+        return plan_vector_search(*request)
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -352,8 +352,8 @@ def test_search_over_inline_budget_is_not_started(shard_count: int, monkeypatch:
     """This holds even if its first segment is cheap."""
     searched: list[VectorSearch] = []
 
-    def noted(*asked: Any) -> VectorSearchPlan:
-        way = plan_vector_search(*asked)
+    def noted(*requested: Any) -> VectorSearchPlan:
+        way = plan_vector_search(*requested)
 
         def search(request: VectorSearch) -> BestRows:
             searched.append(request)

@@ -149,7 +149,7 @@ def test_targets_are_met_on_other_queries_with_little_more_than_the_least_effort
         fixed = [(await true_recalls(client, asking(held_out, nprobe=nprobe))).mean() for nprobe in range(1, 13)]
         for target in (0.8, 0.9, 0.95):
             assert (await true_recalls(client, asking(held_out, target_recall=target))).mean() >= target
-            least = 1 + next(place for place, recall in enumerate(fixed) if recall >= target)
+            least = 1 + next(position for position, recall in enumerate(fixed) if recall >= target)
             assert await nprobe_of(asking(held_out[0], target_recall=target)) <= max(least + 1, 1.3 * least)
         prepared = replace(asking(held_out[0], target_recall=0.8), pattern=1)
         hits = [(await client.proxy.search(one)).scores.tolist() for one in (prepared, replace(prepared, pattern=0))]

@@ -29,20 +29,20 @@ class History:
 
     def __init__(self, client: Client, seed: int, spread: float) -> None:
         self.client = client
-        self.chance = np.random.default_rng(seed)
-        self.topics = self.chance.normal(size=(TOPICS, DIMENSION))
+        self.rng = np.random.default_rng(seed)
+        self.topics = self.rng.normal(size=(TOPICS, DIMENSION))
         self.spread = spread
         self.keys = 0
 
     def vector(self) -> list[float]:
-        topic = self.topics[self.chance.integers(TOPICS)]
-        return np.float32(topic + self.spread * self.chance.normal(size=DIMENSION)).tolist()
+        topic = self.topics[self.rng.integers(TOPICS)]
+        return np.float32(topic + self.spread * self.rng.normal(size=DIMENSION)).tolist()
 
     def rows(self, keys: range) -> list[Row]:
         return [{"id": key, "v": self.vector(), "value": key % 10} for key in keys]
 
     async def step(self, kind: str) -> None:
-        some = int(self.chance.integers(0, max(1, self.keys - 40)))
+        some = int(self.rng.integers(0, max(1, self.keys - 40)))
         match kind:
             case "insert":
                 await self.client.insert(self.rows(range(self.keys, self.keys + 120)))
@@ -81,7 +81,7 @@ def noted(patch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
 
     def noting(self: PruningPlan, parts: Sequence[Hits | QueryResult], vector: VectorQuery) -> ByNode:
         found = left(self, parts, vector)
-        count = sum(map(len, self.wanted.values()))
+        count = sum(map(len, self.requested.values()))
         opened.append((count - len(self.others) + sum(map(len, found.values())), count))
         return found
 
@@ -103,9 +103,9 @@ def test_pruning_does_not_change_results(metric: str, spread: float, monkeypatch
             await history.step(step)
             if step in ("insert", "flush"):
                 continue
-            state = history.chance.bit_generator.state
+            state = history.rng.bit_generator.state
             found = await history.answers()
-            history.chance.bit_generator.state = state
+            history.rng.bit_generator.state = state
             with monkeypatch.context() as patch:
                 patch.setattr(SegmentRegions, "plan_phases", lambda *_: None)
                 assert await history.answers() == found, step

@@ -81,7 +81,7 @@ class Asked:
             (one for one in model if not self.excluded(model[one])), key=lambda one: self.score(model[one])
         )
         group = {one: model[one].values["name"] if self.is_grouped else one for one in ranking}
-        leaders = [one for place, one in enumerate(ranking) if group[one] not in map(group.get, ranking[:place])]
+        leaders = [one for position, one in enumerate(ranking) if group[one] not in map(group.get, ranking[:position])]
         hits, rank = leaders[: self.offset + self.limit], ranking.index(key) + 1
         if key in hits:
             return (Cause.BEFORE_OFFSET, rank) if key in hits[: self.offset] else (Cause.RETURNED, hits.index(key) + 1)
@@ -95,22 +95,22 @@ class Asked:
         return search([self.x, 0], self.limit, params, filter=text, partitions=self.partitions)
 
 
-async def filled(client: Client, chance: random.Random) -> dict[int, Stored]:
+async def filled(client: Client, rng: random.Random) -> dict[int, Stored]:
     """Write expired, sealed and growing rows into three partitions of two shards, and delete some."""
     await client.create(dynamic=True, shard_count=2, properties={"collection.ttl.seconds": str(TTL_S)})
     await client.create_partition("p")
     await client.create_partition("q")
-    model, keys = dict[int, Stored](), iter(chance.sample(range(50), 45))
+    model, keys = dict[int, Stored](), iter(rng.sample(range(50), 45))
     for age in ("expired", "sealed", "growing"):
         for partition in ("_default", "p", "q"):
             values = [
                 row(
                     key,
-                    chance.randrange(9),
-                    name=chance.choice("abcde"),
-                    color=chance.choice(["x", "red and blue", "y"]),
+                    rng.randrange(9),
+                    name=rng.choice("abcde"),
+                    color=rng.choice(["x", "red and blue", "y"]),
                 )
-                | ({"vector": None} if chance.random() < 0.1 else {})
+                | ({"vector": None} if rng.random() < 0.1 else {})
                 for key in (next(keys) for _ in range({"expired": 1, "sealed": 9, "growing": 5}[age]))
             ]
             for one in values:
@@ -119,7 +119,7 @@ async def filled(client: Client, chance: random.Random) -> dict[int, Stored]:
         if age != "growing":
             await client.flush()
             await client.world.sleep(TTL_S + 1 if age == "expired" else 2)
-    for key in chance.sample(sorted(model), 5):
+    for key in rng.sample(sorted(model), 5):
         await client.delete_ids([key])
         model[key].is_deleted = True
     return model
@@ -130,34 +130,34 @@ async def filled(client: Client, chance: random.Random) -> dict[int, Stored]:
     [pytest.param(on_server, 0, marks=pytest.mark.slow), pytest.param(on_cluster, 1, marks=pytest.mark.extended)],
 )
 def test_why_not_agrees_with_the_model(run: Callable[[Any], None], seed: int) -> None:
-    chance, seen = random.Random(seed), set[Cause]()
+    rng, seen = random.Random(seed), set[Cause]()
 
     async def scenario(world: World) -> None:
         client = Client(world, fields=(ID, replace(VECTOR, nullable=True), VALUE, NAME))
-        model = await filled(client, chance)
+        model = await filled(client, rng)
         for _ in range(150):
-            key, is_grouped = chance.randrange(50), chance.random() < 0.3
-            asked = Asked(
-                x=key + chance.randrange(-8, 8) + 0.25,
-                limit=chance.randint(1, 4),
-                offset=chance.choice([0, 0, 3]),
-                clauses=chance.sample(sorted(CLAUSES), chance.choice([0, 0, 1, 3])),
-                partitions=chance.choice([(), (), (), ("p", "q"), ("_default",)]),
-                ignores_growing=chance.random() < 0.2,
-                radius=None if is_grouped or chance.random() < 0.7 else 10.0,
+            key, is_grouped = rng.randrange(50), rng.random() < 0.3
+            request = Asked(
+                x=key + rng.randrange(-8, 8) + 0.25,
+                limit=rng.randint(1, 4),
+                offset=rng.choice([0, 0, 3]),
+                clauses=rng.sample(sorted(CLAUSES), rng.choice([0, 0, 1, 3])),
+                partitions=rng.choice([(), (), (), ("p", "q"), ("_default",)]),
+                ignores_growing=rng.random() < 0.2,
+                radius=None if is_grouped or rng.random() < 0.7 else 10.0,
                 is_grouped=is_grouped,
             )
-            found = await client.proxy.why_not(asked.request(), str(key))
-            assert (found.cause, found.rank) == asked.expected(model, key), (asked, found.message)
+            found = await client.proxy.why_not(request.request(), str(key))
+            assert (found.cause, found.rank) == request.expected(model, key), (request, found.message)
             seen.add(found.cause)
             if found.rank is not None:
-                assert found.score == asked.score(model[key])
+                assert found.score == request.score(model[key])
             if found.cause is Cause.OTHER_PARTITION:
                 assert found.partition == model[key].partition
             if found.cause is Cause.FILTERED:
                 values = model[key].values
                 assert [(one.clause, one.passed) for one in found.clauses] == [
-                    (text, CLAUSES[text](values)) for text in asked.clauses
+                    (text, CLAUSES[text](values)) for text in request.clauses
                 ]
                 assert all(one.values and one.values.items() <= values.items() for one in found.clauses)
 
@@ -167,7 +167,7 @@ def test_why_not_agrees_with_the_model(run: Callable[[Any], None], seed: int) ->
 
 @pytest.mark.slow
 def test_a_row_written_after_the_search_is_not_visible(monkeypatch: pytest.MonkeyPatch) -> None:
-    searched = Reader.searched
+    searched = Reader.search_shards
 
     async def scenario(world: World) -> None:
         async def then_insert(*arguments: Any, **options: Any) -> list[Hits]:
@@ -179,7 +179,7 @@ def test_a_row_written_after_the_search_is_not_visible(monkeypatch: pytest.Monke
         client = Client(world)
         await client.create(shard_count=2)
         await client.insert(rows(range(3)))
-        monkeypatch.setattr(Reader, "searched", then_insert)
+        monkeypatch.setattr(Reader, "search_shards", then_insert)
         assert (await client.proxy.why_not(search([5, 0]), "5")).cause is Cause.NOT_VISIBLE
         assert (await client.proxy.why_not(search([5, 0]), "5")).cause is Cause.RETURNED
 

@@ -96,8 +96,8 @@ class Player:
         rows: list[Row] = []
         for key, (tags, clips) in sent.items():
             row: Row = {"id": key, "vector": [0.0, 0.0], "tags": tags}
-            for place, field in enumerate((START, END)[: 1 + self.has_end]):
-                row[field.name] = None if clips is None else [one[place] for one in clips]
+            for position, field in enumerate((START, END)[: 1 + self.has_end]):
+                row[field.name] = None if clips is None else [one[position] for one in clips]
             rows.append(row)
         await self.client.upsert(rows)
         self.rows |= {row["id"]: row for row in rows}
@@ -147,8 +147,8 @@ class Player:
         found = await self.client.rows("", tuple(field.name for field in self.client.fields))
         assert {row["id"]: row for row in found} == self.rows
         for text, passes in FILTERS.items():
-            wanted = sorted(key for key, row in self.rows.items() if passes(row))
-            assert await self.client.ids(text) == wanted, text
+            requested = sorted(key for key, row in self.rows.items() if passes(row))
+            assert await self.client.ids(text) == requested, text
 
 
 def play(steps: list[Any], *, codec: bool) -> None:
@@ -181,8 +181,8 @@ def test_any_sequence_of_steps_equals_the_model(steps: list[Any], codec: bool) -
 @pytest.mark.slow
 def test_indexes_leave_nulls_out() -> None:
     """Covers a vector sub-field, and a sub-field added after the rows were sealed."""
-    count, chance = 1200, np.random.default_rng(3)
-    vectors = chance.normal(size=(count, 2, 4)).astype("<f4")
+    count, rng = 1200, np.random.default_rng(3)
+    vectors = rng.normal(size=(count, 2, 4)).astype("<f4")
     vectors[::3, 0] = vectors[1::5, 1] = np.nan
     shape = FieldSchema(
         0,

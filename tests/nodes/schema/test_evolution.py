@@ -106,9 +106,9 @@ class Player:
         sent = []
         for key, value in values.items():
             self.undeclared[key] = dict.fromkeys(free, value)
-            given = {name: self.meant(name, value) for name in self.fields}
-            self.rows[key] = given
-            sent.append({"id": key, "vector": [0.0, 0.0], **given, **self.undeclared[key]})
+            provided = {name: self.meant(name, value) for name in self.fields}
+            self.rows[key] = provided
+            sent.append({"id": key, "vector": [0.0, 0.0], **provided, **self.undeclared[key]})
         await self.client.upsert(sent)
 
     async def change(self, name: str) -> None:

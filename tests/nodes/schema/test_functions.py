@@ -84,8 +84,8 @@ def test_altering_and_dropping_functions() -> None:
         await refuses(lambda: change(changing(name="other")), "function not found: other")
         other = msgspec.structs.replace(BM25, input_field_names=("id",))
         await refuses(lambda: change(changing(name="bm25", function=other)), "only the description and the params")
-        told = msgspec.structs.replace(BM25, description="counts words")
-        await change(changing(name="bm25", function=told))
+        message = msgspec.structs.replace(BM25, description="counts words")
+        await change(changing(name="bm25", function=message))
         described = await client.proxy.describe_collection(CollectionRequest(collection="c"))
         assert [(one.name, one.description) for one in described.schema.functions] == [("bm25", "counts words")]
         await client.release()

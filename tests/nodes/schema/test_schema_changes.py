@@ -163,9 +163,9 @@ def test_proxy_with_stale_schema_never_mixes_schemas(composed: Any) -> None:
         await client.insert([row(number, value=number, colour="red") for number in range(10, 20)])
         assert await client.ids("value < 15") == list(range(15))
         assert await client.ids('colour == "red"') == list(range(20))
-        told = cast("dict[int, object]", world.process.leader.peers.proxies)
-        kept = dict(told)
-        told.clear()
+        message = cast("dict[int, object]", world.process.leader.peers.proxies)
+        retained = dict(message)
+        message.clear()
         await change(client, DropField("value"))
         assert await client.ids('name == "n3"') == [3]
         assert await client.ids("value < 15") == []  # `value` is now a dynamic key
@@ -174,7 +174,7 @@ def test_proxy_with_stale_schema_never_mixes_schemas(composed: Any) -> None:
         assert await client.ids('colour == "red"') == []
         assert await client.ids("value is null") == list(range(20))
         assert await client.ids('$meta["colour"] == "red"') == list(range(20))
-        told.update(kept)
+        message.update(retained)
 
     composed(scenario)
 
@@ -229,7 +229,7 @@ def test_a_schema_changes_under_readers_and_writers(composed: Any) -> None:
                 assert len(await client.ids('name == "x"')) >= known
                 await world.sleep(0.01)
 
-        async def ask() -> None:
+        async def call() -> None:
             """Query the field, which must either have its values or not exist."""
             while not is_over:
                 try:
@@ -238,7 +238,7 @@ def test_a_schema_changes_under_readers_and_writers(composed: Any) -> None:
                     assert "value not exist" in error.message
                 await world.sleep(0.01)
 
-        tasks = [asyncio.ensure_future(one()) for one in (write, read, ask)]
+        tasks = [asyncio.ensure_future(one()) for one in (write, read, call)]
         for _ in range(6):
             await add(client, VALUE_AGAIN)
             await world.sleep(0.1)

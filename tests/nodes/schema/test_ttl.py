@@ -200,7 +200,7 @@ def test_iterator_sees_rows_that_were_live_at_its_start(knows: bool) -> None:
         await refused(pages.next(), ReadTimeoutError, "begin again")
         assert await Pages(client).next() == [4]
 
-    with patch.object(search_iterator, "KEPT_BYTES_MAX", search_iterator.KEPT_BYTES_MAX if knows else 0):
+    with patch.object(search_iterator, "CACHED_BYTES_MAX", search_iterator.CACHED_BYTES_MAX if knows else 0):
         run(scenario, Options(retention_ms=60_000))
 
 

@@ -64,12 +64,12 @@ FIRST_CALLS: Final = {
 @pytest.mark.parametrize("call", FIRST_CALLS)
 def test_first_call_recovers_only_its_shard(call: str) -> None:
     async def scenario(world: World) -> None:
-        asked, other = await _filled(world, "asked", "other")
+        request, other = await _filled(world, "asked", "other")
         await world.crash()
         assert _deferred(world) == {"asked", "other"}
-        await FIRST_CALLS[call](asked)
+        await FIRST_CALLS[call](request)
         assert _deferred(world) == {"other"}
-        for client in (asked, other):
+        for client in (request, other):
             await client.load()
             assert await client.ids() == [1, 3]
 

@@ -75,6 +75,6 @@ def test_concurrent_flushes_on_one_channel_do_not_conflict(composed: Any) -> Non
         for first in range(0, 30, 10):
             await asyncio.gather(*[client.insert(rows(range(first, first + 10))) for client in clients])
             await asyncio.gather(*[client.flush() for client in clients])
-        assert [event.line() for event in world.process.events.kept("flush.failed")] == []
+        assert [event.line() for event in world.process.events.recent("flush.failed")] == []
 
     composed(scenario, pchannel_count=1)

@@ -23,7 +23,7 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.codec import encode
 from elanus.nodes.protocols.contracts import SegmentRead
-from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, ShardReads, run_read
+from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, ShardReads, run_read
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
@@ -51,25 +51,25 @@ async def filled(world: ClusterWorld) -> tuple[Client, CollectionReply]:
     return client, await client.proxy.describe_collection(CollectionRequest(collection="c"))
 
 
-def drawn(chance: random.Random, schema: CollectionSchema) -> ShardRead:
+def drawn(rng: random.Random, schema: CollectionSchema) -> ShardRead:
     """Return a random search or query."""
     ids = {field.name: field.field_id for field in schema.fields}
     read = ShardRead(
         vchannel="",
-        level=chance.choice(list(ConsistencyLevel)),
-        filter=chance.choice(FILTERS),
-        output_field_ids=tuple(chance.sample([ids["value"], ids["name"]], chance.randint(0, 2))),
-        ignore_growing=chance.random() < 0.2,
-        limit=chance.choice([-1, 5, 1000]),
+        level=rng.choice(list(ConsistencyLevel)),
+        filter=rng.choice(FILTERS),
+        output_field_ids=tuple(rng.sample([ids["value"], ids["name"]], rng.randint(0, 2))),
+        ignore_growing=rng.random() < 0.2,
+        limit=rng.choice([-1, 5, 1000]),
     )
-    if chance.random() < 0.4:
-        return msgspec.structs.replace(read, count_only=chance.random() < 0.5)
-    queries = np.array([[chance.uniform(0, 240), 0.0] for _ in range(chance.randint(1, 3))], np.float32)
-    vector = VectorQuery(field_id=ids["vector"], metric="L2", k=chance.randint(1, 60), queries=queries)
+    if rng.random() < 0.4:
+        return msgspec.structs.replace(read, count_only=rng.random() < 0.5)
+    queries = np.array([[rng.uniform(0, 240), 0.0] for _ in range(rng.randint(1, 3))], np.float32)
+    vector = VectorQuery(field_id=ids["vector"], metric="L2", k=rng.randint(1, 60), queries=queries)
     return msgspec.structs.replace(read, vector=vector)
 
 
-def told(answer: ReadAnswer) -> object:
+def told(answer: ReadOutcome) -> object:
     """Return a comparable form of a result."""
     return (type(answer), answer.message) if isinstance(answer, ElanusError) else encode(answer)
 
@@ -81,17 +81,17 @@ def test_batched_reads_match_single_calls(codec: bool) -> None:
 
     async def scenario(world: ClusterWorld) -> None:
         _, described = await filled(world)
-        chance, seen = random.Random(7), Counter[type]()
+        rng, seen = random.Random(7), Counter[type]()
         nodes = world.members["proxy 1"].process.membership.peers.streaming
         for _ in range(30):
-            vchannels = tuple(chance.sample(described.virtual_channels, chance.randint(1, SHARDS)))
-            read = drawn(chance, described.schema)
+            vchannels = tuple(rng.sample(described.virtual_channels, rng.randint(1, SHARDS)))
+            read = drawn(rng, described.schema)
             for node in nodes.values():
                 reads = ShardReads(read=read, vchannels=vchannels, at_timestamps=(0,) * len(vchannels))
                 alone = [await outcome(run_read(node, one)) for one in reads.each]
-                together = await node.read_shards(reads)
-                assert list(map(told, together)) == list(map(told, alone)), read
-                seen.update(map(type, together))
+                combined = await node.read_shards(reads)
+                assert list(map(told, combined)) == list(map(told, alone)), read
+                seen.update(map(type, combined))
         assert len(seen) > 3 and seen[ChannelNotAvailableError], seen
 
     play_cluster(scenario, ClusterOptions(codec=codec, pchannel_count=SHARDS))
@@ -169,7 +169,7 @@ class Node:
         self.calls.append(1)
         return await self._found(read)
 
-    async def read_segments(self, reads: SegmentReads) -> tuple[ReadAnswer, ...]:
+    async def read_segments(self, reads: SegmentReads) -> tuple[ReadOutcome, ...]:
         self.calls.append(len(reads.reads))
         if self.fails:
             raise UnavailableError("not now")
@@ -183,46 +183,46 @@ class Node:
 
 def played(scenario: Callable[[Runtime, Node, Callable[[int], Any]], Any]) -> None:
     async def main(runtime: Runtime) -> None:
-        node, together = Node(), BatchingCaller(runtime.clock)
-        await scenario(runtime, node, lambda number: outcome(together.query(cast("Any", node), part(number))))
+        node, combined = Node(), BatchingCaller(runtime.clock)
+        await scenario(runtime, node, lambda number: outcome(combined.query(cast("Any", node), part(number))))
 
     virtual_time.run(main)
 
 
 def test_nearly_simultaneous_reads_are_batched() -> None:
-    async def scenario(runtime: Runtime, node: Node, ask: Callable[[int], Any]) -> None:
+    async def scenario(runtime: Runtime, node: Node, call: Callable[[int], Any]) -> None:
         async def later(number: int) -> Any:
             await runtime.clock.sleep(0)
-            return await ask(number)
+            return await call(number)
 
-        one, nothing, three, last = await asyncio.gather(ask(1), ask(0), later(3), later(4))
+        one, nothing, three, last = await asyncio.gather(call(1), call(0), later(3), later(4))
         assert [one.row_count, three.row_count, last.row_count] == [1, 3, 4]
         assert isinstance(nothing, SegmentNotFoundError)
         assert node.calls == [4]
-        assert (await ask(5)).row_count == 5
+        assert (await call(5)).row_count == 5
         assert node.calls == [4, 1]
 
     played(scenario)
 
 
 def test_failed_call_fails_only_its_own_batch() -> None:
-    async def scenario(runtime: Runtime, node: Node, ask: Callable[[int], Any]) -> None:
+    async def scenario(runtime: Runtime, node: Node, call: Callable[[int], Any]) -> None:
         node.fails = True
-        found = await asyncio.gather(ask(1), ask(2))
+        found = await asyncio.gather(call(1), call(2))
         assert [type(one) for one in found] == [UnavailableError] * 2 and found[0] is not found[1]
         node.fails = False
-        assert [one.row_count for one in await asyncio.gather(ask(1), ask(2))] == [1, 2]
+        assert [one.row_count for one in await asyncio.gather(call(1), call(2))] == [1, 2]
 
     played(scenario)
 
 
 def test_cancelled_read_does_not_block_its_batch() -> None:
-    async def scenario(runtime: Runtime, node: Node, ask: Callable[[int], Any]) -> None:
-        first, second = asyncio.ensure_future(ask(1)), asyncio.ensure_future(ask(2))
+    async def scenario(runtime: Runtime, node: Node, call: Callable[[int], Any]) -> None:
+        first, second = asyncio.ensure_future(call(1)), asyncio.ensure_future(call(2))
         await runtime.clock.sleep(0)
         first.cancel()
         assert isinstance(await second, ElanusError)
-        assert (await ask(2)).row_count == 2
+        assert (await call(2)).row_count == 2
         assert node.calls == [1]
 
     played(scenario)

@@ -98,21 +98,21 @@ def test_many_collections_share_the_budget(peaks: list[int]) -> None:
 @pytest.mark.parametrize("eager_shards_max", [0, 32])
 def test_replay_fits_in_less_memory_than_the_run(peaks: list[int], eager_shards_max: int) -> None:
     async def scenario(world: World) -> None:
-        kept, dropped = Client(world, "kept"), Client(world, "dropped")
-        for client in (kept, dropped):
+        retained, dropped = Client(world, "kept"), Client(world, "dropped")
+        for client in (retained, dropped):
             await client.create()
         for first in range(0, 10 * BATCH, BATCH):
             await dropped.insert(rows(range(first, first + BATCH)))
-            await kept.upsert(rows(range(first // 2, first // 2 + BATCH), first))
-        await kept.delete_ids([0])
+            await retained.upsert(rows(range(first // 2, first // 2 + BATCH), first))
+        await retained.delete_ids([0])
         await dropped.drop()
-        expected = await kept.values()
+        expected = await retained.values()
         assert max(peaks) > BUDGET_BYTES
         peaks.clear()
         world.parts = roles_with(BUDGET_BYTES, eager_shards_max=eager_shards_max)
         for power_seed in (1, 2):
             await world.crash(power_seed)
-            assert await kept.values() == expected
+            assert await retained.values() == expected
         assert max(peaks) < GROWING_SHARE_STALL * BUDGET_BYTES
 
     run(scenario, ONE_CHANNEL)
@@ -206,7 +206,7 @@ def test_refused_write_names_the_holder_and_holds_nothing(monkeypatch: pytest.Mo
         method = messages().methods["Insert"]
         with world.process.streaming._storage.runtime.memory.charge(Consumer.IMPORTS, BUDGET_BYTES):
             request = method.request(collection_name=client.name).SerializeToString()
-            status = method.response.FromString(await calls.answer("Insert", request, Caller())).status
+            status = method.response.FromString(await calls.handle_bytes("Insert", request, Caller())).status
         assert (status.code, status.retriable) == (MemoryFullError.code, True)
         assert "(imports " in status.reason and "--memory" in status.reason
         await asyncio.sleep(0)

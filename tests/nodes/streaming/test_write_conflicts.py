@@ -51,17 +51,17 @@ def test_a_guard_sees_all_earlier_writes_of_its_keys(seed: int, batches: list[li
     """
 
     async def scenario(world: World) -> None:
-        chance, client = random.Random(seed), Client(world)
+        rng, client = random.Random(seed), Client(world)
         await client.create()
         for turn in range(6):
-            sent = [(chance.sample(range(4), 2), 100 * turn + number) for number in range(12)]
+            sent = [(rng.sample(range(4), 2), 100 * turn + number) for number in range(12)]
             replies = await asyncio.gather(
                 *[client.upsert([row(key, value) for key in keys], condition=NEWER) for keys, value in sent]
             )
             written: dict[int, list[int]] = {}
             for (keys, value), reply in zip(sent, replies, strict=True):
-                for place in reply.written.tolist():
-                    written.setdefault(keys[place], []).append(value)
+                for position in reply.written.tolist():
+                    written.setdefault(keys[position], []).append(value)
             found = await client.values()
             for key in {key for keys, _ in sent for key in keys}:
                 assert found[key] == max(written[key]) == max(value for keys, value in sent if key in keys)

@@ -138,7 +138,7 @@ def collectors(kind: type[Collector]) -> type[Roles]:
 class Inheriting(BackgroundScheduler):
     """Lets a merged segment inherit the index of a source segment."""
 
-    async def _indexed(self, collection_id: int, vchannel: str, merged: Any) -> Any:
+    async def _index_outputs(self, collection_id: int, vchannel: str, merged: Any) -> Any:
         old = tuple(index for entry in merged.inputs for index in entry.indexes)
         outputs = tuple(msgspec.structs.replace(made, indexes=old[:1]) for made in merged.outputs)
         return merged._replace(outputs=outputs)
@@ -230,7 +230,7 @@ class Trusting(StreamingNode):
 
     def _new_channel(self, pchannel: str) -> Any:
         owned = super()._new_channel(pchannel)
-        owned.delegator._evidence.__class__ = OwnWord
+        owned.delegator._term_check.__class__ = OwnWord
         return owned
 
 

@@ -44,9 +44,9 @@ def found(name: str) -> str:
 @pytest.mark.extended
 @pytest.mark.parametrize("name", SWITCHED_OFF)
 def test_disabling_any_part_of_the_rule_is_detected(name: str) -> None:
-    said = found(name)
-    assert said, f"{name} was not found in {SEEDS} seeds"
-    print(f"\n{name}: {said[:140]}")
+    output = found(name)
+    assert output, f"{name} was not found in {SEEDS} seeds"
+    print(f"\n{name}: {output[:140]}")
 
 
 @pytest.mark.slow

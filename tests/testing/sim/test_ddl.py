@@ -15,7 +15,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.store import MetaStore, Transaction
 from elanus.model.requests import CollectionRequest
 from elanus.model.snapshots import CreateSnapshotRequest
-from elanus.model.wal_records import Definition
+from elanus.model.wal_records import DdlOperation
 from elanus.nodes.coordinator.metadata import ddl
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
 from elanus.nodes.protocols.transport import NotOfferedError
@@ -48,23 +48,23 @@ async def lose_and_rebuild(cluster: VirtualCluster) -> None:
 
 
 def play(seed: int, make: MakeShape | None = None) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
 
     async def define(definer: DdlWorkload) -> None:
         while True:
             await definer.act()
 
-    async def trouble(cluster: VirtualCluster) -> None:
+    async def failure(cluster: VirtualCluster) -> None:
         while True:
-            await cluster.sleep(chance.uniform(0.1, 1.0))
-            cluster.inject(chance.choice(FAULTS), chance.choice(COORDINATORS), chance.uniform(0.1, 0.5))
+            await cluster.sleep(rng.uniform(0.1, 1.0))
+            cluster.inject(rng.choice(FAULTS), rng.choice(COORDINATORS), rng.uniform(0.1, 0.5))
 
     async def scenario(cluster: VirtualCluster) -> None:
-        definer = DdlWorkload(cluster, chance)
+        definer = DdlWorkload(cluster, rng)
         for _ in range(LOSSES):
             with suppress(TimeoutError):
-                async with asyncio.timeout(chance.uniform(0.1, ACTS_S_MAX)):
-                    await asyncio.gather(define(definer), trouble(cluster))
+                async with asyncio.timeout(rng.uniform(0.1, ACTS_S_MAX)):
+                    await asyncio.gather(define(definer), failure(cluster))
             await lose_and_rebuild(cluster)
             await definer.check()
 
@@ -114,14 +114,14 @@ async def committed_alone(self: Any, transaction: Transaction, vchannel: str = "
     return transaction
 
 
-def all_of_them(self: Any, since: int, newest: int) -> list[Definition]:
+def all_of_them(self: Any, since: int, newest: int) -> list[DdlOperation]:
     """Mutant: also replay DDL operations that were rejected."""
-    return [one for number, one in sorted(self._definitions.items()) if number > since]
+    return [one for number, one in sorted(self._ddl_lock.items()) if number > since]
 
 
 SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
     "definition-committed-and-not-logged": (2, DdlLog, "logged", committed_alone),
-    "definition-truncated-before-its-snapshot": (2, Channel, "definitions_after", lambda self, saved: self.applied),
+    "definition-truncated-before-its-snapshot": (2, Channel, "ddl_records_after", lambda self, saved: self.applied),
     "definition-that-was-refused": (16, CatalogDraft, "_committed", all_of_them),
     "definition-that-some-shards-heard-of": (2, ddl, "encode", lambda intent: b""),
 }
@@ -136,8 +136,8 @@ SEEDS_MAX = 60
 )
 @pytest.mark.slow
 def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    _, place, name, instead = SWITCHED_OFF[rule]
-    monkeypatch.setattr(place, name, instead)
+    _, position, name, instead = SWITCHED_OFF[rule]
+    monkeypatch.setattr(position, name, instead)
     for seed in range(SEEDS_MAX):
         try:
             play(seed)

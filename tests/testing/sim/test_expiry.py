@@ -45,16 +45,16 @@ class Version:
     begun_ms: int
     ended_ms: float = math.inf
 
-    def lives(self, at_ms: int) -> bool:
+    def incarnations(self, at_ms: int) -> bool:
         return self.until_ms is None or self.until_ms > at_ms
 
 
 class Census:
     """One writer that tracks the expected rows, and readers at every consistency level."""
 
-    def __init__(self, cluster: VirtualCluster, chance: random.Random) -> None:
+    def __init__(self, cluster: VirtualCluster, rng: random.Random) -> None:
         self._cluster = cluster
-        self._chance = chance
+        self._rng = rng
         self._client = Client(cluster, fields=(*FIELDS, UNTIL))
         self._versions: dict[int, list[Version]] = {key: [] for key in range(ROWS)}
         self._is_over = False
@@ -69,12 +69,12 @@ class Census:
         readers = [asyncio.ensure_future(self._read()) for _ in range(2)]
         for number in range(WRITES):
             await self._write(number)
-            await self._cluster.sleep(self._chance.uniform(0, 0.3))
-            if self._chance.random() < 0.3:
+            await self._cluster.sleep(self._rng.uniform(0, 0.3))
+            if self._rng.random() < 0.3:
                 await answered(self._cluster, self._client.flush)
                 await answered(self._cluster, self._client.compact)
-            if self._chance.random() < 0.1:
-                self._cluster.crash(self._chance.choice(FAULTS))
+            if self._rng.random() < 0.1:
+                self._cluster.crash(self._rng.choice(FAULTS))
         self._is_over = True
         await asyncio.gather(*readers)
         await self._cluster.sleep(RETENTION_S + LIVES_S_MAX)
@@ -92,9 +92,9 @@ class Census:
     async def _write(self, number: int) -> None:
         """Write some rows with one expiry time, which may already have passed."""
         now_ms = self._now_ms
-        until_ms = None if self._chance.random() < 0.2 else now_ms + int(1000 * self._chance.uniform(-0.5, LIVES_S_MAX))
+        until_ms = None if self._rng.random() < 0.2 else now_ms + int(1000 * self._rng.uniform(-0.5, LIVES_S_MAX))
         until_us = None if until_ms is None else 1000 * until_ms
-        keys = self._chance.sample(range(ROWS), self._chance.randint(1, 4))
+        keys = self._rng.sample(range(ROWS), self._rng.randint(1, 4))
         written = Version(number, until_ms, now_ms)
         for key in keys:
             self._versions[key].append(written)
@@ -104,7 +104,7 @@ class Census:
 
     async def _read(self) -> None:
         while not self._is_over:
-            level, begun_ms = self._chance.choice(LEVELS), self._now_ms
+            level, begun_ms = self._rng.choice(LEVELS), self._now_ms
             try:
                 found = await self._client.values(consistency=Consistency(level=level))
             except ElanusError:
@@ -129,13 +129,13 @@ def check_row(
     """Check one row as returned by a read that ran between the given times."""
     if value is not None:
         (seen,) = [one for one in versions if one.value == value]
-        assert seen.lives(begun_ms), f"a row is seen after its time, at {level.name}"
+        assert seen.incarnations(begun_ms), f"a row is seen after its time, at {level.name}"
     if level is not ConsistencyLevel.STRONG or not versions or versions[-1].ended_ms >= begun_ms:
         return
     newest = versions[-1]
-    if newest.lives(ended_ms):
+    if newest.incarnations(ended_ms):
         assert value == newest.value, "a row is missed before its time"
-    elif not newest.lives(begun_ms):
+    elif not newest.incarnations(begun_ms):
         assert value is None, "a row is seen after its time: an older one in its place"
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from elanus.testing.fakes.virtual_time import Deadlock
-from elanus.testing.sim.loop import Crashed, Life, SimLoop, current_life
+from elanus.testing.sim.loop import Crashed, Incarnation, SimLoop, current_incarnation
 
 
 def run(main: Callable[[], Awaitable[Any]]) -> Any:
@@ -47,16 +47,16 @@ async def count(seen: list[int]) -> None:
 
 def test_paused_process_runs_nothing_and_catches_up() -> None:
     async def main() -> None:
-        life, seen = Life("a"), []
-        life.start(count(seen), "count")
+        incarnation, seen = Incarnation("a"), []
+        incarnation.start(count(seen), "count")
         await asyncio.sleep(3.5)
-        life.pause()
+        incarnation.pause()
         await asyncio.sleep(10)
         assert seen == [0, 1, 2]
-        life.resume()
+        incarnation.resume()
         await asyncio.sleep(0.1)
         assert seen == [0, 1, 2, 3]
-        life.kill()
+        incarnation.kill()
 
     run(main)
 
@@ -64,7 +64,7 @@ def test_paused_process_runs_nothing_and_catches_up() -> None:
 @pytest.mark.parametrize("fuse", range(8))
 def test_process_killed_at_any_await_has_no_further_effect(fuse: int) -> None:
     async def main() -> None:
-        life, seen, told, late = Life("a"), [], [], []
+        incarnation, seen, message, late = Incarnation("a"), [], [], []
 
         async def work() -> None:
             try:
@@ -73,13 +73,13 @@ def test_process_killed_at_any_await_has_no_further_effect(fuse: int) -> None:
                 # Callbacks scheduled by a dying process never run.
                 asyncio.get_running_loop().call_soon(late.append, 1)
                 with pytest.raises(Crashed):
-                    life.check()
+                    incarnation.check()
 
-        life.start(work(), "work")
-        life.on_death.append(lambda: told.append(len(seen)))
-        life.light_fuse(fuse)
+        incarnation.start(work(), "work")
+        incarnation.on_death.append(lambda: message.append(len(seen)))
+        incarnation.light_fuse(fuse)
         await asyncio.sleep(50)
-        assert told == [len(seen)]
+        assert message == [len(seen)]
         assert len(seen) < 10
         assert not late
 
@@ -88,12 +88,12 @@ def test_process_killed_at_any_await_has_no_further_effect(fuse: int) -> None:
 
 def test_tasks_belong_to_the_process_that_created_them() -> None:
     async def main() -> None:
-        one, other, seen = Life("a"), Life("b"), []
+        one, other, seen = Incarnation("a"), Incarnation("b"), []
 
         async def child() -> None:
             await asyncio.sleep(1)
-            life = current_life()
-            seen.append(life.name if life else "")
+            incarnation = current_incarnation()
+            seen.append(incarnation.name if incarnation else "")
 
         async def parent() -> None:
             await asyncio.gather(child(), child())
@@ -104,7 +104,7 @@ def test_tasks_belong_to_the_process_that_created_them() -> None:
         one.kill()
         await asyncio.sleep(2)
         assert seen == ["b", "b"]
-        assert current_life() is None
+        assert current_incarnation() is None
         other.kill()
 
     run(main)

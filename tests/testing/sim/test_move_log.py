@@ -35,12 +35,12 @@ class Mover:
     async def __call__(self, runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
         """Run the move as an admin command."""
         shape = self._cluster.shape
-        places = {
+        positions = {
             False: LogLocation(OBJECTS, ObjectLog(runtime, objects)),
             True: LogLocation(BROKER, shape.broker.log(shape.hosts["streaming-1"], runtime)),
         }
         on_broker = shape.log_on_broker
-        await move_channels(runtime, meta, objects, (places[on_broker], places[not on_broker]), self.said.append)
+        await move_channels(runtime, meta, objects, (positions[on_broker], positions[not on_broker]), self.said.append)
 
 
 async def comes_to_its_end(cluster: VirtualCluster, mover: Mover, dies_after: int) -> bool:
@@ -54,25 +54,25 @@ async def comes_to_its_end(cluster: VirtualCluster, mover: Mover, dies_after: in
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_wal_move_survives_kill_at_any_point(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
 
     async def scenario(cluster: VirtualCluster) -> None:
         client, expected = Client(cluster), dict[int, int]()
         await client.create(shard_count=3)
-        trouble = cluster.shape.broker.trouble(cluster.shape.hosts["streaming-1"])
+        failure = cluster.shape.broker.inject_faults(cluster.shape.hosts["streaming-1"])
         for value in range(4):
             for start in range(0, 60, 10):
-                some = [row(chance.randrange(60), value) for _ in range(5)]
+                some = [row(rng.randrange(60), value) for _ in range(5)]
                 await client.upsert(list({one["id"]: one for one in some}.values()))
                 expected |= {one["id"]: value for one in some}
-                if start == 20 and chance.random() < 0.7:
+                if start == 20 and rng.random() < 0.7:
                     await client.flush()
             await cluster.stop()
             mover = Mover(cluster)
-            trouble.copies = 0.3
-            while not await comes_to_its_end(cluster, mover, chance.randint(1, CALLBACKS_MAX)):
-                trouble.losses = 0.05 if chance.random() < 0.3 else 0.0
-            trouble.copies = trouble.losses = 0.0
+            failure.copies = 0.3
+            while not await comes_to_its_end(cluster, mover, rng.randint(1, CALLBACKS_MAX)):
+                failure.losses = 0.05 if rng.random() < 0.3 else 0.0
+            failure.copies = failure.losses = 0.0
             cluster.shape.log_on_broker = not cluster.shape.log_on_broker
             await cluster.start()
             assert await client.values() == expected
@@ -116,15 +116,15 @@ def test_unfinished_move_can_be_reverted() -> None:
         await cluster.stop()
 
         async def move(runtime: Runtime, meta: MetaStore, objects: ObjectStore, *, back: bool) -> None:
-            def say(_: str) -> None:
+            def print_line(_: str) -> None:
                 if not back:
                     raise Interrupted
 
-            places = (
+            positions = (
                 LogLocation(OBJECTS, ObjectLog(runtime, objects)),
                 LogLocation(BROKER, shape.broker.log(shape.hosts["streaming-1"], runtime)),
             )
-            await move_channels(runtime, meta, objects, places[::-1] if back else places, say)
+            await move_channels(runtime, meta, objects, positions[::-1] if back else positions, print_line)
 
         async def start(_: Runtime, meta: MetaStore, __: ObjectStore) -> None:
             await settle_log(meta, OBJECTS)

@@ -30,11 +30,11 @@ def found(name: str) -> str:
 @pytest.mark.parametrize("name", MUTANTS)
 @pytest.mark.sampled(6)
 def test_disabled_rule_is_detected(name: str, record_property: pytest.RecordProperty) -> None:
-    said = found(name)
-    assert said, f"{name} was not found in {MUTANTS[name].seeds} seeds"
-    assert "TypeError" not in said, f"the mutant no longer fits what it changes: {said}"
-    record_property(name, said)
-    print(f"\n{name}: {said[:140]}")
+    output = found(name)
+    assert output, f"{name} was not found in {MUTANTS[name].seeds} seeds"
+    assert "TypeError" not in output, f"the mutant no longer fits what it changes: {output}"
+    record_property(name, output)
+    print(f"\n{name}: {output[:140]}")
 
 
 def test_docs_list_every_mutant() -> None:

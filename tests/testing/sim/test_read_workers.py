@@ -37,17 +37,17 @@ def play_on_three(scenario: Callable[[Run, Client, Client, Client], Awaitable[No
         site = ClientSite(run, "client")
 
         async def main() -> None:
-            owner, *mirrors = [Client(At(proxy, site.sleep)) for proxy in site.proxies()]
-            for client in (owner, *mirrors):
+            owner, *read_workers = [Client(At(proxy, site.sleep)) for proxy in site.proxies()]
+            for client in (owner, *read_workers):
                 while True:
                     try:
                         await client.proxy.list_databases()
                         break
                     except ElanusError:
                         await site.sleep(0.1)
-            await scenario(run, owner, *mirrors)
+            await scenario(run, owner, *read_workers)
 
-        await run.until([site.life.start(main(), "scenario")])
+        await run.until([site.incarnation.start(main(), "scenario")])
 
     outcome = play_steps(Plan(seed=1, shape="mirrored", mirrors=2), steps)
     assert not outcome.failure, outcome.failure

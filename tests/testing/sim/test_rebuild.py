@@ -23,7 +23,7 @@ CALLBACKS_MAX = 600
 @pytest.mark.parametrize("on_broker", [False, True], ids=["objects", "broker"])
 @pytest.mark.parametrize("seed", range(3))
 def test_no_row_is_lost_with_the_metadata(seed: int, on_broker: bool) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
 
     async def scenario(cluster: VirtualCluster) -> None:
         shape = cluster.shape
@@ -37,14 +37,14 @@ def test_no_row_is_lost_with_the_metadata(seed: int, on_broker: bool) -> None:
         await cluster.sleep(SNAPSHOT_S)
         for value in range(3):
             for _ in range(6):
-                some = dict.fromkeys((chance.randrange(60) for _ in range(5)), value)
+                some = dict.fromkeys((rng.randrange(60) for _ in range(5)), value)
                 await client.upsert([row(*one) for one in some.items()])
                 expected |= some
-                if chance.random() < 0.3:
+                if rng.random() < 0.3:
                     await client.flush()
             await cluster.stop()
             cluster.lose_metadata()
-            while not await cluster.operate(command, dies_after=chance.randint(1, CALLBACKS_MAX)):
+            while not await cluster.operate(command, dies_after=rng.randint(1, CALLBACKS_MAX)):
                 continue
             await cluster.start()
             assert await client.values() == expected

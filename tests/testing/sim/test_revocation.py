@@ -61,12 +61,12 @@ SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
     [pytest.param(rule, marks=[pytest.mark.extended] if one[0] > 4 else []) for rule, one in SWITCHED_OFF.items()],
 )
 def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    seeds, place, name, instead = SWITCHED_OFF[rule]
-    if place is not None:
-        monkeypatch.setattr(place, name, instead)
+    seeds, position, name, instead = SWITCHED_OFF[rule]
+    if position is not None:
+        monkeypatch.setattr(position, name, instead)
     for seed in range(seeds):
         try:
-            play_revocation(seed, make_cluster(Roles if place else Trusting))
+            play_revocation(seed, make_cluster(Roles if position else Trusting))
         except AssertionError as error:
             assert "A1" in str(error)
             print(f"seed {seed}: {error}")

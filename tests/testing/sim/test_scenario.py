@@ -68,8 +68,8 @@ def test_timestamps_stay_above_record_of_dropped_shard() -> None:
     """The record may be truncated from the WAL, and no manifest gives the next owner its timestamp."""
 
     async def scenario(cluster: VirtualCluster) -> None:
-        kept, dropped = Client(cluster), Client(cluster, "dropped")
-        await kept.create(shard_count=2)
+        retained, dropped = Client(cluster), Client(cluster, "dropped")
+        await retained.create(shard_count=2)
         # Make the oracle wait for its clock, so that new timestamps depend on what is known about earlier records.
         for coordinator in ("coordinator-1", "coordinator-2"):
             cluster.step_clock(coordinator, 60_000)
@@ -77,13 +77,13 @@ def test_timestamps_stay_above_record_of_dropped_shard() -> None:
         for coordinator in ("coordinator-1", "coordinator-2"):
             cluster.step_clock(coordinator, -60_000)
         await cluster.sleep(4)
-        await kept.upsert([row(one) for one in range(20)])
+        await retained.upsert([row(one) for one in range(20)])
         await dropped.drop()
-        await kept.flush()
+        await retained.flush()
         await cluster.sleep(4)
         for streaming in ("streaming-1", "streaming-2"):
             cluster.crash(streaming)
         await cluster.sleep(5)
-        await kept.upsert([row(one) for one in range(20)])
+        await retained.upsert([row(one) for one in range(20)])
 
     simulate(scenario, seed=3)

@@ -28,9 +28,9 @@ FIELD = FieldSchema(0, "mark", DataType.INT64, nullable=True)
 class Evolver:
     """Repeatedly adds and drops the field `mark`, which holds the round number in all rows or in none."""
 
-    def __init__(self, cluster: VirtualCluster, chance: random.Random) -> None:
+    def __init__(self, cluster: VirtualCluster, rng: random.Random) -> None:
         self._cluster = cluster
-        self._chance = chance
+        self._rng = rng
         self._client = Client(cluster)
         self._round = 0
         self._is_over = False
@@ -47,11 +47,11 @@ class Evolver:
                 "a field that has come back holds what it held before"
             )
             await answered(self._cluster, self._fill)
-            if self._chance.random() < 0.5:
+            if self._rng.random() < 0.5:
                 await answered(self._cluster, self._client.flush)
             assert await answered(self._cluster, self._marks) == {self._round}
-            if self._chance.random() < 0.5:
-                self._cluster.crash(self._chance.choice(FAULTS))
+            if self._rng.random() < 0.5:
+                self._cluster.crash(self._rng.choice(FAULTS))
             change = ChangeSchemaRequest(collection="c", change=DropField("mark"))
             await self._until(False, lambda: self._client.proxy.change_schema(change))  # noqa: B023
         self._is_over = True

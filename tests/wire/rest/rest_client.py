@@ -17,18 +17,18 @@ class RestClient:
         """Send a request and return the status and body."""
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         self._connection.request(method, path, body, {"Content-Type": "application/json", **named})
-        answer = self._connection.getresponse()
-        return answer.status, answer.read()
+        response = self._connection.getresponse()
+        return response.status, response.read()
 
     def ask(self, path: str, **body: Any) -> dict[str, Any]:
         """Call a v2 path and return the response."""
-        status, answer = self.send("POST", f"/v2/vectordb/{path}", json.dumps(body).encode())
-        assert status == 200, answer
-        parsed: dict[str, Any] = json.loads(answer)
+        status, response = self.send("POST", f"/v2/vectordb/{path}", json.dumps(body).encode())
+        assert status == 200, response
+        parsed: dict[str, Any] = json.loads(response)
         return parsed
 
     def data(self, path: str, **body: Any) -> Any:
         """Return the payload of a call that must succeed."""
-        answer = self.ask(path, **body)
-        assert answer["code"] == 0, answer
-        return answer["data"]
+        response = self.ask(path, **body)
+        assert response["code"] == 0, response
+        return response["data"]

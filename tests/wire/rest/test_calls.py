@@ -59,8 +59,8 @@ REFUSED: dict[str, tuple[str, bytes, int]] = {
 @pytest.mark.parametrize("name", REFUSED)
 def test_refusals(rest: RestClient, name: str) -> None:
     path, body, code = REFUSED[name]
-    status, answer = rest.send("POST", f"/v2/vectordb/{path}", body)
-    assert (status, json.loads(answer)["code"]) == (200, code), answer
+    status, response = rest.send("POST", f"/v2/vectordb/{path}", body)
+    assert (status, json.loads(response)["code"]) == (200, code), response
 
 
 def test_unknown_paths_and_foreign_origins_are_rejected(rest: RestClient) -> None:
@@ -73,8 +73,8 @@ def test_unknown_paths_and_foreign_origins_are_rejected(rest: RestClient) -> Non
 def test_request_timeout(rest: RestClient) -> None:
     rest.data("collections/create", collectionName="slow", dimension=2)
     body = json.dumps({"collectionName": "slow", "data": [{"id": 1, "vector": [1, 2]}]}).encode()
-    status, answer = rest.send("POST", "/v2/vectordb/entities/insert", body, Request_Timeout="0.000001")
-    assert (status, json.loads(answer)) == (408, {"code": 10001, "message": "request timeout"})
+    status, response = rest.send("POST", "/v2/vectordb/entities/insert", body, Request_Timeout="0.000001")
+    assert (status, json.loads(response)) == (408, {"code": 10001, "message": "request timeout"})
     counted = {"outputFields": ["count(*)"], "consistencyLevel": "Strong"}
     rest.data("entities/upsert", collectionName="slow", data={"id": 2, "vector": [1, 2]})
     assert rest.data("entities/query", collectionName="slow", **counted) == [{"count(*)": 2}], "a write is carried out"
@@ -187,8 +187,8 @@ def test_users_roles_and_grants(rest: RestClient) -> None:
 
 
 def test_run_analyzer_returns_requested_details(rest: RestClient) -> None:
-    def tokens(**asked: Any) -> Any:
-        return rest.data("common/run_analyzer", text=["Red"], **asked)["results"][0]["tokens"]
+    def tokens(**request: Any) -> Any:
+        return rest.data("common/run_analyzer", text=["Red"], **request)["results"][0]["tokens"]
 
     detail = {"token": "red", "startOffset": 0, "endOffset": 3, "position": 0, "positionLength": 1}
     assert tokens() == [{"token": "red"}]
@@ -199,8 +199,8 @@ def test_run_analyzer_returns_requested_details(rest: RestClient) -> None:
 def test_openapi_document_lists_every_path(rest: RestClient) -> None:
     from openapi_spec_validator import validate
 
-    status, answer = rest.send("GET", "/openapi.json")
-    document: dict[str, Any] = json.loads(answer)
+    status, response = rest.send("GET", "/openapi.json")
+    document: dict[str, Any] = json.loads(response)
     assert status == 200
     validate(document)
     assert set(document["paths"]) == {f"/v2/vectordb/{one}" for one in PATHS} | {
@@ -210,18 +210,18 @@ def test_openapi_document_lists_every_path(rest: RestClient) -> None:
 
 
 def test_version_1(rest: RestClient) -> None:
-    def ask(method: str, path: str, **body: Any) -> Any:
-        status, answer = rest.send(method, f"/v1/vector/{path}", json.dumps(body).encode() if body else b"")
-        parsed = json.loads(answer)
-        assert (status, parsed["code"]) == (200, 200), answer
+    def call(method: str, path: str, **body: Any) -> Any:
+        status, response = rest.send(method, f"/v1/vector/{path}", json.dumps(body).encode() if body else b"")
+        parsed = json.loads(response)
+        assert (status, parsed["code"]) == (200, 200), response
         return parsed["data"]
 
-    ask("POST", "collections/create", collectionName="old", dimension=2)
-    keys = ask("POST", "insert", collectionName="old", data=[{"vector": [1, 2]}, {"vector": [5, 6]}])["insertIds"]
-    assert ask("POST", "search", collectionName="old", vector=[5, 6], limit=1)[0]["id"] == keys[1]
-    ask("POST", "delete", collectionName="old", id=keys[0])
-    assert "old" in ask("GET", "collections")
-    described = ask("GET", "collections/describe?collectionName=old")
+    call("POST", "collections/create", collectionName="old", dimension=2)
+    keys = call("POST", "insert", collectionName="old", data=[{"vector": [1, 2]}, {"vector": [5, 6]}])["insertIds"]
+    assert call("POST", "search", collectionName="old", vector=[5, 6], limit=1)[0]["id"] == keys[1]
+    call("POST", "delete", collectionName="old", id=keys[0])
+    assert "old" in call("GET", "collections")
+    described = call("GET", "collections/describe?collectionName=old")
     assert described["fields"][1]["type"] == "FloatVector(2)"
     assert described["indexes"] == [{"indexName": "vector_idx", "fieldName": "vector", "metricType": "L2"}]
     _, missing = rest.send("POST", "/v1/vector/collections/drop", b'{"collectionName": "nobody"}')

@@ -62,17 +62,20 @@ def test_a_row_that_does_not_fit_is_1804(rest: RestClient, named: dict[str, str]
 @pytest.mark.slow
 def test_a_missing_collection_is_reported_in_the_words_of_describe(rest: RestClient) -> None:
     for call, more in {"collections/describe": {}, "entities/insert": {"data": [{"id": 1}]}}.items():
-        answer = rest.ask(call, collectionName="none", **more)
-        assert (answer["code"], answer["message"]) == (100, "can't find collection[database=default][collection=none]")
+        response = rest.ask(call, collectionName="none", **more)
+        assert (response["code"], response["message"]) == (
+            100,
+            "can't find collection[database=default][collection=none]",
+        )
 
 
 @pytest.mark.slow
 def test_ids_survive_javascript(rest: RestClient, named: dict[str, str]) -> None:
     def as_javascript(call: str, **body: Any) -> Any:
-        _, answer = rest.send(
+        _, response = rest.send(
             "POST", f"/v2/vectordb/{call}", json.dumps(body).encode(), Accept_Type_Allow_Int64="false"
         )
-        return json.loads(answer, parse_int=lambda digits: int(float(digits)))["data"]
+        return json.loads(response, parse_int=lambda digits: int(float(digits)))["data"]
 
     rest.data("snapshots/create", **named, snapshotName="s")
     assert 0 < rest.data("snapshots/pin", **named, snapshotName="s")["pinId"] < 2**53

@@ -73,8 +73,8 @@ def grpc(address: str) -> MilvusClient:
     source = random.Random(17)
     rows = [row(source, number) for number in range(60)]
     for start in range(0, 60, 20):
-        told = rest.data("entities/insert", collectionName="both", data=rows[start : start + 20])
-        assert told["insertIds"] == [one["pk"] for one in rows[start : start + 20]]
+        message = rest.data("entities/insert", collectionName="both", data=rows[start : start + 20])
+        assert message["insertIds"] == [one["pk"] for one in rows[start : start + 20]]
     return client
 
 
@@ -119,8 +119,8 @@ def test_searches_match_between_rest_and_grpc(rest: RestClient, grpc: MilvusClie
 
 
 def test_a_query_that_nests_too_deep_is_refused(rest: RestClient, grpc: MilvusClient) -> None:
-    answer = rest.ask("entities/search", collectionName="both", data=["[" * 3000], annsField="dense", limit=5)
-    assert "data is no" in answer["message"]
+    response = rest.ask("entities/search", collectionName="both", data=["[" * 3000], annsField="dense", limit=5)
+    assert "data is no" in response["message"]
 
 
 def test_keys_with_every_character_are_found(rest: RestClient, grpc: MilvusClient) -> None:
@@ -167,7 +167,7 @@ def test_arrays_of_structs(rest: RestClient, grpc: MilvusClient) -> None:
         {"fieldName": "v", "dataType": "FloatVector", "elementTypeParams": {"dim": 2}},
     ]
     metrics = {"v": "L2", "chunks[near]": "L2", "chunks[whole]": "MAX_SIM_IP"}
-    asked: dict[str, Any] = {"collectionName": "articles", "consistencyLevel": "Strong"}
+    request: dict[str, Any] = {"collectionName": "articles", "consistencyLevel": "Strong"}
     rest.data(
         "collections/create",
         collectionName="articles",
@@ -188,29 +188,29 @@ def test_arrays_of_structs(rest: RestClient, grpc: MilvusClient) -> None:
     lists = [chunks, [], None]
     rows = [{"id": number, "v": [number, 0], "chunks": one} for number, one in enumerate(lists)]
     rest.data("entities/insert", collectionName="articles", data=rows)
-    found = rest.data("entities/query", **asked, filter="id >= 0", outputFields=["chunks"])
+    found = rest.data("entities/query", **request, filter="id >= 0", outputFields=["chunks"])
     assert [row["chunks"] for row in found] == lists
-    assert [row["id"] for row in rest.data("entities/query", **asked, filter="array_length(chunks) == 2")] == [0]
+    assert [row["id"] for row in rest.data("entities/query", **request, filter="array_length(chunks) == 2")] == [0]
     (hit,) = rest.data(
-        "entities/search", **asked, data=[[0, 2]], annsField="chunks[near]", limit=1, outputFields=["chunks[text]"]
+        "entities/search", **request, data=[[0, 2]], annsField="chunks[near]", limit=1, outputFields=["chunks[text]"]
     )
     assert (hit["id"], hit["offset"], hit["chunks"]) == (0, 1, [{"text": "a"}, {"text": "b"}])
-    (hit,) = rest.data("entities/search", **asked, data=[[[1, 0], [0, 1]]], annsField="chunks[whole]", limit=1)
+    (hit,) = rest.data("entities/search", **request, data=[[[1, 0], [0, 1]]], annsField="chunks[whole]", limit=1)
     assert (hit["id"], hit["distance"]) == (0, 2.5)
     operation = {"fieldName": "chunks", "op": "PATH_REPLACE", "path": "[1][page]"}
     changed = {"id": 0, "chunks": [{"page": 7}]}
     rest.data("entities/upsert", collectionName="articles", data=[changed], fieldOps=[operation])
-    (row,) = rest.data("entities/query", **asked, filter="id == 0", outputFields=["chunks"])
+    (row,) = rest.data("entities/query", **request, filter="id == 0", outputFields=["chunks"])
     assert row["chunks"] == [chunks[0], {**chunks[1], "page": 7}]
     refused = rest.ask("entities/insert", collectionName="articles", data=[{"id": 9, "v": [0, 0], "chunks": [{}]}])
     assert "an element of field chunks has no text" in refused["message"]
 
 
 def test_order_by(rest: RestClient, grpc: MilvusClient) -> None:
-    asked = {"collectionName": "both", "data": [[1, -2, 3, 1]], "annsField": "dense", "limit": 30}
-    nearest = rest.data("entities/search", **asked, outputFields=["tiny", "text"])
+    request = {"collectionName": "both", "data": [[1, -2, 3, 1]], "annsField": "dense", "limit": 30}
+    nearest = rest.data("entities/search", **request, outputFields=["tiny", "text"])
     order = [{"field": "tiny", "order": "desc", "nulls": "last"}, "text"]
-    found = rest.data("entities/search", **asked, outputFields=["tiny", "text"], orderByFields=order)
+    found = rest.data("entities/search", **request, outputFields=["tiny", "text"], orderByFields=order)
     nearest.sort(key=lambda hit: (hit["text"] is None, hit["text"] or ""))
     nearest.sort(key=lambda hit: (hit["tiny"] is None, -(hit["tiny"] or 0)))
     assert found == nearest
@@ -223,14 +223,14 @@ def test_order_by(rest: RestClient, grpc: MilvusClient) -> None:
 def test_facets(rest: RestClient, grpc: MilvusClient) -> None:
     below = {"fields": ["big"], "size": 5, "topHits": {"size": 60, "sort": [{"fieldName": "single"}]}}
     metrics = {"number": {"op": "count", "fieldName": "*"}, "least": {"op": "min", "fieldName": "single"}}
-    asked = {"fields": ["truth"], "size": 3, "metrics": metrics, "subAggregation": below}
-    told = rest.ask(
+    request = {"fields": ["truth"], "size": 3, "metrics": metrics, "subAggregation": below}
+    message = rest.ask(
         "entities/search", collectionName="both", data=[[1, -2, 3, 1]], annsField="dense",
-        outputFields=["single", "truth"], searchAggregation=asked,
+        outputFields=["single", "truth"], searchAggregation=request,
     )  # fmt: skip
     rows = rest.data("entities/query", collectionName="both", outputFields=["truth", "big", "single"], limit=100)
-    (buckets,) = [one["buckets"] for one in told["data"]]
-    assert told["aggTopks"] == [len(buckets)] == [3]
+    (buckets,) = [one["buckets"] for one in message["data"]]
+    assert message["aggTopks"] == [len(buckets)] == [3]
     for bucket in buckets:
         own = [row for row in rows if row["truth"] == bucket["key"][0]["value"]]
         assert bucket["metrics"] == {"number": len(own), "least": min(row["single"] for row in own)}

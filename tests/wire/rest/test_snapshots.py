@@ -33,14 +33,18 @@ def ended(rest: RestClient, path: str, job_id: int) -> dict[str, Any]:
 
 
 def count(rest: RestClient, name: str) -> int:
-    asked = {"collectionName": name, "outputFields": ["count(*)"], "consistencyLevel": "Strong"}
-    return int(rest.data("entities/query", **asked)[0]["count(*)"])
+    request = {"collectionName": name, "outputFields": ["count(*)"], "consistencyLevel": "Strong"}
+    return int(rest.data("entities/query", **request)[0]["count(*)"])
 
 
 def test_a_snapshot_is_described_pinned_and_restored(rest: RestClient) -> None:
     assert rest.data("snapshots/list", **FILMS) == ["first"]
-    told = rest.data("snapshots/describe", **FIRST)
-    assert (told["snapshotName"], told["description"], told["partitionNames"]) == ("first", "ten films", ["_default"])
+    message = rest.data("snapshots/describe", **FIRST)
+    assert (message["snapshotName"], message["description"], message["partitionNames"]) == (
+        "first",
+        "ten films",
+        ["_default"],
+    )
     pin_id = rest.data("snapshots/pin", **FIRST, ttlSeconds=60)["pinId"]
     assert rest.ask("snapshots/drop", **FIRST)["code"] == 2601
     rest.data("snapshots/unpin", pinId=pin_id)
@@ -54,26 +58,32 @@ def test_a_snapshot_is_described_pinned_and_restored(rest: RestClient) -> None:
 
 @pytest.mark.parametrize("is_outside", [False, True])
 def test_snapshot_is_exported_and_restored(rest: RestClient, shared: Path, is_outside: bool) -> None:
-    place = f"file://{shared}/films" if is_outside else "exports/films"
-    begun = rest.data("jobs/snapshot/export", **FIRST, targetS3Path=place)
+    position = f"file://{shared}/films" if is_outside else "exports/films"
+    begun = rest.data("jobs/snapshot/export", **FIRST, targetS3Path=position)
     job = ended(rest, "jobs/snapshot/export/describe", begun["jobId"])
     assert (job["state"], job["progress"], job["reason"]) == ("ExportSnapshotCompleted", 100, "")
     assert job["copiedFiles"] == job["totalFiles"] > 0 < job["totalBytes"]
     assert job["snapshotMetadataURI"] == begun["snapshotMetadataURI"]
-    assert job["snapshotMetadataURI"].startswith(f"{place}/backup/")
+    assert job["snapshotMetadataURI"].startswith(f"{position}/backup/")
     target = f"back_{is_outside}"
-    wanted = {"targetCollectionName": target, "snapshotMetadataURI": job["snapshotMetadataURI"]}
-    job_id = rest.data("jobs/snapshot/restore_external", **wanted)["jobId"]
+    requested = {"targetCollectionName": target, "snapshotMetadataURI": job["snapshotMetadataURI"]}
+    job_id = rest.data("jobs/snapshot/restore_external", **requested)["jobId"]
     assert ended(rest, "jobs/snapshot/describe", job_id)["state"] == "RestoreSnapshotCompleted"
     assert count(rest, target) == 10
 
 
 def test_invalid_requests_are_rejected(rest: RestClient, shared: Path) -> None:
-    for place in (f"file://{shared.parent}/data", f"file://{shared}/../data", f"file://{shared}s", "collection/1", "/"):
-        assert rest.ask("jobs/snapshot/export", **FIRST, targetS3Path=place)["code"] == 1100, place
+    for position in (
+        f"file://{shared.parent}/data",
+        f"file://{shared}/../data",
+        f"file://{shared}s",
+        "collection/1",
+        "/",
+    ):
+        assert rest.ask("jobs/snapshot/export", **FIRST, targetS3Path=position)["code"] == 1100, position
     assert rest.ask("jobs/snapshot/export", **FIRST, targetS3Path="exports", externalSpec="{}")["code"] == 10
     for file in ("exports/backup/none.moment", "exports/none.json", "backup/none.moment", "cluster"):
-        wanted = {"targetCollectionName": "back", "snapshotMetadataURI": file}
-        assert rest.ask("jobs/snapshot/restore_external", **wanted)["code"] == 1100, file
+        requested = {"targetCollectionName": "back", "snapshotMetadataURI": file}
+        assert rest.ask("jobs/snapshot/restore_external", **requested)["code"] == 1100, file
     for path in ("jobs/snapshot/describe", "jobs/snapshot/export/describe"):
         assert rest.ask(path, jobId="7")["code"] == rest.ask(path, jobId="seven")["code"] == 1100

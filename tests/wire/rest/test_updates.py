@@ -57,5 +57,5 @@ def test_updates(rest: RestClient) -> None:
         ({"writeCondition": condition | {"onMissing": "no"}}, "unknown onMissing of writeCondition"),
         ({"fieldOps": [{"fieldName": "scores", "op": "POP"}]}, "unknown op of fieldOps"),
     ):
-        told = upsert({"id": 1, "version": 9, "scores": [1]}, **wrong)
-        assert told["code"] == 1100 and text in told["message"], told
+        message = upsert({"id": 1, "version": 9, "scores": [1]}, **wrong)
+        assert message["code"] == 1100 and text in message["message"], message

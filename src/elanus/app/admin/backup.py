@@ -25,7 +25,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 
-from elanus.app.admin.store_migration import Say, is_intact
+from elanus.app.admin.store_migration import PrintLine, is_intact
 from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
@@ -41,7 +41,7 @@ from elanus.meta.backup_manifest import (
 )
 from elanus.model.segment import FileRef
 from elanus.model.timestamp import physical_ms
-from elanus.nodes.protocols.backup import CHUNK_BYTES_MAX, Backups, PieceRequest
+from elanus.nodes.protocols.backup import CHUNK_BYTES_MAX, Backups, ChunkRequest
 from elanus.objects import paths
 from elanus.objects.checksums import checksum
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
@@ -86,28 +86,30 @@ class BackupReport:
     copied_bytes: int
 
 
-async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, say: Say) -> BackupReport:
+async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, print_line: PrintLine) -> BackupReport:
     """Capture a backup point on the server and copy it. Raises CorruptedError if a file fails its checksum."""
     taken = await server.take_moment()
     try:
         download = _Download(runtime, server, taken.moment_id)
-        data = b"".join(await download.fetched(taken.file))
+        data = b"".join(await download.fetch(taken.file))
         point = decode_backup_manifest(data, taken.file.key)
         files = point.files
 
         async def missing() -> list[FileRef]:
-            await _wait_for_pruning(runtime, target, say)
+            await _wait_for_pruning(runtime, target, print_line)
             there = set(await target.list(paths.COLLECTIONS_PREFIX))
             return [files[key] for key in sorted(files) if key not in there]
 
         new = await missing()
         size = sum(file.size_bytes for file in new)
-        say(f"{len(point.collections)} collections; to copy: {len(new)} of {len(files)} files, {size // MIB} MiB")
-        await download.copy(new, target, say)
+        print_line(
+            f"{len(point.collections)} collections; to copy: {len(new)} of {len(files)} files, {size // MIB} MiB"
+        )
+        await download.copy(new, target, print_line)
         name = backup_name(point, runtime.random.token())
         await target.put(backup_key(name), data)
         # A concurrent `--keep` may have deleted some of these files while no backup referenced them.
-        await download.copy(await missing(), target, say)
+        await download.copy(await missing(), target, print_line)
     finally:
         with suppress(ElanusError):  # Otherwise it expires.
             await server.end_moment(taken.moment_id)
@@ -115,12 +117,12 @@ async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, say: S
     return BackupReport(Backup(name, point), whole, len(new), size)
 
 
-async def _wait_for_pruning(runtime: Runtime, target: ObjectStore, say: Say) -> None:
+async def _wait_for_pruning(runtime: Runtime, target: ObjectStore, print_line: PrintLine) -> None:
     """Wait until no other process is pruning, and delete stale markers. The machines' clocks need not agree."""
     first_seen_s: dict[str, float] = {}
     while markers := [key for key in await target.list(BACKUPS_PREFIX) if key.endswith(PRUNING_ENDING)]:
         if not first_seen_s:
-            say("waiting for another `elanus backup --keep` that is deleting old backups here")
+            print_line("waiting for another `elanus backup --keep` that is deleting old backups here")
         now_s = runtime.clock.monotonic_s()
         first_seen_s = {key: first_seen_s.get(key, now_s) for key in markers}
         for key, since_s in first_seen_s.items():
@@ -139,27 +141,27 @@ class _Download:
         self._large = asyncio.Lock()
         self._copied_bytes = 0
 
-    async def fetched(self, file: FileRef) -> list[bytes]:
+    async def fetch(self, file: FileRef) -> list[bytes]:
         """Download and verify a file, and return its chunks."""
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         for offset in range(0, file.size_bytes, CHUNK_BYTES_MAX):
-            request = PieceRequest(moment_id=self._backup_point_id, key=file.key, offset=offset, length=CHUNK_BYTES_MAX)
-            pieces.append(await self._server.read_piece(request))
-        found = sum(map(len, pieces)), await self._runtime.compute.run_io(checksum, pieces)
+            request = ChunkRequest(moment_id=self._backup_point_id, key=file.key, offset=offset, length=CHUNK_BYTES_MAX)
+            chunks.append(await self._server.read_piece(request))
+        found = sum(map(len, chunks)), await self._runtime.compute.run_io(checksum, chunks)
         if found != (file.size_bytes, file.checksum):
             raise CorruptedError(f"{file.key} fails its checksum: the server's copy is damaged")
-        return pieces
+        return chunks
 
-    async def copy(self, files: Sequence[FileRef], target: ObjectStore, say: Say) -> None:
+    async def copy(self, files: Sequence[FileRef], target: ObjectStore, print_line: PrintLine) -> None:
         """Copy the files to `target`, reporting progress."""
         total = self._copied_bytes + sum(file.size_bytes for file in files)
 
         async def bring(file: FileRef) -> None:
             async with self._large if file.size_bytes > LARGE_BYTES else nullcontext():
-                await target.put(file.key, await self.fetched(file))
+                await target.put(file.key, await self.fetch(file))
             before, self._copied_bytes = self._copied_bytes, self._copied_bytes + file.size_bytes
             if before // PROGRESS_EVERY_BYTES != self._copied_bytes // PROGRESS_EVERY_BYTES:
-                say(f"{self._copied_bytes // MIB} of {total // MIB} MiB")
+                print_line(f"{self._copied_bytes // MIB} of {total // MIB} MiB")
 
         await run_concurrently([partial(bring, file) for file in files])
 
@@ -206,10 +208,10 @@ async def keep_newest(target: ObjectStore, count: int, owner: str = "keep") -> i
     await target.put(marker := next(markers), b"pruning")
     try:
         backups = await backups_in(target)
-        kept = backups[-count:]
-        for backup in backups[: len(backups) - len(kept)]:
+        retained = backups[-count:]
+        for backup in backups[: len(backups) - len(retained)]:
             await target.delete(backup_key(backup.name))
-        named = {key for backup in kept for key in backup.moment.files}
+        named = {key for backup in retained for key in backup.moment.files}
         unnamed = [key for key in there if key not in named]
         for start in range(0, len(unnamed), DELETES_PER_MARKER):
             previous, marker = marker, next(markers)
@@ -220,4 +222,4 @@ async def keep_newest(target: ObjectStore, count: int, owner: str = "keep") -> i
             await run_concurrently([partial(target.delete, key) for key in unnamed[start : start + DELETES_PER_MARKER]])
     finally:
         await target.delete(marker)
-    return len(backups) - len(kept)
+    return len(backups) - len(retained)

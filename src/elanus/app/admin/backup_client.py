@@ -22,9 +22,9 @@ from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.health import Condition
 from elanus.nodes.protocols.backup import (
+    ChunkRequest,
     NewFile,
     NewPart,
-    PieceRequest,
     PinnedBackupPoint,
     Restoration,
     RestoreDraft,
@@ -39,7 +39,7 @@ T = TypeVar("T")
 RETRY_DEADLINE_S: Final = 60.0
 PAUSE_S: Final = 0.2
 PAUSE_S_MAX: Final = 2.0
-SILENCE_S_MAX: Final = 900.0
+IDLE_S_MAX: Final = 900.0
 """Socket timeout. It is long because capturing a backup point flushes first."""
 PORT: Final = 19530
 _ENDED: Final = 200
@@ -58,7 +58,7 @@ class _UnixConnection(HTTPConnection):
     """An HTTP connection over a Unix socket."""
 
     def __init__(self, path: str) -> None:
-        super().__init__("localhost", timeout=SILENCE_S_MAX)
+        super().__init__("localhost", timeout=IDLE_S_MAX)
         self._path = path
 
     def connect(self) -> None:
@@ -67,25 +67,27 @@ class _UnixConnection(HTTPConnection):
         self.sock.connect(self._path)
 
 
-def connector(place: str) -> Callable[[], HTTPConnection]:
+def connector(location: str) -> Callable[[], HTTPConnection]:
     """Return a connection factory for a server URI or a data directory.
 
     Raises PlaceError for an invalid URI, and InUseError or StorageError for an unusable directory.
     """
-    url = urlsplit(place if "://" in place or place.startswith("unix:") else address(place))
+    url = urlsplit(location if "://" in location or location.startswith("unix:") else address(location))
     if url.scheme == "unix":
         return lambda: _UnixConnection(unquote(url.path))
     kinds = {"http": HTTPConnection, "tcp": HTTPConnection, "https": HTTPSConnection}
     host, port = _host_and_port(url)
     if url.scheme not in kinds or not host:
-        raise PlaceError(f"{place}: give a server as http://HOST:PORT or https://HOST:PORT, or give a data directory")
-    return lambda: kinds[url.scheme](host, port, timeout=SILENCE_S_MAX)
+        raise PlaceError(
+            f"{location}: give a server as http://HOST:PORT or https://HOST:PORT, or give a data directory"
+        )
+    return lambda: kinds[url.scheme](host, port, timeout=IDLE_S_MAX)
 
 
-def reach(place: str, token: str) -> tuple[Callable[[], HTTPConnection], dict[str, str]]:
-    """Return `connector(place)` and the headers that log in with `token`, which is `USER:PASSWORD` or empty."""
-    uri = place if "://" in place or place.startswith("unix:") else address(place)
-    if uri != place:
+def reach(location: str, token: str) -> tuple[Callable[[], HTTPConnection], dict[str, str]]:
+    """Return `connector(location)` and the headers that log in with `token`, which is `USER:PASSWORD` or empty."""
+    uri = location if "://" in location or location.startswith("unix:") else address(location)
+    if uri != location:
         token = urlsplit(uri).netloc.rpartition("@")[0] or token  # the secret of an embedded server on loopback
     return connector(uri), {"authorization": f"Basic {b64encode(token.encode()).decode()}"} if token else {}
 
@@ -100,12 +102,12 @@ def _host_and_port(url: SplitResult) -> tuple[str, int]:
 class BackupClient:
     """Implements `nodes.protocols.backup.Backups` over HTTP."""
 
-    def __init__(self, runtime: Runtime, place: str, token: str, patience_s: float = RETRY_DEADLINE_S) -> None:
+    def __init__(self, runtime: Runtime, address: str, token: str, retry_timeout_s: float = RETRY_DEADLINE_S) -> None:
         """`token` is `USER:PASSWORD`, or empty for a server without authentication."""
         self._runtime = runtime
-        self._place = place
-        self._retry_deadline_s = patience_s
-        self._connect, login = reach(place, token)
+        self._address = address
+        self._retry_deadline_s = retry_timeout_s
+        self._connect, login = reach(address, token)
         self._idle: list[HTTPConnection] = []
         self._headers = {"content-type": "application/msgpack", **login}
 
@@ -118,7 +120,7 @@ class BackupClient:
     async def end_moment(self, moment_id: int) -> None:
         await self._call("end_moment", moment_id, type(None))
 
-    async def read_piece(self, request: PieceRequest) -> bytes:
+    async def read_piece(self, request: ChunkRequest) -> bytes:
         return await self._call("read_piece", request, bytes)
 
     async def begin_restore(self, request: RestoreRequest) -> RestoreDraft:
@@ -172,7 +174,7 @@ class BackupClient:
             status, data = response.status, response.read()
         except (OSError, HTTPException) as error:
             connection.close()
-            raise UnavailableError(f"{self._place} does not answer: {error or type(error).__name__}") from None
+            raise UnavailableError(f"{self._address} does not answer: {error or type(error).__name__}") from None
         self._idle.append(connection)
         if status == _ENDED:
             return data
@@ -181,7 +183,7 @@ class BackupClient:
         if status == _TOO_LARGE:
             raise PlaceError(f"{len(body)} bytes is too large for one request: restore fewer collections at once")
         raise PlaceError(
-            f"{self._place} offers no backups (status {status}): it is not an Elanus server, or it is too old"
+            f"{self._address} offers no backups (status {status}): it is not an Elanus server, or it is too old"
         )
 
     def close(self) -> None:

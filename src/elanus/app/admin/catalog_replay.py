@@ -34,7 +34,7 @@ from elanus.meta.records import (
 )
 from elanus.model.requests import PartitionInfo
 from elanus.model.timestamp import compose
-from elanus.model.wal_records import ChangeKind, ChangeRecord, Definition, DefinitionRecord, Record, ShardChange
+from elanus.model.wal_records import ChangeKind, ChangeRecord, DdlOperation, DdlRecord, Record, ShardChange
 from elanus.objects import paths
 
 NODE_IDS_AHEAD: Final = 1_000_000
@@ -59,7 +59,7 @@ class CatalogDraft:
     lost: list[str] = field(default_factory=list)
     dropped_partitions: dict[int, set[int]] = field(default_factory=dict)
     _changes: dict[int, ShardChange] = field(default_factory=dict)
-    _definitions: dict[int, Definition] = field(default_factory=dict)
+    _ddl_records: dict[int, DdlOperation] = field(default_factory=dict)
 
     def get(self, kind: type[R], key: str) -> R | None:
         """Return the record under a key, or None."""
@@ -86,9 +86,9 @@ class CatalogDraft:
         """Collect a WAL record for `take_changes`, and track the highest ids and timestamps."""
         self.records += 1
         self.timestamp_max = max(self.timestamp_max, record.timestamp)
-        if isinstance(record, DefinitionRecord):
-            self.id_max = max(self.id_max, record.definition.number)
-            self._definitions[record.definition.number] = record.definition
+        if isinstance(record, DdlRecord):
+            self.id_max = max(self.id_max, record.operation.number)
+            self._ddl_records[record.operation.number] = record.operation
         elif isinstance(record, ChangeRecord):
             self.id_max = max(self.id_max, record.change.intent_id, record.change.collection_id)
             self._changes[record.change.intent_id] = record.change
@@ -100,17 +100,17 @@ class CatalogDraft:
         """
         known = self.get(LastDefinition, LAST_DEFINITION)
         since = 0 if known is None else known.number
-        committed = self._committed(since, max(self._definitions, default=0) if newest is None else newest)
+        committed = self._list_committed(since, max(self._ddl_records, default=0) if newest is None else newest)
         last = committed[-1].number if committed else since
         ended = {key for one in committed for key in one.removed}
-        steps: dict[int, ShardChange | Definition] = {
+        steps: dict[int, ShardChange | DdlOperation] = {
             number: change
             for number, change in self._changes.items()
             if number > since and _intent_key(number) not in ended and _intent_key(number) not in self.values
         }
         steps.update((one.number, one) for one in committed)
         for number, step in sorted(steps.items()):
-            if isinstance(step, Definition):
+            if isinstance(step, DdlOperation):
                 self._define(step)
             elif not step.intent:
                 self._take(step, self.get(Collection, collection_key(step.collection_id)))
@@ -119,7 +119,7 @@ class CatalogDraft:
         if last:
             self.put(LastDefinition(number=last))
 
-    def _committed(self, since: int, newest: int) -> list[Definition]:
+    def _list_committed(self, since: int, newest: int) -> list[DdlOperation]:
         """Return the committed DDL records after `since`, oldest first.
 
         Each record names its committed predecessor, so records outside that chain never committed. The newest one's
@@ -127,16 +127,16 @@ class CatalogDraft:
         """
         found, number = [], newest
         while number > since:
-            definition = self._definitions.get(number)
+            definition = self._ddl_records.get(number)
             if definition is None:
                 self.lost.append(f"DDL operation {number}: its channel was owned by a node of an older release")
-                number = max((one for one in self._definitions if one < number), default=0)
+                number = max((one for one in self._ddl_records if one < number), default=0)
                 continue
             found.append(definition)
             number = definition.after
         return found[::-1]
 
-    def _define(self, definition: Definition) -> None:
+    def _define(self, definition: DdlOperation) -> None:
         for key in definition.removed:
             self.values.pop(key, None)
         for key, value in definition.values.items():
@@ -146,9 +146,9 @@ class CatalogDraft:
 
     def _change(self, collection: Collection) -> None:
         """Replace a collection's record, and note which partitions were dropped."""
-        old, kept = self.get(Collection, collection.key), {one.partition_id for one in collection.partitions}
+        old, stored = self.get(Collection, collection.key), {one.partition_id for one in collection.partitions}
         if old is not None:
-            gone = {one.partition_id for one in old.partitions} - kept
+            gone = {one.partition_id for one in old.partitions} - stored
             self.dropped_partitions.setdefault(collection.collection_id, set()).update(gone)
         self.put(collection)
 
@@ -156,9 +156,9 @@ class CatalogDraft:
         """Apply a shard change from a release that did not log DDL. Such records lack names and properties."""
         number, name = change.collection_id, "" if change.schema is None else change.schema.name
         if collection is None:
-            told = f"collection {number} ({name}) was created after the snapshot: its files are kept, and not served"
+            message = f"collection {number} ({name}) was created after the snapshot: its files are kept, and not served"
             if change.kind == ChangeKind.CREATE:
-                self.lost.append(told)
+                self.lost.append(message)
             elif change.kind == ChangeKind.DROP:
                 self.lost = [one for one in self.lost if not one.startswith(f"collection {number} ")]
             return
@@ -202,9 +202,11 @@ class CatalogDraft:
 
     def raise_bounds(self, now: int, names: Iterable[str]) -> None:
         """Raise the id and timestamp bounds above everything that was ever allocated."""
-        rights = (paths.fencing_token_of(paths.token_of(name) or "") for name in names)
+        fencing_tokens = (paths.fencing_token_of(paths.token_of(name) or "") for name in names)
         leads = [
-            right.number for right in rights if right is not None and right.committer is paths.Committer.COORDINATOR
+            fencing_token.number
+            for fencing_token in fencing_tokens
+            if fencing_token is not None and fencing_token.committer is paths.Committer.COORDINATOR
         ]
         timestamps, ids = self.get(TimestampBound, TIMESTAMP_BOUND), self.get(IdBound, ID_BOUND)
         nodes = self.get(NodeIdBound, NODE_ID_BOUND)

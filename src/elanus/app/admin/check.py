@@ -91,35 +91,35 @@ class CheckReport(msgspec.Struct, kw_only=True):
 
 @dataclass(frozen=True)
 class StoppedStore:
-    """A store that no server uses. `folder` is empty for a cluster's; `meta` is None if it cannot be opened."""
+    """A store that no server uses. `directory` is empty for a cluster's; `meta` is None if it cannot be opened."""
 
     runtime: Runtime
     objects: ObjectStore
     meta: MetaStore | None
-    folder: str = ""
+    directory: str = ""
     meta_fault: str = ""
 
 
 @asynccontextmanager
-async def inspected(runtime: Runtime, objects: ObjectStore, folder: str) -> AsyncIterator[StoppedStore]:
+async def inspected(runtime: Runtime, objects: ObjectStore, directory_path: str) -> AsyncIterator[StoppedStore]:
     """Open a data directory with a temporary copy of its metadata store, because sqlite writes to what it opens."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
         scratch = SYSTEM.absolute_path(directory)
-        meta, fault = None, f"{folder}/{META_NAME} is missing"
-        if await runtime.compute.run_io(_copy_metadata, folder, scratch):
+        meta, fault = None, f"{directory_path}/{META_NAME} is missing"
+        if await runtime.compute.run_io(_copy_metadata, directory_path, scratch):
             try:
                 meta, fault = await open_sqlite(runtime, f"{scratch}/{META_NAME}"), ""
             except CorruptedError as error:
-                fault = error.message.replace(scratch, folder)
+                fault = error.message.replace(scratch, directory_path)
         try:
-            yield StoppedStore(runtime, objects, meta, folder, fault)
+            yield StoppedStore(runtime, objects, meta, directory_path, fault)
         finally:
             if meta is not None:
                 await meta.close()
 
 
-def _copy_metadata(folder: str, target: str) -> bool:
-    for path in Path(SYSTEM.native_path(folder)).glob(f"{META_NAME}*"):
+def _copy_metadata(directory: str, target: str) -> bool:
+    for path in Path(SYSTEM.native_path(directory)).glob(f"{META_NAME}*"):
         shutil.copyfile(path, Path(target, path.name))
     return Path(target, META_NAME).exists()
 
@@ -156,22 +156,22 @@ async def check_store(store: StoppedStore, progress: Progress) -> CheckReport:
     await checker.check_checkpoints()
     await checker.check_shards(progress)
     await checker.check_snapshots()
-    if store.folder:
+    if store.directory:
         await checker.check_wal()
     report.orphans = sorted(set(keys) - checker.named_keys)
     return report
 
 
 def _meta_name(store: StoppedStore) -> str:
-    return f"{store.folder}/{META_NAME}" if store.folder else "the metadata store"
+    return f"{store.directory}/{META_NAME}" if store.directory else "the metadata store"
 
 
 async def _metadata_fault(store: StoppedStore, meta: MetaStore, keys: list[str]) -> str:
     """Return why a readable metadata store is not the one that belongs to the files; empty if it is."""
     if await fetch(meta, Cluster, CLUSTER) is None:
         return f"{_meta_name(store)} holds no catalog"
-    if store.folder and (
-        fault := StoreMarks(store.runtime.files, store.folder, await meta.snapshot("")).outdated_metadata()
+    if store.directory and (
+        fault := StoreMarks(store.runtime.files, store.directory, await meta.snapshot("")).outdated_metadata()
     ):
         return fault
     versions = {one.record.vchannel: one.record.version for one in await fetch_all(meta, ShardPointer, SHARDS)}
@@ -275,8 +275,8 @@ class _Checker:
                     self._add(Problem(ProblemKind.SNAPSHOT, one.key, reason, name, file=one))
 
     async def check_wal(self) -> None:
-        files, folder, run_io = self._runtime.files, self._store.folder, self._runtime.compute.run_io
-        marks = StoreMarks(files, folder, await self._meta.snapshot(""))
+        files, directory, run_io = self._runtime.files, self._store.directory, self._runtime.compute.run_io
+        marks = StoreMarks(files, directory, await self._meta.snapshot(""))
         for channel in marks.channels:
             if fault := marks.lost_end(channel) or await self._recovery_fault(channel):
                 self._add(Problem(ProblemKind.WAL, channel.directory, fault, channel=channel.pchannel))
@@ -284,7 +284,7 @@ class _Checker:
                 path = channel.path(torn.file)
                 reason = f"{path}: at offset {torn.offset}, {TORN_REASON}"
                 self._add(Problem(ProblemKind.TORN_WRITE, path, reason, channel=channel.pchannel))
-        for path in torn_batches(files, folder):
+        for path in torn_batches(files, directory):
             self._add(Problem(ProblemKind.TORN_WRITE, path, f"{path}: {TORN_REASON}"))
 
     async def _recovery_fault(self, channel: ChannelFiles) -> str:

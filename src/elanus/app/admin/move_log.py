@@ -28,7 +28,7 @@ from typing import Final
 import msgspec
 
 from elanus.app.admin.store_migration import (
-    Say,
+    PrintLine,
     TransferError,
     channel_names,
     check_free,
@@ -93,7 +93,9 @@ class LogMoveReport:
     bytes: int
 
 
-async def move_log(settings: Settings, environment: Mapping[str, str], target_url: str, say: Say) -> LogMoveReport:
+async def move_log(
+    settings: Settings, environment: Mapping[str, str], target_url: str, print_line: PrintLine
+) -> LogMoveReport:
     """Move the WAL from `cluster.wal` to `target_url`. Raises TransferError or StoreUrlError, among others."""
     host, cluster = Host(settings), settings.cluster
     try:
@@ -103,7 +105,7 @@ async def move_log(settings: Settings, environment: Mapping[str, str], target_ur
         )
         meta = await open_meta(host.runtime, cluster.meta, environment)
         try:
-            return await move_channels(host.runtime, meta, objects, (source, target), say)
+            return await move_channels(host.runtime, meta, objects, (source, target), print_line)
         finally:
             await meta.close()
     finally:
@@ -111,10 +113,14 @@ async def move_log(settings: Settings, environment: Mapping[str, str], target_ur
 
 
 async def move_channels(
-    runtime: Runtime, meta: MetaStore, objects: ObjectStore, places: tuple[LogLocation, LogLocation], say: Say
+    runtime: Runtime,
+    meta: MetaStore,
+    objects: ObjectStore,
+    locations: tuple[LogLocation, LogLocation],
+    print_line: PrintLine,
 ) -> LogMoveReport:
     """Move every channel's WAL from the first location to the second."""
-    source, target = places
+    source, target = locations
     if source.url == target.url:
         raise TransferError(f"{source.url} is named twice")
     await check_stopped(meta, "the cluster")
@@ -124,7 +130,7 @@ async def move_channels(
     await _write_snapshot(runtime, meta, objects)  # DDL records are not copied to the new WAL.
     moving = _LogMigration(meta, source, target, names)
     await moving.agree()
-    moved = [await moving.move(name, say) for name in names if moving.is_due(name)]
+    moved = [await moving.move(name, print_line) for name in names if moving.is_due(name)]
     await _write_snapshot(runtime, meta, objects)
     return LogMoveReport(len(moved), sum(one.records for one in moved), sum(one.bytes for one in moved))
 
@@ -145,19 +151,19 @@ class _LogMigration:
         url = self._source.url
         return LogRecord(url=url, known=(url,)) if self._stored is None else self._stored.record
 
-    def _place(self, name: str) -> str:
+    def _location(self, name: str) -> str:
         return self._record.elsewhere.get(name, self._record.url)
 
     def is_due(self, name: str) -> bool:
         """Return whether the channel's WAL still has to be moved."""
-        return self._place(name) != self._target.url
+        return self._location(name) != self._target.url
 
     async def agree(self) -> None:
         """Verify the source and the target, and record the target as this cluster's. Raises TransferError."""
         self._stored = await fetch(self._meta, LogRecord, LOG)
         for name in filter(self.is_due, self._names):
-            if not same_log(self._place(name), self._source.url):
-                raise TransferError(f"the log of {name} is on {self._place(name)}, not on {self._source.url}")
+            if not same_log(self._location(name), self._source.url):
+                raise TransferError(f"the log of {name} is on {self._location(name)}, not on {self._source.url}")
             if self._stored is None and not (await self._source.log.extent(name)).term:
                 raise TransferError(f"{self._source.url} holds no log of {name}")
         if self._target.url in self._record.known:
@@ -170,7 +176,7 @@ class _LogMigration:
         await run(self._meta, create_or_replace(self._stored, record))
         self._stored = await fetch(self._meta, LogRecord, LOG)
 
-    async def move(self, name: str, say: Say) -> CopyDigest:
+    async def move(self, name: str, print_line: PrintLine) -> CopyDigest:
         """Move one channel's WAL. Raises FencedError if the cluster was started meanwhile."""
         meta, source, target = self._meta, self._source.log, self._target.log
         channel, confirm = await take_term(meta, name)
@@ -195,14 +201,14 @@ class _LogMigration:
         timestamp = max(copied.timestamp_max, replay_from.timestamp)
         await run(meta, advance_replay(channel, begins, timestamp) + create_or_replace(self._stored, record))
         self._stored = await fetch(meta, LogRecord, LOG)
-        say(f"{name}: {copied.records} records, {copied.bytes} bytes")
+        print_line(f"{name}: {copied.records} records, {copied.bytes} bytes")
         return copied
 
     def _record_after(self, name: str) -> LogRecord:
         """Return the record with this channel moved to the target."""
-        places = {one: self._place(one) for one in self._names} | {name: self._target.url}
-        url = self._target.url if set(places.values()) == {self._target.url} else self._record.url
-        elsewhere = {one: place for one, place in places.items() if place != url}
+        locations = {one: self._location(one) for one in self._names} | {name: self._target.url}
+        url = self._target.url if set(locations.values()) == {self._target.url} else self._record.url
+        elsewhere = {one: location for one, location in locations.items() if location != url}
         return msgspec.structs.replace(self._record, url=url, elsewhere=elsewhere)
 
 

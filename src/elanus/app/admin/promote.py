@@ -13,10 +13,10 @@ from typing import Final
 
 import msgspec
 
-from elanus.app.admin.store_migration import Say, Stores, TransferError, TransferReport, transfer
+from elanus.app.admin.store_migration import PrintLine, Stores, TransferError, TransferReport, transfer
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_log, open_meta, open_objects
-from elanus.app.server.data_directory import META_NAME, check_folder, take_folder
+from elanus.app.server.data_directory import META_NAME, check_directory, lock_directory
 from elanus.app.server.process import Host
 from elanus.app.server.standalone import Standalone
 from elanus.base.platform import SYSTEM
@@ -30,37 +30,37 @@ from elanus.wal.local.log import FileLog
 POLL_S: Final = 0.05
 
 
-async def promote(settings: Settings, environment: Mapping[str, str], say: Say) -> TransferReport:
+async def promote(settings: Settings, environment: Mapping[str, str], print_line: PrintLine) -> TransferReport:
     """Move `storage.data` to `cluster.meta` and `cluster.store`. Raises InUseError or TransferError, among others."""
-    folder = SYSTEM.absolute_path(settings.storage.data)
-    check_folder(folder)
-    if not os.path.exists(f"{folder}/{META_NAME}"):  # noqa: ASYNC240
-        raise TransferError(f"{folder} holds no store")
-    if not await _was_moved(settings, folder):
-        say("flushing")
+    directory = SYSTEM.absolute_path(settings.storage.data)
+    check_directory(directory)
+    if not os.path.exists(f"{directory}/{META_NAME}"):  # noqa: ASYNC240
+        raise TransferError(f"{directory} holds no store")
+    if not await _was_moved(settings, directory):
+        print_line("flushing")
         await _flush(settings)
-    return await _move(settings, folder, environment, say, up=True)
+    return await _move(settings, directory, environment, print_line, up=True)
 
 
-async def demote(settings: Settings, environment: Mapping[str, str], say: Say) -> TransferReport:
+async def demote(settings: Settings, environment: Mapping[str, str], print_line: PrintLine) -> TransferReport:
     """Move the stopped cluster at `cluster.meta` and `cluster.store` to the directory `storage.data`."""
-    folder = SYSTEM.absolute_path(settings.storage.data)
-    return await _move(settings, folder, environment, say, up=False)
+    directory = SYSTEM.absolute_path(settings.storage.data)
+    return await _move(settings, directory, environment, print_line, up=False)
 
 
 async def _move(
-    settings: Settings, folder: str, environment: Mapping[str, str], say: Say, *, up: bool
+    settings: Settings, directory: str, environment: Mapping[str, str], print_line: PrintLine, *, up: bool
 ) -> TransferReport:
     cluster, host = settings.cluster, Host(settings)
-    lock = take_folder(folder)
+    lock = lock_directory(directory)
     try:
         objects = await open_objects(host.runtime, cluster.store, environment)
         log = open_log(host.runtime, cluster.wal, objects, environment)
         meta = await open_meta(host.runtime, cluster.meta, environment)
         shared = Stores(cluster.store, meta, objects, log, cluster.wal)
-        local = await _local(host, folder, lock)
+        local = await _local(host, directory, lock)
         try:
-            return await transfer(host.runtime, *((local, shared) if up else (shared, local)), say)
+            return await transfer(host.runtime, *((local, shared) if up else (shared, local)), print_line)
         finally:
             await local.meta.close()
             await shared.meta.close()
@@ -69,19 +69,19 @@ async def _move(
         lock.release()
 
 
-async def _local(host: Host, folder: str, lock: DirectoryLock) -> Stores:
+async def _local(host: Host, directory: str, lock: DirectoryLock) -> Stores:
     runtime = host.runtime
-    meta = await open_sqlite(runtime, f"{folder}/{META_NAME}")
-    objects = await open_posix(runtime, f"{folder}/objects", partial(host.on_failure, "object store"))
-    return Stores(folder, meta, objects, FileLog(runtime, f"{folder}/wal", guard=lock.check, events=host.events))
+    meta = await open_sqlite(runtime, f"{directory}/{META_NAME}")
+    objects = await open_posix(runtime, f"{directory}/objects", partial(host.on_failure, "object store"))
+    return Stores(directory, meta, objects, FileLog(runtime, f"{directory}/wal", guard=lock.check, events=host.events))
 
 
-async def _was_moved(settings: Settings, folder: str) -> bool:
+async def _was_moved(settings: Settings, directory: str) -> bool:
     """Return whether an earlier promotion has already marked the directory as moved."""
     host = Host(settings)
-    lock = DirectoryLock.acquire(folder)
+    lock = DirectoryLock.acquire(directory)
     try:
-        meta = await open_sqlite(host.runtime, f"{folder}/{META_NAME}")
+        meta = await open_sqlite(host.runtime, f"{directory}/{META_NAME}")
         moved = await fetch(meta, PromotionRecord, PROMOTED)
         await meta.close()
         return moved is not None

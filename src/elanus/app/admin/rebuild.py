@@ -29,7 +29,7 @@ from typing import Final
 import msgspec
 
 from elanus.app.admin.catalog_replay import CatalogDraft
-from elanus.app.admin.store_migration import Say, TransferError, write_catalog
+from elanus.app.admin.store_migration import PrintLine, TransferError, write_catalog
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_log, open_meta, open_objects, same_log
 from elanus.app.server.process import Host
@@ -78,7 +78,7 @@ class RebuildReport:
     lost: tuple[str, ...]
 
 
-async def rebuild(settings: Settings, environment: Mapping[str, str], say: Say) -> RebuildReport:
+async def rebuild(settings: Settings, environment: Mapping[str, str], print_line: PrintLine) -> RebuildReport:
     """Rebuild `cluster.meta` from `cluster.store`. Raises TransferError, or CorruptedError naming what is damaged."""
     host, cluster = Host(settings), settings.cluster
     try:
@@ -86,7 +86,7 @@ async def rebuild(settings: Settings, environment: Mapping[str, str], say: Say) 
         meta = await open_meta(host.runtime, cluster.meta, environment)
         try:
             log = open_log(host.runtime, cluster.wal, objects, environment)
-            return await rebuild_meta(host.runtime, meta, objects, log, say, log_url=cluster.wal)
+            return await rebuild_meta(host.runtime, meta, objects, log, print_line, log_url=cluster.wal)
         finally:
             await meta.close()
     finally:
@@ -94,24 +94,24 @@ async def rebuild(settings: Settings, environment: Mapping[str, str], say: Say) 
 
 
 async def rebuild_meta(
-    runtime: Runtime, meta: MetaStore, objects: ObjectStore, log: SharedLog, say: Say, *, log_url: str = ""
+    runtime: Runtime, meta: MetaStore, objects: ObjectStore, log: SharedLog, print_line: PrintLine, *, log_url: str = ""
 ) -> RebuildReport:
     """Rebuild `meta` from the object store and the WAL. `log_url` is checked against the checkpoint."""
     await _check_lost(meta)
     name, values = await newest_snapshot(objects)
-    say(f"catalog as of {name}")
+    print_line(f"catalog as of {name}")
     old = Cluster(cluster_id="") if CLUSTER not in values else decode(Cluster, values[CLUSTER], name)
     draft = CatalogDraft({key: value for key, value in values.items() if key not in (CLUSTER, ELECTION)}, name)
-    kept = draft.get(LogRecord, LOG)
-    if kept is not None and log_url and not same_log(kept.url, log_url):
-        raise TransferError(f"the cluster's log was on {kept.url}, not on {log_url}: pass it with --wal")
+    stored = draft.get(LogRecord, LOG)
+    if stored is not None and log_url and not same_log(stored.url, log_url):
+        raise TransferError(f"the cluster's log was on {stored.url}, not on {log_url}: pass it with --wal")
     names = await objects.list("")
     for pchannel in draft.pchannels():
         await _read_log(log, pchannel, draft)
-        say(f"{pchannel}: {draft.records} records read so far")
+        print_line(f"{pchannel}: {draft.records} records read so far")
     draft.take_changes()
-    shards = await _place_shards(runtime, objects, names, draft)
-    say(f"{shards} shards")
+    shards = await _assign_shards(runtime, objects, names, draft)
+    print_line(f"{shards} shards")
     draft.raise_bounds(compose(runtime.clock.now_ms()), names)
     cluster_id = await _new_id(runtime, objects, old.cluster_id)
     await write_catalog(meta, objects, draft.values, cluster_id)
@@ -140,11 +140,11 @@ async def newest_snapshot(objects: ObjectStore) -> tuple[str, dict[str, bytes]]:
 async def _new_id(runtime: Runtime, objects: ObjectStore, old_id: str) -> str:
     """Return a new cluster id, or the one from an earlier attempt. The old id's object is deleted."""
     try:
-        kept = (await objects.get(paths.CLUSTER)).decode()
+        stored = (await objects.get(paths.CLUSTER)).decode()
     except ObjectNotFoundError:
         return runtime.random.token()
-    if kept != old_id:
-        return kept
+    if stored != old_id:
+        return stored
     await objects.delete(paths.CLUSTER)
     return runtime.random.token()
 
@@ -158,7 +158,7 @@ async def _read_log(log: SharedLog, pchannel: str, draft: CatalogDraft) -> None:
     for _ in range(TERMS_TRIED_MAX):
         term += 1
         try:
-            writer = await log.open(pchannel, term, replay_from, _confirmed)
+            writer = await log.open(pchannel, term, replay_from, _confirm_term)
             break
         except FencedError:
             continue
@@ -172,12 +172,12 @@ async def _read_log(log: SharedLog, pchannel: str, draft: CatalogDraft) -> None:
     draft.put(ReplayFrom(name=pchannel, position=replay_from))
 
 
-async def _confirmed() -> None:
+async def _confirm_term() -> None:
     """Confirm a term trivially: there is no meta store in which another node could hold it."""
 
 
 # --- the shards -----------------------------------------------------------------------------------------------------
-async def _place_shards(runtime: Runtime, objects: ObjectStore, names: Sequence[str], draft: CatalogDraft) -> int:
+async def _assign_shards(runtime: Runtime, objects: ObjectStore, names: Sequence[str], draft: CatalogDraft) -> int:
     """Add a manifest pointer for each shard and return their count. Raises CorruptedError."""
     there = set(names)
     candidates: dict[str, dict[int, list[str]]] = {}

@@ -42,7 +42,7 @@ _OF_SHARDS = (ProblemKind.DATA, ProblemKind.MANIFEST, ProblemKind.INDEX, Problem
 async def plan_repair(store: StoppedStore, problems: Sequence[Problem], backups: Sequence[ObjectStore]) -> list[Step]:
     """Return the steps for the problems that can be repaired, in the order in which they are to run."""
     if store.meta is None or any(problem.kind is ProblemKind.METADATA for problem in problems):
-        return [await _plan_rebuild(store)] if store.folder else []
+        return [await _plan_rebuild(store)] if store.directory else []
     steps: list[Step] = []
     by_shard: dict[str, list[Problem]] = {}
     for problem in problems:
@@ -62,7 +62,7 @@ async def _plan_rebuild(store: StoppedStore) -> Step:
     draft = CatalogDraft(values, key)
     keys = await store.objects.list(paths.COLLECTIONS_PREFIX)
     for pchannel in draft.pchannels():
-        channel = ChannelFiles(store.runtime.files, f"{store.folder}/wal", pchannel)
+        channel = ChannelFiles(store.runtime.files, f"{store.directory}/wal", pchannel)
         term, begins = await store.runtime.compute.run_io(channel.extent)
         if term < max([1, *(_owner_term(one) for one in keys if pchannel_of(paths.shard_of(one) or "") == pchannel)]):
             raise CorruptedError(
@@ -82,8 +82,8 @@ async def _plan_rebuild(store: StoppedStore) -> Step:
 
 def _owner_term(key: str) -> int:
     """Return the term of the channel owner that wrote an object; 0 if no owner did."""
-    right = paths.fencing_token_of(paths.token_of(key) or "")
-    return right.number if right is not None and right.committer is paths.Committer.OWNER else 0
+    fencing_token = paths.fencing_token_of(paths.token_of(key) or "")
+    return fencing_token.number if fencing_token is not None and fencing_token.committer is paths.Committer.OWNER else 0
 
 
 async def _plan_restore(runtime: Runtime, file: FileRef | None, backups: Sequence[ObjectStore]) -> Step | None:
@@ -111,7 +111,7 @@ async def _plan_other(store: StoppedStore, meta: MetaStore, problem: Problem) ->
 async def _plan_wal(store: StoppedStore, meta: MetaStore, problem: Problem) -> Step:
     records = await catalog.fetch_channel(meta, problem.channel)
     assert records is not None
-    channel = ChannelFiles(store.runtime.files, f"{store.folder}/wal", problem.channel)
+    channel = ChannelFiles(store.runtime.files, f"{store.directory}/wal", problem.channel)
     salvage = await store.runtime.compute.run_io(channel.salvage, records.replay_from.record.position)
     gaps = "".join(f"batch {term}.{sequence}, " for term, sequence in salvage.gaps)
     return Step(
@@ -153,16 +153,16 @@ class _InspectedLog(FileLog):
 
     async def extent(self, pchannel: str) -> Extent:
         """See `SharedLog`."""
-        return await self._runtime.compute.run_io(ChannelFiles(self._runtime.files, self._folder, pchannel).extent)
+        return await self._runtime.compute.run_io(ChannelFiles(self._runtime.files, self._directory, pchannel).extent)
 
 
 async def _rebuild_metadata(workspace: Workspace) -> None:
     for suffix in ("", "-wal", "-shm"):
-        await workspace.remove_file(Path(workspace.folder, META_NAME + suffix))
+        await workspace.remove_file(Path(workspace.directory, META_NAME + suffix))
     await workspace.save_object(paths.CLUSTER)
     await workspace.objects.delete(paths.CLUSTER)  # It may be damaged too, and the store gets a new id anyway.
-    log = cast("SharedLog", _InspectedLog(workspace.runtime, f"{workspace.folder}/wal"))
+    log = cast("SharedLog", _InspectedLog(workspace.runtime, f"{workspace.directory}/wal"))
     async with workspace.metadata() as meta:
-        rebuilt = await rebuild_meta(workspace.runtime, meta, workspace.objects, log, workspace.say)
+        rebuilt = await rebuild_meta(workspace.runtime, meta, workspace.objects, log, workspace.print_line)
     for lost in rebuilt.lost:
-        workspace.say(f"lost: {lost}")
+        workspace.print_line(f"lost: {lost}")

@@ -73,7 +73,7 @@ async def plan_shard(store: StoppedStore, meta: MetaStore, problems: Sequence[Pr
         return _plan_discard(shard, _Commit(collection, base, keys), damaged, is_current=current is not None)
     everything = await store.objects.list(paths.shard_prefix(collection.collection_id, vchannel))
     empty = Manifest(vchannel, record.collection_id, 0, "", 0, record.flushed_through)
-    segment_count = len({paths.folder_of(key) for key in everything if "/segments/" in key})
+    segment_count = len({paths.directory_of(key) for key in everything if "/segments/" in key})
     return Step(
         f"{shard}: commit an empty manifest, as neither of its manifests can be read",
         partial(_commit, _Commit(collection, empty, everything)),
@@ -91,16 +91,16 @@ def _plan_discard(shard: str, base: _Commit, damaged: Set[FileRef], *, is_curren
     if delete_count:
         losses.append(f"{delete_count} deletes, so that the rows they deleted or replaced may appear again")
     manifest = _without(base.manifest, damaged)
-    given_up = [entry for job in base.manifest.imports if job not in manifest.imports for entry in job.segments]
+    abandoned = [entry for job in base.manifest.imports if job not in manifest.imports for entry in job.segments]
     if not is_current and base.manifest.imports:
-        given_up, manifest = (
+        abandoned, manifest = (
             [entry for job in base.manifest.imports for entry in job.segments],
             replace(manifest, imports=()),
         )
-    if given_up:
-        losses.append(f"the {sum(entry.row_count for entry in given_up)} rows of the latest imports")
-    saved = [*base.saved_keys, *(file.key for entry in (*segments, *given_up) for file in entry.data_files)]
-    listed = [entry for entry in (*segments, *given_up) if entry.scalars not in damaged]
+    if abandoned:
+        losses.append(f"the {sum(entry.row_count for entry in abandoned)} rows of the latest imports")
+    saved = [*base.saved_keys, *(file.key for entry in (*segments, *abandoned) for file in entry.data_files)]
+    listed = [entry for entry in (*segments, *abandoned) if entry.scalars not in damaged]
     return Step(
         f"{shard}: commit manifest {base.manifest.version} without what is damaged",
         partial(_commit, _Commit(base.collection, manifest, saved, listed)),
@@ -157,4 +157,4 @@ async def _list_keys(workspace: Workspace, collection: Collection, entry: Segmen
     scalars = ScalarFile(await workspace.objects.map(entry.scalars.key), entry.scalars.key)
     keys = to_arrow(scalars.column(collection.schema.primary.field_id)).to_pylist()
     path = await workspace.save(f"lost-keys-{collection.name}-{entry.segment_id}.json", msgspec.json.encode(keys))
-    workspace.say(f"the keys of the {len(keys)} rows of segment {entry.segment_id} are in {path}")
+    workspace.print_line(f"the keys of the {len(keys)} rows of segment {entry.segment_id} are in {path}")

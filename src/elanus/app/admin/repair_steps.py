@@ -22,14 +22,14 @@ from elanus.objects.store import ObjectNotFoundError, ObjectStore
 class Workspace:
     """The store under repair. `saved` is the directory that receives whatever is replaced or given up.
 
-    A data directory has a `folder`; a cluster has `shared_meta` instead.
+    A data directory has a `directory`; a cluster has `shared_meta` instead.
     """
 
     runtime: Runtime
     objects: ObjectStore
     saved: Path
-    say: Callable[[str], None]
-    folder: str = ""
+    print_line: Callable[[str], None]
+    directory: str = ""
     shared_meta: MetaStore | None = None
 
     @asynccontextmanager
@@ -38,7 +38,7 @@ class Workspace:
         if self.shared_meta is not None:
             yield self.shared_meta
             return
-        meta = await open_sqlite(self.runtime, f"{self.folder}/{META_NAME}")
+        meta = await open_sqlite(self.runtime, f"{self.directory}/{META_NAME}")
         try:
             yield meta
         finally:
@@ -68,7 +68,7 @@ class Workspace:
     async def remove_file(self, path: Path) -> None:
         """Move a file of the data directory into `saved`, if it exists."""
         with suppress(FileNotFoundError):
-            await self.runtime.compute.run_io(self._link, path, str(path.relative_to(self.folder)))
+            await self.runtime.compute.run_io(self._link, path, str(path.relative_to(self.directory)))
             await self.runtime.compute.run_io(self._remove, path)
 
     def _remove(self, path: Path) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from elanus.app.admin.backup import Backup, BackupError
-from elanus.app.admin.store_migration import Say
+from elanus.app.admin.store_migration import PrintLine
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.limits import MIB
@@ -80,14 +80,19 @@ class RestoreSelection:
 
 
 async def restore(
-    runtime: Runtime, source: ObjectStore, server: Backups, backup: Backup, wanted: RestoreSelection, say: Say
+    runtime: Runtime,
+    source: ObjectStore,
+    server: Backups,
+    backup: Backup,
+    selection: RestoreSelection,
+    print_line: PrintLine,
 ) -> tuple[CollectionBackupManifest, ...]:
     """Restore the selection and return the restored collections.
 
     Raises CorruptedError for a damaged file. After any error, nothing was restored.
     """
     point = backup.moment
-    collections = wanted.chosen(backup)
+    collections = selection.chosen(backup)
     request = RestoreRequest(
         collections=tuple(
             NewCollection(database=one.database, name=one.collection.name, shard_count=len(one.collection.vchannels))
@@ -97,13 +102,13 @@ async def restore(
     )
     draft = await server.begin_restore(request)
     try:
-        upload = _Upload(runtime, source, server, draft.restore_id, say)
+        upload = _Upload(runtime, source, server, draft.restore_id, print_line)
         moved = await CollectionRelocator(runtime, upload, draft, point.timestamp).all(collections)
         made = BackupManifest(
             timestamp=point.timestamp,
-            databases=wanted.renamed_databases(backup),
+            databases=selection.renamed_databases(backup),
             collections=moved,
-            access=point.access if wanted.access else None,
+            access=point.access if selection.access else None,
         )
         await server.finish_restore(Restoration(restore_id=draft.restore_id, moment=made))
     except BaseException:
@@ -116,12 +121,14 @@ async def restore(
 class _Upload:
     """Uploads a backup's files to a server. Implements `segment.restore.FileCopier`."""
 
-    def __init__(self, runtime: Runtime, source: ObjectStore, server: Backups, restore_id: int, say: Say) -> None:
+    def __init__(
+        self, runtime: Runtime, source: ObjectStore, server: Backups, restore_id: int, print_line: PrintLine
+    ) -> None:
         self._runtime = runtime
         self._source = source
         self._server = server
         self._restore_id = restore_id
-        self._report = say
+        self._report = print_line
         self._sent_bytes = 0
 
     async def read(self, file: FileRef) -> bytes:
@@ -130,9 +137,9 @@ class _Upload:
     async def write(self, key: str, data: Content) -> FileRef:
         whole = b"".join(buffers(data))
         file = FileRef(key, len(whole), await self._runtime.compute.run_io(checksum, whole))
-        pieces = [whole[at : at + CHUNK_BYTES_MAX] for at in range(0, len(whole), CHUNK_BYTES_MAX)]
-        parts = [await self._part(piece) for piece in pieces[:-1]]
-        return await self._file(file, parts, pieces[-1])
+        chunks = [whole[at : at + CHUNK_BYTES_MAX] for at in range(0, len(whole), CHUNK_BYTES_MAX)]
+        parts = [await self._part(chunk) for chunk in chunks[:-1]]
+        return await self._file(file, parts, chunks[-1])
 
     async def copy(self, file: FileRef, key: str) -> FileRef:
         parts: list[str] = []

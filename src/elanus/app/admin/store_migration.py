@@ -72,7 +72,7 @@ TERMS_AHEAD: Final = 1
 IDS_AHEAD: Final = 1_000_000
 TIMESTAMPS_AHEAD_MS: Final = 60_000
 
-Say = Callable[[str], object]
+PrintLine = Callable[[str], object]
 
 
 class TransferError(ElanusError):
@@ -110,7 +110,7 @@ class TransferReport:
     bytes: int
 
 
-async def transfer(runtime: Runtime, source: Stores, target: Stores, say: Say) -> TransferReport:
+async def transfer(runtime: Runtime, source: Stores, target: Stores, print_line: PrintLine) -> TransferReport:
     """Move the source to the target. Raises TransferError, or CorruptedError naming a file."""
     cluster = await fetch(source.meta, Cluster, CLUSTER)
     if cluster is None:
@@ -120,16 +120,16 @@ async def transfer(runtime: Runtime, source: Stores, target: Stores, say: Say) -
     terms = {name: await _take_over(source, name, covered) for name in await channel_names(source.meta)}
     mark = await _begin(runtime, source, target, cluster.record.cluster_id, list(terms))
     files = await _named_files(runtime, source)
-    say(f"{len(files)} files, {sum(file.size_bytes for file in files)} bytes")
-    copied = await _copy_all(runtime, source, target, files, say)
+    print_line(f"{len(files)} files, {sum(file.size_bytes for file in files)} bytes")
+    copied = await _copy_all(runtime, source, target, files, print_line)
     for name, term in terms.items():
-        await target.log.open(name, term + TERMS_AHEAD, ORIGIN, _confirmed)
+        await target.log.open(name, term + TERMS_AHEAD, ORIGIN, _confirm_term)
     await _close_source(source, target.name, mark.cluster_id)
     await _write_catalog(source, target, mark.cluster_id, terms)
     return TransferReport(mark.cluster_id, len(files), copied, sum(file.size_bytes for file in files))
 
 
-async def _confirmed() -> None:
+async def _confirm_term() -> None:
     """Confirm a term trivially: the target's meta store has no channel owners yet."""
 
 
@@ -238,13 +238,15 @@ async def _begin(
     return mark
 
 
-async def _copy_all(runtime: Runtime, source: Stores, target: Stores, files: Sequence[FileRef], say: Say) -> int:
+async def _copy_all(
+    runtime: Runtime, source: Stores, target: Stores, files: Sequence[FileRef], print_line: PrintLine
+) -> int:
     """Copy the missing files and return how many were copied."""
     copied = 0
     for start in range(0, len(files), FILES_AT_ONCE):
         some = files[start : start + FILES_AT_ONCE]
         copied += sum(await asyncio.gather(*(_copy(runtime, source.objects, target.objects, file) for file in some)))
-        say(f"{min(len(files), start + FILES_AT_ONCE)} of {len(files)} files")
+        print_line(f"{min(len(files), start + FILES_AT_ONCE)} of {len(files)} files")
     return copied
 
 
@@ -265,31 +267,31 @@ async def is_intact(runtime: Runtime, store: ObjectStore, file: FileRef) -> bool
         return False
     state = 0
     for offset in range(0, file.size_bytes, READ_BYTES):
-        piece = await store.get_range(file.key, offset, READ_BYTES)
-        state = await runtime.compute.run_io(crc32, piece, state)
+        chunk = await store.get_range(file.key, offset, READ_BYTES)
+        state = await runtime.compute.run_io(crc32, chunk, state)
     return state == file.checksum
 
 
 async def _write_catalog(source: Stores, target: Stores, cluster_id: str, terms: dict[str, int]) -> None:
     """Write the source's catalog to the target, with the cluster record last."""
-    wanted = {
-        item.key: _raised(item, terms)
+    records = {
+        item.key: _adapt_value(item, terms)
         for item in await source.meta.range("")
         if item.lease == NO_LEASE and item.key not in (CLUSTER, PROMOTED, ELECTION, LOG, SAVED_DEFINITION)
     }
     if target.log_url:
-        wanted[LOG] = encode(LogRecord(url=target.log_url, known=(target.log_url,)))
-    await write_catalog(target.meta, target.objects, wanted, cluster_id)
+        records[LOG] = encode(LogRecord(url=target.log_url, known=(target.log_url,)))
+    await write_catalog(target.meta, target.objects, records, cluster_id)
 
 
-async def write_catalog(meta: MetaStore, objects: ObjectStore, wanted: Mapping[str, bytes], cluster_id: str) -> None:
-    """Make an incomplete meta store hold exactly `wanted`, then complete it. Idempotent.
+async def write_catalog(meta: MetaStore, objects: ObjectStore, records: Mapping[str, bytes], cluster_id: str) -> None:
+    """Make an incomplete meta store hold exactly `records`, then complete it. Idempotent.
 
     Completing writes the cluster id to both stores; nothing starts without it.
     """
-    stale = [item.key for item in await meta.range("") if item.key not in wanted]
+    stale = [item.key for item in await meta.range("") if item.key not in records]
     operations: list[Operation] = [Delete(key) for key in stale]
-    operations += [Put(key, value) for key, value in wanted.items()]
+    operations += [Put(key, value) for key, value in records.items()]
     for start in range(0, len(operations), RECORDS_PER_TRANSACTION):
         some = tuple(operations[start : start + RECORDS_PER_TRANSACTION])
         await run(meta, Transaction((absent(CLUSTER),), some))
@@ -298,7 +300,7 @@ async def write_catalog(meta: MetaStore, objects: ObjectStore, wanted: Mapping[s
     await run(meta, Transaction((absent(CLUSTER),), (Put(record.key, encode(record)),)))
 
 
-def _raised(item: Item, terms: dict[str, int]) -> bytes:
+def _adapt_value(item: Item, terms: dict[str, int]) -> bytes:
     """Adapt a catalog value for the target: bounds and terms above the source's, and positions in the new WAL."""
     where = f"meta key {item.key}"
     record: CatalogRecord

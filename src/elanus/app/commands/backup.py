@@ -13,7 +13,7 @@ from urllib.parse import unquote, urlsplit
 from elanus.app.admin.backup import Backup, BackupError, back_up, backup_in, backups_in, keep_newest, verify
 from elanus.app.admin.backup_client import BackupClient
 from elanus.app.admin.restore import RestoreSelection, restore
-from elanus.app.config.object_store_urls import open_place
+from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import Settings
 from elanus.app.server.data_directory import META_NAME
 from elanus.app.server.process import Host
@@ -27,19 +27,19 @@ from elanus.objects.store import ObjectStore
 T = TypeVar("T")
 
 
-def make_backup(given: argparse.Namespace) -> None:
+def make_backup(args: argparse.Namespace) -> None:
     """Run `elanus backup`."""
-    if "://" not in given.server and not os.path.exists(f"{given.server}/{META_NAME}"):
-        raise BackupError(f"{given.server} holds no store")
+    if "://" not in args.server and not os.path.exists(f"{args.server}/{META_NAME}"):
+        raise BackupError(f"{args.server} holds no store")
 
     async def run(runtime: Runtime) -> str:
-        target = await _open(runtime, given.place, writes=True)
-        server = BackupClient(runtime, given.server, given.token)
+        target = await _open(runtime, args.place, writes=True)
+        server = BackupClient(runtime, args.server, args.token)
         try:
             made = await back_up(runtime, server, target, _print_progress)
         finally:
             server.close()
-        gone = 0 if given.keep is None else await keep_newest(target, given.keep, made.backup.name)
+        gone = 0 if args.keep is None else await keep_newest(target, args.keep, made.backup.name)
         forgotten = f"; {gone} older ones deleted" if gone else ""
         return (
             f"backup {made.backup.name} of {made.backup.time}: {len(made.backup.moment.collections)} collections, "
@@ -49,15 +49,15 @@ def make_backup(given: argparse.Namespace) -> None:
     sys.stdout.write(_run(run))
 
 
-def list_backups(given: argparse.Namespace) -> None:
+def list_backups(args: argparse.Namespace) -> None:
     """Run `elanus backups`."""
 
     async def run(runtime: Runtime) -> list[str]:
-        source = await _open(runtime, given.place, writes=False)
+        source = await _open(runtime, args.place, writes=False)
         damaged: list[str] = []
         for backup in await backups_in(source):
             sys.stdout.write(_line(backup))
-            damaged += await verify(runtime, source, backup) if given.verify else []
+            damaged += await verify(runtime, source, backup) if args.verify else []
         return sorted(set(damaged))
 
     damaged = _run(run)
@@ -73,20 +73,20 @@ def _line(backup: Backup) -> str:
     return f"{backup.name}  {backup.time}  {size // MIB} MiB  {rows} rows  {names}\n"
 
 
-def restore_backup(given: argparse.Namespace) -> None:
+def restore_backup(args: argparse.Namespace) -> None:
     """Run `elanus restore`."""
 
     async def run(runtime: Runtime) -> str:
-        source = await _open(runtime, given.place, writes=False)
-        backup = await backup_in(source, given.backup)
-        server = BackupClient(runtime, given.server, given.token)
+        source = await _open(runtime, args.place, writes=False)
+        backup = await backup_in(source, args.backup)
+        server = BackupClient(runtime, args.server, args.token)
         try:
             made = await restore(
                 runtime,
                 source,
                 server,
                 backup,
-                RestoreSelection(dict(given.names), given.access, dict(given.databases)),
+                RestoreSelection(dict(args.names), args.access, dict(args.databases)),
                 _print_progress,
             )
         finally:
@@ -108,19 +108,19 @@ def _run(steps: Callable[[Runtime], Awaitable[T]]) -> T:
     return asyncio.run(run())
 
 
-async def _open(runtime: Runtime, place: str, *, writes: bool) -> ObjectStore:
+async def _open(runtime: Runtime, location: str, *, writes: bool) -> ObjectStore:
     """Open a backup location as an object store. It must be writable only if `writes` is set."""
-    if "://" in place and urlsplit(place).scheme != "file":
-        return await open_place(runtime, os.environ, place, writes=writes)
-    folder = backup_directory(place)
-    return await open_posix(runtime, folder) if writes else PosixObjectStore(runtime, folder)
+    if "://" in location and urlsplit(location).scheme != "file":
+        return await open_location(runtime, os.environ, location, writes=writes)
+    directory = backup_directory(location)
+    return await open_posix(runtime, directory) if writes else PosixObjectStore(runtime, directory)
 
 
-def backup_directory(place: str) -> str:
+def backup_directory(location: str) -> str:
     """Return the directory that a path or a `file:` URL names."""
-    parts = urlsplit(place)
+    parts = urlsplit(location)
     if parts.scheme != "file":
-        return SYSTEM.absolute_path(place)
+        return SYSTEM.absolute_path(location)
     literal = SYSTEM.absolute_path(parts.path)  # Earlier releases did not decode percent signs.
     return literal if os.path.isdir(literal) else SYSTEM.absolute_path(unquote(parts.path))
 

@@ -20,14 +20,14 @@ RESTORE: Final = (
     "Restore collections from a backup to any server, cluster or data directory: all of them or those "
     "named, under the same names or new ones. The restore is atomic."
 )
-PLACE: Final = "a directory, or s3://BUCKET/PREFIX, az://…, gs://…"
+LOCATION_HELP: Final = "a directory, or s3://BUCKET/PREFIX, az://…, gs://…"
 SERVER: Final = "http://HOST:PORT of a server or a cluster's proxy, or a data directory that no server has open"
 _WORK: Final = "elanus.app.commands.backup"
 
 
 def add(commands: Any) -> None:
     command = commands.add_parser("backup", help="back up a store while it stays online", description=BACKUP)
-    command.add_argument("place", metavar="PLACE", help=f"the backup location: {PLACE}")
+    command.add_argument("place", metavar="PLACE", help=f"the backup location: {LOCATION_HELP}")
     _add_server(command, "--from")
     command.add_argument(
         "--keep",
@@ -35,13 +35,13 @@ def add(commands: Any) -> None:
         type=_count,
         help="afterwards, delete all but the newest N backups and their unused files",
     )
-    command.set_defaults(action=lambda given: import_module(_WORK).make_backup(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).make_backup(args))
     command = commands.add_parser("backups", help="list backups", description=BACKUPS)
-    command.add_argument("place", metavar="PLACE", help=PLACE)
+    command.add_argument("place", metavar="PLACE", help=LOCATION_HELP)
     command.add_argument("--verify", action="store_true", help="read all their files and verify the checksums")
-    command.set_defaults(action=lambda given: import_module(_WORK).list_backups(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).list_backups(args))
     command = commands.add_parser("restore", help="restore collections from a backup", description=RESTORE)
-    command.add_argument("place", metavar="PLACE", help=f"the backup location: {PLACE}")
+    command.add_argument("place", metavar="PLACE", help=f"the backup location: {LOCATION_HELP}")
     _add_server(command, "--to")
     command.add_argument("--backup", metavar="NAME", default="", help="backup name or its prefix (default: the newest)")
     command.add_argument(
@@ -63,7 +63,7 @@ def add(commands: Any) -> None:
         help="restore this database with its collections, aliases and properties, optionally as NEW; repeatable",
     )
     command.add_argument("--access", action="store_true", help="also restore users, roles and their privileges")
-    command.set_defaults(action=lambda given: import_module(_WORK).restore_backup(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).restore_backup(args))
 
 
 def _add_server(command: argparse.ArgumentParser, name: str) -> None:

@@ -38,12 +38,12 @@ def is_in_bucket(path: str) -> bool:
 @contextmanager
 def downloaded(paths: Sequence[str]) -> Iterator[Mapping[str, str]]:
     """Yield each file's local path, downloading those in buckets for the duration of the block. Raises ElanusError."""
-    with TemporaryDirectory(prefix="elanus-", ignore_cleanup_errors=True) as folder:
+    with TemporaryDirectory(prefix="elanus-", ignore_cleanup_errors=True) as directory:
         found = {path: path for path in paths}
         for number, path in enumerate(filter(is_in_bucket, found)):
             file = _BucketFile(path)
-            os.mkdir(f"{folder}/{number}")
-            found[path] = f"{folder}/{number}/{os.path.basename(file.name)}"
+            os.mkdir(f"{directory}/{number}")
+            found[path] = f"{directory}/{number}/{os.path.basename(file.name)}"
             file.bring(found[path])
         with _naming(found):
             yield found
@@ -58,8 +58,8 @@ def uploaded(path: str) -> Iterator[str]:
     if not is_in_bucket(path):
         yield path
         return
-    file, folder = _BucketFile(path), mkdtemp(prefix="elanus-")
-    written, stays = f"{folder}/{os.path.basename(file.name)}", False
+    file, directory = _BucketFile(path), mkdtemp(prefix="elanus-")
+    written, stays = f"{directory}/{os.path.basename(file.name)}", False
     try:
         with _naming({path: written}):
             yield written
@@ -70,18 +70,18 @@ def uploaded(path: str) -> Iterator[str]:
             raise ElanusError(f"{error.message}; it is written to {written}") from None
     finally:
         if not stays:
-            rmtree(folder)
+            rmtree(directory)
 
 
 @contextmanager
-def _naming(places: Mapping[str, str]) -> Iterator[None]:
+def _naming(locations: Mapping[str, str]) -> Iterator[None]:
     """Rewrite local paths in error messages to the names that the user gave."""
     try:
         yield
     except ElanusError as error:
         message = error.message
-        for path, place in places.items():
-            message = message.replace(place, path)
+        for path, location in locations.items():
+            message = message.replace(location, path)
         if message == error.message:
             raise
         raise ElanusError(message) from error

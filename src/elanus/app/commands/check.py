@@ -20,7 +20,7 @@ from elanus.app.admin.check import CheckReport, ProblemKind, StoppedStore, check
 from elanus.app.admin.repair import plan_repair
 from elanus.app.admin.repair_steps import Step, Workspace
 from elanus.app.commands.backup import backup_directory
-from elanus.app.config.object_store_urls import open_place
+from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.config.store_urls import open_meta, open_objects
 from elanus.app.server.data_directory import META_NAME
@@ -48,50 +48,50 @@ class _Target:
 
     runtime: Runtime
     objects: ObjectStore
-    folder: str = ""
+    directory: str = ""
     shared_meta: MetaStore | None = None
 
     def inspect(self) -> AbstractAsyncContextManager[StoppedStore]:
         """Open the store for reading, as it is now."""
         if self.shared_meta is None:
-            return inspected(self.runtime, self.objects, self.folder)
+            return inspected(self.runtime, self.objects, self.directory)
         return nullcontext(StoppedStore(self.runtime, self.objects, self.shared_meta))
 
 
-def run_check(given: argparse.Namespace) -> None:
+def run_check(args: argparse.Namespace) -> None:
     """Run `elanus check`. Raises CorruptedError if there is a problem."""
 
     async def check(runtime: Runtime) -> CheckReport:
-        if given.store.startswith(SERVER_SCHEMES):
-            with closing(BackupClient(runtime, given.store, given.token, CONNECT_S_MAX)) as server:
+        if args.store.startswith(SERVER_SCHEMES):
+            with closing(BackupClient(runtime, args.store, args.token, CONNECT_S_MAX)) as server:
                 return await check_server(server, _show_progress)
-        async with _take(runtime, given) as target, target.inspect() as store:
+        async with _take(runtime, args) as target, target.inspect() as store:
             return await check_store(store, _show_progress)
 
     report = _run(check)
-    sys.stdout.write(_json(report) if given.json else _text(report))
+    sys.stdout.write(_json(report) if args.json else _text(report))
     sys.stdout.flush()
     if report.problems:
         raise CorruptedError(f"problems found: {len(report.problems)}; `elanus repair` shows what it can do about them")
 
 
-def run_repair(given: argparse.Namespace) -> None:
+def run_repair(args: argparse.Namespace) -> None:
     """Run `elanus repair`. Raises CorruptedError if a problem remains."""
-    if given.store.startswith(SERVER_SCHEMES):
+    if args.store.startswith(SERVER_SCHEMES):
         raise SettingsError("a running server cannot be repaired: stop it, and name its data directory")
 
     async def repair(runtime: Runtime) -> None:
-        backups = [await _open_backup(runtime, place) for place in given.from_backup]
-        async with _take(runtime, given) as target:
-            await _repair(target, backups, given)
+        backups = [await _open_backup(runtime, location) for location in args.from_backup]
+        async with _take(runtime, args) as target:
+            await _repair(target, backups, args)
 
     _run(repair)
 
 
-async def _repair(target: _Target, backups: Sequence[ObjectStore], given: argparse.Namespace) -> None:
-    root = Path(SYSTEM.absolute_path(given.save_to or Path(target.folder, "repaired")))
+async def _repair(target: _Target, backups: Sequence[ObjectStore], args: argparse.Namespace) -> None:
+    root = Path(SYSTEM.absolute_path(args.save_to or Path(target.directory, "repaired")))
     saved = root / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
-    workspace = Workspace(target.runtime, target.objects, saved, _print_line, target.folder, target.shared_meta)
+    workspace = Workspace(target.runtime, target.objects, saved, _print_line, target.directory, target.shared_meta)
     # Other damage shows only once the metadata is rebuilt, so there may be a second round.
     done: set[str] = set()
     while True:
@@ -103,9 +103,9 @@ async def _repair(target: _Target, backups: Sequence[ObjectStore], given: argpar
             return
         for step in steps:
             _print_line(f"step: {step.what}\n  loses: {step.loss or 'nothing'}")
-        allowed = [step for step in steps if (given.allow_data_loss or not step.loss) and step.what not in done]
-        if given.dry_run or not allowed or not (given.yes or _confirms(len(allowed), len(steps))):
-            raise CorruptedError(f"problems remain: {len(report.problems)}; {_advice(report, steps, given)}")
+        allowed = [step for step in steps if (args.allow_data_loss or not step.loss) and step.what not in done]
+        if args.dry_run or not allowed or not (args.yes or _confirms(len(allowed), len(steps))):
+            raise CorruptedError(f"problems remain: {len(report.problems)}; {_advice(report, steps, args)}")
         for step in allowed:
             await step.run(workspace)
             done.add(step.what)
@@ -113,8 +113,8 @@ async def _repair(target: _Target, backups: Sequence[ObjectStore], given: argpar
         _print_line(f"what was replaced is in {saved}")
 
 
-def _advice(report: CheckReport, steps: Sequence[Step], given: argparse.Namespace) -> str:
-    if any(step.loss for step in steps) and not given.allow_data_loss:
+def _advice(report: CheckReport, steps: Sequence[Step], args: argparse.Namespace) -> str:
+    if any(step.loss for step in steps) and not args.allow_data_loss:
         return "name a backup with --from-backup, or accept the loss with --allow-data-loss"
     if steps:
         return "run `elanus repair` with --yes to take these steps"
@@ -132,34 +132,34 @@ def _confirms(count: int, total: int) -> bool:
 
 
 @asynccontextmanager
-async def _take(runtime: Runtime, given: argparse.Namespace) -> AsyncIterator[_Target]:
+async def _take(runtime: Runtime, args: argparse.Namespace) -> AsyncIterator[_Target]:
     """Take a stopped store. Raises InUseError if a server uses it, and SettingsError if there is no store."""
-    if given.meta:
-        meta = await open_meta(runtime, given.meta, os.environ)
+    if args.meta:
+        meta = await open_meta(runtime, args.meta, os.environ)
         try:
             if await meta.range(NODES):
                 raise InUseError("the cluster is running: stop it, or run `elanus check` with the URL of a proxy")
-            yield _Target(runtime, await open_objects(runtime, given.store, os.environ), shared_meta=meta)
+            yield _Target(runtime, await open_objects(runtime, args.store, os.environ), shared_meta=meta)
         finally:
             await meta.close()
         return
-    folder = SYSTEM.absolute_path(given.store)
-    if not any(runtime.files.exists(f"{folder}/{name}") for name in (META_NAME, "objects")):
-        raise SettingsError(f"{given.store} holds no store: name a data directory, or add --meta for a cluster")
+    directory = SYSTEM.absolute_path(args.store)
+    if not any(runtime.files.exists(f"{directory}/{name}") for name in (META_NAME, "objects")):
+        raise SettingsError(f"{args.store} holds no store: name a data directory, or add --meta for a cluster")
     try:
-        lock = DirectoryLock.acquire(folder)
+        lock = DirectoryLock.acquire(directory)
     except InUseError as error:
         raise InUseError(f"{error.message} (`elanus check` also takes the URL of a running server)") from error
     try:
-        yield _Target(runtime, PosixObjectStore(runtime, f"{folder}/objects", None), folder)
+        yield _Target(runtime, PosixObjectStore(runtime, f"{directory}/objects", None), directory)
     finally:
         lock.release()
 
 
-async def _open_backup(runtime: Runtime, place: str) -> ObjectStore:
-    if "://" in place and not place.startswith("file://"):
-        return await open_place(runtime, os.environ, place, writes=False)
-    return PosixObjectStore(runtime, backup_directory(place))
+async def _open_backup(runtime: Runtime, location: str) -> ObjectStore:
+    if "://" in location and not location.startswith("file://"):
+        return await open_location(runtime, os.environ, location, writes=False)
+    return PosixObjectStore(runtime, backup_directory(location))
 
 
 def _run(steps: Callable[[Runtime], Awaitable[T]]) -> T:

@@ -28,7 +28,7 @@ def add(commands: Any) -> None:
     _add_store(check, f"http://HOST:PORT of a server or of a cluster's proxy; or {_STOPPED}")
     check.add_argument("--json", action="store_true", help="print the report as JSON")
     add_token(check)
-    check.set_defaults(action=lambda given: import_module(_WORK).run_check(given))
+    check.set_defaults(action=lambda args: import_module(_WORK).run_check(args))
 
     repair = commands.add_parser("repair", help="repair a damaged store", description=REPAIR)
     _add_store(repair, _STOPPED)
@@ -47,7 +47,7 @@ def add(commands: Any) -> None:
         metavar="DIR",
         help="where replaced files go (default: repaired/ in the data directory, or here for a cluster)",
     )
-    repair.set_defaults(action=lambda given: import_module(_WORK).run_repair(given))
+    repair.set_defaults(action=lambda args: import_module(_WORK).run_repair(args))
 
 
 def add_token(command: argparse.ArgumentParser, privilege: str = "BackupStore") -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from elanus.app.commands import flags, status
 from elanus.app.commands.server_status import json_text, show
-from elanus.app.config.object_store_urls import open_place
+from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import UNIX_PATH_BYTES_MAX, ClusterSettings, SettingsError
 from elanus.app.distributed import supervisor
 from elanus.app.distributed.member import ROLE_NAMES
@@ -31,37 +31,37 @@ def _check_system() -> None:
         raise SettingsError("a cluster does not run on Windows: use `elanus serve` here, or run the cluster on Linux")
 
 
-def run(given: argparse.Namespace) -> None:
+def run(args: argparse.Namespace) -> None:
     """Run `elanus run`."""
     _check_system()
-    chosen = flags.load(given)
+    chosen = flags.load(args)
     # gRPC would log every connection that a peer's crash breaks; the roles log the consequences anyway.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-    if given.role == "proxy":
+    if args.role == "proxy":
         warn_of_open_port(chosen.server.host, is_guarded=not is_unauthenticated(chosen))
-    complaints = sys.stdout if given.supervised else None
-    run_role(given.role, chosen, ends_with_input=given.until_eof or given.supervised, complaints=complaints)
+    stderr = sys.stdout if args.supervised else None
+    run_role(args.role, chosen, ends_with_input=args.until_eof or args.supervised, stderr=stderr)
 
 
-def up(given: argparse.Namespace) -> None:
+def up(args: argparse.Namespace) -> None:
     """Run `elanus up`."""
     _check_system()
-    chosen = flags.load(given)
-    folder = Path(given.folder).absolute()
-    passed = [one for one in flags.given_flags(given).items() if one[0] not in PER_PROCESS_FLAGS]
-    passed += [("--set", f"{name}={value}") for name, value in given.assignments]
-    passed += [("--config", str(Path(given.config).absolute()))] if given.config else []
-    counts = {role: getattr(given, role) for role in ROLE_NAMES}
+    chosen = flags.load(args)
+    directory = Path(args.folder).absolute()
+    passed = [one for one in flags.provided_flags(args).items() if one[0] not in PER_PROCESS_FLAGS]
+    passed += [("--set", f"{name}={value}") for name, value in args.assignments]
+    passed += [("--config", str(Path(args.config).absolute()))] if args.config else []
+    counts = {role: getattr(args, role) for role in ROLE_NAMES}
     if min(counts.values()) < 0 or not all(counts[role] for role in ("coordinator", "streaming", "query", "proxy")):
         raise SettingsError("a cluster needs at least one coordinator, streaming node, query node and proxy")
-    store = chosen.cluster.store or f"file://{folder}/objects"
+    store = chosen.cluster.store or f"file://{directory}/objects"
     asyncio.run(_check_connections(chosen.cluster, store))
     port, processes = chosen.server.port, process_count(chosen)
     if not chosen.server.processes:
         processes = max(1, processes // counts["proxy"])  # Share the cores among the proxies.
     words = supervisor.flag_words(passed)
-    sockets = _sockets(chosen.cluster, folder)
-    plan = supervisor.Plan(counts, chosen.cluster.meta, store, folder, port, words, processes, sockets)
+    sockets = _sockets(chosen.cluster, directory)
+    plan = supervisor.Plan(counts, chosen.cluster.meta, store, directory, port, words, processes, sockets)
     asyncio.run(supervisor.supervise(plan, _print_line))
 
 
@@ -73,22 +73,22 @@ async def _check_connections(cluster: ClusterSettings, store: str) -> None:
     tls_of(cluster)
     runtime = real_runtime(lambda name, error: None)
     try:
-        await open_place(runtime, os.environ, store, writes=False)
+        await open_location(runtime, os.environ, store, writes=False)
     finally:
         runtime.close()
 
 
-def _sockets(cluster: ClusterSettings, folder: Path) -> Path | None:
+def _sockets(cluster: ClusterSettings, directory: Path) -> Path | None:
     """Return a directory for Unix sockets, which are cheaper between processes than TCP.
 
     Returns None if peer addresses or TLS are configured, if other processes may join through the same etcd, or if the
     path is unsuitable for sockets.
     """
-    usual, sockets = ClusterSettings(), folder / "sockets"
+    usual, sockets = ClusterSettings(), directory / "sockets"
     ways = ("meta", "host", "port", "advertise", "tls_key")
-    is_told = any(getattr(cluster, name) != getattr(usual, name) for name in ways)
+    is_notified = any(getattr(cluster, name) != getattr(usual, name) for name in ways)
     is_too_long = len(os.fsencode(sockets / "coordinator-999")) > UNIX_PATH_BYTES_MAX
-    return None if is_told or is_too_long or "#" in str(sockets) else sockets
+    return None if is_notified or is_too_long or "#" in str(sockets) else sockets
 
 
 def _print_line(line: str) -> None:
@@ -96,14 +96,14 @@ def _print_line(line: str) -> None:
     sys.stdout.flush()
 
 
-def show_status(given: argparse.Namespace) -> None:
+def show_status(args: argparse.Namespace) -> None:
     """Run `elanus status --meta`."""
-    chosen = flags.load(given)
+    chosen = flags.load(args)
     if not chosen.cluster.meta:
         raise SettingsError("name a server (http://HOST:PORT) or a data directory, or give a cluster's --meta")
 
     def render() -> str:
         report = asyncio.run(status.read(chosen))
-        return json_text(report, given) if given.json else status.text(report)
+        return json_text(report, args) if args.json else status.text(report)
 
-    show(render, given)
+    show(render, args)

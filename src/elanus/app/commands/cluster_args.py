@@ -56,7 +56,7 @@ def add(commands: Any) -> None:
     run.add_argument(
         "--supervised", action="store_true", help="like --until-eof, and report fatal errors on standard output"
     )
-    run.set_defaults(action=lambda given: import_module(_WORK).run(given))
+    run.set_defaults(action=lambda args: import_module(_WORK).run(args))
 
     up = commands.add_parser("up", help="run a local cluster, with one process per role", description=UP)
     for role, count in UP_COUNTS.items():
@@ -68,7 +68,7 @@ def add(commands: Any) -> None:
         "--folder", default="./elanus-cluster", metavar="DIR", help="directory for local data (default: %(default)s)"
     )
     flags.add(up, *UP_FLAGS)
-    up.set_defaults(action=lambda given: import_module(_WORK).up(given))
+    up.set_defaults(action=lambda args: import_module(_WORK).up(args))
 
     show = commands.add_parser("status", help="show the state of a server or a cluster", description=STATUS)
     show.add_argument("--json", action="store_true", help="as JSON")
@@ -85,7 +85,7 @@ def add(commands: Any) -> None:
     add_token(show, "MonitorServer to show nodes and requests")
     flags.add(show, "--meta")
     show.set_defaults(
-        action=lambda given: (
-            import_module(_SERVER_STATUS).run_status(given) if given.server else import_module(_WORK).show_status(given)
+        action=lambda args: (
+            import_module(_SERVER_STATUS).run_status(args) if args.server else import_module(_WORK).show_status(args)
         )
     )

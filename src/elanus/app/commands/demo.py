@@ -27,7 +27,7 @@ from elanus.base.platform import SYSTEM
 COLLECTION = "debian"
 DIMENSION = 384
 BATCH_ROWS = 500
-ANSWERS = 4
+HITS_SHOWN = 4
 STOP_S_MAX = 15.0
 CONNECT_S_MAX = 60.0  # generous, so that the demo also works on a busy machine
 SERVES = " on "  # the server's announcement ends in ` on ADDRESS`
@@ -62,10 +62,10 @@ def demonstrate(words: str, data: str | None, *, ui: bool = False, opens_browser
     With `ui`, it ends in the console, and the server runs until Ctrl-C.
     """
     with contextlib.ExitStack() as stack:
-        folder = data or stack.enter_context(
+        directory = data or stack.enter_context(
             tempfile.TemporaryDirectory(prefix="elanus-demo-", ignore_cleanup_errors=True)
         )
-        server, address, started_s = stack.enter_context(serving(folder))
+        server, address, started_s = stack.enter_context(serving(directory))
         tools = load_tools()
         tools.console.print(f"A server answers on [bold]{address}[/] after {started_s:.2f} s.")
         client = stack.enter_context(
@@ -78,7 +78,7 @@ def demonstrate(words: str, data: str | None, *, ui: bool = False, opens_browser
             run_user_query(tools, client, words)
         else:
             for text, condition in QUESTIONS:
-                ask(tools, client, (text, vectors[text]), condition)
+                run_query(tools, client, (text, vectors[text]), condition)
             run_hybrid_search(tools, client, (BY_WORDS_TOO, vectors[BY_WORDS_TOO]))
         print_next_steps(tools, data, bool(words))
         if ui:
@@ -119,10 +119,10 @@ def load_tools() -> Tools:
 
 
 @contextlib.contextmanager
-def serving(folder: str) -> Iterator[tuple[subprocess.Popen[str], str, float]]:
-    """Run a server on `folder` and a free port. Yield the process, its address and its startup time in seconds."""
+def serving(directory: str) -> Iterator[tuple[subprocess.Popen[str], str, float]]:
+    """Run a server on `directory` and a free port. Yield the process, its address and its startup time in seconds."""
     begun = time.monotonic()
-    command = [sys.executable, "-m", "elanus", "serve", "--data", folder, "--port", "0", "--metrics-port", "-1"]
+    command = [sys.executable, "-m", "elanus", "serve", "--data", directory, "--port", "0", "--metrics-port", "-1"]
     command += ["--processes", "1"]  # few rows and one client
     server = subprocess.Popen(
         command, stdout=subprocess.PIPE, encoding="utf-8", errors="replace", **SYSTEM.own_process_group
@@ -134,7 +134,7 @@ def serving(folder: str) -> Iterator[tuple[subprocess.Popen[str], str, float]]:
             raise UnavailableError(f"the demo's server did not start: {shlex.join(command)}")
         yield server, announcement.rpartition(SERVES)[2].strip(), time.monotonic() - begun
     finally:
-        SYSTEM.ask_to_stop(server)
+        SYSTEM.request_stop(server)
         with contextlib.suppress(subprocess.TimeoutExpired):
             server.wait(STOP_S_MAX)
         if server.poll() is None:
@@ -205,7 +205,7 @@ def client_fields(packages: Any) -> list[Any]:
     return [field for field in packages.schema if field.name not in ("embedding", "priority")]
 
 
-def ask(tools: Tools, client: Any, question: tuple[str, Any], condition: str) -> None:
+def run_query(tools: Tools, client: Any, question: tuple[str, Any], condition: str) -> None:
     """Run one search and print its hits. `question` is (text, vector)."""
     text, vector = question
     begun = time.monotonic()
@@ -213,7 +213,7 @@ def ask(tools: Tools, client: Any, question: tuple[str, Any], condition: str) ->
         COLLECTION,
         [vector],
         anns_field="embedding",
-        limit=ANSWERS,
+        limit=HITS_SHOWN,
         filter=condition,
         output_fields=FIELDS,
         search_params={"params": {"ef": 64}},
@@ -232,11 +232,11 @@ def run_hybrid_search(tools: Tools, client: Any, question: tuple[str, Any]) -> N
     hits = client.hybrid_search(
         COLLECTION,
         [
-            search([vector], "embedding", {"params": {"ef": 64}}, limit=10 * ANSWERS),
-            search([text], "words", {}, limit=10 * ANSWERS),
+            search([vector], "embedding", {"params": {"ef": 64}}, limit=10 * HITS_SHOWN),
+            search([text], "words", {}, limit=10 * HITS_SHOWN),
         ],
         tools.pymilvus.RRFRanker(),
-        limit=ANSWERS,
+        limit=HITS_SHOWN,
         output_fields=FIELDS,
     )[0]
     took_ms = (time.monotonic() - begun) * 1000
@@ -265,19 +265,19 @@ def show(tools: Tools, hits: Any, title: str, took_ms: float) -> None:
 
 def run_user_query(tools: Tools, client: Any, words: str) -> None:
     """Search for the user's query if the embedding model is installed; otherwise explain how to install it."""
-    folder = find_model()
-    if folder is None:
+    directory = find_model()
+    if directory is None:
         tools.console.print(
             "To embed your own words, Elanus needs the model that embedded the data (a one-time 84 MB download):\n"
         )
         tools.console.print(f"    {shlex.quote(sys.executable)} -m {INSTALL}\n", soft_wrap=True)
         tools.console.print("Then run the demo again. Meanwhile, here is one of the bundled questions:\n")
         questions = tools.parquet("queries")
-        ask(tools, client, (questions["text"][0].as_py(), matrix(questions)[0]), "")
+        run_query(tools, client, (questions["text"][0].as_py(), matrix(questions)[0]), "")
         return
-    vector = MiniLM.load(folder).embed(words)
-    ask(tools, client, (words, vector), "")
-    ask(tools, client, (words, vector), "installed_size_kb < 1000")
+    vector = MiniLM.load(directory).embed(words)
+    run_query(tools, client, (words, vector), "")
+    run_query(tools, client, (words, vector), "installed_size_kb < 1000")
 
 
 def print_next_steps(tools: Tools, data: str | None, own_words: bool) -> None:

@@ -18,5 +18,5 @@ def find_model() -> Path | None:
     spec = importlib.util.find_spec(PACKAGE)
     if spec is None or not spec.submodule_search_locations:
         return None
-    folder = Path(spec.submodule_search_locations[0]) / "model"
-    return folder if (folder / "model.safetensors").exists() else None
+    directory = Path(spec.submodule_search_locations[0]) / "model"
+    return directory if (directory / "model.safetensors").exists() else None

@@ -41,14 +41,14 @@ async def query_members(
         return []
     options = await etcd_options(runtime, url, environment)
 
-    async def ask(address: str) -> MemberReport:
+    async def call(address: str) -> MemberReport:
         try:
             status = await runtime.tasks.timeout(within_s, _status(runtime, options, address))
         except (ElanusError, TimeoutError):
             return MemberReport(address=address)
         return report(address, status, quota_bytes)
 
-    return list(await asyncio.gather(*(ask(address) for address in options.endpoints)))
+    return list(await asyncio.gather(*(call(address) for address in options.endpoints)))
 
 
 async def _status(runtime: Runtime, options: Options, address: str) -> EtcdStatus:
@@ -74,15 +74,15 @@ def _warning(address: str, status: EtcdStatus, quota_bytes: int) -> str:
     if status.alarms and not is_full:
         return f"etcd at {address} reports {', '.join(alarm.strip() for alarm in status.alarms)}"
     if not is_full and status.size_bytes < WARN_SHARE * quota_bytes:
-        told = unsafe_version_message(status.version)
-        return told and f"{address}: {told}"
+        message = unsafe_version_message(status.version)
+        return message and f"{address}: {message}"
     size, quota = f"{status.size_bytes / MIB:.0f} MiB", f"{quota_bytes / MIB:.0f} MiB"
     defragment = f"`etcdctl --endpoints={address} defrag`, one member at a time, as each is unavailable meanwhile"
     enlarge = "start it with a larger --quota-backend-bytes"
     if is_full:
-        told = f"etcd at {address} refuses all writes, as its file of {size} has reached its quota"
-        return f"{told}: run {defragment}, and `etcdctl --endpoints={address} alarm disarm`; or {enlarge}"
+        message = f"etcd at {address} refuses all writes, as its file of {size} has reached its quota"
+        return f"{message}: run {defragment}, and `etcdctl --endpoints={address} alarm disarm`; or {enlarge}"
     is_hollow = status.used_bytes <= status.size_bytes / 2
-    told = f"etcd at {address} has a file of {size}, and refuses all writes at {quota}"
+    message = f"etcd at {address} has a file of {size}, and refuses all writes at {quota}"
     way = f"run {defragment}" if is_hollow else f"{enlarge}, or retain less history (cluster.meta_history_s)"
-    return f"{told}: {way}"
+    return f"{message}: {way}"

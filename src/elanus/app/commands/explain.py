@@ -23,15 +23,15 @@ DEFAULT_LIMIT: Final = 10
 
 
 @contextmanager
-def connected(given: argparse.Namespace) -> Iterator[ElanusClient]:
+def connected(args: argparse.Namespace) -> Iterator[ElanusClient]:
     """Yield a client for the server or existing directory of `--from`. Raises ElanusError if a call fails."""
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)  # it would report each error twice
-    is_server = "://" in given.place
-    if not is_server and not os.path.isdir(os.path.expanduser(given.place)):
-        raise ElanusError(f"{given.place}: there is no such directory")
-    options = {"token": given.token, "timeout": CONNECT_S_MAX} if is_server else {}
+    is_server = "://" in args.place
+    if not is_server and not os.path.isdir(os.path.expanduser(args.place)):
+        raise ElanusError(f"{args.place}: there is no such directory")
+    options = {"token": args.token, "timeout": CONNECT_S_MAX} if is_server else {}
     try:
-        client = connect(given.place, db_name=given.database, **options)
+        client = connect(args.place, db_name=args.database, **options)
         try:
             yield client
         finally:
@@ -40,42 +40,42 @@ def connected(given: argparse.Namespace) -> Iterator[ElanusClient]:
         raise ElanusError(error.message) from error
 
 
-def run_explain(given: argparse.Namespace) -> None:
+def run_explain(args: argparse.Namespace) -> None:
     """Run `elanus explain`."""
-    body = _body(given)
+    body = _body(args)
     route = "hybrid_search" if "search" in body else "search" if body.keys() & {"data", "ids"} else "query"
-    _print(given, f"/elanus/explain/{route}", body, "text")
+    _print(args, f"/elanus/explain/{route}", body, "text")
 
 
-def run_why_not(given: argparse.Namespace) -> None:
+def run_why_not(args: argparse.Namespace) -> None:
     """Run `elanus why-not`. Raises ElanusError if the flags name no query."""
-    body = _body(given)
+    body = _body(args)
     if not body.keys() & {"data", "ids"}:
         raise ElanusError("say what to search for: pass --vector, --text or --like")
-    _print(given, "/elanus/why_not", body | {"id": given.id}, "message")
+    _print(args, "/elanus/why_not", body | {"id": args.id}, "message")
 
 
-def _print(given: argparse.Namespace, path: str, body: dict[str, Any], member: str) -> None:
-    with connected(given) as client:
-        answer = client._post(path, body)
-    sys.stdout.write((json.dumps(answer, indent=2) if given.json else answer[member]) + "\n")
+def _print(args: argparse.Namespace, path: str, body: dict[str, Any], member: str) -> None:
+    with connected(args) as client:
+        response = client._post(path, body)
+    sys.stdout.write((json.dumps(response, indent=2) if args.json else response[member]) + "\n")
 
 
-def _body(given: argparse.Namespace) -> dict[str, Any]:
-    query = given.text if given.vector is None else given.vector
+def _body(args: argparse.Namespace) -> dict[str, Any]:
+    query = args.text if args.vector is None else args.vector
     members = {
-        "collectionName": given.collection,
+        "collectionName": args.collection,
         "data": None if query is None else [query],
-        "ids": None if given.like is None else [given.like],
-        "annsField": given.field,
-        "filter": given.filter,
-        "limit": given.limit,
-        "searchParams": given.params,
-        "outputFields": given.columns and given.columns.split(","),
-        "partitionNames": given.partitions and given.partitions.split(","),
-        "consistencyLevel": given.consistency,
+        "ids": None if args.like is None else [args.like],
+        "annsField": args.field,
+        "filter": args.filter,
+        "limit": args.limit,
+        "searchParams": args.params,
+        "outputFields": args.columns and args.columns.split(","),
+        "partitionNames": args.partitions and args.partitions.split(","),
+        "consistencyLevel": args.consistency,
     }
-    base = {"limit": DEFAULT_LIMIT} if given.body is None else _read_body(given.body)
+    base = {"limit": DEFAULT_LIMIT} if args.body is None else _read_body(args.body)
     return base | {name: value for name, value in members.items() if value is not None}
 
 

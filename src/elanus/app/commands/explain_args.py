@@ -22,19 +22,19 @@ def add(commands: Any) -> None:
     command = commands.add_parser("explain", help="show what a search or query runs", description=EXPLAIN)
     add_collection(command)
     _add_read(command)
-    command.set_defaults(action=lambda given: import_module(_WORK).run_explain(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).run_explain(args))
     command = commands.add_parser("why-not", help="say why a search does not return a row", description=WHY_NOT)
     add_collection(command)
     command.add_argument("id", metavar="ID", help="the primary key of the missing row")
     _add_read(command)
-    command.set_defaults(action=lambda given: import_module(_WORK).run_why_not(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).run_why_not(args))
 
 
 def add_collection(command: argparse.ArgumentParser) -> None:
     """Add the arguments that name a collection and its server, and `--json`."""
     command.add_argument("collection", metavar="NAME", help="the collection")
-    place = "a data directory, or the address of a server (http://HOST:PORT)"
-    command.add_argument("--from", dest="place", metavar="PLACE", required=True, help=place)
+    target_help = "a data directory, or the address of a server (http://HOST:PORT)"
+    command.add_argument("--from", dest="place", metavar="PLACE", required=True, help=target_help)
     command.add_argument("--database", metavar="NAME", default="", help="the collection's database")
     token = os.environ.get(TOKEN_VARIABLE, "")
     command.add_argument(

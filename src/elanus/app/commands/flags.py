@@ -93,16 +93,16 @@ def add(command: argparse.ArgumentParser, *names: str) -> None:
     )
 
 
-def given_flags(given: argparse.Namespace) -> dict[str, str]:
+def provided_flags(args: argparse.Namespace) -> dict[str, str]:
     """Return the options of `FLAGS` that were given, with their values."""
-    values = {name: getattr(given, flag.setting, None) for name, flag in FLAGS.items()}
+    values = {name: getattr(args, flag.setting, None) for name, flag in FLAGS.items()}
     return {name: value for name, value in values.items() if value is not None}
 
 
-def load(given: argparse.Namespace, needed: Iterable[str] = (), **more: str) -> Settings:
+def load(args: argparse.Namespace, needed: Iterable[str] = (), **more: str) -> Settings:
     """Return a command's settings. Raises SettingsError if they are invalid or an option in `needed` is unset."""
-    named = {FLAGS[name].setting: value for name, value in given_flags(given).items()}
-    chosen = settings.load(given.config, os.environ, {**dict(given.assignments), **named, **more})
+    named = {FLAGS[name].setting: value for name, value in provided_flags(args).items()}
+    chosen = settings.load(args.config, os.environ, {**dict(args.assignments), **named, **more})
     for name in needed:
         section, _, key = FLAGS[name].setting.partition(".")
         if not getattr(getattr(chosen, section), key):

@@ -11,24 +11,24 @@ from collections.abc import Awaitable, Callable, Mapping
 from elanus.app.admin.move_log import LogMoveReport, move_log
 from elanus.app.admin.promote import demote, promote
 from elanus.app.admin.rebuild import RebuildReport, rebuild
-from elanus.app.admin.store_migration import Say, TransferReport
+from elanus.app.admin.store_migration import PrintLine, TransferReport
 from elanus.app.commands import flags
 from elanus.app.config.settings import Settings
 
 NEEDED = ("--meta", "--store")
 
-Move = Callable[[Settings, Mapping[str, str], Say], Awaitable[TransferReport]]
+Move = Callable[[Settings, Mapping[str, str], PrintLine], Awaitable[TransferReport]]
 
 
 def _print_progress(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
 
-def run_rebuild(given: argparse.Namespace) -> None:
+def run_rebuild(args: argparse.Namespace) -> None:
     """Run `elanus rebuild`."""
 
     async def run() -> RebuildReport:
-        return await rebuild(flags.load(given, NEEDED), os.environ, _print_progress)
+        return await rebuild(flags.load(args, NEEDED), os.environ, _print_progress)
 
     made = asyncio.run(run())
     for one in made.lost:
@@ -38,32 +38,32 @@ def run_rebuild(given: argparse.Namespace) -> None:
     )
 
 
-def run_move_log(given: argparse.Namespace) -> None:
+def run_move_log(args: argparse.Namespace) -> None:
     """Run `elanus move-log`."""
-    chosen = flags.load(given, NEEDED, **{"cluster.wal": given.source})
+    chosen = flags.load(args, NEEDED, **{"cluster.wal": args.source})
 
     async def run() -> LogMoveReport:
-        return await move_log(chosen, os.environ, given.target, _print_progress)
+        return await move_log(chosen, os.environ, args.target, _print_progress)
 
     moved = asyncio.run(run())
     sys.stdout.write(
         f"moved: {moved.channels} channels, {moved.records} records, {moved.bytes} bytes; "
-        f"start the cluster with --wal {given.target}\n"
+        f"start the cluster with --wal {args.target}\n"
     )
 
 
-def run_promote(given: argparse.Namespace) -> None:
+def run_promote(args: argparse.Namespace) -> None:
     """Run `elanus promote`."""
-    _move(given, promote)
+    _move(args, promote)
 
 
-def run_demote(given: argparse.Namespace) -> None:
+def run_demote(args: argparse.Namespace) -> None:
     """Run `elanus demote`."""
-    _move(given, demote)
+    _move(args, demote)
 
 
-def _move(given: argparse.Namespace, move: Move) -> None:
-    chosen = flags.load(given, NEEDED, **{"storage.data": given.folder})
+def _move(args: argparse.Namespace, move: Move) -> None:
+    chosen = flags.load(args, NEEDED, **{"storage.data": args.folder})
 
     async def run() -> TransferReport:
         return await move(chosen, os.environ, _print_progress)

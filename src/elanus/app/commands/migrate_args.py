@@ -35,23 +35,23 @@ _WORK: Final = "elanus.app.commands.migrate"
 
 def add(commands: Any) -> None:
     command = commands.add_parser("promote", help="move a data directory to a cluster", description=PROMOTE)
-    _add_folder(command)
-    command.set_defaults(action=lambda given: import_module(_WORK).run_promote(given))
+    _add_directory(command)
+    command.set_defaults(action=lambda args: import_module(_WORK).run_promote(args))
     command = commands.add_parser("demote", help="move a cluster's data to a directory", description=DEMOTE)
-    _add_folder(command)
-    command.set_defaults(action=lambda given: import_module(_WORK).run_demote(given))
+    _add_directory(command)
+    command.set_defaults(action=lambda args: import_module(_WORK).run_demote(args))
     command = commands.add_parser(
         "move-log", help="move a cluster's WAL to another store or broker", description=MOVE_LOG
     )
     for name, dest, text in (("--from", "source", "the cluster's current WAL"), ("--to", "target", "the new WAL")):
         command.add_argument(name, dest=dest, metavar="URL", required=True, help=f"{text}: {WAL_URLS}")
     flags.add(command, "--meta", "--store", "--log-level")
-    command.set_defaults(action=lambda given: import_module(_WORK).run_move_log(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).run_move_log(args))
     command = commands.add_parser("rebuild", help="rebuild lost cluster metadata", description=REBUILD)
     flags.add(command, *FLAGS)
-    command.set_defaults(action=lambda given: import_module(_WORK).run_rebuild(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).run_rebuild(args))
 
 
-def _add_folder(command: argparse.ArgumentParser) -> None:
+def _add_directory(command: argparse.ArgumentParser) -> None:
     command.add_argument("folder", metavar="DIR", help="the data directory")
     flags.add(command, *FLAGS)

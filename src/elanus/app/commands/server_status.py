@@ -21,12 +21,12 @@ from elanus.base.errors import UnavailableError
 from elanus.model.errors import CallerError
 from elanus.model.status import StatusReport
 
-ANSWER_S_MAX: Final = 15.0
+RESPONSE_S_MAX: Final = 15.0
 _CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
 _UNAUTHENTICATED: Final = 401
 
 
-class _Answer(msgspec.Struct, frozen=True):
+class _Response(msgspec.Struct, frozen=True):
     """The envelope of the REST API."""
 
     code: int
@@ -34,65 +34,65 @@ class _Answer(msgspec.Struct, frozen=True):
     data: StatusReport | None = None
 
 
-def run_status(given: argparse.Namespace) -> None:
+def run_status(args: argparse.Namespace) -> None:
     """Run `elanus status SERVER`."""
-    place: str = given.server
-    if "://" not in place and not place.startswith("unix:") and not Path(place, META_NAME).exists():
-        raise SettingsError(f"{place} is neither a server's URL (http://HOST:PORT) nor a data directory")
+    target: str = args.server
+    if "://" not in target and not target.startswith("unix:") and not Path(target, META_NAME).exists():
+        raise SettingsError(f"{target} is neither a server's URL (http://HOST:PORT) nor a data directory")
     earlier: StatusReport | None = None
 
     def render() -> str:
         nonlocal earlier
-        report = fetch_status(place, given.token)
-        text = json_text(report, given) if given.json else status_text(place, report, earlier)
+        report = fetch_status(target, args.token)
+        text = json_text(report, args) if args.json else status_text(target, report, earlier)
         earlier = report
         return text
 
-    show(render, given)
+    show(render, args)
 
 
-def fetch_status(place: str, token: str) -> StatusReport:
+def fetch_status(target: str, token: str) -> StatusReport:
     """Return a server's report. Raises UnavailableError, CallerError, or PlaceError for another kind of server."""
-    connect, headers = reach(place, token)
+    connect, headers = reach(target, token)
     try:
         with closing(connect()) as connection:
-            connection.timeout = ANSWER_S_MAX
+            connection.timeout = RESPONSE_S_MAX
             connection.request("POST", "/elanus/status", b"{}", headers)
             response = connection.getresponse()
-            answer = msgspec.json.decode(response.read(), type=_Answer)
+            reply = msgspec.json.decode(response.read(), type=_Response)
     except (OSError, HTTPException) as error:
-        raise UnavailableError(f"{place} does not answer: {error or type(error).__name__}") from None
+        raise UnavailableError(f"{target} does not answer: {error or type(error).__name__}") from None
     except msgspec.MsgspecError:
-        raise PlaceError(f"{place} reports no status: it is not an Elanus server, or it is too old") from None
+        raise PlaceError(f"{target} reports no status: it is not an Elanus server, or it is too old") from None
     if response.status == _UNAUTHENTICATED:
-        raise CallerError(f"{place} has access control: give a valid --token USER:PASSWORD")
-    if answer.data is None:
-        raise UnavailableError(f"{place} reports no status: {answer.message}")
-    return answer.data
+        raise CallerError(f"{target} has access control: give a valid --token USER:PASSWORD")
+    if reply.data is None:
+        raise UnavailableError(f"{target} reports no status: {reply.message}")
+    return reply.data
 
 
-def json_text(value: object, given: argparse.Namespace) -> str:
+def json_text(value: object, args: argparse.Namespace) -> str:
     """Format a report as JSON: indented, or on one line for each round of `--watch`."""
     encoded = msgspec.json.encode(value)
-    return (encoded if given.watch else msgspec.json.format(encoded, indent=2)).decode() + "\n"
+    return (encoded if args.watch else msgspec.json.format(encoded, indent=2)).decode() + "\n"
 
 
-def show(render: Callable[[], str], given: argparse.Namespace) -> None:
+def show(render: Callable[[], str], args: argparse.Namespace) -> None:
     """Print a report once, or with `--watch` until Ctrl-C and across outages of the server."""
-    if not given.watch:
+    if not args.watch:
         sys.stdout.write(render())
         return
-    separator = "" if given.json else _CLEAR_SCREEN if sys.stdout.isatty() else "\n"
+    separator = "" if args.json else _CLEAR_SCREEN if sys.stdout.isatty() else "\n"
     with suppress(KeyboardInterrupt):
         while True:
             try:
                 text = render()
             except UnavailableError as error:
                 text = (
-                    json_text({"health": "unavailable", "error": error.message}, given)
-                    if given.json
+                    json_text({"health": "unavailable", "error": error.message}, args)
+                    if args.json
                     else f"{error.message}\n"
                 )
             sys.stdout.write(separator + text)
             sys.stdout.flush()
-            time.sleep(given.interval)
+            time.sleep(args.interval)

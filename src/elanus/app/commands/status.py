@@ -57,7 +57,7 @@ from elanus.nodes.protocols.contracts import (
 )
 from elanus.nodes.protocols.transport import Transport
 
-ASK_S_MAX = 3.0
+CALL_S_MAX = 3.0
 
 
 class NodeReport(msgspec.Struct, kw_only=True):
@@ -116,7 +116,7 @@ async def read(settings: Settings) -> ClusterReport:
             report = await _StatusCollector(runtime, meta, transport).report(cluster.record.cluster_id)
             chosen = settings.cluster
             report.warnings = warnings(report.nodes, runtime.clock.now_ms())
-            report.etcd = await query_members(runtime, chosen.meta, os.environ, chosen.meta_quota_bytes, ASK_S_MAX)
+            report.etcd = await query_members(runtime, chosen.meta, os.environ, chosen.meta_quota_bytes, CALL_S_MAX)
             return report
         finally:
             await meta.close()
@@ -126,7 +126,7 @@ async def read(settings: Settings) -> ClusterReport:
 
 
 class _StatusCollector:
-    """Queries all nodes concurrently, waiting at most `ASK_S_MAX` for each."""
+    """Queries all nodes concurrently, waiting at most `CALL_S_MAX` for each."""
 
     def __init__(self, runtime: Runtime, meta: MetaStore, transport: Transport) -> None:
         self._runtime = runtime
@@ -192,13 +192,13 @@ class _StatusCollector:
         calls = (
             self._try_call(self._transport.connect(one.address, Streaming).status(shard.vchannel)) for one in others
         )
-        told = zip(others, await asyncio.gather(*calls), strict=True)
-        return [FollowerReport(node_id=one.node_id, status=status) for one, status in told if status is not None]
+        reports = zip(others, await asyncio.gather(*calls), strict=True)
+        return [FollowerReport(node_id=one.node_id, status=status) for one, status in reports if status is not None]
 
     async def _try_call(self, call: Any) -> Any:
         """Return the call's result, or None on an error or timeout."""
         try:
-            return await self._runtime.tasks.timeout(ASK_S_MAX, call)
+            return await self._runtime.tasks.timeout(CALL_S_MAX, call)
         except (ElanusError, TimeoutError):
             return None
 
@@ -225,8 +225,10 @@ def text(report: ClusterReport) -> str:
     channels = ((one.name, str(one.owner or "none"), str(one.term)) for one in report.channels)
     parts.append(table(("channel", "owner", "term"), channels))
     parts.append(table(_SHARD_HEAD, (_shard_row(one) for one in report.shards)))
-    places = sorted((segment, one.record.node_id) for one in report.nodes if one.held for segment in one.held.segments)
-    parts.append(table(("segment", "on query node"), ((str(segment), str(node)) for segment, node in places)))
+    locations = sorted(
+        (segment, one.record.node_id) for one in report.nodes if one.held for segment in one.held.segments
+    )
+    parts.append(table(("segment", "on query node"), ((str(segment), str(node)) for segment, node in locations)))
     parts.append(table(("etcd", "version", "file", "writes end at"), (_member_row(one) for one in report.etcd)))
     parts.append(table(("node", "certificate", "expires"), _certificate_rows(report.nodes)))
     if report.store is not None:
@@ -265,7 +267,7 @@ def _node_row(one: NodeReport) -> tuple[str, ...]:
         "" if process is None else f"{process.up_s:.0f} s",
         "" if process is None else f"{process.resident_bytes / 2**20:.0f} MiB",
         "" if one.held is None else f"{len(one.held.segments)} ({one.held.memory_bytes / 2**20:.0f} MiB)",
-        one.record.place,
+        one.record.location,
         "" if process is None else process.client_address,
     )
 

@@ -14,11 +14,11 @@ _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 _SPANS: Final = ((86400, "d"), (3600, "h"), (60, "min"))
 
 
-def status_text(place: str, report: StatusReport, earlier: StatusReport | None = None) -> str:
+def status_text(target: str, report: StatusReport, earlier: StatusReport | None = None) -> str:
     """Format the whole report. Requests count from the `earlier` report, or else from the start."""
     totals = report.totals
     head = (
-        f"{place}: {report.health} (Elanus {report.version}, {report.mode})\n"
+        f"{target}: {report.health} (Elanus {report.version}, {report.mode})\n"
         f"{totals.collections:,} collections, {totals.rows:,} rows, {size(totals.disk_bytes)} in files, "
         f"{size(totals.growing_bytes)} unflushed\n"
     )

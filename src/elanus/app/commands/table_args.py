@@ -18,7 +18,7 @@ IMPORT: Final = (
 EXPORT: Final = (
     "Export a collection's current rows to a Parquet, JSON Lines or CSV file, chosen by the file's extension."
 )
-PLACE: Final = "a data directory, or the address of any Milvus server (http://HOST:PORT)"
+TARGET_HELP: Final = "a data directory, or the address of any Milvus server (http://HOST:PORT)"
 BUCKET: Final = "s3://BUCKET/PATH, az://… or gs://…"
 _WORK: Final = "elanus.app.commands.tables"
 
@@ -31,7 +31,7 @@ def add(commands: Any) -> None:
         nargs="+",
         help=f"tables with the same columns, local or at {BUCKET}; or a store of Milvus, milvus-lite or Elanus",
     )
-    command.add_argument("--to", metavar="PLACE", required=True, help=PLACE)
+    command.add_argument("--to", metavar="PLACE", required=True, help=TARGET_HELP)
     command.add_argument("--into", metavar="NAME", help="target collection (default: named after the first file)")
     command.add_argument(
         "--database",
@@ -52,18 +52,18 @@ def add(commands: Any) -> None:
     command.add_argument("--dates", choices=("day-first", "month-first"), help="how 01/02/2024 is meant")
     _add_token(command)
     command.add_argument("--from-token", metavar="USER:PASSWORD", default="", help="credentials for the source server")
-    command.set_defaults(action=lambda given: import_module(_WORK).run_import(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).run_import(args))
     command = commands.add_parser("export", help="export a collection to a file", description=EXPORT)
     command.add_argument("collection", metavar="NAME", help="the collection")
     command.add_argument(
         "file", metavar="FILE", help=f"output file ending in .parquet, .jsonl or .csv, local or at {BUCKET}"
     )
-    command.add_argument("--from", dest="place", metavar="PLACE", required=True, help=PLACE)
+    command.add_argument("--from", dest="place", metavar="PLACE", required=True, help=TARGET_HELP)
     command.add_argument("--database", metavar="NAME", help="the collection's database")
     command.add_argument("--filter", default="", help="export only matching rows, such as 'year > 1990'")
     command.add_argument("--columns", metavar="NAME,…", help="export only these fields")
     _add_token(command)
-    command.set_defaults(action=lambda given: import_module(_WORK).run_export(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).run_export(args))
 
 
 def _add_token(command: argparse.ArgumentParser) -> None:

@@ -64,7 +64,7 @@ def _os_errors_reported() -> Iterator[None]:
 
 
 @contextmanager
-def _client(place: str, token: str, database: str | None = None, *, is_old: bool = False) -> Iterator[Any]:
+def _client(target: str, token: str, database: str | None = None, *, is_old: bool = False) -> Iterator[Any]:
     """Yield a client for a server or data directory, converting pymilvus exceptions to ElanusError.
 
     With `is_old`, a milvus-lite store is opened through its own package.
@@ -73,10 +73,10 @@ def _client(place: str, token: str, database: str | None = None, *, is_old: bool
 
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)  # it would report each error twice
     try:
-        if "://" in place or (is_old and is_of_milvus_lite(place)):
-            client = pymilvus.MilvusClient(place, token=token, db_name=database or "", timeout=CONNECT_S_MAX)
+        if "://" in target or (is_old and is_of_milvus_lite(target)):
+            client = pymilvus.MilvusClient(target, token=token, db_name=database or "", timeout=CONNECT_S_MAX)
         else:
-            client = connect(place, db_name=database or "")
+            client = connect(target, db_name=database or "")
         try:
             yield client
         finally:
@@ -111,37 +111,37 @@ def _progress(doing: str, row_count: int | None = None) -> Iterator[Callable[[in
 
 # --- import ---------------------------------------------------------------------------------------------------------
 @_os_errors_reported()
-def run_import(given: argparse.Namespace) -> None:
+def run_import(args: argparse.Namespace) -> None:
     """Run `elanus import`."""
     if isinstance(sys.stdout, io.TextIOWrapper):  # A redirected proposal is a TOML file, which must be UTF-8.
         sys.stdout.reconfigure(encoding=None if sys.stdout.isatty() else "utf-8", errors="backslashreplace")
-    stores = [path for path in given.files if _is_store(path)]
+    stores = [path for path in args.files if _is_store(path)]
     if stores:
-        if len(given.files) > 1:
+        if len(args.files) > 1:
             raise ElanusError(f"{stores[0]} holds whole collections: import it alone")
-        _copy(given, stores[0])
+        _copy(args, stores[0])
         return
-    with downloaded(given.files) as places:
-        choices = TextFileOptions(given.encoding, given.separator)
-        _take_in(given, [open_source(places[path], choices)._replace(path=path) for path in given.files])
+    with downloaded(args.files) as locations:
+        choices = TextFileOptions(args.encoding, args.separator)
+        _take_in(args, [open_source(locations[path], choices)._replace(path=path) for path in args.files])
 
 
-def _take_in(given: argparse.Namespace, sources: Sequence[TableSource]) -> None:
+def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
     with _progress("Reading") as progress:
         found = survey(sources, progress)
     if not found.row_count:
-        raise BadRowsError(f"there are no rows in {', '.join(given.files)}")
-    asked = [one for one in (given.decimal, given.dates) if one]
-    if given.schema:
-        proposal = read_proposal(Path(given.schema).read_text(encoding="utf-8-sig"))
+        raise BadRowsError(f"there are no rows in {', '.join(args.files)}")
+    requested = [one for one in (args.decimal, args.dates) if one]
+    if args.schema:
+        proposal = read_proposal(Path(args.schema).read_text(encoding="utf-8-sig"))
     else:
-        name, texts = given.into or collection_name(given.files), TextColumns(given.embed or "", given.words or "")
-        proposal = propose(name, found, sources, asked, texts, has_later_types=has_later_types())
-    if given.dry_run and not os.path.exists(given.to) and "://" not in given.to:
+        name, texts = args.into or collection_name(args.files), TextColumns(args.embed or "", args.words or "")
+        proposal = propose(name, found, sources, requested, texts, has_later_types=has_later_types())
+    if args.dry_run and not os.path.exists(args.to) and "://" not in args.to:
         sys.stdout.write(_shown(proposal, found, sources))
         return
-    with _client(given.to, given.token, given.database) as client:
-        _import_to(client, given, sources, found, proposal)
+    with _client(args.to, args.token, args.database) as client:
+        _import_to(client, args, sources, found, proposal)
 
 
 def _is_store(path: str) -> bool:
@@ -151,60 +151,60 @@ def _is_store(path: str) -> bool:
     return os.path.exists(f"{path}/{META_NAME}") or is_of_milvus_lite(path)
 
 
-def _copy(given: argparse.Namespace, place: str) -> None:
+def _copy(args: argparse.Namespace, target: str) -> None:
     """Copy whole collections between servers, each into a database of the same name."""
-    found = {database: _sizes(given, place, database) for database in _databases(given, place)}
+    found = {database: _sizes(args, target, database) for database in _databases(args, target)}
     count = sum(map(len, found.values()))
-    if given.into is not None and count != 1:
-        raise ElanusError(f"{place} holds {count} collections, which keep their names: leave out --into")
+    if args.into is not None and count != 1:
+        raise ElanusError(f"{target} holds {count} collections, which keep their names: leave out --into")
     for database, sizes in found.items():
         for name, size in sizes.items():
             sys.stdout.write(f"{_full_name(database, name)}: about {size:,} rows\n")
     sys.stdout.flush()
-    if given.dry_run or not count:
+    if args.dry_run or not count:
         return
-    if not given.yes and not _agrees(f"Copy them to {given.to}?"):
+    if not args.yes and not _agrees(f"Copy them to {args.to}?"):
         _print_progress("Nothing was written.")
         return
     for database, sizes in found.items():
         if sizes:
-            _make_database(given, database)
-            _copy_database(given, place, database, sizes)
+            _make_database(args, database)
+            _copy_database(args, target, database, sizes)
 
 
-def _databases(given: argparse.Namespace, place: str) -> Sequence[str]:
+def _databases(args: argparse.Namespace, target: str) -> Sequence[str]:
     """Return the databases to copy, with "" for the default one. A URI may name one in its path, as for clients."""
-    named = given.database or (urlsplit(place).path.strip("/") if "://" in place else "")
+    named = args.database or (urlsplit(target).path.strip("/") if "://" in target else "")
     if named:
         return (named,)
-    if is_of_milvus_lite(place):
+    if is_of_milvus_lite(target):
         return ("",)
-    with _client(place, given.from_token) as source:
+    with _client(target, args.from_token) as source:
         return tuple("" if one == DEFAULT_DATABASE else one for one in source.list_databases())
 
 
-def _sizes(given: argparse.Namespace, place: str, database: str) -> dict[str, int]:
+def _sizes(args: argparse.Namespace, target: str, database: str) -> dict[str, int]:
     """Return a database's collections with their approximate row counts."""
-    with _client(place, given.from_token, database, is_old=True) as source:
+    with _client(target, args.from_token, database, is_old=True) as source:
         names = source.list_collections()
         return {name: int(source.get_collection_stats(name)["row_count"]) for name in names}
 
 
-def _make_database(given: argparse.Namespace, database: str) -> None:
+def _make_database(args: argparse.Namespace, database: str) -> None:
     """Create the database on the target unless it exists."""
     if database:
-        with _client(given.to, given.token) as target:
+        with _client(args.to, args.token) as target:
             if database not in target.list_databases():
                 target.create_database(database)
 
 
-def _copy_database(given: argparse.Namespace, place: str, database: str, sizes: Mapping[str, int]) -> None:
+def _copy_database(args: argparse.Namespace, location: str, database: str, sizes: Mapping[str, int]) -> None:
     with (
-        _client(place, given.from_token, database, is_old=True) as source,
-        _client(given.to, given.token, database) as target,
+        _client(location, args.from_token, database, is_old=True) as source,
+        _client(args.to, args.token, database) as target,
     ):
         for name, size in sizes.items():
-            new_name = given.into or name
+            new_name = args.into or name
             with _progress(f"Copying {_full_name(database, name)}", size) as progress:
                 count = copy_collection(source, target, name, new_name, progress)
             _print_progress(f"{count:,} rows are in {_full_name(database, new_name)}.")
@@ -215,41 +215,41 @@ def _full_name(database: str, name: str) -> str:
 
 
 def _import_to(
-    client: Any, given: argparse.Namespace, sources: Sequence[TableSource], found: SurveyResult, proposal: Proposal
+    client: Any, args: argparse.Namespace, sources: Sequence[TableSource], found: SurveyResult, proposal: Proposal
 ) -> None:
     is_there = client.has_collection(proposal.collection)
     if is_there:
-        if given.embed or given.words:
-            option = "--embed" if given.embed else "--words"
+        if args.embed or args.words:
+            option = "--embed" if args.embed else "--words"
             raise ElanusError(f"{proposal.collection} is there already: {option} is for a new collection, see --into")
-        is_of_programs = not given.schema and not any(source.is_text for source in sources)
+        is_of_programs = not args.schema and not any(source.is_text for source in sources)
         schema, _ = MilvusServer(client).describe(proposal.collection)
         proposal = adapt_proposal(schema, proposal, keeps_names=is_of_programs)
     sys.stdout.write(_shown(proposal, found, sources, is_there=is_there))
     sys.stdout.flush()
-    if given.dry_run:
+    if args.dry_run:
         return
     row_count = found.row_count
-    if is_there or given.schema or not has_proved(found, proposal, sources):
-        row_count -= _check(sources, proposal, row_count, is_skipping=given.skip_bad is not None)
-    if not given.yes and not _agrees(f"Write {row_count:,} rows to {given.to}?"):
+    if is_there or args.schema or not has_proved(found, proposal, sources):
+        row_count -= _check(sources, proposal, row_count, is_skipping=args.skip_bad is not None)
+    if not args.yes and not _agrees(f"Write {row_count:,} rows to {args.to}?"):
         _print_progress("Nothing was written.")
         return
     if not is_there:
         make_collection(client, proposal)
     began_s = time.monotonic()
     has_own_keys = any(field.key and not field.auto for field in proposal.fields.values())
-    with _BadRows(given.skip_bad, proposal) as bad, _progress("Writing", row_count) as progress:
+    with _BadRows(args.skip_bad, proposal) as bad, _progress("Writing", row_count) as progress:
         batches = fitted_batches(sources, proposal, bad.take)
-        is_handed_over = not is_there and "://" not in given.to and row_count >= BULK_IMPORT_ROWS_MIN
-        objects = f"{store_directory(given.to)}/objects" if is_handed_over else ""
+        is_handed_over = not is_there and "://" not in args.to and row_count >= BULK_IMPORT_ROWS_MIN
+        objects = f"{store_directory(args.to)}/objects" if is_handed_over else ""
         written = fill(client, proposal, batches, progress, replace=is_there and has_own_keys, objects=objects)
     took_s = time.monotonic() - began_s
     _print_progress(
         f"{written:,} rows are in {proposal.collection}, after {took_s:.1f} s ({written / took_s:,.0f} rows/s)."
     )
     if bad.count:
-        _print_progress(f"{bad.count:,} rows are in {given.skip_bad} instead, each with its problem.")
+        _print_progress(f"{bad.count:,} rows are in {args.skip_bad} instead, each with its problem.")
 
 
 def _shown(proposal: Proposal, found: SurveyResult, sources: Sequence[TableSource], *, is_there: bool = False) -> str:
@@ -319,15 +319,15 @@ class _BadRows:
 
 # --- export ---------------------------------------------------------------------------------------------------------
 @_os_errors_reported()
-def run_export(given: argparse.Namespace) -> None:
+def run_export(args: argparse.Namespace) -> None:
     """Run `elanus export`."""
-    if "://" not in given.place and not os.path.isdir(given.place):
-        raise ElanusError(f"{given.place}: there is no such folder")
-    with _client(given.place, given.token, given.database) as client:
-        schema, _ = MilvusServer(client).describe(given.collection)
-        columns = given.columns.split(",") if given.columns else None
-        reader = read(client, given.collection, filter=given.filter, columns=columns)
-        total = None if given.filter else int(client.get_collection_stats(given.collection)["row_count"])
-        with uploaded(given.file) as path, _progress("Writing", total) as progress:
+    if "://" not in args.place and not os.path.isdir(args.place):
+        raise ElanusError(f"{args.place}: there is no such folder")
+    with _client(args.place, args.token, args.database) as client:
+        schema, _ = MilvusServer(client).describe(args.collection)
+        columns = args.columns.split(",") if args.columns else None
+        reader = read(client, args.collection, filter=args.filter, columns=columns)
+        total = None if args.filter else int(client.get_collection_stats(args.collection)["row_count"])
+        with uploaded(args.file) as path, _progress("Writing", total) as progress:
             count = export(reader, schema, path, progress)
-    _print_progress(f"{count:,} rows are in {shlex.quote(given.file)}.")
+    _print_progress(f"{count:,} rows are in {shlex.quote(args.file)}.")

@@ -37,60 +37,60 @@ QUERY_COUNT: Final = 300
 KEYS_PER_READ: Final = 4096
 
 
-def run_tune(given: argparse.Namespace) -> None:
+def run_tune(args: argparse.Namespace) -> None:
     """Run `elanus tune`. Raises ElanusError, after the report, if no candidate meets the goal."""
-    recall = DEFAULT_RECALL if given.recall is None and given.latency is None else given.recall
-    goal = Goal(recall=recall, latency_ms=given.latency, memory_bytes=_size_bytes(given.memory))
-    index_types = list(dict.fromkeys(given.index.upper().split(","))) if given.index else CANDIDATES
+    recall = DEFAULT_RECALL if args.recall is None and args.latency is None else args.recall
+    goal = Goal(recall=recall, latency_ms=args.latency, memory_bytes=_size_bytes(args.memory))
+    index_types = list(dict.fromkeys(args.index.upper().split(","))) if args.index else CANDIDATES
     if unknown := set(index_types) - set(CANDIDATES):
         raise ElanusError(f"cannot try {', '.join(sorted(unknown))}; choose from {', '.join(CANDIDATES)}")
-    if given.plot and not Path(given.plot).parent.is_dir():
-        raise ElanusError(f"{Path(given.plot).parent}: there is no such directory")
-    with connected(given) as client:
-        sample = _sample(client, given)
+    if args.plot and not Path(args.plot).parent.is_dir():
+        raise ElanusError(f"{Path(args.plot).parent}: there is no such directory")
+    with connected(args) as client:
+        sample = _sample(client, args)
     trials = _trials(sample, index_types)
     best = goal.best(trials)
-    if given.json:
+    if args.json:
         chosen = best and {"index_type": best[0].index_type, "params": best[0].params, **msgspec.to_builtins(best[1])}
         report = {"rows": sample.row_count, "sampled": len(sample.vectors), "trials": trials, "recommended": chosen}
         sys.stdout.write(msgspec.json.format(msgspec.json.encode(report)).decode() + "\n")
     else:
-        advice = () if best is None else ("", *_recommendation(given.collection, sample, *best))
+        advice = () if best is None else ("", *_recommendation(args.collection, sample, *best))
         sys.stdout.write("\n".join((*_table(sample, goal, trials), *advice)) + "\n")
-    if given.plot:
+    if args.plot:
         try:
-            Path(given.plot).write_text(plot(_heading(sample), trials, goal, best), encoding="utf-8")
+            Path(args.plot).write_text(plot(_heading(sample), trials, goal, best), encoding="utf-8")
         except OSError as error:
-            raise ElanusError(f"{given.plot}: {error.strerror}") from error
+            raise ElanusError(f"{args.plot}: {error.strerror}") from error
     if best is None:
         raise ElanusError("no index meets all the limits; relax --recall, --latency or --memory")
 
 
 def _size_bytes(text: str | None) -> int | None:
     try:
-        return msgspec.convert({"limit": text or ""}, MemorySettings).given_bytes()
+        return msgspec.convert({"limit": text or ""}, MemorySettings).configured_bytes()
     except msgspec.ValidationError:
         raise ElanusError(f"--memory {text}: expected a size such as 600M or 1.5G") from None
 
 
 # --- the sample -----------------------------------------------------------------------------------------------------
-def _sample(client: ElanusClient, given: argparse.Namespace) -> Sample:
-    name = given.collection
+def _sample(client: ElanusClient, args: argparse.Namespace) -> Sample:
+    name = args.collection
     schema, _ = MilvusServer(client).describe(name)
-    field = _field(schema, given.field)
-    queries = _read_queries(given.queries, field) if given.queries else None
+    field = _field(schema, args.field)
+    queries = _read_queries(args.queries, field) if args.queries else None
     present = f"{field.name} is not null" if field.nullable else ""
     row_count = int(client.query(name, present, output_fields=["count(*)"], consistency_level="Strong")[0]["count(*)"])
     metric = client.describe_index(name, client.list_indexes(name, field_name=field.name)[0])["metric_type"]
     if metric not in FLOAT_METRICS:
         raise ElanusError(f"only L2, IP and COSINE can be tuned, and {field.name} uses {metric}")
     held_out = QUERY_COUNT if queries is None else 0
-    vectors = _random_vectors(client, name, schema, field, present, (given.sample + held_out) / max(row_count, 1))
+    vectors = _random_vectors(client, name, schema, field, present, (args.sample + held_out) / max(row_count, 1))
     if len(vectors) < INDEX_ROWS_MIN + held_out:
         raise ElanusError(f"{len(vectors):,} vectors are too few to tune; so few are searched exactly, and fast")
     queries = vectors[:held_out] if queries is None else queries
     as_floats = msgspec.structs.replace(field, data_type=DataType.FLOAT_VECTOR, nullable=False)
-    return Sample(as_floats, Metric(metric), vectors[held_out:], queries, row_count, given.limit)
+    return Sample(as_floats, Metric(metric), vectors[held_out:], queries, row_count, args.limit)
 
 
 def _field(schema: CollectionSchema, name: str | None) -> FieldSchema:

@@ -40,7 +40,7 @@ def add(commands: Any) -> None:
     command.add_argument("--queries", metavar="FILE", help="real query vectors in a .npy file (default: other rows)")
     command.add_argument("--index", metavar="TYPE,…", help="try only these index types")
     command.add_argument("--plot", metavar="FILE", help="write recall against latency to this SVG file")
-    command.set_defaults(action=lambda given: import_module(_WORK).run_tune(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).run_tune(args))
 
 
 def _within(kind: Callable[[str], float], low: float, high: float) -> Callable[[str], float]:

@@ -49,11 +49,11 @@ def plot(title: str, trials: Sequence[Trial], goal: Goal, best: tuple[Trial, Poi
         _text(-(TOP + BOTTOM) / 2, 18, "Recall", 'text-anchor="middle" transform="rotate(-90)"'),
         *_grid(axes, goal),
     ]
-    for place, (trial, colour) in enumerate(zip(trials, COLOURS, strict=False)):
+    for position, (trial, colour) in enumerate(zip(trials, COLOURS, strict=False)):
         spots = [(axes.x(point.latency_ms), axes.y(point.recall)) for point in _shown(trial)]
         path = " ".join(f"{x},{y}" for x, y in spots)
         parts.append(f'<polyline points="{path}" fill="none" stroke="{colour}" stroke-width="2"/>')
-        row = TOP + 10 + 24 * place
+        row = TOP + 10 + 24 * position
         parts += [f'<circle cx="{x}" cy="{y}" r="3.5" fill="{colour}"/>' for x, y in (*spots, (RIGHT + 24, row - 4))]
         weight = 'font-weight="bold"' if best is not None and trial is best[0] else ""
         parts.append(_text(RIGHT + 36, row, f"{trial.index_type}, {size(trial.memory_bytes)}", weight))

@@ -40,27 +40,27 @@ _CONFIG: Final = assets.PageConfig(__version__, "token")
 _RETURNED_HEADERS: Final = ("content-type", "content-disposition", "x-content-type-options")
 
 
-def run(given: argparse.Namespace) -> None:
+def run(args: argparse.Namespace) -> None:
     """Serve until Ctrl-C. Raises InUseError if the port is taken, or `elanus serve` has the store."""
-    with contextlib.closing(link_to(given.directory)) as link:
+    with contextlib.closing(link_to(args.directory)) as link:
         link.ensure()
-        asyncio.run(_serve(ConsoleGateway(link), given))
+        asyncio.run(_serve(ConsoleGateway(link), args))
 
 
-async def _serve(gateway: ConsoleGateway, given: argparse.Namespace) -> None:
+async def _serve(gateway: ConsoleGateway, args: argparse.Namespace) -> None:
     limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX)
     server = Server(Site(respond=gateway.respond), report=traceback.print_exception, limits=limits)
     try:
-        port = await server.listen(_HOST, given.port)
+        port = await server.listen(_HOST, args.port)
     except OSError as error:
-        raise address_in_use(f"{_HOST}:{given.port}") from error
+        raise address_in_use(f"{_HOST}:{args.port}") from error
     stopped = asyncio.Event()
     unwatch = SYSTEM.watch_stop_signals(asyncio.get_running_loop(), stopped.set)
     link = f"http://{_HOST}:{port}{assets.PREFIX}#token={gateway.token}"
-    sys.stdout.write(f"The console of {store_directory(given.directory)} is at {link}\n")
+    sys.stdout.write(f"The console of {store_directory(args.directory)} is at {link}\n")
     sys.stdout.write("The link works once. Ctrl-C stops the console.\n")
     sys.stdout.flush()
-    if not given.no_browser:
+    if not args.no_browser:
         open_in_browser(link)
     await stopped.wait()
     unwatch()
@@ -122,8 +122,10 @@ class ConsoleGateway:
 
 def _exchange(opened: socket.socket, request: HttpRequest, headers: dict[str, str]) -> HttpResponse:
     with exchange(opened, f"{request.method} {request.target}", headers, request.body) as response:
-        kept = [(name.encode(), value.encode()) for name in _RETURNED_HEADERS if (value := response.getheader(name))]
-        return HttpResponse(response.status, tuple(kept), response.read())
+        forwarded = [
+            (name.encode(), value.encode()) for name in _RETURNED_HEADERS if (value := response.getheader(name))
+        ]
+        return HttpResponse(response.status, tuple(forwarded), response.read())
 
 
 def _json(status: int, **members: Any) -> HttpResponse:

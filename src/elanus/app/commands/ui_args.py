@@ -18,7 +18,7 @@ def add(commands: Any) -> None:
     command.add_argument("directory", metavar="DIR", help="the store; it is created if it does not exist")
     command.add_argument("--port", type=_port, default=0, help="port on 127.0.0.1 (default: a free one)")
     add_no_browser(command)
-    command.set_defaults(action=lambda given: import_module(_WORK).run(given))
+    command.set_defaults(action=lambda args: import_module(_WORK).run(args))
 
 
 def add_no_browser(command: argparse.ArgumentParser) -> None:

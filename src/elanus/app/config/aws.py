@@ -49,15 +49,15 @@ def s3_options(environment: Mapping[str, str], config: str = "", credentials: st
 
 def _profile(environment: Mapping[str, str], config: str, credentials: str) -> tuple[Section, Section]:
     """Return the profile, merged from both files with the credentials file winning, and its services section."""
-    settings, secrets = _parsed(config), _parsed(credentials)
-    asked = _selected_profile(environment)
-    name = asked or "default"
-    places = [(settings, f"profile {name}"), (secrets, name)]
+    settings, secrets = _parse(config), _parse(credentials)
+    requested = _selected_profile(environment)
+    name = requested or "default"
+    sections = [(settings, f"profile {name}"), (secrets, name)]
     if name == "default":
-        places.insert(0, (settings, name))
-    found = [parser[section] for parser, section in places if section in parser]
-    if asked and not found:
-        raise SettingsError(f"AWS_PROFILE names {asked!r}, and neither ~/.aws/config nor ~/.aws/credentials has it")
+        sections.insert(0, (settings, name))
+    found = [parser[section] for parser, section in sections if section in parser]
+    if requested and not found:
+        raise SettingsError(f"AWS_PROFILE names {requested!r}, and neither ~/.aws/config nor ~/.aws/credentials has it")
     profile = {key: value for section in found for key, value in section.items()}
     services = f"services {profile.get('services', '')}"
     return profile, dict(settings.items(services)) if settings.has_section(services) else {}
@@ -68,7 +68,7 @@ def _selected_profile(environment: Mapping[str, str]) -> str:
     return environment.get("AWS_PROFILE") or environment.get("AWS_DEFAULT_PROFILE") or ""
 
 
-def _parsed(text: str) -> configparser.RawConfigParser:
+def _parse(text: str) -> configparser.RawConfigParser:
     parser = configparser.RawConfigParser(default_section="", strict=False)
     try:
         parser.read_string(text)

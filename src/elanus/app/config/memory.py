@@ -26,7 +26,7 @@ class MemorySettings(Section, frozen=True, kw_only=True):
         ),
     ] = ""
 
-    def given_bytes(self) -> int | None:
+    def configured_bytes(self) -> int | None:
         """Return `limit` in bytes, or None if it is not set."""
         if not self.limit:
             return None
@@ -36,4 +36,4 @@ class MemorySettings(Section, frozen=True, kw_only=True):
 
     def limit_bytes(self) -> int:
         """Return the budget: `limit`, but no more than the container or the machine has. 0 if neither is known."""
-        return min(filter(None, (self.given_bytes(), machine_memory_bytes())), default=0)
+        return min(filter(None, (self.configured_bytes(), machine_memory_bytes())), default=0)

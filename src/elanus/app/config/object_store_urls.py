@@ -50,7 +50,7 @@ async def open_objects(runtime: Runtime, url: str, environment: Mapping[str, str
     return store
 
 
-async def open_place(runtime: Runtime, environment: Mapping[str, str], url: str, *, writes: bool) -> ObjectStore:
+async def open_location(runtime: Runtime, environment: Mapping[str, str], url: str, *, writes: bool) -> ObjectStore:
     """Like `open_objects`, for an external location. Unless `writes` is set, it is not probed and may be read-only."""
     if writes:
         return await open_objects(runtime, url, environment)
@@ -60,7 +60,7 @@ async def open_place(runtime: Runtime, environment: Mapping[str, str], url: str,
     return await open_remote(runtime, await remote_location(runtime, url, environment))
 
 
-def parse_places(text: str) -> tuple[str, ...]:
+def parse_locations(text: str) -> tuple[str, ...]:
     """Parse comma-separated object store URLs. Raises StoreUrlError."""
     urls = tuple(url.strip() for url in text.split(",") if url.strip())
     for url in urls:

@@ -100,7 +100,7 @@ class QuotaSettings(Section, frozen=True, kw_only=True):
 
     def limits(self) -> QuotaLimits:
         """Parse the settings into limits. Raises ValueError for an invalid rate."""
-        said = {
+        configured = {
             Quota.INSERT: self.insert_mb_s,
             Quota.UPSERT: self.upsert_mb_s,
             Quota.DELETE: self.delete_mb_s,
@@ -114,7 +114,7 @@ class QuotaSettings(Section, frozen=True, kw_only=True):
             Quota.PARTITION: self.partition_calls_s,
             Quota.DATABASE: self.database_calls_s,
         }
-        rates = {quota: parse_rates(quota, text) for quota, text in said.items() if text.strip()}
+        rates = {quota: parse_rates(quota, text) for quota, text in configured.items() if text.strip()}
         denials = {"writing": self.deny_writing, "reading": self.deny_reading, "ddl": self.deny_definitions}
         denied = tuple(what for what, is_denied in denials.items() if is_denied)
         return QuotaLimits(rates, denied, parse_rates("disk", self.disk_mb))

@@ -640,7 +640,7 @@ def _check_relations(settings: Settings) -> None:
             f"segment.flush_bytes_max = {segment.flush_bytes_max} is above "
             f"segment.growing_bytes_max = {segment.growing_bytes_max}; it must be at most that"
         )
-    if (memory := settings.memory.given_bytes()) is not None and memory < LIMIT_BYTES_MIN:
+    if (memory := settings.memory.configured_bytes()) is not None and memory < LIMIT_BYTES_MIN:
         raise SettingsError(f"memory.limit = {settings.memory.limit} is too small; give at least 200M")
     for name, path in (("server.unix_path", server.unix_path), ("cluster.unix_path", cluster.unix_path)):
         if path and not SYSTEM.has_unix_sockets:

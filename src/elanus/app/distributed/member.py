@@ -74,8 +74,8 @@ class ClusterProcess:
         process.address = await transport.serve({**process._offered(), ProcessMonitoring: roles.monitor})
         await process._announce()
         if process.proxy is not None and process._context.settings.access.enabled:
-            rights = process.proxy.access.refresh_forever(process.node_id)
-            process._context.runtime.tasks.spawn(rights, name="refresh RBAC policy")
+            privileges = process.proxy.access.refresh_forever(process.node_id)
+            process._context.runtime.tasks.spawn(privileges, name="refresh RBAC policy")
         return process
 
     async def _stay_agreed(self) -> None:
@@ -104,8 +104,8 @@ class ClusterProcess:
                 "give every process the same"
             )
 
-    def _active(self, patience_s: float) -> Coordinator:
-        return active_coordinator(self._context.runtime.clock, self._context.meta, self._transport, patience_s)
+    def _active(self, retry_timeout_s: float) -> Coordinator:
+        return active_coordinator(self._context.runtime.clock, self._context.meta, self._transport, retry_timeout_s)
 
     def _offered(self) -> dict[type, object]:
         peers = self.membership.peers
@@ -124,8 +124,8 @@ class ClusterProcess:
                 self.data = self._roles.data()
                 return {Data: self._roles.journaled(self.data)}
         cluster = self._context.settings.cluster
-        patience_s = cluster.patience_s or cluster.lease_s + TAKE_OVER_S_MAX
-        self.proxy = self._roles.proxy(self._active(patience_s), peers.streaming, patience_s)
+        retry_timeout_s = cluster.patience_s or cluster.lease_s + TAKE_OVER_S_MAX
+        self.proxy = self._roles.proxy(self._active(retry_timeout_s), peers.streaming, retry_timeout_s)
         return {ProxyCache: self.proxy}
 
     async def _announce(self) -> None:
@@ -134,7 +134,7 @@ class ClusterProcess:
             role=self.role_name,
             node_id=self.node_id,
             address=self.address,
-            capacity=self._room(),
+            capacity=self._capacity(),
             controls_access=self._context.settings.access.enabled,
             labels=dict(pair.split("=") for pair in self._context.settings.cluster.labels.split(",") if pair),
         )
@@ -149,7 +149,7 @@ class ClusterProcess:
                 run_election_loop(candidate, self.coordinator, self._roles.log_leadership_end), name="candidacy"
             )
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
         """Return a query node's memory and cache capacity for segments, in bytes; 0 if unknown or another role."""
         if self.query is None:
             return 0
@@ -161,16 +161,16 @@ class ClusterProcess:
         )
 
     # --- shutdown ---------------------------------------------------------------------------------------------------
-    async def drain(self, patience_s: float, is_busy: Callable[[], bool] = bool) -> bool:
+    async def drain(self, retry_timeout_s: float, is_busy: Callable[[], bool] = bool) -> bool:
         """Mark this node as draining and wait until it holds nothing. Return whether that happened in time.
 
         `is_busy` tells whether it serves a long-running call, which a data node or a coordinator finishes first.
         """
         runtime, clock = self._context.runtime, self._context.runtime.clock
-        end_s = clock.monotonic_s() + patience_s
+        end_s = clock.monotonic_s() + retry_timeout_s
         if self.streaming is not None and self._has_other(self.membership.peers.streaming):
             with suppress(TimeoutError):
-                await runtime.tasks.timeout(patience_s / 2, self.streaming.prepare_handover())
+                await runtime.tasks.timeout(retry_timeout_s / 2, self.streaming.prepare_handover())
         if self._registration is not None:
             await self._registration.drain()
         while await self._holds(is_busy):

@@ -23,10 +23,10 @@ from elanus.app.prefork.shared_metrics import PUBLISH_INTERVAL_S, MetricsSlot
 from elanus.app.server.access import control_access, is_unauthenticated
 from elanus.app.server.cluster_id import settle_cluster_id, settle_log
 from elanus.app.server.listener import ClientServer, client_server, listen
-from elanus.app.server.metrics import cpu_seconds, merged, resident_bytes
+from elanus.app.server.metrics import cpu_seconds, merge_pages, resident_bytes
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
-from elanus.app.server.telemetry import Place
+from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, compact_history_periodically, unsafe_version_message
@@ -46,12 +46,12 @@ CACHING_ROLES = ("query", "data")
 class Node:
     """The server of a cluster process. Implements `serve.Server`."""
 
-    def __init__(self, role_name: str, settings: Settings, seat: MetricsSlot | None = None) -> None:
+    def __init__(self, role_name: str, settings: Settings, metrics_slot: MetricsSlot | None = None) -> None:
         self.role_name = role_name
         self.address = ""
         self.metrics_port = -1
         self._settings = settings
-        self._metrics_slot = seat
+        self._metrics_slot = metrics_slot
         self._host = Host(settings)
         self._host.fault = self.fault
         self._started_s = self._host.runtime.clock.monotonic_s()
@@ -60,15 +60,15 @@ class Node:
         self._wire: ClientServer | None = None
 
     @classmethod
-    async def start(cls, role_name: str, settings: Settings, seat: MetricsSlot | None = None) -> Node:
-        """Connect to the stores, join the cluster and serve. `seat` is for a proxy that shares its port.
+    async def start(cls, role_name: str, settings: Settings, metrics_slot: MetricsSlot | None = None) -> Node:
+        """Connect to the stores, join the cluster and serve. `metrics_slot` is for a proxy that shares its port.
 
         Raises UnavailableError or StorageError if a store does not respond within `cluster.start_wait_s`.
         """
         for name in ("meta", "store"):
             if not getattr(settings.cluster, name):
                 raise SettingsError(f"cluster.{name} (--{name}) is needed: it names a store that all processes share")
-        node = cls(role_name, settings, seat)
+        node = cls(role_name, settings, metrics_slot)
         try:
             await node._host.unless_failed(node._open())
         except BaseException:
@@ -95,7 +95,7 @@ class Node:
         context = ProcessContext(
             host.runtime,
             self._meta,
-            await self._cached(objects),
+            await self._add_cache(objects),
             open_log(host.runtime, cluster.wal, objects),
             host.events,
             settings,
@@ -119,15 +119,15 @@ class Node:
             host.certificate_ends("cluster.tls_certificate", ends_at_ms)
         transport.offer(Process, self)
         telemetry = host.telemetry
-        telemetry.place = Place("cluster", roles=(self.role_name,), directory=cluster.cache)
+        telemetry.identity = ProcessIdentity("cluster", roles=(self.role_name,), directory=cluster.cache)
         telemetry.cache = context.objects if isinstance(context.objects, CachedObjectStore) else None
         self.process = await ClusterProcess.start(Roles(context), transport, self.role_name)
         self.address = self.process.address.partition("#")[0]
-        telemetry.place = telemetry.place._replace(node_id=self.process.node_id)
+        telemetry.identity = telemetry.identity._replace(node_id=self.process.node_id)
         if self.process.proxy is not None:
             self.process.proxy.offer_files(objects)
             await self._listen()
-            telemetry.place = telemetry.place._replace(
+            telemetry.identity = telemetry.identity._replace(
                 client_address=self.address, is_open=is_unauthenticated(settings)
             )
 
@@ -139,10 +139,10 @@ class Node:
         host = self._host
         options = await etcd_options(host.runtime, self._settings.cluster.meta, os.environ)
         async with EtcdMaintenanceClient(host.runtime, options) as upkeep:
-            if told := unsafe_version_message((await upkeep.status()).version):
-                host.events.warning("etcd.unsafe", note=told)
+            if message := unsafe_version_message((await upkeep.status()).version):
+                host.events.warning("etcd.unsafe", note=message)
 
-    async def _cached(self, objects: ObjectStore) -> ObjectStore:
+    async def _add_cache(self, objects: ObjectStore) -> ObjectStore:
         """Wrap the object store in the disk cache, for roles that read whole files. The WAL never uses the cache."""
         cluster = self._settings.cluster
         if not cluster.cache or self.role_name not in CACHING_ROLES or cluster.store.startswith("file:"):
@@ -185,7 +185,7 @@ class Node:
         own = self._host.telemetry.page()
         if self._metrics_slot is None:
             return own
-        return merged(own, self._metrics_slot.others(self._host.runtime.clock.monotonic_s()))
+        return merge_pages(own, self._metrics_slot.others(self._host.runtime.clock.monotonic_s()))
 
     async def collect_metrics(self) -> None:
         """Gather the metrics of the whole cluster for the next call of `metrics`, if this is the active coordinator."""
@@ -193,8 +193,8 @@ class Node:
         if coordinator is not None and coordinator.is_started:
             await self._host.telemetry.collect_store(cast("Coordinator", coordinator))
 
-    async def _publish_metrics(self, seat: MetricsSlot) -> None:
-        seat.write(self._host.telemetry.page(), self._host.runtime.clock.monotonic_s())
+    async def _publish_metrics(self, metrics_slot: MetricsSlot) -> None:
+        metrics_slot.write(self._host.telemetry.page(), self._host.runtime.clock.monotonic_s())
 
     def warnings(self) -> tuple[str, ...]:
         """Return non-fatal warnings for the operator."""
@@ -245,10 +245,10 @@ def absolute(path: str) -> str:
     return os.path.abspath(path)
 
 
-def use_cache(folder: str) -> None:
+def use_cache(directory: str) -> None:
     """Make libraries write compiled code and temporary files only to this directory."""
     for variable, name in (("TMPDIR", "temporary"), ("XDG_CACHE_HOME", "kept")):
-        path = os.path.join(absolute(folder), name)
+        path = os.path.join(absolute(directory), name)
         os.makedirs(path, mode=0o700, exist_ok=True)
         os.environ[variable] = path
 

@@ -39,7 +39,7 @@ NO_ETCD = (
     "etcd 3.5.5 or later on the PATH, or point to a running one with --meta etcd://HOST:PORT/PREFIX"
 )
 
-Say = Callable[[str], object]
+PrintLine = Callable[[str], object]
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,7 @@ class Plan:
     counts: dict[str, int]
     meta: str
     store: str
-    folder: Path
+    directory: Path
     port: int
     flags: tuple[str, ...] = ()
     processes: int = 1
@@ -63,12 +63,12 @@ class Plan:
 class Child:
     """A child process that is restarted whenever it exits."""
 
-    def __init__(self, role: str, name: str, command: Sequence[str], say: Say) -> None:
+    def __init__(self, role: str, name: str, command: Sequence[str], print_line: PrintLine) -> None:
         self.role = role
         self.name = name
         self.starts = 0
         self.command = command
-        self._print_line = say
+        self._print_line = print_line
         self._process: asyncio.subprocess.Process | None = None
         self._stopping = asyncio.Event()
         self._served = False
@@ -130,8 +130,8 @@ class OwnEtcd(Child):
     On Linux it dies with this process. Elsewhere it outlives a killed supervisor and must be stopped manually.
     """
 
-    def __init__(self, command: Sequence[str], log: Path, say: Say) -> None:
-        super().__init__("etcd", "etcd", command, say)
+    def __init__(self, command: Sequence[str], log: Path, print_line: PrintLine) -> None:
+        super().__init__("etcd", "etcd", command, print_line)
         self._log = log
         self._served = True
 
@@ -152,7 +152,7 @@ def send_signal(process: asyncio.subprocess.Process, number: signal.Signals) -> 
         os.kill(process.pid, number)
 
 
-def children(plan: Plan, say: Say) -> list[Child]:
+def children(plan: Plan, print_line: PrintLine) -> list[Child]:
     """Return the plan's role processes, not yet started."""
     made = []
     for role, count in plan.counts.items():
@@ -160,21 +160,21 @@ def children(plan: Plan, say: Say) -> list[Child]:
             name = f"{role} {number}"
             command = [sys.executable, "-m", "elanus", "run", role, "--supervised"]
             command += ["--meta", plan.meta, "--store", plan.store, "--metrics-port", "-1"]
-            command += ["--cache", str(plan.folder / "cache" / f"{role}-{number}")]
+            command += ["--cache", str(plan.directory / "cache" / f"{role}-{number}")]
             command += ["--set", "cluster.start_wait_s=0"]  # The supervisor reports a failed start, and repeats it.
             if role == "proxy":
                 command += ["--port", str(plan.port + number - 1 if plan.port else 0)]
                 command += ["--processes", str(plan.processes)]
             elif plan.sockets is not None:
                 command += ["--set", f"cluster.unix_path={plan.sockets}/{role}-{number}"]
-            made.append(Child(role, name, [*command, *plan.flags], say))
+            made.append(Child(role, name, [*command, *plan.flags], print_line))
     return made
 
 
-def holds_sockets(folder: Path) -> bool:
+def holds_sockets(directory: Path) -> bool:
     """Create the directory and return whether it supports Unix sockets; some shared file systems do not."""
-    folder.mkdir(mode=0o700, exist_ok=True)
-    path = folder / "probe"
+    directory.mkdir(mode=0o700, exist_ok=True)
+    path = directory / "probe"
     path.unlink(missing_ok=True)
     try:
         with socket.socket(socket.AF_UNIX) as probe:
@@ -185,24 +185,24 @@ def holds_sockets(folder: Path) -> bool:
     return True
 
 
-async def supervise(plan: Plan, say: Say) -> None:
+async def supervise(plan: Plan, print_line: PrintLine) -> None:
     """Run the plan until SIGTERM or SIGINT. Raises SettingsError if a role's settings are unusable."""
-    asked = asyncio.Event()
+    stop_requested = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, asked.set)
+        loop.add_signal_handler(number, stop_requested.set)
     async with contextlib.AsyncExitStack() as stack:
         if not plan.meta:
-            plan = await _with_etcd(plan, stack, say)
-        (plan.folder / "cache").mkdir(parents=True, exist_ok=True)
+            plan = await _with_etcd(plan, stack, print_line)
+        (plan.directory / "cache").mkdir(parents=True, exist_ok=True)
         if plan.sockets is not None and not holds_sockets(plan.sockets):
             plan = replace(plan, sockets=None)
-        say(f"metadata on {plan.meta}, objects on {plan.store}\n")
-        running = children(plan, say)
+        print_line(f"metadata on {plan.meta}, objects on {plan.store}\n")
+        running = children(plan, print_line)
         keeping = [asyncio.create_task(child.keep()) for child in running]
-        asking = asyncio.create_task(asked.wait())
-        await asyncio.wait((asking, *keeping), return_when=asyncio.FIRST_COMPLETED)
-        asking.cancel()
+        stop_wait = asyncio.create_task(stop_requested.wait())
+        await asyncio.wait((stop_wait, *keeping), return_when=asyncio.FIRST_COMPLETED)
+        stop_wait.cancel()
         for roles in STOP_ORDER:
             await asyncio.gather(*(child.stop() for child in running if child.role in roles))
         await asyncio.gather(*keeping)
@@ -218,18 +218,18 @@ def find_etcd() -> str:
     return found
 
 
-async def _with_etcd(plan: Plan, stack: contextlib.AsyncExitStack, say: Say) -> Plan:
+async def _with_etcd(plan: Plan, stack: contextlib.AsyncExitStack, print_line: PrintLine) -> Plan:
     """Start an etcd with its data in the plan's directory, to be stopped last. Raises UnsafeEtcdError."""
     program = find_etcd()
     check_version(await _version_of(program))
-    folder = plan.folder / "etcd"
-    folder.mkdir(parents=True, exist_ok=True)
+    directory = plan.directory / "etcd"
+    directory.mkdir(parents=True, exist_ok=True)
     client, peer = _free_ports(2)
     url, peer_url = f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
-    command = [program, "--data-dir", str(folder), "--listen-client-urls", url, "--advertise-client-urls", url]
+    command = [program, "--data-dir", str(directory), "--listen-client-urls", url, "--advertise-client-urls", url]
     command += ["--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url]
     command += ["--initial-cluster", f"default={peer_url}", "--force-new-cluster"]
-    etcd = OwnEtcd(command, plan.folder / "etcd.log", say)
+    etcd = OwnEtcd(command, plan.directory / "etcd.log", print_line)
     keeping = asyncio.create_task(etcd.keep())
 
     async def end() -> None:
@@ -243,9 +243,9 @@ async def _with_etcd(plan: Plan, stack: contextlib.AsyncExitStack, say: Say) -> 
 
 async def _version_of(program: str) -> str:
     """Return etcd's version, from the first line of `--version`: `etcd Version: 3.4.23`."""
-    asked = await asyncio.create_subprocess_exec(program, "--version", stdout=asyncio.subprocess.PIPE)
-    said, _ = await asked.communicate()
-    return said.decode(errors="replace").partition("\n")[0].rpartition(" ")[2]
+    child = await asyncio.create_subprocess_exec(program, "--version", stdout=asyncio.subprocess.PIPE)
+    output, _ = await child.communicate()
+    return output.decode(errors="replace").partition("\n")[0].rpartition(" ")[2]
 
 
 def _free_ports(count: int) -> list[int]:

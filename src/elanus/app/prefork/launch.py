@@ -21,11 +21,11 @@ from typing import Final
 import msgspec
 
 from elanus.app.config.settings import ServerSettings, Settings, SettingsError
-from elanus.app.embedded_endpoint import runtime_folder
+from elanus.app.embedded_endpoint import runtime_directory
 from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
-from elanus.app.prefork.process_pool import KeptProcess, ProcessPool
+from elanus.app.prefork.process_pool import ProcessPool, SupervisedProcess
 from elanus.app.prefork.read_worker import ReadWorker
-from elanus.app.server.serve import ERROR_PREFIX, Companion, ServerAddresses, forever, run_and_exit
+from elanus.app.server.serve import ERROR_PREFIX, ServerAddresses, ServerHooks, forever, run_and_exit
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import StorageError
 from elanus.base.limits import MIB
@@ -50,13 +50,13 @@ def shared_port(server: ServerSettings) -> Iterator[int]:
                     raise
                 with alone:
                     port = alone.getsockname()[1]
-                    stack.enter_context(_kept(alone))
+                    stack.enter_context(_supervise(alone))
         except OSError as error:
             raise address_in_use(f"{server.host}:{server.port}") from error
         yield port
 
 
-def _kept(alone: socket.socket) -> socket.socket:
+def _supervise(alone: socket.socket) -> socket.socket:
     """Return a non-listening socket bound to the same port as the listening socket `alone`."""
     alone.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
     made = socket.socket(alone.family)
@@ -78,7 +78,7 @@ AUTOMATIC_MAX: Final = 8
 """Every process applies every write, so more processes help only read-heavy workloads."""
 
 
-def serve_together(settings: Settings, ready: Callable[[ServerAddresses], None]) -> None:
+def serve_with_processes(settings: Settings, ready: Callable[[ServerAddresses], None]) -> None:
     """Serve with several processes and exit with the primary's code. Returns immediately if one process suffices.
 
     `ready` is called in the primary once clients can connect. Raises SettingsError, StorageError or InUseError.
@@ -87,7 +87,7 @@ def serve_together(settings: Settings, ready: Callable[[ServerAddresses], None])
     if count == 1:
         return
     try:
-        folder = runtime_folder(SYSTEM.canonical_path(settings.storage.data))
+        directory = runtime_directory(SYSTEM.canonical_path(settings.storage.data))
     except (OSError, StorageError) as error:
         if settings.server.processes:
             raise StorageError(f"several processes need a directory for sockets: {error}") from error
@@ -97,26 +97,28 @@ def serve_together(settings: Settings, ready: Callable[[ServerAddresses], None])
         return
     with shared_port(settings.server) as port:
         settings = msgspec.structs.replace(settings, server=msgspec.structs.replace(settings.server, port=port))
-        keeper = ProcessPool(partial(_read_workers, settings, count), need_first=True)
-        hosting = ReadWorkerConfig(folder, lambda owner: keeper.announce_ready(msgspec.json.encode(owner)))
-        start = partial(Standalone.start, hosting=hosting)
-        keeper.run(KeptProcess("owner", partial(run_and_exit, start, settings, Companion(ready, forever))))
+        parent_pid = ProcessPool(partial(_read_workers, settings, count), need_first=True)
+        worker_config = ReadWorkerConfig(directory, lambda owner: parent_pid.announce_ready(msgspec.json.encode(owner)))
+        start = partial(Standalone.start, worker_config=worker_config)
+        parent_pid.run(SupervisedProcess("owner", partial(run_and_exit, start, settings, ServerHooks(ready, forever))))
 
 
-def _read_workers(settings: Settings, count: int, told: bytes) -> list[KeptProcess]:
-    """Return the workers that join the primary at the address in `told`. Only the primary has a metrics port."""
-    owner = msgspec.json.decode(told, type=PrimaryAddress)
+def _read_workers(settings: Settings, count: int, payload: bytes) -> list[SupervisedProcess]:
+    """Return the workers that join the primary at the address in `payload`. Only the primary has a metrics port."""
+    owner = msgspec.json.decode(payload, type=PrimaryAddress)
     server = msgspec.structs.replace(settings.server, metrics_port=-1)
-    settings, beside = msgspec.structs.replace(settings, server=server), Companion(lambda _: None, forever)
+    settings, beside = msgspec.structs.replace(settings, server=server), ServerHooks(lambda _: None, forever)
     return [
-        KeptProcess(f"mirror {slot}", partial(run_and_exit, partial(ReadWorker.start, owner, slot), settings, beside))
+        SupervisedProcess(
+            f"mirror {slot}", partial(run_and_exit, partial(ReadWorker.start, owner, slot), settings, beside)
+        )
         for slot in range(1, count)
     ]
 
 
 def process_count(settings: Settings) -> int:
     """Return the number of serving processes. Raises SettingsError if several are requested but impossible."""
-    server, asked = settings.server, settings.server.processes
+    server, requested = settings.server, settings.server.processes
     why = ""
     if not SYSTEM.shares_ports:
         why = "only Linux spreads the connections of one port over processes"
@@ -125,9 +127,9 @@ def process_count(settings: Settings) -> int:
     elif server.transport != "http":
         why = "gRPC's own server (server.transport) shares no port"
     if why:
-        if asked > 1:
-            raise SettingsError(f"server.processes = {asked}, but {why}: leave it at 1")
+        if requested > 1:
+            raise SettingsError(f"server.processes = {requested}, but {why}: leave it at 1")
         return 1
     cores = available_cores()
     affordable = max(1, settings.memory.limit_bytes() // PROCESS_BYTES_MIN)
-    return asked or (min(int(cores / 2), AUTOMATIC_MAX, affordable) if cores >= CORES_MIN else 1)
+    return requested or (min(int(cores / 2), AUTOMATIC_MAX, affordable) if cores >= CORES_MIN else 1)

@@ -38,7 +38,7 @@ HANDLED: Final = tuple(one for one in signal.Signals if one.name in ("SIGTERM", 
 
 
 @dataclass(slots=True)
-class KeptProcess:
+class SupervisedProcess:
     """A supervised process that runs `begin`. If `pid` is 0, it is not running and starts at `due_s`."""
 
     name: str
@@ -59,7 +59,11 @@ class ProcessPool:
     """The parent process, which forks, monitors and stops the children."""
 
     def __init__(
-        self, others: Callable[[bytes], list[KeptProcess]], *, need_first: bool = False, ends_with_input: bool = False
+        self,
+        others: Callable[[bytes], list[SupervisedProcess]],
+        *,
+        need_first: bool = False,
+        ends_with_input: bool = False,
     ) -> None:
         """`others` creates the remaining processes from the first one's announcement.
 
@@ -69,7 +73,7 @@ class ProcessPool:
         self._others = others
         self._need_first = need_first
         self._ends_with_input = ends_with_input
-        self._processes: list[KeptProcess] = []
+        self._processes: list[SupervisedProcess] = []
         self._table = ProcessTable()
         self._reading, self._writing = os.pipe()
         os.set_blocking(self._reading, False)
@@ -81,7 +85,7 @@ class ProcessPool:
         """Announce, from a child, that it is serving. `what` tells the others how to reach it."""
         os.write(self._writing, what)
 
-    def run(self, first: KeptProcess) -> NoReturn:
+    def run(self, first: SupervisedProcess) -> NoReturn:
         """Supervise the processes until shutdown, then exit with the resulting code."""
         self._processes = [first]
         woken, waking = os.pipe()
@@ -95,19 +99,19 @@ class ProcessPool:
         messages()
         gc.collect()
         gc.freeze()
-        heard = [woken, self._reading, *([sys.stdin.fileno()] if self._ends_with_input else [])]
+        received = [woken, self._reading, *([sys.stdin.fileno()] if self._ends_with_input else [])]
         while self._are_there() or not self._stopped_s:
             self._start_due()
             self._table.publish([process.pid for process in self._processes])
-            ready, _, _ = select.select(heard, [], [], self._until_due_s())
+            ready, _, _ = select.select(received, [], [], self._until_due_s())
             if woken in ready:
                 os.read(woken, PIPE_BYTES)
             self._reap()
             if self._reading in ready:
                 self._bring_others()
-            for given in set(ready) - {woken, self._reading}:
-                if not os.read(given, PIPE_BYTES):
-                    heard.remove(given)
+            for ready_fd in set(ready) - {woken, self._reading}:
+                if not os.read(ready_fd, PIPE_BYTES):
+                    received.remove(ready_fd)
                     self._stop()
         leave(self._code)
 
@@ -130,7 +134,7 @@ class ProcessPool:
         return max(0.0, min(due_s) - time.monotonic()) if due_s and not self._stopped_s else None
 
     def _fork(self, begin: Callable[[], NoReturn]) -> int:
-        keeper, tie = os.getpid(), end_with_parent(signal.SIGKILL)
+        parent_pid, tie = os.getpid(), end_with_parent(signal.SIGKILL)
         sys.stdout.flush()
         pid = os.fork()
         if pid:
@@ -143,7 +147,7 @@ class ProcessPool:
             for number in HANDLED:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED)
-            if os.getppid() == keeper:
+            if os.getppid() == parent_pid:
                 begin()
         finally:
             if error := sys.exception():
@@ -152,9 +156,9 @@ class ProcessPool:
 
     def _bring_others(self) -> None:
         with suppress(BlockingIOError):  # The child has exited meanwhile.
-            told = os.read(self._reading, PIPE_BYTES)
+            payload = os.read(self._reading, PIPE_BYTES)
             if len(self._processes) == 1:
-                self._processes += self._others(told)
+                self._processes += self._others(payload)
 
     # --- shutdown ---------------------------------------------------------------------------------------------------
     def _on_stop_signal(self, _number: int, _frame: object) -> None:
@@ -182,9 +186,9 @@ class ProcessPool:
             if not pid:
                 return
             for process in [one for one in self._processes if one.pid == pid]:
-                self._ended(process, os.waitstatus_to_exitcode(status))
+                self._on_exit(process, os.waitstatus_to_exitcode(status))
 
-    def _ended(self, process: KeptProcess, code: int) -> None:
+    def _on_exit(self, process: SupervisedProcess, code: int) -> None:
         now_s = time.monotonic()
         if now_s - process.started_s > STEADY_S:
             process.pause_s = PAUSE_S_MIN
@@ -197,8 +201,8 @@ class ProcessPool:
                 # SIGTERM itself kills only a child that has not started yet.
                 self._code = max(self._code, code if code >= 0 or code == -signal.SIGTERM else EXIT_CUT)
             return
-        has_said_why = code > 0 or (code == 0 and self._need_first)
-        if has_said_why and not self._are_there():
+        has_reported_cause = code > 0 or (code == 0 and self._need_first)
+        if has_reported_cause and not self._are_there():
             leave(code)
         how = f"was ended by signal {-code}" if code < 0 else f"ended with code {code}"
         sys.stderr.write(f"{ERROR_PREFIX}process {process.name} {how}; starting it again in {process.pause_s:g} s\n")

@@ -18,14 +18,14 @@ from elanus.app.server.access import control_access
 from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
-from elanus.app.server.telemetry import Place
+from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.errors import ReplyLostError, UnavailableError
 from elanus.link.transport import Link, StreamTransport
 from elanus.nodes.protocols.contracts import Coordinator, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
-from elanus.nodes.read_workers.protocol import Origin, Teller
+from elanus.nodes.read_workers.protocol import Primary, WorkerMetrics
 from elanus.nodes.read_workers.worker import LocalFirstReads, PrimaryLog, PrimaryMeta
 from elanus.nodes.streaming.read_worker import ReadWorkerStreamingNode
 from elanus.objects.posix import open_posix
@@ -41,19 +41,19 @@ class ReadWorkerRoles:
         self,
         transport: Transport,
         address: str,
-        make: Callable[[Origin], Roles],
+        make: Callable[[Primary], Roles],
         name: str,
-        tell: Callable[[], bytes] = bytes,
+        render_metrics: Callable[[], bytes] = bytes,
     ) -> None:
         """`make` creates the role factory from the primary's meta store and WAL.
 
-        `tell` returns this process's metrics.
+        `render_metrics` returns this process's metrics.
         """
         self._transport = transport
-        self._announce_ready = tell
+        self._announce_ready = render_metrics
         self._name = name
-        self._origin = transport.connect(address, Origin)
-        roles = make(self._origin)
+        self._primary = transport.connect(address, Primary)
+        roles = make(self._primary)
         roles.streaming_kind = ReadWorkerStreamingNode
         coordinator = transport.connect(address, Coordinator)
         streaming = roles.streaming(0)
@@ -68,18 +68,18 @@ class ReadWorkerRoles:
 
     async def join(self) -> None:
         """Join the primary, and return once this worker serves everything that it does."""
-        roles = {Streaming: self.streaming, Query: self.query, ProxyCache: self.proxy, Teller: self}
+        roles = {Streaming: self.streaming, Query: self.query, ProxyCache: self.proxy, WorkerMetrics: self}
         offered = cast("dict[type, object]", {**roles, ProcessMonitoring: self._monitor})
-        self.node_id = await self._origin.join(self._name, await self._transport.serve(offered))
+        self.node_id = await self._primary.join(self._name, await self._transport.serve(offered))
 
     async def metrics(self) -> bytes:
-        """Implement `protocol.Teller`."""
+        """Implement `protocol.WorkerMetrics`."""
         return self._announce_ready()
 
     async def leave(self) -> None:
         """Deregister from the primary, which otherwise notices by itself."""
         with suppress(UnavailableError, ReplyLostError):
-            await self._origin.leave(self._name)
+            await self._primary.leave(self._name)
 
 
 class ReadWorker:
@@ -102,14 +102,16 @@ class ReadWorker:
     async def _open(self) -> None:
         host, settings, owner = self._host, self._settings, self._owner
         host.prepare_libraries()
-        folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - no request is being served
-        objects = await open_posix(host.runtime, f"{folder}/objects", shared=True)
-        link = Link(f"unix:{owner.folder}/mirror-{self._slot}", owner.cluster_id, grace_s=settings.server.stop_grace_s)
+        directory = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - no request is being served
+        objects = await open_posix(host.runtime, f"{directory}/objects", shared=True)
+        link = Link(
+            f"unix:{owner.directory}/mirror-{self._slot}", owner.cluster_id, grace_s=settings.server.stop_grace_s
+        )
         self._transport = StreamTransport(link, host.runtime, report=host.on_unexpected, observe=host.metrics.observe)
 
         name = host.runtime.random.token()
 
-        def make(origin: Origin) -> Roles:
+        def make(origin: Primary) -> Roles:
             context = ProcessContext(
                 host.runtime,
                 PrimaryMeta(origin),
@@ -117,7 +119,7 @@ class ReadWorker:
                 PrimaryLog(host.runtime, origin, name),
                 host.events,
                 settings,
-                partial(host.runtime.files.free_bytes, folder),
+                partial(host.runtime.files.free_bytes, directory),
                 serving_threads=host.serving_threads,
                 monitor=host.telemetry.monitor,
             )
@@ -125,9 +127,9 @@ class ReadWorker:
 
         self.roles = ReadWorkerRoles(self._transport, owner.address, make, name, self.metrics)
         self.roles.proxy.offer_files(objects)
-        host.telemetry.place = Place("standalone", roles=("read worker",))
+        host.telemetry.identity = ProcessIdentity("standalone", roles=("read worker",))
         await self.roles.join()
-        host.telemetry.place = host.telemetry.place._replace(node_id=self.roles.node_id)
+        host.telemetry.identity = host.telemetry.identity._replace(node_id=self.roles.node_id)
         await self._listen()
 
     async def _listen(self) -> None:

@@ -14,7 +14,7 @@ from typing import Final
 
 PUBLISH_INTERVAL_S: Final = 2.0
 """Interval between writes."""
-SILENCE_S_MAX: Final = 4 * PUBLISH_INTERVAL_S
+STALE_S_MAX: Final = 4 * PUBLISH_INTERVAL_S
 PAGE_BYTES_MAX: Final = 1 << 20
 """Longer metrics are truncated. Only the written part uses memory."""
 _HEAD: Final = struct.Struct("<dII")
@@ -49,4 +49,4 @@ def create_slots(count: int) -> dict[int, MetricsSlot]:
 def _read(page: mmap.mmap, now_s: float) -> bytes:
     written_s, length, checksum = _HEAD.unpack(page[: _HEAD.size])
     metrics = page[_HEAD.size : _HEAD.size + length]
-    return metrics if now_s - written_s <= SILENCE_S_MAX and zlib.crc32(metrics) == checksum else b""
+    return metrics if now_s - written_s <= STALE_S_MAX and zlib.crc32(metrics) == checksum else b""

@@ -36,7 +36,7 @@ async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: H
         raise SettingsError(
             f"--reset-root-password needs the new password in {ROOT_PASSWORD_VARIABLE} or access.root_password_file"
         )
-    await proxy.access.ask(node_id)
+    await proxy.access.fetch(node_id)
     root = proxy.rights().user(ROOT)
     if (
         is_network_reachable(settings.server)

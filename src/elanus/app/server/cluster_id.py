@@ -41,23 +41,23 @@ async def settle_cluster_id(runtime: Runtime, meta: MetaStore, objects: ObjectSt
     if moved is not None:
         raise MovedError(f"this store was moved to {moved.record.target}; the copy left here can no longer be started")
     stored = await fetch(meta, Cluster, CLUSTER)
-    kept = await _kept(objects)
-    if stored is None and not kept:
+    recorded = await _read_cluster_id(objects)
+    if stored is None and not recorded:
         with suppress(ObjectExistsError):
             await objects.put(paths.CLUSTER, runtime.random.token().encode())
-        kept = await _kept(objects)
+        recorded = await _read_cluster_id(objects)
     if stored is None and not await objects.list(paths.COLLECTIONS_PREFIX):
         with suppress(ConflictError):
-            await run(meta, create(Cluster(cluster_id=kept)))
+            await run(meta, create(Cluster(cluster_id=recorded)))
         stored = await fetch(meta, Cluster, CLUSTER)
     if stored is None:
         raise ForeignStoreError(
             f"{meta_name} knows nothing of the data in the object store: it belongs to another store, or "
             "its contents were lost (for a cluster, run `elanus rebuild`)"
         )
-    if stored.record.cluster_id != kept:
+    if stored.record.cluster_id != recorded:
         raise ForeignStoreError(f"{meta_name} and objects/{paths.CLUSTER}.object name different stores")
-    return kept
+    return recorded
 
 
 async def settle_log(meta: MetaStore, url: str) -> None:
@@ -68,15 +68,15 @@ async def settle_log(meta: MetaStore, url: str) -> None:
     stored = await fetch(meta, LogRecord, LOG)
     if stored is None:  # an older cluster; a wrong WAL then fails at replay
         return
-    kept = stored.record
-    if kept.elsewhere:
-        places = " and ".join(sorted({kept.url, *kept.elsewhere.values()}))
-        raise MovedError(f"the log is partly on {places}: let `elanus move-log` finish")
-    if not same_log(kept.url, url):
-        raise MovedError(f"the log is on {kept.url}, not on {url}: start with `--wal {kept.url}`")
+    recorded = stored.record
+    if recorded.elsewhere:
+        urls = " and ".join(sorted({recorded.url, *recorded.elsewhere.values()}))
+        raise MovedError(f"the log is partly on {urls}: let `elanus move-log` finish")
+    if not same_log(recorded.url, url):
+        raise MovedError(f"the log is on {recorded.url}, not on {url}: start with `--wal {recorded.url}`")
 
 
-async def _kept(objects: ObjectStore) -> str:
+async def _read_cluster_id(objects: ObjectStore) -> str:
     try:
         return (await objects.get(paths.CLUSTER)).decode(errors="replace")
     except ObjectNotFoundError:

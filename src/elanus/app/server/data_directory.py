@@ -15,14 +15,14 @@ from elanus.base.process.directory_lock import DirectoryLock
 
 META_NAME: Final = "meta.db"
 """The catalog file, which identifies an Elanus data directory."""
-_LITE_FOLDER: Final = "collections"
+_LITE_DIRECTORY: Final = "collections"
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
 
 
-def take_folder(folder: str) -> DirectoryLock:
-    """Lock a data directory, creating it if missing. Raises InUseError, or StorageError as `check_folder` does."""
-    check_folder(folder)
-    return DirectoryLock.acquire(folder, make=True)
+def lock_directory(directory: str) -> DirectoryLock:
+    """Lock a data directory, creating it if missing. Raises InUseError, or StorageError as `check_directory` does."""
+    check_directory(directory)
+    return DirectoryLock.acquire(directory, make=True)
 
 
 def is_of_milvus_lite(path: str) -> bool:
@@ -31,19 +31,19 @@ def is_of_milvus_lite(path: str) -> bool:
     if os.path.isfile(path):
         with open(path, "rb") as file:
             return file.read(len(_SQLITE_MAGIC)) == _SQLITE_MAGIC
-    return os.path.isdir(os.path.join(path, _LITE_FOLDER)) and not os.path.exists(os.path.join(path, META_NAME))
+    return os.path.isdir(os.path.join(path, _LITE_DIRECTORY)) and not os.path.exists(os.path.join(path, META_NAME))
 
 
-def check_folder(folder: str) -> None:
-    """Raise StorageError, with advice, unless `folder` is or can become an Elanus data directory."""
-    if os.path.isfile(SYSTEM.native_path(folder)):
-        is_sqlite = is_of_milvus_lite(folder)
+def check_directory(directory: str) -> None:
+    """Raise StorageError, with advice, unless `directory` is or can become an Elanus data directory."""
+    if os.path.isfile(SYSTEM.native_path(directory)):
+        is_sqlite = is_of_milvus_lite(directory)
         whose = "an SQLite file, as milvus-lite 2 leaves" if is_sqlite else "a file"
         advice = _advice("pymilvus and 'milvus-lite<3'") if is_sqlite else "Choose a name that is not taken."
-        raise StorageError(f"{folder} is {whose}, and Elanus keeps a store in a folder. {advice}")
-    if is_of_milvus_lite(folder):
+        raise StorageError(f"{directory} is {whose}, and Elanus keeps a store in a folder. {advice}")
+    if is_of_milvus_lite(directory):
         advice = _advice("pymilvus and 'milvus-lite>=3'")
-        raise StorageError(f"{folder} is a store of milvus-lite, which Elanus cannot read. {advice}")
+        raise StorageError(f"{directory} is a store of milvus-lite, which Elanus cannot read. {advice}")
 
 
 def _advice(packages: str) -> str:

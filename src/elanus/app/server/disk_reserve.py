@@ -28,12 +28,12 @@ HEADROOM_BYTES: Final = 1024 * KIB
 class DiskReserve:
     """The reserve of one data directory. Any thread may call it."""
 
-    def __init__(self, folder: str) -> None:
-        self._folder = SYSTEM.native_path(folder)
-        self._slices = [Path(self._folder, DIRECTORY, str(number)) for number in range(SLICE_COUNT)]
+    def __init__(self, directory: str) -> None:
+        self._directory = SYSTEM.native_path(directory)
+        self._slices = [Path(self._directory, DIRECTORY, str(number)) for number in range(SLICE_COUNT)]
         self.held_bytes = sum(SLICE_BYTES for path in self._slices if path.exists())
 
-    def make_room(self) -> bool:
+    def free_space(self) -> bool:
         """Release a slice if the disk is nearly full. Return whether it is, or was recently."""
         free_bytes = self._free_bytes()
         if free_bytes < SLICE_BYTES // 2:
@@ -58,6 +58,6 @@ class DiskReserve:
     def _free_bytes(self) -> float:
         """Return the free space, or infinity if the directory is missing or its volume reports no size."""
         with suppress(OSError):
-            if (free_bytes := SYSTEM.free_bytes(self._folder)) is not None:
+            if (free_bytes := SYSTEM.free_bytes(self._directory)) is not None:
                 return free_bytes
         return float("inf")

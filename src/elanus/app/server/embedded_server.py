@@ -32,7 +32,6 @@ from functools import partial
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings
 from elanus.app.embedded_endpoint import (
-    ANSWER_S_MAX,
     BUSY,
     GREETING,
     LOOPBACK,
@@ -40,13 +39,14 @@ from elanus.app.embedded_endpoint import (
     PRESENCE_SOCKET,
     READY,
     REFUSED,
+    RESPONSE_S_MAX,
     SERVER_SOCKET,
     UNUSABLE,
     HelperEndpoint,
     store_endpoint,
     stored_endpoint,
 )
-from elanus.app.server.serve import Companion, ServerAddresses, leave, run
+from elanus.app.server.serve import ServerAddresses, ServerHooks, leave, run
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError, InUseError
 from elanus.base.platform import SYSTEM
@@ -93,7 +93,7 @@ def _run(data: str, socket_dir: str) -> None:
     run(
         partial(Standalone.start, token=token, mode="embedded"),
         chosen,
-        Companion(presence.announce, presence.until_idle),
+        ServerHooks(presence.announce, presence.until_idle),
     )
 
 
@@ -161,10 +161,10 @@ class Presence:
             server.close()
 
     async def _admit(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        expected, given = self._token.encode(), b""
+        expected, received = self._token.encode(), b""
         with contextlib.suppress(OSError, EOFError):
-            given = await asyncio.wait_for(reader.readexactly(len(expected)), ANSWER_S_MAX)
-        if secrets.compare_digest(given, expected):
+            received = await asyncio.wait_for(reader.readexactly(len(expected)), RESPONSE_S_MAX)
+        if secrets.compare_digest(received, expected):
             await self._client(reader, writer)
         else:
             writer.close()
@@ -197,10 +197,10 @@ class Presence:
             self._timer = None
 
 
-def _identity(folder: str) -> tuple[int, int] | None:
+def _identity(directory: str) -> tuple[int, int] | None:
     """Return the directory's device and inode, which distinguish it from a replacement."""
     try:
-        found = os.stat(SYSTEM.native_path(folder))
+        found = os.stat(SYSTEM.native_path(directory))
     except FileNotFoundError:
         return None
     return found.st_dev, found.st_ino

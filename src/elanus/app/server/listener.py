@@ -67,11 +67,11 @@ async def listen(wire: ClientServer, settings: ServerSettings, *, shares_port: b
 
     `shares_port` lets other processes listen there too, which the grpcio server does not support.
     """
-    wanted = (f"{settings.host}:{settings.port}",)
+    addresses = (f"{settings.host}:{settings.port}",)
     if isinstance(wire, HttpServer):
-        ports = await wire.start(wanted, shares_port=shares_port)
+        ports = await wire.start(addresses, shares_port=shares_port)
     else:
-        ports = await wire.start(wanted)
+        ports = await wire.start(addresses)
     return f"{settings.host}:{ports[0]}"
 
 

@@ -32,11 +32,11 @@ def text_line(event: Event) -> str:
     """Format an event like `2026-11-23T06:24:00.123Z WARNING wal.torn_tail file=… bytes=12`."""
     instant = datetime.fromtimestamp(event.at_ms / 1000, UTC)
     time = f"{instant:%Y-%m-%dT%H:%M:%S}.{event.at_ms % 1000:03d}Z"
-    fields = "".join(f" {name}={quoted(value)}" for name, value in event.fields.items())
+    fields = "".join(f" {name}={quote(value)}" for name, value in event.fields.items())
     return f"{time} {Level(event.level).name} {event.name}{fields}"
 
 
-def quoted(value: object) -> str:
+def quote(value: object) -> str:
     """Format a value, quoting it if needed so that it stays one token."""
     text = str(value)
     if text and not any(character in ' "=\n\r\t' for character in text):

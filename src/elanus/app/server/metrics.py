@@ -47,9 +47,15 @@ class ServerMetrics:
         self.registry.gauge("elanus_info", "Always 1; the label is the version.", ("version",)).of(
             elanus.__version__
         ).set(1)
-        self.registry.gauge("elanus_up", "1 while the server can serve.").of().ask(lambda: 0.0 if fault() else 1.0)
-        self.registry.gauge("elanus_resident_bytes", "Resident memory of the process.").of().ask(resident_bytes)
-        self.registry.gauge("elanus_cpu_seconds", "CPU time of the process since it started.").of().ask(cpu_seconds)
+        self.registry.gauge("elanus_up", "1 while the server can serve.").of().set_function(
+            lambda: 0.0 if fault() else 1.0
+        )
+        self.registry.gauge("elanus_resident_bytes", "Resident memory of the process.").of().set_function(
+            resident_bytes
+        )
+        self.registry.gauge("elanus_cpu_seconds", "CPU time of the process since it started.").of().set_function(
+            cpu_seconds
+        )
 
     def observe(self, method: str, code: int, seconds: float) -> None:
         """Record one completed call."""
@@ -77,7 +83,7 @@ class ServerMetrics:
         return (self.registry.render() + METRICS.render()).encode()
 
 
-def merged(own: bytes, others: Mapping[str, bytes]) -> bytes:
+def merge_pages(own: bytes, others: Mapping[str, bytes]) -> bytes:
     """Merge several processes' metrics pages, labelling the samples of `others` with their key as `process`."""
     families: dict[str, list[str]] = {}
     for process, page in (("", own), *others.items()):
@@ -87,13 +93,13 @@ def merged(own: bytes, others: Mapping[str, bytes]) -> bytes:
                 name = line.split(" ", 3)[2]
                 is_known = name in families
             if not line.startswith("#"):
-                families[name].append(_labelled(line, process) if process else line)
+                families[name].append(_add_label(line, process) if process else line)
             elif not is_known:
                 families.setdefault(name, []).append(line)
     return "".join(f"{line}\n" for lines in families.values() for line in lines).encode()
 
 
-def _labelled(sample: str, process: str) -> str:
+def _add_label(sample: str, process: str) -> str:
     name, brace, rest = sample.partition("{")
     if brace:
         return f'{name}{{process="{process}",{rest}'

@@ -77,7 +77,7 @@ class Host:
 
     def prepare_libraries(self) -> None:
         """Limit the numeric libraries' threads and memory. Must run before they are used."""
-        CompileListener.tell = self._on_compiling
+        CompileListener.notify = self._on_compiling
         CompileListener.fail = self._on_compile_failure
         prevent_pandas_import()
         initialize_thread()
@@ -127,12 +127,12 @@ class Host:
         return certificate_expiry.warnings(self.certificates, self.runtime.clock.now_ms())
 
     # --- failures ---------------------------------------------------------------------------------------------------
-    def _on_held(self, seconds: float, place: str) -> None:
+    def _on_held(self, seconds: float, location: str) -> None:
         """Log that a callback blocked the event loop, at most once a minute."""
         now_s = self.runtime.clock.monotonic_s()
         if now_s - self._lag_logged_s >= BLOCKED_WARNING_INTERVAL_S:
             self._lag_logged_s = now_s
-            self.events.warning("loop.held", held_ms=round(1000 * seconds), place=place)
+            self.events.warning("loop.held", held_ms=round(1000 * seconds), place=location)
 
     def on_failure(self, name: str, error: BaseException) -> None:
         """End the process: a task died of an error that nothing contained, so its state cannot be trusted."""

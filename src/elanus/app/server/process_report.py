@@ -54,7 +54,7 @@ def setting_values(settings: Settings) -> tuple[SettingValue, ...]:
     return tuple(
         SettingValue(
             name=one.name,
-            value=_masked(_text(attrgetter(one.name)(settings))),
+            value=_mask(_text(attrgetter(one.name)(settings))),
             default=_text(one.default),
             description=one.description,
         )
@@ -66,5 +66,5 @@ def _text(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _masked(text: str) -> str:
+def _mask(text: str) -> str:
     return _QUERY_VALUE.sub(r"\1***", _USER_INFO.sub("***@", text)) if "://" in text else text

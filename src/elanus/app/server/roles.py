@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any, Protocol, TypeVar, cast
 
-from elanus.app.config.object_store_urls import StoreUrlError, open_place, parse_places
+from elanus.app.config.object_store_urls import StoreUrlError, open_location, parse_locations
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.base.addresses import parse_origins
 from elanus.base.runtime.interfaces import Runtime
@@ -179,12 +179,12 @@ class Roles:
         return CrashJournal(self.context.runtime, directory and f"{directory}/{role}")
 
     def proxy(
-        self, coordinator: Coordinator, streaming: Mapping[int, Streaming], patience_s: float = RETRY_DEADLINE_S
+        self, coordinator: Coordinator, streaming: Mapping[int, Streaming], retry_timeout_s: float = RETRY_DEADLINE_S
     ) -> Proxy:
-        """Create a proxy that retries calls to unavailable shards for `patience_s`."""
+        """Create a proxy that retries calls to unavailable shards for `retry_timeout_s`."""
         limits = self.context.settings.quotas.limits()
         # The constructor binds the methods that look abstract to services.
-        proxy = Proxy(self.context.runtime, coordinator, streaming, patience_s, limits, self.services)  # type: ignore[abstract]
+        proxy = Proxy(self.context.runtime, coordinator, streaming, retry_timeout_s, limits, self.services)  # type: ignore[abstract]
         proxy.monitoring.process = self.monitor
         monitoring = self.context.settings.monitoring
         proxy.recall.sampling = RecallSampling(monitoring.recall_sample_ratio, monitoring.recall_time_share)
@@ -210,40 +210,40 @@ class Roles:
         scrub = ScrubLimits(settings.storage.scrub_interval_s, settings.storage.scrub_bytes_per_s)
         storage, counts = settings.quotas.limits().storage, settings.quotas.counts()
         limits = LeaderLimits(background, settings.log.pchannel_count, adopts, storage, scrub, counts)
-        return CoordinatorRole(lambda lead: self.leader(lead, peers, limits))
+        return CoordinatorRole(lambda leadership: self.leader(leadership, peers, limits))
 
-    def leader(self, lead: Leadership, peers: Peers, limits: LeaderLimits) -> Leader:
+    def leader(self, leadership: Leadership, peers: Peers, limits: LeaderLimits) -> Leader:
         """Create the coordinator's state and loops for one period of leadership."""
         if self.context.while_leading is not None:
-            lead.context.runtime.tasks.spawn(self.context.while_leading(), name="while leading")
-        return Leader(lead, peers, limits)
+            leadership.context.runtime.tasks.spawn(self.context.while_leading(), name="while leading")
+        return Leader(leadership, peers, limits)
 
     def coordinator_context(self, node_id: int) -> CoordinatorContext:
         """Create a coordinator's context. Raises SettingsError."""
         context = self.context
         try:
-            allowed = parse_places(context.settings.storage.places)
+            allowed = parse_locations(context.settings.storage.places)
         except StoreUrlError as error:
             raise SettingsError(f"the setting storage.places is wrong: {error.message}") from error
-        places = ExportLocations(context.objects, allowed, partial(open_place, context.runtime, os.environ))
-        return CoordinatorContext(node_id, context.runtime, context.meta, context.objects, context.events, places)
+        locations = ExportLocations(context.objects, allowed, partial(open_location, context.runtime, os.environ))
+        return CoordinatorContext(node_id, context.runtime, context.meta, context.objects, context.events, locations)
 
     # --- all in one process -----------------------------------------------------------------------------------------
-    def together(self, node_id: int, query_count: int = 1, border: RoleBoundary = no_boundary) -> AllRoles:
+    def build_all(self, node_id: int, query_count: int = 1, boundary: RoleBoundary = no_boundary) -> AllRoles:
         """Create one of each role under `node_id`, and further query nodes under the following ids."""
         streaming, data = self.streaming(node_id), self.data()
         query = {number: self.query() for number in range(node_id, node_id + query_count)}
-        known_streaming = {node_id: border(streaming, Streaming)}
-        known_query = {number: border(node, Query) for number, node in query.items()}
+        known_streaming = {node_id: boundary(streaming, Streaming)}
+        known_query = {number: boundary(node, Query) for number, node in query.items()}
         known_proxies: dict[int, ProxyCache] = {}
-        known_data = {node_id: border(self.journaled(data), Data)}
-        monitors = {node_id: border(self.monitor, ProcessMonitoring)}
+        known_data = {node_id: boundary(self.journaled(data), Data)}
+        monitors = {node_id: boundary(self.monitor, ProcessMonitoring)}
         peers = Peers(known_streaming, known_query, known_data, known_proxies, monitors=monitors)
         coordinator = self.coordinator(peers, adopts=False)
-        known_coordinator = sole_coordinator(self.context.runtime.clock, border(coordinator, Coordinator))
+        known_coordinator = sole_coordinator(self.context.runtime.clock, boundary(coordinator, Coordinator))
         streaming.connect(known_coordinator, known_query)
         proxy = self.proxy(known_coordinator, known_streaming)
-        known_proxies[node_id] = border(proxy, ProxyCache)
+        known_proxies[node_id] = boundary(proxy, ProxyCache)
         return AllRoles(streaming, query, data, coordinator, proxy, known_coordinator)
 
     async def elect_sole_coordinator(self, node_id: int, coordinator: CoordinatorRole) -> SoleLeadership:
@@ -251,9 +251,9 @@ class Roles:
 
         Call `leave` on the result before closing the other roles, because its tasks use them.
         """
-        lead = SoleLeadership(Candidate(self.coordinator_context(node_id)), coordinator, self.log_leadership_end)
-        await lead.start()
-        return lead
+        leadership = SoleLeadership(Candidate(self.coordinator_context(node_id)), coordinator, self.log_leadership_end)
+        await leadership.start()
+        return leadership
 
     def log_leadership_end(self, reason: str) -> None:
         """Log that this coordinator has stepped down."""

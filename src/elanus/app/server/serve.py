@@ -96,7 +96,7 @@ class ServerAddresses:
 
 
 @dataclass(frozen=True)
-class Companion:
+class ServerHooks:
     """The caller's hooks into a running server."""
 
     ready: Callable[[ServerAddresses], None]  # called once
@@ -129,8 +129,8 @@ def warn_of_open_port(host: str, *, is_guarded: bool = False) -> None:
         )
 
 
-def run_and_exit(start: Start, settings: Settings, companion: Companion, complaints: TextIO | None = None) -> NoReturn:
-    """Call `run`, then exit with a matching code. Fatal errors go to `complaints` (default: standard error).
+def run_and_exit(start: Start, settings: Settings, hooks: ServerHooks, stderr: TextIO | None = None) -> NoReturn:
+    """Call `run`, then exit with a matching code. Fatal errors go to `stderr` (default: standard error).
 
     Any failure after the server has served exits with `EXIT_FAILED`, since a restart may help.
     """
@@ -139,22 +139,22 @@ def run_and_exit(start: Start, settings: Settings, companion: Companion, complai
     def ready(running: ServerAddresses) -> None:
         nonlocal served
         served = True
-        companion.ready(running)
+        hooks.ready(running)
 
     try:
-        run(start, settings, Companion(ready, companion.until))
+        run(start, settings, ServerHooks(ready, hooks.until))
     except ElanusError as error:
         code, reason = exit_code(error), error.message
     except ModuleNotFoundError as error:
         code, reason = EXIT_WRONG_SETTINGS, f"a library is missing: {error}; pip install 'elanus[cluster]'"
     else:
         leave(0)
-    exit_with_error(reason, EXIT_FAILED if served else code, complaints)
+    exit_with_error(reason, EXIT_FAILED if served else code, stderr)
 
 
-def exit_with_error(reason: str, code: int, complaints: TextIO | None = None) -> NoReturn:
-    """Write the reason to `complaints` (default: standard error) and exit."""
-    (complaints or sys.stderr).write(f"{ERROR_PREFIX}{reason}\n")
+def exit_with_error(reason: str, code: int, stderr: TextIO | None = None) -> NoReturn:
+    """Write the reason to `stderr` (default: standard error) and exit."""
+    (stderr or sys.stderr).write(f"{ERROR_PREFIX}{reason}\n")
     leave(code)
 
 
@@ -166,13 +166,13 @@ def exit_code(error: ElanusError) -> int:
     return EXIT_WRONG_SETTINGS if lasting else EXIT_FAILED
 
 
-def run(start: Start, settings: Settings, companion: Companion) -> None:
+def run(start: Start, settings: Settings, hooks: ServerHooks) -> None:
     """Run the server until it stops. Raises its startup error or fatal failure."""
     allow_descriptors()
     # Exempt long-lived imports from garbage collection; each full pass over them would stall all calls for 60 ms.
     gc.freeze()
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        runner.run(serve(start, settings, companion))
+        runner.run(serve(start, settings, hooks))
 
 
 def allow_descriptors() -> None:
@@ -191,37 +191,37 @@ def leave(code: int) -> NoReturn:
     os._exit(code)
 
 
-async def serve(start: Start, settings: Settings, companion: Companion) -> None:
+async def serve(start: Start, settings: Settings, hooks: ServerHooks) -> None:
     """Like `run`, on the current event loop."""
-    asked = asyncio.Event()
+    stop_requested = asyncio.Event()
     async with contextlib.AsyncExitStack() as stack:
-        stack.callback(_watch_signals(asked))
+        stack.callback(_watch_signals(stop_requested))
         sock = _bind_metrics(settings)
         health = None if sock is None else HealthServer(sock, STARTING)
         if health is not None:
             stack.push_async_callback(health.stop)
-        server = await _start_unless_stopped(start, settings, asked)
+        server = await _start_unless_stopped(start, settings, stop_requested)
         if server is None:
             return
         try:
-            await _serve_until(server, health, companion, asked)
+            await _serve_until(server, health, hooks, stop_requested)
             await asyncio.sleep(settings.server.drain_s)
         finally:
             with _late_stop_cut(settings):
                 await server.stop(settings.server.stop_grace_s)
 
 
-async def _start_unless_stopped(start: Start, settings: Settings, asked: asyncio.Event) -> Server | None:
+async def _start_unless_stopped(start: Start, settings: Settings, stop_requested: asyncio.Event) -> Server | None:
     """Start and return the server, or return None if a stop is requested first."""
     starting = asyncio.ensure_future(start(settings))
-    asking = asyncio.create_task(asked.wait())
+    stop_wait = asyncio.create_task(stop_requested.wait())
     thresholds = gc.get_threshold()
     gc.set_threshold(STARTUP_GC_THRESHOLD)
     try:
-        await asyncio.wait((starting, asking), return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait((starting, stop_wait), return_when=asyncio.FIRST_COMPLETED)
     finally:
         gc.set_threshold(*thresholds)
-    asking.cancel()
+    stop_wait.cancel()
     if starting.done():
         return starting.result()
     with _late_stop_cut(settings):
@@ -230,12 +230,14 @@ async def _start_unless_stopped(start: Start, settings: Settings, asked: asyncio
     return None
 
 
-async def _serve_until(server: Server, health: HealthServer | None, companion: Companion, asked: asyncio.Event) -> None:
+async def _serve_until(
+    server: Server, health: HealthServer | None, hooks: ServerHooks, stop_requested: asyncio.Event
+) -> None:
     if health is not None:
         of_store = (server.degraded, server.collect_metrics) if isinstance(server, Degradable) else ()
         health.probes = Probes(server.fault, server.metrics, server.warnings, *of_store)
-    companion.ready(ServerAddresses(server.address, health.port if health else -1))
-    ends = [asyncio.create_task(end) for end in (asked.wait(), server.wait_failed(), companion.until())]
+    hooks.ready(ServerAddresses(server.address, health.port if health else -1))
+    ends = [asyncio.create_task(end) for end in (stop_requested.wait(), server.wait_failed(), hooks.until())]
     try:
         done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         for end in done:
@@ -253,20 +255,20 @@ def _bind_metrics(settings: Settings) -> socket.socket | None:
     return bind(settings.server.host, port, "server.metrics_port (--metrics-port; -1 is off)") if port >= 0 else None
 
 
-def _watch_signals(asked: asyncio.Event) -> Callable[[], None]:
-    """Set `asked` on the first stop signal, and exit on the second. Return a function that undoes this."""
+def _watch_signals(stop_requested: asyncio.Event) -> Callable[[], None]:
+    """Set `stop_requested` on the first stop signal, and exit on the second. Return a function that undoes this."""
     loop = asyncio.get_running_loop()
     first_s = 0.0
 
-    def ask() -> None:
+    def call() -> None:
         nonlocal first_s
-        if not asked.is_set():
-            asked.set()
+        if not stop_requested.is_set():
+            stop_requested.set()
             first_s = loop.time()
         elif loop.time() - first_s > SAME_SIGNAL_S:
             os._exit(EXIT_CUT)
 
-    return SYSTEM.watch_stop_signals(loop, ask)
+    return SYSTEM.watch_stop_signals(loop, call)
 
 
 @contextlib.contextmanager

@@ -14,13 +14,13 @@ from elanus.app.config.settings import Settings
 from elanus.app.prefork.primary import HostedReadWorkers, ReadWorkerConfig
 from elanus.app.server.access import control_access, is_unauthenticated
 from elanus.app.server.cluster_id import settle_cluster_id
-from elanus.app.server.data_directory import take_folder
+from elanus.app.server.data_directory import lock_directory
 from elanus.app.server.disk_reserve import HEADROOM_BYTES, REFILL_S, DiskReserve
 from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles, no_boundary
 from elanus.app.server.store_marks import StoreMarks, torn_conditions
-from elanus.app.server.telemetry import Place
+from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.errors import CorruptedError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
@@ -38,9 +38,9 @@ NODE_ID = 1
 class Standalone:
     """A running standalone server, created by `start` and shut down by `stop`."""
 
-    def __init__(self, settings: Settings, lock: DirectoryLock, hosting: ReadWorkerConfig | None = None) -> None:
+    def __init__(self, settings: Settings, lock: DirectoryLock, worker_config: ReadWorkerConfig | None = None) -> None:
         self._settings = settings
-        self._hosting = hosting
+        self._worker_config = worker_config
         self._hosted: HostedReadWorkers | None = None
         self._lock = lock
         self._token = ""
@@ -53,55 +53,59 @@ class Standalone:
 
     @classmethod
     async def start(
-        cls, settings: Settings, hosting: ReadWorkerConfig | None = None, token: str = "", mode: str = "standalone"
+        cls,
+        settings: Settings,
+        worker_config: ReadWorkerConfig | None = None,
+        token: str = "",
+        mode: str = "standalone",
     ) -> Standalone:
-        """Open the data directory, recover and serve. `hosting` enables read workers.
+        """Open the data directory, recover and serve. `worker_config` enables read workers.
 
         If `token` is set, every request must carry it. `mode` appears in the status report.
         Raises InUseError, DiskFullError, or CorruptedError naming the file.
         """
-        folder = SYSTEM.absolute_path(settings.storage.data)
-        DiskReserve(folder).make_room()
-        lock = take_folder(folder)
+        directory = SYSTEM.absolute_path(settings.storage.data)
+        DiskReserve(directory).free_space()
+        lock = lock_directory(directory)
         try:
-            server = cls(settings, lock, hosting)
+            server = cls(settings, lock, worker_config)
             server._token, server._mode = token, mode
-            await server._host.unless_failed(server._open(folder))
+            await server._host.unless_failed(server._open(directory))
         except BaseException as error:
             lock.release()
             if isinstance(error, CorruptedError):
-                raise error.saying(f"{error.message}; run `elanus repair {folder}`") from error
+                raise error.with_message(f"{error.message}; run `elanus repair {directory}`") from error
             raise
         return server
 
     # --- startup ----------------------------------------------------------------------------------------------------
-    async def _open(self, folder: str) -> None:
-        self._folder = folder
-        self._reserve = DiskReserve(folder)
+    async def _open(self, directory: str) -> None:
+        self._directory = directory
+        self._reserve = DiskReserve(directory)
         self.meta: LocalMetaStore = await open_sqlite(
-            self.runtime, f"{folder}/meta.db", make_room=self._reserve.make_room
+            self.runtime, f"{directory}/meta.db", free_space=self._reserve.free_space
         )
         self.objects: PosixObjectStore = await open_posix(
             self.runtime,
-            f"{folder}/objects",
+            f"{directory}/objects",
             partial(self._host.on_failure, "object store"),
             headroom_bytes=HEADROOM_BYTES,
         )
         cluster_id = await settle_cluster_id(self.runtime, self.meta, self.objects, meta_name="meta.db")
         await self.runtime.compute.run_io((await self._marks()).check)
         self._host.prepare_libraries()
-        context, border = self._context(folder), no_boundary
-        if self._hosting is not None:
-            self._hosted = self._hosting.host(self._host, self._settings, context, cluster_id)
-            context, border = self._hosted.context, self._hosted.mirrors.border
+        context, boundary = self._context(directory), no_boundary
+        if self._worker_config is not None:
+            self._hosted = self._worker_config.host(self._host, self._settings, context, cluster_id)
+            context, boundary = self._hosted.context, self._hosted.read_workers.boundary
         roles = Roles(context)
         if self._hosted is not None:
             roles.streaming_kind = PrimaryStreamingNode
-        self.roles = roles.together(NODE_ID, border=border)
-        self.roles.streaming.host_conditions = partial(torn_conditions, self.runtime.files, folder)
+        self.roles = roles.build_all(NODE_ID, boundary=boundary)
+        self.roles.streaming.host_conditions = partial(torn_conditions, self.runtime.files, directory)
         for condition in self.roles.streaming.host_conditions():
             self.events.warning("wal.torn_write", note=condition.reason)
-        self._lead = await roles.elect_sole_coordinator(NODE_ID, self.roles.coordinator)
+        self._leadership = await roles.elect_sole_coordinator(NODE_ID, self.roles.coordinator)
         # These block on purpose: if they yielded, collections would start to load and delay the first request.
         (await self._marks()).record(is_synced=False)
         self._reserve.refill()
@@ -109,20 +113,20 @@ class Standalone:
         await self._listen()
 
     async def _marks(self) -> StoreMarks:
-        return StoreMarks(self.runtime.files, self._folder, await self.meta.snapshot(""))
+        return StoreMarks(self.runtime.files, self._directory, await self.meta.snapshot(""))
 
     async def _refill_reserve(self) -> None:
         await self.runtime.compute.run_io(self._reserve.refill)
 
     def _before_log_write(self) -> None:
         self._lock.check()
-        self._reserve.make_room()
+        self._reserve.free_space()
 
-    def _context(self, folder: str) -> ProcessContext:
+    def _context(self, directory: str) -> ProcessContext:
         settings, runtime = self._settings, self.runtime
         log = FileLog(
             runtime,
-            f"{folder}/wal",
+            f"{directory}/wal",
             file_bytes_max=settings.log.file_bytes_max,
             guard=self._before_log_write,
             events=self.events,
@@ -134,10 +138,10 @@ class Standalone:
             log,
             self.events,
             settings,
-            lambda: runtime.files.free_bytes(folder) + self._reserve.held_bytes,
+            lambda: runtime.files.free_bytes(directory) + self._reserve.held_bytes,
             serving_threads=self._host.serving_threads,
             building_threads=self._host.building_threads,
-            crash_directory=f"{folder}/jobs",
+            crash_directory=f"{directory}/jobs",
             monitor=self._host.telemetry.monitor,
         )
 
@@ -153,8 +157,8 @@ class Standalone:
             await self._wire.start((self.address,))
         else:
             self.address = await listen(self._wire, server, shares_port=self._hosted is not None)
-        self._host.telemetry.place = Place(
-            self._mode, NODE_ID, (), self._folder, self.address, is_unauthenticated(self._settings)
+        self._host.telemetry.identity = ProcessIdentity(
+            self._mode, NODE_ID, (), self._directory, self.address, is_unauthenticated(self._settings)
         )
         if self._hosted is not None:
             await self._hosted.open(self.roles)
@@ -196,7 +200,7 @@ class Standalone:
         else:
             await asyncio.gather(self._wire.stop(grace_s), self._hosted.close(grace_s))
         if not self._host.failure():
-            await self._lead.leave()
+            await self._leadership.leave()
         is_clean = not self.fault()
         await self.roles.streaming.close()
         # Read first: cancelling a commit in flight leaves the metadata store unusable.

@@ -43,16 +43,16 @@ class _Marks(msgspec.Struct, frozen=True):
 class StoreMarks:
     """The marks of one data directory, compared with `catalog`, a snapshot of its metadata store. Calls block."""
 
-    def __init__(self, files: Files, folder: str, catalog: Snapshot) -> None:
+    def __init__(self, files: Files, directory: str, catalog: Snapshot) -> None:
         self._files = files
-        self._folder = folder
-        self._path = f"{folder}/wal/marks.json"
+        self._directory = directory
+        self._path = f"{directory}/wal/marks.json"
         self._revision = catalog.revision
         items = {item.key: item for item in catalog.items}
         self._cluster_id = stored(Cluster, items[CLUSTER]).record.cluster_id if CLUSTER in items else ""
         names = sorted({key.removeprefix(PCHANNELS).partition("/")[0] for key in items if key.startswith(PCHANNELS)})
         self._terms = {name: stored(Pchannel, items[owner_key(name)]).record.term for name in names}
-        self.channels = [ChannelFiles(files, f"{folder}/wal", name) for name in names]
+        self.channels = [ChannelFiles(files, f"{directory}/wal", name) for name in names]
         self._marks = _Marks()
         with suppress(FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
             marks, checksum = msgspec.json.decode(files.read(self._path), type=tuple[_Marks, int])
@@ -62,11 +62,11 @@ class StoreMarks:
     def outdated_metadata(self) -> str:
         """Return why the metadata store, as just opened, must be an older copy; empty if nothing says so."""
         if self._revision <= self._marks.revision:  # Opening takes a revision.
-            return f"{self._folder}/meta.db is an older copy: it lacks changes up to revision {self._marks.revision}"
+            return f"{self._directory}/meta.db is an older copy: it lacks changes up to revision {self._marks.revision}"
         for channel in self.channels:
             newer = [name for name in channel.names() if name.term > self._terms[channel.pchannel]]
             if newer:
-                return f"{self._folder}/meta.db is an older copy: it does not know {channel.path(newer[-1])}"
+                return f"{self._directory}/meta.db is an older copy: it does not know {channel.path(newer[-1])}"
         return ""
 
     def lost_end(self, channel: ChannelFiles) -> str:
@@ -92,7 +92,7 @@ class StoreMarks:
 
     def _keep(self, channel: ChannelFiles, torn: TornBatch) -> None:
         """Keep the batch's WAL file. A second name takes no space, so this works on a full disk."""
-        directory = f"{self._folder}/{TORN_DIRECTORY}"
+        directory = f"{self._directory}/{TORN_DIRECTORY}"
         source, target = channel.path(torn.file), f"{directory}/{channel.pchannel}-{torn.file}-at-{torn.offset}"
         self._files.make_directory(directory)
         try:
@@ -130,14 +130,14 @@ def _checksum(marks: _Marks) -> int:
     return crc32(msgspec.json.encode(marks))
 
 
-def torn_batches(files: Files, folder: str) -> list[str]:
+def torn_batches(files: Files, directory: str) -> list[str]:
     """Return the paths of the torn batches that no operator has removed yet."""
-    return [f"{folder}/{TORN_DIRECTORY}/{name}" for name in files.list(f"{folder}/{TORN_DIRECTORY}")]
+    return [f"{directory}/{TORN_DIRECTORY}/{name}" for name in files.list(f"{directory}/{TORN_DIRECTORY}")]
 
 
-def torn_conditions(files: Files, folder: str) -> list[Condition]:
+def torn_conditions(files: Files, directory: str) -> list[Condition]:
     """Return a condition for each torn batch that no operator has removed yet."""
     return [
         Condition(ConditionKind.TORN_WRITE, f"{TORN_REASON}; then delete {path}")
-        for path in torn_batches(files, folder)
+        for path in torn_batches(files, directory)
     ]

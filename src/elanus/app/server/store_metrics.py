@@ -23,12 +23,12 @@ def store_metrics(report: StatusReport, collections_max: int, *, shows_names: bo
     """Return Prometheus text. The `collections_max` largest collections have labels: names, or else their ids."""
     registry = Registry()
     by_size = sorted(report.collections, key=lambda one: -(one.data_bytes + one.growing_bytes))
-    for place, collection in enumerate(by_size):
+    for position, collection in enumerate(by_size):
         labels = (collection.database, collection.name) if shows_names else ("", collection.id)
-        if place >= collections_max:
+        if position >= collections_max:
             labels = ("", OTHER)
         _add_collection(registry, labels, collection)
-        _add_milvus_collection(registry, labels, collection.id if place < collections_max else OTHER, collection)
+        _add_milvus_collection(registry, labels, collection.id if position < collections_max else OTHER, collection)
     _add_state(registry, report)
     _add_work(registry, report)
     _add_milvus_state(registry, report, shows_names)

@@ -33,7 +33,7 @@ STORE_REPORT_S_MAX: Final = 5.0
 """Half of Prometheus's default scrape timeout."""
 
 
-class Place(NamedTuple):
+class ProcessIdentity(NamedTuple):
     """A process's place in its deployment.
 
     `roles` is empty if it has all. `directory` holds its data or cache. `is_open`: other machines can reach
@@ -53,7 +53,7 @@ async def _reports(coordinator: StoreMonitoring) -> tuple[StatusReport, RecallRe
 
 
 class Telemetry:
-    """The monitoring of one process. Its server sets `place` and `cache` as it starts."""
+    """The monitoring of one process. Its server sets `identity` and `cache` as it starts."""
 
     def __init__(self, runtime: Runtime, events: Events, settings: Settings, metrics: ServerMetrics) -> None:
         self._runtime = runtime
@@ -67,7 +67,7 @@ class Telemetry:
         self._tracer: OtlpTracer | None = None
         self._started_s = runtime.clock.monotonic_s()
         self._started_ms = runtime.clock.now_ms()
-        self.place = Place("standalone")
+        self.identity = ProcessIdentity("standalone")
         self.cache: CachedObjectStore | None = None
         self.certificates: dict[str, int] = {}
         """Certificate expiry times in Unix milliseconds, keyed by the setting that names the file."""
@@ -90,22 +90,22 @@ class Telemetry:
         return RequestObserver(self._runtime, self._events, self._counts, resolve, options)
 
     def _describe(self) -> ProcessReport:
-        clock, place = self._runtime.clock, self.place
-        disk = disk_use(place.directory)
+        clock, identity = self._runtime.clock, self.identity
+        disk = disk_use(identity.directory)
         node = NodeSummary(
-            id=place.node_id,
-            roles=place.roles,
+            id=identity.node_id,
+            roles=identity.roles,
             state=self._metrics.fault() or "ready",
-            address=place.client_address,
+            address=identity.client_address,
             version=elanus.__version__,
             up_s=clock.monotonic_s() - self._started_s,
             cpu_s=cpu_seconds(),
             resident_bytes=int(resident_bytes()),
             disk=disk,
         )
-        open_address = place.client_address if place.is_open else ""
+        open_address = identity.client_address if identity.is_open else ""
         warnings = process_warnings(disk, self.certificates, clock.now_ms(), open_address)
-        return ProcessReport(node=node, mode=place.mode, warnings=tuple(warnings))
+        return ProcessReport(node=node, mode=identity.mode, warnings=tuple(warnings))
 
     # --- the metrics page -------------------------------------------------------------------------------------------
     async def collect_store(self, coordinator: StoreMonitoring) -> None:
@@ -122,7 +122,7 @@ class Telemetry:
     def page(self) -> bytes:
         """Return all metrics of the process as Prometheus text."""
         self._counts.evict_idle(self._runtime.clock.monotonic_s())
-        requests = self._requests.render(self.place.node_id, self._metrics.client_requests())
+        requests = self._requests.render(self.identity.node_id, self._metrics.client_requests())
         store, self._store_page = self._store_page, ""
         return self._metrics.render() + (self._resources().render() + requests + store).encode()
 
@@ -132,7 +132,7 @@ class Telemetry:
         for name, size_bytes in memory.consumers().items():
             consumers.of(name).set(size_bytes)
         registry.gauge("elanus_memory_limit_bytes", "The memory limit; 0 if none.").of().set(memory.limit_bytes)
-        if (disk := disk_use(self.place.directory)) is not None:
+        if (disk := disk_use(self.identity.directory)) is not None:
             free = registry.gauge("elanus_disk_free_bytes", "Free space for the data directory or a node's cache.")
             free.of().set(disk.free_bytes)
             registry.gauge("elanus_disk_size_bytes", "Size of that file system.").of().set(disk.total_bytes)

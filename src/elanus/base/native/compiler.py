@@ -81,7 +81,7 @@ class Translation:
         )
         primitives = ir.Module()
         self._define(primitives, target)
-        module, *others = (_parsed(text, triple, str(machine.target_data)) for text in (str(primitives), *self._texts))
+        module, *others = (_parse(text, triple, str(machine.target_data)) for text in (str(primitives), *self._texts))
         for other in others:
             module.link_in(other)
         for value in (*module.functions, *module.global_variables):
@@ -110,7 +110,7 @@ def _with_attributes(text: str, attributes: str) -> str:
     return re.sub(r"(?m)^(define .*?)\s*\{$", rf"\1 {attributes} {{", text)
 
 
-def _parsed(text: str, triple: str, layout: str) -> Any:
+def _parse(text: str, triple: str, layout: str) -> Any:
     module = binding.parse_assembly(_with_attributes(text, _ATTRIBUTES))
     module.triple, module.data_layout = triple, layout
     return module

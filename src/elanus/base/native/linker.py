@@ -64,19 +64,21 @@ def link(elf: bytes) -> tuple[bytes, dict[str, int]]:
             for offset, kind, symbol, addend in _RELOCATION.iter_unpack(content(section)):
                 name, value = symbols[symbol]
                 check(value >= 0, f"native code calls {name}, which it does not define")
-                place = starts[section.info] + offset
-                _WORD.pack_into(image, place, _WORD.unpack_from(image, place)[0] | _bits(kind, place, value + addend))
+                address = starts[section.info] + offset
+                _WORD.pack_into(
+                    image, address, _WORD.unpack_from(image, address)[0] | _bits(kind, address, value + addend)
+                )
     return bytes(image), {name: value for name, value in symbols if value >= 0}
 
 
-def _bits(kind: int, place: int, target: int) -> int:
-    """Return the bits that make the 32-bit word at `place` refer to `target`."""
+def _bits(kind: int, offset: int, target: int) -> int:
+    """Return the bits that make the 32-bit word at `offset` refer to `target`."""
     if kind in _RELATIVE_32:
-        return (target - place) & 0xFFFFFFFF
+        return (target - offset) & 0xFFFFFFFF
     if kind in _BRANCH_26:
-        return (target - place) >> 2 & 0x3FFFFFF
+        return (target - offset) >> 2 & 0x3FFFFFF
     if kind == _PAGE_21:
-        pages = (target >> 12) - (place >> 12)
+        pages = (target >> 12) - (offset >> 12)
         return (pages & 3) << 29 | (pages >> 2 & 0x7FFFF) << 5
     check(kind in _LOW_12_SHIFTS, f"native code has a relocation of type {kind}")
     return (target & 0xFFF) >> _LOW_12_SHIFTS[kind] << 10

@@ -84,9 +84,9 @@ class Program:
 
     def compile(self, targets: Sequence[Target], *, in_package: bool = False) -> bytes | None:
         """Have the program cached for these targets. Return the last one's image, or None if the compiler failed."""
-        wanted = {target.name: str(self.path(target, in_package=in_package) or "") for target in targets}
-        output = run_compiler(self.name, _COMPILER, json.dumps([self.source, self.primitives, wanted]).encode())
-        return None if output is None else _verified(output)
+        outputs = {target.name: str(self.path(target, in_package=in_package) or "") for target in targets}
+        output = run_compiler(self.name, _COMPILER, json.dumps([self.source, self.primitives, outputs]).encode())
+        return None if output is None else _verify(output)
 
     def path(self, target: Target, *, in_package: bool = False) -> Path | None:
         """Return the program's file in its package or in the user's cache; None if there is no such cache."""
@@ -100,7 +100,9 @@ class Program:
     @cached_property
     def _source_digest(self) -> str:
         digest = hashlib.sha256(f"{SYSTEM.code_triple} {OBJECT_HEADER_BYTES}".encode())
-        for file in (file for folder in (Path(__file__).parent, self._package) for file in sorted(folder.glob("*.py"))):
+        for file in (
+            file for directory in (Path(__file__).parent, self._package) for file in sorted(directory.glob("*.py"))
+        ):
             digest.update(file.read_bytes())
         return digest.hexdigest()[:16]
 
@@ -120,7 +122,7 @@ def load(image: bytes) -> dict[str, Callable[..., int]]:
     }
 
 
-def _verified(data: bytes) -> bytes | None:
+def _verify(data: bytes) -> bytes | None:
     """Return the image behind a checksum, or None if they differ."""
     image = data[_DIGEST_BYTES:]
     return image if hashlib.sha256(image).digest() == data[:_DIGEST_BYTES] else None
@@ -129,18 +131,18 @@ def _verified(data: bytes) -> bytes | None:
 def _read(path: Path | None) -> bytes | None:
     """Return a cached image, or None if it is missing or damaged."""
     with suppress(OSError):
-        return _verified(path.read_bytes()) if path else None
+        return _verify(path.read_bytes()) if path else None
     return None
 
 
 def compile_for_others() -> None:
     """Run the compiler subprocess. Concurrent ones take turns, and the later ones find the program cached."""
-    source, primitives, wanted = json.load(sys.stdin)
+    source, primitives, outputs = json.load(sys.stdin)
     os.environ |= {"NUMBA_OPT": "0", "NUMBA_DISABLE_JIT": "0", "NUMBA_BOUNDSCHECK": "0"}
     translation, data = None, b""
-    first = next(iter(wanted.values()))
+    first = next(iter(outputs.values()))
     with compiler_turn(Path(first).parent if first else None):
-        for name, file in wanted.items():
+        for name, file in outputs.items():
             path = Path(file) if file else None
             image = _read(path)
             is_new = image is None

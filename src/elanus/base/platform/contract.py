@@ -143,7 +143,7 @@ class System(ABC):
         """Run Python code in a process that outlives this one and its terminal, and that needs no reaping."""
 
     @abstractmethod
-    def ask_to_stop(self, process: subprocess.Popen[Any]) -> None:
+    def request_stop(self, process: subprocess.Popen[Any]) -> None:
         """Send one of the `stop_signals` to a child that was started with `own_process_group`."""
 
     @abstractmethod

@@ -116,8 +116,8 @@ class Linux(Posix):
         with suppress(OSError):
             if number is not None and os.sched_getscheduler(0) == os.SCHED_OTHER:
                 nice, size = os.getpriority(os.PRIO_PROCESS, 0), ctypes.sizeof(_SchedulingAttributes)
-                wanted = _SchedulingAttributes(size=size, nice=nice, runtime=round(1e9 * seconds))
-                libc().syscall(number, 0, ctypes.byref(wanted), 0)
+                attributes = _SchedulingAttributes(size=size, nice=nice, runtime=round(1e9 * seconds))
+                libc().syscall(number, 0, ctypes.byref(attributes), 0)
 
     def allowed_cores(self) -> set[int]:
         return os.sched_getaffinity(os.getpid())

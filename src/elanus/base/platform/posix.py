@@ -164,7 +164,7 @@ class Posix(System):
         The child is a new interpreter, since Apple's frameworks do not work in a fork without exec."""
         return [sys.executable, "-I", "-S", "-c", _SPAWN, sys.executable, "-P", "-c", code]
 
-    def ask_to_stop(self, process: subprocess.Popen[Any]) -> None:
+    def request_stop(self, process: subprocess.Popen[Any]) -> None:
         process.terminate()
 
     def watch_stop_signals(self, loop: AbstractEventLoop, callback: Callable[[], None]) -> Callable[[], None]:
@@ -191,10 +191,10 @@ class Posix(System):
 
     def raise_descriptors_max(self) -> None:
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        for wanted in (hard, DESCRIPTORS_EVERYWHERE):
-            if wanted == resource.RLIM_INFINITY or wanted > soft:
+        for limit in (hard, DESCRIPTORS_EVERYWHERE):
+            if limit == resource.RLIM_INFINITY or limit > soft:
                 with suppress(ValueError, OSError):
-                    resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
                     return
 
     def monotonic_s(self) -> float:

@@ -190,8 +190,8 @@ class Windows(System):
 
     def free_bytes(self, path: str) -> int | None:
         native, free, total = self.native_path(path), c_uint64(), c_uint64()
-        folder = native if stat.S_ISDIR(os.stat(native).st_mode) else os.path.dirname(native)
-        win32.GetDiskFreeSpace(os.path.join(folder, ""), byref(free), byref(total), None)
+        directory = native if stat.S_ISDIR(os.stat(native).st_mode) else os.path.dirname(native)
+        win32.GetDiskFreeSpace(os.path.join(directory, ""), byref(free), byref(total), None)
         return free.value if total.value else None
 
     # --- locks ------------------------------------------------------------------------------------------------------
@@ -231,7 +231,7 @@ class Windows(System):
             process = start(creationflags=flags)
         process.returncode = 0  # Windows has no zombies, so `Popen` need not track the process.
 
-    def ask_to_stop(self, process: subprocess.Popen[Any]) -> None:
+    def request_stop(self, process: subprocess.Popen[Any]) -> None:
         """Send Ctrl-Break. Without a console there is no such thing, and the child is killed."""
         try:
             process.send_signal(signal.CTRL_BREAK_EVENT)

@@ -28,40 +28,40 @@ _PID_BYTES_MAX: Final = 32
 class DirectoryLock:
     """This process's exclusive write lock on a directory, held until `release` or process exit."""
 
-    __slots__ = ("__weakref__", "_descriptor", "_folder", "_pid")
+    __slots__ = ("__weakref__", "_descriptor", "_directory", "_pid")
 
-    def __init__(self, descriptor: int, folder: str) -> None:
+    def __init__(self, descriptor: int, directory: str) -> None:
         self._descriptor = descriptor
-        self._folder = folder
+        self._directory = directory
         self._pid = os.getpid()
         _live.add(self)
 
     @classmethod
-    def acquire(cls, folder: str, *, make: bool = False) -> DirectoryLock:
+    def acquire(cls, directory: str, *, make: bool = False) -> DirectoryLock:
         """Lock a directory, creating it first if `make` is set.
 
         Raises InUseError, naming the holder's pid, if a live process holds the lock. Raises StorageError if the
         directory is not writable or its file system does not support locks.
         """
-        path = f"{folder}/{LOCK_FILE_NAME}"
+        path = f"{directory}/{LOCK_FILE_NAME}"
         try:
             if make:
-                os.makedirs(SYSTEM.native_path(folder), exist_ok=True)
+                os.makedirs(SYSTEM.native_path(directory), exist_ok=True)
             while True:
                 descriptor = SYSTEM.open(path, os.O_RDWR | os.O_CREAT)
                 try:
-                    _lock(descriptor, folder)
+                    _lock(descriptor, directory)
                     if _same_file(descriptor, path):
                         os.ftruncate(descriptor, 0)
                         os.write(descriptor, f"{os.getpid()}\n".encode())
-                        return cls(descriptor, folder)
+                        return cls(descriptor, directory)
                 except BaseException:
                     os.close(descriptor)
                     raise
                 os.close(descriptor)
         except OSError as error:
             raise StorageError(
-                f"cannot write to the directory {folder} ({error.strerror}): choose another directory, or "
+                f"cannot write to the directory {directory} ({error.strerror}): choose another directory, or "
                 "grant this process write access"
             ) from error
 
@@ -72,7 +72,7 @@ class DirectoryLock:
     def check(self) -> None:
         """Raise InUseError unless `held`. Called before every append."""
         if not self.held():
-            raise InUseError(f"{self._folder}: this process (pid {os.getpid()}) does not hold the directory's lock")
+            raise InUseError(f"{self._directory}: this process (pid {os.getpid()}) does not hold the directory's lock")
 
     def release(self) -> None:
         """Release the lock. Idempotent; in a forked child it only closes the inherited descriptor."""
@@ -83,22 +83,22 @@ class DirectoryLock:
             self._descriptor = -1
 
 
-def _lock(descriptor: int, folder: str) -> None:
+def _lock(descriptor: int, directory: str) -> None:
     """Take the lock. Raises InUseError if another process holds it, StorageError if locks are unsupported."""
     try:
         SYSTEM.lock(descriptor, wait=False)
     except BlockingIOError:
         holder = SYSTEM.read_at(descriptor, _PID_BYTES_MAX, 0).decode(errors="replace").strip() or "unknown"
-        raise InUseError(f"{folder} is in use by process {holder}") from None
+        raise InUseError(f"{directory} is in use by process {holder}") from None
     except OSError as error:
-        raise locks_unsupported_error(folder, error) from error
+        raise locks_unsupported_error(directory, error) from error
 
 
-def locks_unsupported_error(place: str, error: OSError) -> StorageError:
+def locks_unsupported_error(location: str, error: OSError) -> StorageError:
     """Return the error for a file system that does not support locks."""
     return StorageError(
-        f"the file system of {place} cannot lock files ({error.strerror}), so two processes could write there at once:"
-        " keep the data on a local disk, or mount the share with locks"
+        f"the file system of {location} cannot lock files ({error.strerror}), so two processes could write there at"
+        " once: keep the data on a local disk, or mount the share with locks"
     )
 
 

@@ -88,7 +88,7 @@ class MemoryBudget:
         self._measured_s = float("-inf")
         self.unexplained_bytes = 0
         """Memory that no consumer accounted for at the last measurement."""
-        self._holders: dict[Consumer, list[_Holder]] = {consumer: [] for consumer in Consumer}
+        self._accounts: dict[Consumer, list[_Holder]] = {consumer: [] for consumer in Consumer}
         self._reserved = dict.fromkeys(Consumer, 0)
         self._reads = AdmissionQueue(self)
 
@@ -96,7 +96,7 @@ class MemoryBudget:
     def track(self, consumer: Consumer, size: Callable[[], int], reclaim: Callable[[int], int] | None = None) -> None:
         """Register a holder for the life of the process. `size` must take constant time. `reclaim(n)` starts to free
         about n bytes and returns how many it has freed or soon will."""
-        self._holders[consumer].append(_Holder(size, reclaim))
+        self._accounts[consumer].append(_Holder(size, reclaim))
 
     @contextmanager
     def charge(self, consumer: Consumer, size_bytes: int) -> Iterator[None]:
@@ -109,11 +109,11 @@ class MemoryBudget:
 
     def held_bytes(self, consumer: Consumer) -> int:
         """Return what one consumer holds or has reserved."""
-        return self._reserved[consumer] + sum(holder.size() for holder in self._holders[consumer])
+        return self._reserved[consumer] + sum(holder.size() for holder in self._accounts[consumer])
 
     def used_bytes(self) -> int:
         """Return the memory in use, including what is reserved and not yet allocated."""
-        tracked = sum(holder.size() for holders in self._holders.values() for holder in holders)
+        tracked = sum(holder.size() for accounts in self._accounts.values() for holder in accounts)
         reserved = sum(self._reserved.values())
         if self._measure is not None and (now_s := self.clock.monotonic_s()) >= self._measured_s + MEASURE_INTERVAL_S:
             # Growth is attributed to the reservations as far as they go, so that it is not counted twice.
@@ -132,22 +132,22 @@ class MemoryBudget:
         """Return the memory in use as a share of the limit; 0 without a limit."""
         return self.used_bytes() / self.limit_bytes if self.limit_bytes else 0.0
 
-    def buffer_bytes(self, wanted_bytes: int) -> int:
-        """Return the size for an optional buffer that is not accounted: `wanted_bytes`, or less on a small budget."""
-        return min(wanted_bytes, int(BUFFER_SHARE * self.limit_bytes) or wanted_bytes)
+    def buffer_bytes(self, needed_bytes: int) -> int:
+        """Return the size for an optional buffer that is not accounted: `needed_bytes`, or less on a small budget."""
+        return min(needed_bytes, int(BUFFER_SHARE * self.limit_bytes) or needed_bytes)
 
     # --- pressure ---------------------------------------------------------------------------------------------------
-    def start_reclaim(self, wanted_bytes: int = 0) -> None:
-        """Start to reclaim memory if usage, with `wanted_bytes` more, is above `RECLAIM_SHARE`."""
+    def start_reclaim(self, needed_bytes: int = 0) -> None:
+        """Start to reclaim memory if usage, with `needed_bytes` more, is above `RECLAIM_SHARE`."""
         if not self.limit_bytes:
             return
-        excess = self.used_bytes() + wanted_bytes - int(RECLAIM_SHARE * self.limit_bytes)
-        for holders in self._holders.values():
-            for holder in holders:
+        excess = self.used_bytes() + needed_bytes - int(RECLAIM_SHARE * self.limit_bytes)
+        for accounts in self._accounts.values():
+            for holder in accounts:
                 if excess > 0 and holder.reclaim is not None:
                     excess -= holder.reclaim(excess)
 
-    def make_room(self, size_bytes: int, share: float) -> bool:
+    def free_space(self, size_bytes: int, share: float) -> bool:
         """Reclaim memory if needed, and return whether `size_bytes` more fit now within `share` of the limit."""
         self.start_reclaim(size_bytes)
         return not self.limit_bytes or self.used_bytes() + size_bytes <= share * self.limit_bytes
@@ -162,7 +162,7 @@ class MemoryBudget:
         """Hold the working set of a request during the block, after waiting for room. Reserve once per request: a
         nested reservation can wait for its own parent. Raises MemoryFullError if there is no room in time."""
         if size_bytes > SMALL_REQUEST_BYTES:
-            await self._reads.wait_until(lambda: self.make_room(size_bytes, REQUEST_SHARE), size_bytes)
+            await self._reads.wait_until(lambda: self.free_space(size_bytes, REQUEST_SHARE), size_bytes)
         with self.charge(Consumer.REQUESTS, size_bytes):
             yield
 
@@ -193,9 +193,9 @@ class AdmissionQueue:
         self._head = asyncio.Lock()
         self._length = 0
 
-    async def wait_until(self, has_room: Callable[[], bool], size_bytes: int = 0) -> None:
-        """Wait until `has_room()`. Raises MemoryFullError after `QUEUE_TIMEOUT_S`, or at once if the queue is full."""
-        if not self._length and has_room():
+    async def wait_until(self, has_capacity: Callable[[], bool], size_bytes: int = 0) -> None:
+        """Wait until `has_capacity()`. Raises MemoryFullError after `QUEUE_TIMEOUT_S`, or if the queue is full."""
+        if not self._length and has_capacity():
             return
         if self._length >= QUEUED_REQUESTS_MAX:
             raise self._budget.refusal(size_bytes)
@@ -204,7 +204,7 @@ class AdmissionQueue:
         self._length += 1
         try:
             async with self._head:
-                while not has_room():
+                while not has_capacity():
                     if clock.monotonic_s() >= deadline_s:
                         raise self._budget.refusal(size_bytes)
                     await clock.sleep(MEASURE_INTERVAL_S)

@@ -18,22 +18,22 @@ def private_cache_directory(name: str, environment: Mapping[str, str] | None = N
     directory, the file system is read-only, or another user owns the directory. The cache may contain code, so it must
     not be shared.
     """
-    given = os.environ if environment is None else environment
-    base = given.get("XDG_CACHE_HOME") or SYSTEM.cache_home(given)
+    variables = os.environ if environment is None else environment
+    base = variables.get("XDG_CACHE_HOME") or SYSTEM.cache_home(variables)
     if not os.path.isabs(base):
         return None
     parent = SYSTEM.absolute_path(f"{base}/elanus")
-    folder = f"{parent}/{name}"
+    directory = f"{parent}/{name}"
     try:
         os.makedirs(base, exist_ok=True)
-        for path in (parent, folder):
+        for path in (parent, directory):
             with suppress(FileExistsError):
                 SYSTEM.make_private_directory(path)
             if not SYSTEM.is_private_directory(SYSTEM.canonical_path(path), others_may_read=True):
                 return None
     except OSError:
         return None
-    return folder if os.access(folder, os.W_OK) else None
+    return directory if os.access(directory, os.W_OK) else None
 
 
 def private_temporary_directory(name: str) -> str | None:

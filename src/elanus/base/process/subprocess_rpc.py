@@ -24,9 +24,9 @@ from elanus.base.runtime.tasks import create_detached_future, settle
 PENDING_MAX: Final = 1024
 START_S_MAX: Final = 600.0
 """Timeout for the first response, before which the subprocess may have to load or download a lot."""
-ANSWER_S_MAX: Final = 120.0
+RESPONSE_S_MAX: Final = 120.0
 _LENGTH_BYTES: Final = 4
-_ANSWER, _ERROR = b"\x00", b"\x01"
+_RESULT, _ERROR = b"\x00", b"\x01"
 
 
 class CompanionError(ElanusError):
@@ -36,7 +36,7 @@ class CompanionError(ElanusError):
     action = Action.RETRY
 
 
-class CompanionProcess:
+class RpcSubprocess:
     """A subprocess that starts on the first request and restarts on demand after it exits. `name` is for errors."""
 
     def __init__(self, runtime: Runtime, name: str, command: Sequence[str]) -> None:
@@ -47,7 +47,7 @@ class CompanionProcess:
         self._more = asyncio.Event()
         self._job: Job | None = None
 
-    async def ask(self, message: bytes) -> bytes:
+    async def call(self, message: bytes) -> bytes:
         """Send `message` and return the response.
 
         Raises CompanionError if the subprocess fails, and OverloadedError if too many requests are queued.
@@ -59,10 +59,10 @@ class CompanionProcess:
         self._more.set()
         if self._job is None or self._job.done():
             self._job = self._runtime.tasks.spawn(self._supervise(), name=self._name)
-        answer: bytes = await outcome
-        if answer[:1] == _ERROR:
-            raise CompanionError(f"{self._name}: {answer[1:].decode(errors='replace')}")
-        return answer[1:]
+        response: bytes = await outcome
+        if response[:1] == _ERROR:
+            raise CompanionError(f"{self._name}: {response[1:].decode(errors='replace')}")
+        return response[1:]
 
     async def close(self) -> None:
         """Kill the subprocess, if it runs, and wait until it has exited."""
@@ -92,7 +92,7 @@ class CompanionProcess:
                         *self._command, stdin=PIPE, stdout=PIPE, **SYSTEM.own_process_group
                     )
                     settle(outcome, await self._runtime.tasks.timeout(within_s, _exchange(process, message)))
-                    within_s = ANSWER_S_MAX
+                    within_s = RESPONSE_S_MAX
                 self._drop_first()
         except (OSError, EOFError, TimeoutError) as error:
             reason = f"no answer in {within_s:.0f} s" if isinstance(error, TimeoutError) else "its process ended"
@@ -120,19 +120,19 @@ async def _exchange(process: Process, message: bytes) -> bytes:
     return await process.stdout.readexactly(length)
 
 
-def serve_requests(answer: Callable[[bytes], bytes]) -> None:
+def serve_requests(handle: Callable[[bytes], bytes]) -> None:
     """Run the subprocess's side: respond to requests until stdin closes.
 
-    An exception from `answer` becomes an error response. Anything printed to stdout is redirected to stderr.
+    An exception from `handle` becomes an error response. Anything printed to stdout is redirected to stderr.
     """
-    answers = os.fdopen(os.dup(1), "wb")
+    responses = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     messages = sys.stdin.buffer
     while length := messages.read(_LENGTH_BYTES):
         message = messages.read(int.from_bytes(length))
         try:
-            told = _ANSWER + answer(message)
+            reply = _RESULT + handle(message)
         except Exception as error:  # every error is reported to the caller
-            told = _ERROR + f"{type(error).__name__}: {error}".encode(errors="replace")
-        answers.write(len(told).to_bytes(_LENGTH_BYTES) + told)
-        answers.flush()
+            reply = _ERROR + f"{type(error).__name__}: {error}".encode(errors="replace")
+        responses.write(len(reply).to_bytes(_LENGTH_BYTES) + reply)
+        responses.flush()

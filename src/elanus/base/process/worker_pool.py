@@ -21,7 +21,7 @@ from typing import Final
 from elanus.base.errors import OverloadedError
 from elanus.base.limits import GIB, MIB
 from elanus.base.platform import SYSTEM
-from elanus.base.process.subprocess_rpc import CompanionProcess, serve_requests
+from elanus.base.process.subprocess_rpc import RpcSubprocess, serve_requests
 from elanus.base.runtime.interfaces import Runtime
 
 RUNNING_MAX: Final = 2
@@ -44,7 +44,7 @@ class WorkerPool:
         self._job_count = 0
 
     @asynccontextmanager
-    async def start(self, name: str, module: str) -> AsyncIterator[CompanionProcess]:
+    async def start(self, name: str, module: str) -> AsyncIterator[RpcSubprocess]:
         """Wait for a free slot and yield a process that runs `module.main`, which must call `serve_job`.
 
         `name` is for error messages. Raises OverloadedError if too many jobs are waiting.
@@ -55,7 +55,7 @@ class WorkerPool:
         try:
             async with self._slots:
                 scratch = tempfile.mkdtemp(prefix="elanus-job-")
-                worker = CompanionProcess(self._runtime, name, self._command(module, scratch))
+                worker = RpcSubprocess(self._runtime, name, self._command(module, scratch))
                 try:
                     yield worker
                 finally:
@@ -64,12 +64,12 @@ class WorkerPool:
             self._job_count -= 1
 
     def _command(self, module: str, scratch: str) -> list[str]:
-        wanted_bytes = self._runtime.memory.limit_bytes // 4 or MEMORY_BYTES_MAX
-        memory_bytes = min(max(wanted_bytes, MEMORY_BYTES_MIN), MEMORY_BYTES_MAX)
+        needed_bytes = self._runtime.memory.limit_bytes // 4 or MEMORY_BYTES_MAX
+        memory_bytes = min(max(needed_bytes, MEMORY_BYTES_MIN), MEMORY_BYTES_MAX)
         package_parent = str(Path(__file__).parents[3])
         return [sys.executable, "-P", "-c", _LAUNCH.format(module=module), scratch, str(memory_bytes), package_parent]
 
-    async def _end(self, worker: CompanionProcess, scratch: str) -> None:
+    async def _end(self, worker: RpcSubprocess, scratch: str) -> None:
         await worker.close()
         await self._runtime.compute.run_io(shutil.rmtree, scratch, True)
 

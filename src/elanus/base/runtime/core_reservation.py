@@ -69,8 +69,8 @@ class LongWork:
         self.spared_cores = spared_cores
         self._threads: set[int] = set()
         """Native ids of the threads that are running a long call."""
-        self._answered = 0
-        self._answered_s = -math.inf
+        self._responded = 0
+        self._responded_s = -math.inf
         self._cores: set[int] | None = None
         """The cores that long work is restricted to, or None while the server is idle."""
 
@@ -80,10 +80,10 @@ class LongWork:
         SYSTEM.name_thread(LONG_WORK_THREAD_NAME)
         self._threads.add(thread)
         try:
-            kept = None
-            while kept is not self._cores:  # The set may change concurrently.
-                kept = self._cores
-                SYSTEM.pin_thread(thread, SYSTEM.allowed_cores() if kept is None else kept)
+            reserved = None
+            while reserved is not self._cores:  # The set may change concurrently.
+                reserved = self._cores
+                SYSTEM.pin_thread(thread, SYSTEM.allowed_cores() if reserved is None else reserved)
             call()
         finally:
             self._threads.discard(thread)
@@ -92,15 +92,15 @@ class LongWork:
         """Return how many of `threads` threads a short computation may use right now."""
         return threads if self._cores is None else max(1, threads - self.spared_cores)
 
-    def update(self, answered: int) -> None:
+    def update(self, responded: int) -> None:
         """Update the reservation from the total count of responses.
 
         The serving thread calls this a few times a second.
         """
         now_s = time.monotonic()
-        if answered != self._answered:
-            self._answered, self._answered_s = answered, now_s
-        is_served = self.spared_cores > 0 and now_s - self._answered_s < IDLE_AFTER_S
+        if responded != self._responded:
+            self._responded, self._responded_s = responded, now_s
+        is_served = self.spared_cores > 0 and now_s - self._responded_s < IDLE_AFTER_S
         if is_served != (self._cores is not None):
             self._cores = _choose_cores(available_cores() - self.spared_cores) if is_served else None
             if self._threads:

@@ -68,13 +68,13 @@ class DeferredRemovalFiles:
         if path in self._hidden:
             return
         try:
-            self._rename_away(path)
+            self._move_aside(path)
         except FileBusyError:
             if len(self._hidden) >= PENDING_MAX:
                 raise
             self._hidden.add(path)
 
-    def _rename_away(self, path: str) -> None:
+    def _move_aside(self, path: str) -> None:
         """Free a name. Raises FileBusyError if another program holds the file."""
         tombstone = f"{path.rpartition('/')[0]}/{TOMBSTONE_PREFIX}{self._token()}"
         try:
@@ -100,7 +100,7 @@ class DeferredRemovalFiles:
         if path in self._hidden:
             with self._hidden_lock:
                 if path in self._hidden:
-                    self._rename_away(path)
+                    self._move_aside(path)
                     self._hidden.discard(path)
 
     def _when_free(self, call: Callable[[], T], *, new_name: str = "") -> T:
@@ -132,7 +132,7 @@ class DeferredRemovalFiles:
             try:
                 self._files.rename(self._visible(source), target)
             except FileBusyError:
-                self._rename_away(target)
+                self._move_aside(target)
                 self._files.rename(source, target)
 
         self._when_free(replace, new_name=target)

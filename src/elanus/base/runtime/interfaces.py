@@ -131,11 +131,11 @@ class ReadFile(Protocol):
     """An immutable file opened for thread-safe random reads. It is closed when the last reference is dropped."""
 
     @property
-    def piece_count(self) -> int:
+    def chunk_count(self) -> int:
         """The number of chunks read so far."""
         ...
 
-    def read_pieces(self, offsets: Sequence[int], into: Sequence[memoryview]) -> None:
+    def read_chunks(self, offsets: Sequence[int], into: Sequence[memoryview]) -> None:
         """Fill each buffer from its offset, prefetching all ranges before waiting for the first.
 
         Raises StorageError on an I/O error or if the file ends before a buffer is full.

@@ -78,7 +78,7 @@ class Loop:
 
     async def run(self) -> None:
         """Run the loop in the caller's task until it is cancelled."""
-        pace, trouble = self._pace, ""
+        pace, failure = self._pace, ""
         backoff = Backoff(self._runtime.random, pace.retry_s, pace.retry_s_max)
         pause_s = pace.every_s
         try:
@@ -91,15 +91,15 @@ class Loop:
                     if error.action not in TRANSIENT_ACTIONS and not isinstance(error, UnforeseenError):
                         raise
                     _FAILURES.of(self.name).inc()
-                    if error.message != trouble:
-                        trouble = error.message
-                        self._events.warning("loop.failed", loop=self.name, error=trouble)
+                    if error.message != failure:
+                        failure = error.message
+                        self._events.warning("loop.failed", loop=self.name, error=failure)
                     pause_s = backoff.next_s()
                     continue
                 _SUCCEEDED.of(self.name).set(self._runtime.clock.now_ms() / 1000)
-                if trouble:
+                if failure:
                     self._events.info("loop.mended", loop=self.name)
-                    trouble = ""
+                    failure = ""
                 backoff.reset()
                 pause_s = pace.every_s
         finally:

@@ -43,7 +43,7 @@ _PORTION_BYTES: Final = 32 * MIB
 """Chunk size of a long write. The disk writes earlier chunks while the next is copied, so the final sync is short."""
 
 
-def _typed(error: OSError) -> Exception:
+def _to_typed_error(error: OSError) -> Exception:
     if isinstance(error, FileNotFoundError | FileExistsError):
         return error
     if error.errno in _FULL_ERRORS:
@@ -53,12 +53,12 @@ def _typed(error: OSError) -> Exception:
     return StorageError(f"disk error: {error}")
 
 
-def _translated(function: Callable[P, R]) -> Callable[P, R]:
+def _translate_errors(function: Callable[P, R]) -> Callable[P, R]:
     def call(*arguments: P.args, **named: P.kwargs) -> R:
         try:
             return function(*arguments, **named)
         except OSError as error:
-            raise _typed(error) from error
+            raise _to_typed_error(error) from error
 
     return call
 
@@ -74,31 +74,31 @@ class SystemAppendFile:
         self._failed = False
 
     def append(self, data: bytes | memoryview) -> None:
-        self._guarded(self._write, memoryview(data).cast("B"))
+        self._guard(self._write, memoryview(data).cast("B"))
 
     def gather(self, parts: Sequence[bytes | memoryview]) -> None:
         views = [memoryview(part).cast("B") for part in parts]
         if sum(map(len, views)) <= _JOIN_BYTES_MAX:
-            self._guarded(self._write, memoryview(b"".join(views)))
+            self._guard(self._write, memoryview(b"".join(views)))
         else:
-            self._guarded(self._write_vector, views)
+            self._guard(self._write_vector, views)
 
     def sync(self) -> None:
-        self._guarded(SYSTEM.sync, self._descriptor)
+        self._guard(SYSTEM.sync, self._descriptor)
 
     def close(self) -> None:
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
 
-    def _guarded(self, work: Callable[P, None], *arguments: P.args, **named: P.kwargs) -> None:
+    def _guard(self, work: Callable[P, None], *arguments: P.args, **named: P.kwargs) -> None:
         if self._failed or self._descriptor < 0:
             raise StorageError(f"{self._path}: the handle is closed or failed earlier")
         try:
             work(*arguments, **named)
         except OSError as error:
             self._failed = True
-            raise _typed(error) from error
+            raise _to_typed_error(error) from error
         except BaseException:
             self._failed = True
             raise
@@ -127,33 +127,33 @@ class SystemAppendFile:
 def _portions(views: Sequence[memoryview]) -> Iterator[list[memoryview]]:
     """Split the bytes into lists of `_PORTION_BYTES` each; the last list holds the remainder."""
     portion: list[memoryview] = []
-    room = _PORTION_BYTES
+    free = _PORTION_BYTES
     for view in views:
         rest = view
-        while len(rest) >= room:
-            yield [*portion, rest[:room]]
-            portion, rest, room = [], rest[room:], _PORTION_BYTES
+        while len(rest) >= free:
+            yield [*portion, rest[:free]]
+            portion, rest, free = [], rest[free:], _PORTION_BYTES
         portion.append(rest)
-        room -= len(rest)
+        free -= len(rest)
     yield portion
 
 
 class SystemReadFile:
     """A file read in chunks on the caller's thread."""
 
-    __slots__ = ("_descriptor", "_lock", "_path", "piece_count")
+    __slots__ = ("_descriptor", "_lock", "_path", "chunk_count")
 
     def __init__(self, descriptor: int, path: str) -> None:
         self._descriptor = descriptor
         self._path = path
         self._lock = threading.Lock()
-        self.piece_count = 0
+        self.chunk_count = 0
         SYSTEM.disable_read_ahead(descriptor)
 
     def __del__(self) -> None:
         os.close(self._descriptor)
 
-    def read_pieces(self, offsets: Sequence[int], into: Sequence[memoryview]) -> None:
+    def read_chunks(self, offsets: Sequence[int], into: Sequence[memoryview]) -> None:
         if len(offsets) > 1:
             for offset, buffer in zip(offsets, into, strict=True):
                 SYSTEM.prefetch(self._descriptor, offset, len(buffer))
@@ -163,9 +163,9 @@ class SystemReadFile:
                 if done < len(buffer):
                     self._read_rest(offset, buffer, done)
         except OSError as error:
-            raise _typed(error) from error
+            raise _to_typed_error(error) from error
         with self._lock:
-            self.piece_count += len(offsets)
+            self.chunk_count += len(offsets)
 
     def _read_rest(self, offset: int, buffer: memoryview, done: int) -> None:
         while done < len(buffer):
@@ -178,23 +178,23 @@ class SystemReadFile:
 class SystemFiles:
     """The file system as it is. Where it cannot remove open files, `system.local_files` makes up for that."""
 
-    @_translated
+    @_translate_errors
     def create(self, path: str) -> AppendFile:
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND
         return SystemAppendFile(SYSTEM.open(path, flags), path)
 
-    @_translated
+    @_translate_errors
     def read(self, path: str, offset: int = 0, length: int | None = None) -> bytes:
         with _reading(path) as descriptor:
             end = os.fstat(descriptor).st_size
             stop = end if length is None else min(end, offset + length)
             return _read_exactly(descriptor, offset, max(0, stop - offset))
 
-    @_translated
+    @_translate_errors
     def open(self, path: str) -> ReadFile:
         return SystemReadFile(SYSTEM.open(path, os.O_RDONLY), path)
 
-    @_translated
+    @_translate_errors
     def map(self, path: str) -> memoryview:
         with _reading(path) as descriptor:
             size = os.fstat(descriptor).st_size
@@ -207,15 +207,15 @@ class SystemFiles:
                     raise
             return memoryview(_read_exactly(descriptor, 0, size))
 
-    @_translated
+    @_translate_errors
     def size(self, path: str) -> int:
         return os.stat(SYSTEM.native_path(path)).st_size
 
-    @_translated
+    @_translate_errors
     def exists(self, path: str) -> bool:
         return os.path.lexists(SYSTEM.native_path(path))
 
-    @_translated
+    @_translate_errors
     def link(self, source: str, target: str) -> None:
         try:
             os.link(SYSTEM.native_path(source), SYSTEM.native_path(target))
@@ -224,33 +224,33 @@ class SystemFiles:
                 raise
             raise NoHardLinksError(f"the file system of {target} supports no hard links: {error.strerror}") from error
 
-    @_translated
+    @_translate_errors
     def rename(self, source: str, target: str) -> None:
         os.replace(SYSTEM.native_path(source), SYSTEM.native_path(target))
 
-    @_translated
+    @_translate_errors
     def remove(self, path: str) -> None:
         try:
             SYSTEM.remove(path)
         except FileNotFoundError:
             return
 
-    @_translated
+    @_translate_errors
     def list(self, path: str) -> list[str]:
         try:
             return sorted(os.listdir(SYSTEM.native_path(path)))
         except FileNotFoundError:
             return []
 
-    @_translated
+    @_translate_errors
     def make_directory(self, path: str) -> None:
         missing = []
         while not os.path.isdir(SYSTEM.native_path(path)) and path not in missing:  # A drive may be missing, too.
             missing.append(path)
             path = os.path.dirname(path)
-        for folder in reversed(missing):
-            os.makedirs(SYSTEM.native_path(folder), exist_ok=True)
-            self.sync_directory(os.path.dirname(folder))
+        for directory in reversed(missing):
+            os.makedirs(SYSTEM.native_path(directory), exist_ok=True)
+            self.sync_directory(os.path.dirname(directory))
 
     def remove_directory(self, path: str) -> bool:
         try:
@@ -259,7 +259,7 @@ class SystemFiles:
             return False
         return True
 
-    @_translated
+    @_translate_errors
     def sync_directory(self, path: str) -> None:
         SYSTEM.sync_directory(path)
 
@@ -272,7 +272,7 @@ class SystemFiles:
             SYSTEM.unlock(descriptor)  # a forked child may have the file open, too
             os.close(descriptor)
 
-    @_translated
+    @_translate_errors
     def free_bytes(self, path: str) -> int:
         free = SYSTEM.free_bytes(path)
         return UNKNOWN_FREE_BYTES if free is None else free
@@ -287,7 +287,7 @@ def _reading(path: str) -> Iterator[int]:
         os.close(descriptor)
 
 
-@_translated
+@_translate_errors
 def _open_locked(path: str) -> int:
     descriptor = SYSTEM.open(path, os.O_RDWR | os.O_CREAT)
     try:
@@ -303,12 +303,12 @@ def _read_exactly(descriptor: int, offset: int, length: int) -> bytes:
     first = SYSTEM.read_at(descriptor, length, offset)
     if len(first) in (0, length):
         return first
-    pieces = [first]
+    chunks = [first]
     done = len(first)
     while done < length:
-        piece = SYSTEM.read_at(descriptor, length - done, offset + done)
-        if not piece:
+        chunk = SYSTEM.read_at(descriptor, length - done, offset + done)
+        if not chunk:
             break
-        pieces.append(piece)
-        done += len(piece)
-    return b"".join(pieces)
+        chunks.append(chunk)
+        done += len(chunk)
+    return b"".join(chunks)

@@ -52,7 +52,7 @@ class LoopTasks:
     def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> Job:
         task = asyncio.get_running_loop().create_task(coroutine, name=name)
         self._running[task] = None
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_done)
         return LoopJob(task)
 
     async def timeout(self, seconds: float, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -73,7 +73,7 @@ class LoopTasks:
                 task.cancel()
             await asyncio.wait(others)
 
-    def _ended(self, task: asyncio.Task[Any]) -> None:
+    def _on_done(self, task: asyncio.Task[Any]) -> None:
         self._running.pop(task, None)
         error = None if task.cancelled() else task.exception()
         if error is not None:

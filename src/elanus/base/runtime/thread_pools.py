@@ -135,20 +135,20 @@ def gather_in_threads(calls: Sequence[Callable[[], T]]) -> list[T | BaseExceptio
     """Run the calls like `run_in_threads`, but return each call's result or exception, in order."""
     outcomes: dict[int, T | BaseException] = {}
 
-    def work(place: int) -> None:
+    def work(position: int) -> None:
         try:
-            outcomes[place] = calls[place]()
+            outcomes[position] = calls[position]()
         except BaseException as raised:  # every exception is passed to the caller
-            outcomes[place] = raised
+            outcomes[position] = raised
 
-    threads = [threading.Thread(target=work, args=(place,), daemon=True) for place in range(1, len(calls))]
+    threads = [threading.Thread(target=work, args=(position,), daemon=True) for position in range(1, len(calls))]
     for thread in threads:
         thread.start()
     if calls:
         work(0)
     for thread in threads:
         thread.join()
-    return [outcomes[place] for place in range(len(calls))]
+    return [outcomes[position] for position in range(len(calls))]
 
 
 def run_at_lowest_priority(call: Callable[[], object]) -> None:

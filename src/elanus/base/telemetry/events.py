@@ -1,7 +1,7 @@
 """Structured log events, each a name plus fields, for operators and tests.
 
 Names have the form `package.what_happened`. By default only warnings and errors are written to stderr, one line each.
-The last EVENTS_KEPT_MAX events of all levels are retained for the console and for tests. No event is emitted per
+The last RECENT_EVENTS_MAX events of all levels are retained for the console and for tests. No event is emitted per
 row, and per request only by `Events.always`.
 """
 
@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-EVENTS_KEPT_MAX: Final = 1024
+RECENT_EVENTS_MAX: Final = 1024
 
 
 class Level(IntEnum):
@@ -56,7 +56,7 @@ def discard(_: Event) -> None:
 class Events:
     """A structured logger with bound fields. Loggers derived from one root share its sink and event history."""
 
-    __slots__ = ("_bound", "_kept", "_level", "_now_ms", "_root", "_sink")
+    __slots__ = ("_bound", "_level", "_now_ms", "_recent", "_root", "_sink")
 
     def __init__(
         self,
@@ -70,13 +70,13 @@ class Events:
         self._root = self
         self._sink = sink
         self._bound: Mapping[str, Any] = {}
-        self._kept: deque[Event] = deque(maxlen=EVENTS_KEPT_MAX)
+        self._recent: deque[Event] = deque(maxlen=RECENT_EVENTS_MAX)
 
     def bind(self, **fields: Any) -> Events:
         """Return a child logger that adds `fields` to every event."""
         child = Events(self._now_ms, level=self._level, sink=self._sink)
         child._bound = {**self._bound, **fields}
-        child._kept = self._kept
+        child._recent = self._recent
         child._root = self._root
         return child
 
@@ -89,9 +89,9 @@ class Events:
     def level(self, level: Level) -> None:
         self._root._level = level
 
-    def kept(self, name: str | None = None) -> list[Event]:
+    def recent(self, name: str | None = None) -> list[Event]:
         """Return the retained events, oldest first, optionally only those with this name."""
-        return [event for event in self._kept if name is None or event.name == name]
+        return [event for event in self._recent if name is None or event.name == name]
 
     def debug(self, name: str, **fields: Any) -> None:
         """Log a detail for debugging one component; retained, but not written by default."""
@@ -115,7 +115,7 @@ class Events:
 
     def _emit(self, level: Level, name: str, fields: dict[str, Any]) -> None:
         event = Event(self._now_ms(), level, name, {**self._bound, **fields})
-        self._kept.append(event)
+        self._recent.append(event)
         if level >= self._root._level:
             self._sink(event)
 

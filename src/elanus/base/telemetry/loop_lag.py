@@ -43,7 +43,7 @@ class LoopWatch:
         self._held_s = held_s
         self._loop = asyncio.get_running_loop()
         self._thread_id = threading.get_ident()
-        self._place = ""
+        self._location = ""
         self._closed = threading.Event()
         self._next()
         threading.Thread(target=self._watch, name="loop watch", daemon=True).start()
@@ -63,22 +63,22 @@ class LoopWatch:
         self._delayed(late_s)
         step_s = min(late_s, time.thread_time() - self._computed_s)
         if step_s > self._held_s:
-            self._held(step_s, self._place)
-        self._place = ""
+            self._held(step_s, self._location)
+        self._location = ""
         self._next()
 
     def _watch(self) -> None:
         while not self._closed.wait(max(0.0, self._due_s + self._held_s / 2 - time.monotonic()) or self._tick_s):
-            if time.monotonic() > self._due_s + self._held_s / 2 and not self._place:
-                self._place = format_stack(sys._current_frames().get(self._thread_id))
+            if time.monotonic() > self._due_s + self._held_s / 2 and not self._location:
+                self._location = format_stack(sys._current_frames().get(self._thread_id))
 
 
 def format_stack(frame: FrameType | None) -> str:
     """Format the Elanus frames of a stack, innermost first: `module:line function < …`."""
-    places: list[str] = []
-    while frame is not None and len(places) < _FRAMES_SHOWN:
+    locations: list[str] = []
+    while frame is not None and len(locations) < _FRAMES_SHOWN:
         module = str(frame.f_globals.get("__name__", ""))
         if module.partition(".")[0] == _OWN:
-            places.append(f"{module}:{frame.f_lineno} {frame.f_code.co_name}")
+            locations.append(f"{module}:{frame.f_lineno} {frame.f_code.co_name}")
         frame = frame.f_back
-    return " < ".join(places)
+    return " < ".join(locations)

@@ -72,7 +72,7 @@ class Gauge:
         """Add an amount of either sign."""
         self.value += amount
 
-    def ask(self, function: Callable[[], float]) -> None:
+    def set_function(self, function: Callable[[], float]) -> None:
         """Take the value from `function` at each scrape."""
         self._source = function
 
@@ -137,7 +137,7 @@ class Family(Generic[M]):
         yield f"# HELP {self.name} {self.text}"
         yield f"# TYPE {self.name} {self._make().kind}"
         for values, child in list(self._children.items()):
-            pairs = [f'{label}="{_escaped(value)}"' for label, value in zip(self.labels, values, strict=True)]
+            pairs = [f'{label}="{_escape(value)}"' for label, value in zip(self.labels, values, strict=True)]
             for suffix, extra, value in child.samples():
                 inside = ",".join([*pairs, extra] if extra else pairs)
                 yield (
@@ -197,5 +197,5 @@ def _number(value: float) -> str:
     return str(int(value)) if value == int(value) and abs(value) < 1e15 else repr(value)
 
 
-def _escaped(value: str) -> str:
+def _escape(value: str) -> str:
     return value.replace("\\", r"\\").replace('"', r"\"").replace("\n", r"\n")

@@ -125,7 +125,7 @@ class Span:
         for name, amount in self._counts:
             details[name] = details.get(name, 0) + amount
         children = [
-            child._frozen(origin_s, end_s) if isinstance(child, Span) else _placed(child, origin_s, start_s, end_s)
+            child._frozen(origin_s, end_s) if isinstance(child, Span) else _shift_tree(child, origin_s, start_s, end_s)
             for child in self._children
         ]
         return Stage(
@@ -201,12 +201,12 @@ def leave_profile() -> None:
     _OPEN.set(None)
 
 
-def carried(function: Callable[..., T]) -> Callable[..., T]:
+def bind_to_profile(function: Callable[..., T]) -> Callable[..., T]:
     """Return `function` bound to the open stage, for one call on another thread."""
     return function if _OPEN.get() is None else partial(copy_context().run, function)
 
 
-def _placed(remote: Stage, origin_s: float, start_s: float, end_s: float) -> Stage:
+def _shift_tree(remote: Stage, origin_s: float, start_s: float, end_s: float) -> Stage:
     """Move another node's tree into its caller's interval: where it was if they share a clock, else to the middle."""
     start_ms, end_ms = 1000 * start_s, 1000 * end_s
     scale = min(1.0, (end_ms - start_ms) / remote.duration_ms) if remote.duration_ms else 1.0
@@ -232,21 +232,21 @@ def exclusive_ms(profile: Stage) -> list[tuple[Stage, float]]:
     Each instant belongs to the stages that are running and have no running child, in equal parts.
     """
     stages, parents = [profile], [-1]
-    for place, one in enumerate(stages):
+    for position, one in enumerate(stages):
         stages += one.children
-        parents += [place] * len(one.children)
-    starts = [(one.start_ms, 1, place) for place, one in enumerate(stages) if one.duration_ms > 0]
-    ends = [(stages[place].end_ms, -1, place) for _, _, place in starts]
+        parents += [position] * len(one.children)
+    starts = [(one.start_ms, 1, position) for position, one in enumerate(stages) if one.duration_ms > 0]
+    ends = [(stages[position].end_ms, -1, position) for _, _, position in starts]
     shares, running, busy_children = [0.0] * len(stages), set[int](), [0] * len(stages)
     innermost, before_ms = set[int](), profile.start_ms
-    for at_ms, step, place in sorted(starts + ends, key=lambda event: (event[0], -event[1])):
+    for at_ms, step, position in sorted(starts + ends, key=lambda event: (event[0], -event[1])):
         for leaf in innermost:
             shares[leaf] += (at_ms - before_ms) / len(innermost)
         before_ms = at_ms
-        (running.add if step > 0 else running.discard)(place)
-        if place:
-            busy_children[parents[place]] += step
-        for changed in (place, max(parents[place], 0)):
+        (running.add if step > 0 else running.discard)(position)
+        if position:
+            busy_children[parents[position]] += step
+        for changed in (position, max(parents[position], 0)):
             (innermost.add if changed in running and not busy_children[changed] else innermost.discard)(changed)
     return list(zip(stages, shares, strict=True))
 

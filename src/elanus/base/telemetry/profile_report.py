@@ -24,13 +24,13 @@ class _Line(NamedTuple):
 
 def _lines(one: Stage, branch: str = "", below: str = "") -> Iterator[_Line]:
     yield _Line(branch, one)
-    children = _abridged(one.children)
-    for place, child in enumerate(children):
-        is_last = place == len(children) - 1
+    children = _abridge(one.children)
+    for position, child in enumerate(children):
+        is_last = position == len(children) - 1
         yield from _lines(child, below + ("└─ " if is_last else "├─ "), below + ("   " if is_last else "│  "))
 
 
-def _abridged(children: Sequence[Stage]) -> list[Stage]:
+def _abridge(children: Sequence[Stage]) -> list[Stage]:
     """Return the stages in order, replacing all but the slowest of each name by one stage that sums them up."""
     hidden: dict[str, list[Stage]] = {}
     for name in dict.fromkeys(child.name for child in children):

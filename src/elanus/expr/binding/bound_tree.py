@@ -337,7 +337,7 @@ def conjunction(terms: list[Tree]) -> Tree:
             children.append(term)
         elif not term.value:
             return term
-    return _joined(children, And, Always(True))
+    return _join(children, And, Always(True))
 
 
 def disjunction(terms: list[Tree]) -> Tree:
@@ -350,10 +350,10 @@ def disjunction(terms: list[Tree]) -> Tree:
             children.append(term)
         elif term.value:
             return term
-    return _joined(children, Or, Always(False))
+    return _join(children, Or, Always(False))
 
 
-def _joined(children: list[Tree], join: type[And] | type[Or], empty: Always) -> Tree:
+def _join(children: list[Tree], join: type[And] | type[Or], empty: Always) -> Tree:
     if not children:
         return empty
     if len(children) == 1:

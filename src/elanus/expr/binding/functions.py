@@ -201,16 +201,16 @@ def _phrase_match(binder: Binder, node: parse_tree.Call) -> Term:
     operand, analyzer, text = _text_arguments(binder, node)
     slop = 0
     if len(node.arguments) > 2:
-        given, source = _integer(binder, node.arguments[2]), binder.source(node.arguments[2])
-        if given is None:
+        provided, source = _integer(binder, node.arguments[2]), binder.source(node.arguments[2])
+        if provided is None:
             raise FilterError(
                 f'"slop" should be a const integer expression with "uint32" value. "slop" expression passed: {source}'
             )
-        if given < 0:
+        if provided < 0:
             raise FilterError(f'"slop" should not be a negative interger. "slop" passed: {source}')
-        if given > SLOP_MAX:
+        if provided > SLOP_MAX:
             raise FilterError(f'"slop" exceeds the range of "uint32". "slop" expression passed: {source}')
-        slop = given
+        slop = provided
     test = phrase(analyzer, text, slop)
     if max(Counter(test.terms).values(), default=0) > PHRASE_REPEATS_MAX:
         raise FilterError(f"phrase_match: the phrase has a term more than {PHRASE_REPEATS_MAX} times; shorten it")
@@ -226,12 +226,12 @@ def _text_arguments(binder: Binder, node: parse_tree.Call) -> tuple[Operand, Ana
         raise FilterError(f"{fold_keyword_case(node.name).replace('_', ' ')} operation on non-string is unsupported")
     if not is_matched(field):
         raise FilterError(f'field "{field.name}" does not enable match')
-    wanted = binder.term(node.arguments[1])
-    if not isinstance(wanted, Constant) or not isinstance(wanted.value, str):
+    query = binder.term(node.arguments[1])
+    if not isinstance(query, Constant) or not isinstance(query.value, str):
         raise FilterError(
             f"{fold_keyword_case(node.name)} needs a constant text, got: {binder.source(node.arguments[1])}"
         )
-    return operand, field_analyzer(field), wanted.value
+    return operand, field_analyzer(field), query.value
 
 
 def _integer(binder: Binder, node: parse_tree.Node) -> int | None:

@@ -310,10 +310,10 @@ def contains(target: Term, values: object, mode: str, text: str) -> Tree:
         raise FilterError(f"contains operation are only supported on json or array fields now, got: {text}")
     if mode and not isinstance(values, list):
         raise FilterError(f"Contains{mode.capitalize()} operation element must be an array")
-    wanted = list(values) if mode and isinstance(values, list) else [values]
+    needles = list(values) if mode and isinstance(values, list) else [values]
     if target.is_array:
-        wanted = [_element(value, target.element_type) for value in wanted]
-    return Contains(target, tuple(wanted), mode == "all")
+        needles = [_element(value, target.element_type) for value in needles]
+    return Contains(target, tuple(needles), mode == "all")
 
 
 def _element(value: object, kind: DataType) -> Any:

@@ -107,10 +107,10 @@ def _member(data: Uints8, at: int, end: int, keys: Uints8, first: int, last: int
                 return _LOST
             close += 1
         same = close - at - 1 == last - first
-        place = 0
-        while same and place < last - first:
-            same = data[at + 1 + place] == keys[first + place]
-            place += 1
+        position = 0
+        while same and position < last - first:
+            same = data[at + 1 + position] == keys[first + position]
+            position += 1
         at = _skip_blanks(data, close + 1, end)
         if at >= end or data[at] != _COLON:
             return _LOST
@@ -142,11 +142,11 @@ def _item(data: Uints8, at: int, end: int, index: int) -> int:
 def _number(data: Uints8, at: int, end: int) -> int:
     """Classify a number as INTEGER, FLOAT or UNSURE."""
     digits = 0
-    for place in range(at, end):
-        byte = data[place]
+    for position in range(at, end):
+        byte = data[position]
         if _ZERO <= byte <= _NINE:
             digits += 1
-        elif byte != _MINUS or place > at:
+        elif byte != _MINUS or position > at:
             return FLOAT
     return INTEGER if 0 < digits <= DIGITS_MAX else UNSURE
 
@@ -156,8 +156,8 @@ def _integer(data: Uints8, at: int, end: int) -> int:
     """Parse an integer of at most `DIGITS_MAX` digits."""
     negative = data[at] == _MINUS
     value = 0
-    for place in range(at + 1 if negative else at, end):
-        value = value * 10 + (int(data[place]) - _ZERO)
+    for position in range(at + 1 if negative else at, end):
+        value = value * 10 + (int(data[position]) - _ZERO)
     return -value if negative else value
 
 
@@ -196,8 +196,8 @@ def locate(documents: Documents, path: Steps, found: ScanOutput) -> None:
             first = data[at]
             if first == _QUOTE:
                 kind = STRING
-                for place in range(at + 1, close - 1):
-                    if data[place] == _BACKSLASH:
+                for position in range(at + 1, close - 1):
+                    if data[position] == _BACKSLASH:
                         kind = UNSURE
                         break
                 starts[row], ends[row] = at + 1, close - 1

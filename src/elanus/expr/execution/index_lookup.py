@@ -114,9 +114,9 @@ def scan_leaf(leaf: RowLeaf, scope: Scope) -> Truth:
 def _recheck(leaf: Leaf, candidates: Mask, scope: Scope) -> Mask:
     """Recheck the candidates and return those where the leaf is TRUE."""
     assert not isinstance(leaf, MatchElements)
-    places = np.flatnonzero(candidates)
-    found = truth(leaf, scope.narrow(places))
+    positions = np.flatnonzero(candidates)
+    found = truth(leaf, scope.narrow(positions))
     passed = found.value if found.known is None else found.value & found.known
     mask = scope.full(False)
-    mask[places[passed]] = True
+    mask[positions[passed]] = True
     return mask

@@ -119,8 +119,8 @@ class ListShred:
         """Return the arrays at these rows."""
         lengths = np.diff(self.offsets)[rows]
         offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(lengths)))
-        places = np.arange(offsets[-1]) + repeat_in_chunks(self.offsets[:-1][rows] - offsets[:-1], lengths)
-        return ListShred(self.is_list[rows], self.is_missing[rows], offsets, self.elements.take(places))
+        positions = np.arange(offsets[-1]) + repeat_in_chunks(self.offsets[:-1][rows] - offsets[:-1], lengths)
+        return ListShred(self.is_list[rows], self.is_missing[rows], offsets, self.elements.take(positions))
 
 
 def scalars(scope: Scope, field_id: int, path: Path, *, texts: bool, numeric_texts: bool = False) -> Shred:
@@ -191,9 +191,9 @@ def scanned_column(column: Column, path: Path) -> Shred | None:
     offsets = np.frombuffer(offset_buffer, np.int64, count + 1, documents.offset * 8)
     data = np.frombuffer(data_buffer, np.uint8)
     offsets.flags.writeable = data.flags.writeable = False  # so that numba compiles only one signature
-    places = scan.ScanOutput(np.empty(count, np.uint8), *(np.empty(count, np.int64) for _ in range(3)))
-    scan.locate.soon(scan.Documents(data, offsets), _steps(path), places)
-    kinds, starts, ends, integers = places
+    positions = scan.ScanOutput(np.empty(count, np.uint8), *(np.empty(count, np.int64) for _ in range(3)))
+    scan.locate.soon(scan.Documents(data, offsets), _steps(path), positions)
+    kinds, starts, ends, integers = positions
     if column.valid is not None:
         kinds[~column.valid], integers[~column.valid] = MISSING, 0
     unsure = np.flatnonzero(kinds == scan.UNSURE)
@@ -208,7 +208,7 @@ def scanned_column(column: Column, path: Path) -> Shred | None:
     except pa.ArrowInvalid:
         return None
     found = Shred(kinds, integers, numbers, strings, np.asarray(kinds != MISSING))
-    return _completed(found, unsure, decoded_column(column.take(unsure), path)) if len(unsure) else found
+    return _overwrite_rows(found, unsure, decoded_column(column.take(unsure), path)) if len(unsure) else found
 
 
 def _steps(path: Path) -> scan.Steps:
@@ -230,17 +230,17 @@ def _slices(data: pa.Buffer, starts: npt.NDArray[np.int64], ends: npt.NDArray[np
         return pa.array([], pa.large_string())
     # The bounds cut the data into slices, of which every other one is wanted.
     bounds = np.column_stack((starts, ends)).reshape(-1)
-    pieces = pa.LargeBinaryArray.from_buffers(pa.large_binary(), len(bounds) - 1, [None, pa.py_buffer(bounds), data])
-    return pieces.take(pa.array(np.arange(0, len(bounds), 2))).cast(pa.large_string())
+    chunks = pa.LargeBinaryArray.from_buffers(pa.large_binary(), len(bounds) - 1, [None, pa.py_buffer(bounds), data])
+    return chunks.take(pa.array(np.arange(0, len(bounds), 2))).cast(pa.large_string())
 
 
-def _completed(found: Shred, rows: Rows, rest: Shred) -> Shred:
+def _overwrite_rows(found: Shred, rows: Rows, rest: Shred) -> Shred:
     """Overwrite `rows` of `found` with the values in `rest`."""
     found.kinds[rows], found.integers[rows], found.numbers[rows] = rest.kinds, rest.integers, rest.numbers
     found.solid[rows] = rest.solid
-    places = np.arange(len(found))
-    places[rows] = len(found) + np.arange(len(rows))
-    strings = pa.concat_arrays([found.strings, rest.strings]).take(pa.array(places))
+    positions = np.arange(len(found))
+    positions[rows] = len(found) + np.arange(len(rows))
+    strings = pa.concat_arrays([found.strings, rest.strings]).take(pa.array(positions))
     return Shred(found.kinds, found.integers, found.numbers, strings, found.solid)
 
 

@@ -82,7 +82,7 @@ def truth(leaf: RowLeaf, scope: Scope) -> Truth:
         case ColumnCompare():
             return _columns(leaf, scope)
         case ShiftedCompare():
-            return _shifted(leaf, scope)
+            return _compare_shifted(leaf, scope)
         case Spatial(operand, test):
             return Truth(test.matches(_shapes(operand, scope)), _valid(operand, scope))
         case Member(operand, members):
@@ -98,8 +98,8 @@ def _load(operand: Operand, scope: Scope) -> _Loaded:
     column = scope.column(operand.field_id)
     if operand.kind is OperandKind.FIELD:
         return _Loaded(column.values, column.valid, None)
-    values, present, given = ListView.of(column.values).element(operand.index)
-    return _Loaded(values, _both(column.valid, given), present)
+    values, present, non_null = ListView.of(column.values).element(operand.index)
+    return _Loaded(values, _both(column.valid, non_null), present)
 
 
 def _both(first: Mask | None, second: Mask | None) -> Mask | None:
@@ -186,8 +186,8 @@ def _compare_json_list(leaf: Compare, scope: Scope) -> Truth:
     view = json_shredding.lists(scope, operand.field_id, operand.path)
     equal = view.is_list & (np.diff(view.offsets) == len(leaf.value))
     rows = np.flatnonzero(equal)
-    for place, value in enumerate(leaf.value):
-        rows = rows[_is_same(view.elements.take(view.offsets[rows] + place), value)]
+    for position, value in enumerate(leaf.value):
+        rows = rows[_is_same(view.elements.take(view.offsets[rows] + position), value)]
     equal = np.zeros(scope.count, np.bool_)
     equal[rows] = True
     return Truth(equal if leaf.operator == "==" else ~equal & ~view.is_missing, _valid(operand, scope))
@@ -227,32 +227,32 @@ def _between(leaf: Between, scope: Scope) -> Truth:
 
 
 def _in_set(leaf: InSet, scope: Scope) -> Truth:
-    operand, wanted = leaf.operand, leaf.values
+    operand, members = leaf.operand, leaf.values
     if operand.kind is OperandKind.JSON:
-        values, known = _json(operand, scope, wanted)
-        return Truth(_json_in_set(values, wanted), known)
+        values, known = _json(operand, scope, members)
+        return Truth(_json_in_set(values, members), known)
     if operand.is_array:
         return Truth(scope.full(False), scope.column(operand.field_id).valid)
     loaded = _load(operand, scope)
-    return _present(_probe(wanted, loaded.values), loaded)
+    return _present(_probe(members, loaded.values), loaded)
 
 
-def _probe(wanted: NumberSet | StringSet | BoolSet, values: Values) -> Mask:
-    return wanted.contains(values)
+def _probe(members: NumberSet | StringSet | BoolSet, values: Values) -> Mask:
+    return members.contains(values)
 
 
-def _json_in_set(values: json_shredding.Shred, wanted: NumberSet | StringSet | BoolSet) -> Mask:
-    if isinstance(wanted, StringSet):
-        return np.asarray((values.kinds == json_shredding.STRING) & wanted.contains(values.strings))
-    if isinstance(wanted, BoolSet):
-        return np.asarray((values.kinds == json_shredding.BOOL) & wanted.contains(values.integers == 1))
-    if wanted.values.dtype.kind == "f":
-        return _is_numeric(values) & wanted.contains(values.numbers)
-    exact: Mask = (values.kinds == json_shredding.INTEGER) & wanted.contains(values.integers)
+def _json_in_set(values: json_shredding.Shred, members: NumberSet | StringSet | BoolSet) -> Mask:
+    if isinstance(members, StringSet):
+        return np.asarray((values.kinds == json_shredding.STRING) & members.contains(values.strings))
+    if isinstance(members, BoolSet):
+        return np.asarray((values.kinds == json_shredding.BOOL) & members.contains(values.integers == 1))
+    if members.values.dtype.kind == "f":
+        return _is_numeric(values) & members.contains(values.numbers)
+    exact: Mask = (values.kinds == json_shredding.INTEGER) & members.contains(values.integers)
     real = values.kinds == json_shredding.FLOAT
     if not real.any():
         return exact
-    return np.asarray(exact | (real & np.isin(values.numbers, wanted.values.astype(np.float64))))
+    return np.asarray(exact | (real & np.isin(values.numbers, members.values.astype(np.float64))))
 
 
 def _like(leaf: Like, scope: Scope) -> Truth:
@@ -330,7 +330,7 @@ def _columns(leaf: ColumnCompare, scope: Scope) -> Truth:
     return Truth(value, np.logical_and.reduce(masks) if masks else None)
 
 
-def _shifted(leaf: ShiftedCompare, scope: Scope) -> Truth:
+def _compare_shifted(leaf: ShiftedCompare, scope: Scope) -> Truth:
     """Evaluate a shifted timestamp comparison. As in Milvus, NULL counts as the epoch and is never UNKNOWN."""
     column = scope.column(leaf.operand.field_id)
     values = column.values if column.valid is None else np.where(column.valid, column.values, 0)
@@ -355,7 +355,7 @@ def _arithmetic_json(leaf: Arithmetic, scope: Scope) -> Truth:
     whole = isinstance(leaf.constant, int) and isinstance(leaf.value, int)
     numbers = values.numbers
     if leaf.arithmetic == "%":
-        numbers = _truncated(numbers).astype(np.float64)
+        numbers = _truncate(numbers).astype(np.float64)
     result = _apply(numbers, leaf.arithmetic, float(leaf.constant))
     mask = _is_numeric(values) & compare_values(result, symbol, float(leaf.value))
     if whole:
@@ -364,7 +364,7 @@ def _arithmetic_json(leaf: Arithmetic, scope: Scope) -> Truth:
     return Truth(~mask if leaf.operator == "!=" else mask, known)
 
 
-def _truncated(numbers: npt.NDArray[np.float64]) -> npt.NDArray[np.int64]:
+def _truncate(numbers: npt.NDArray[np.float64]) -> npt.NDArray[np.int64]:
     return np.trunc(np.clip(numbers, -(2.0**63), 2.0**63 - 1024)).astype(np.int64)
 
 

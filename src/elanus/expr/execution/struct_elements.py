@@ -32,7 +32,7 @@ class ElementSource:
     def column(self, field_id: int) -> Column:
         """Return one sub-field of all elements."""
         view = self._view(field_id)
-        return Column(view.flat, view.given)
+        return Column(view.flat, view.non_null)
 
     def _view(self, field_id: int) -> ListView:
         if field_id not in self._views:

@@ -56,21 +56,22 @@ def _first(values: Values, value: Any, *, after: bool) -> int:
     return int(np.searchsorted(values, values.dtype.type(value), side=side))
 
 
-def take_values(values: Values, places: Rows) -> Values:
+def take_values(values: Values, positions: Rows) -> Values:
     """Return the values at these indexes."""
-    return values[places] if isinstance(values, np.ndarray) else values.take(pa.array(places))
+    return values[positions] if isinstance(values, np.ndarray) else values.take(pa.array(positions))
 
 
 @dataclass(frozen=True, slots=True)
 class ListView:
     """A list column: row i owns elements offsets[i] to offsets[i + 1] of `flat`.
 
-    `offsets` is int64 of shape (rows + 1,). `given` marks the non-null elements (None: all); nulls hold placeholders.
+    `offsets` is int64 of shape (rows + 1,). `non_null` marks the non-null elements (None: all); nulls hold
+    placeholders.
     """
 
     offsets: npt.NDArray[np.int64]
     flat: Values
-    given: Mask | None = None
+    non_null: Mask | None = None
 
     @staticmethod
     def of(array: pa.Array) -> ListView:
@@ -104,7 +105,7 @@ class ListView:
     def equal(self, value: Any) -> Mask:
         """Return the mask of elements equal to `value`."""
         found = compare_values(self.flat, "==", value)
-        return found if self.given is None else found & self.given
+        return found if self.non_null is None else found & self.non_null
 
     def element(self, index: int) -> tuple[Values, Mask, Mask | None]:
         """Return each row's element `index` (a placeholder if absent), whether it exists, and whether it is not null.
@@ -112,25 +113,25 @@ class ListView:
         The last mask is None if there are no nulls.
         """
         index = min(index, len(self.flat))
-        places = self.offsets[:-1] + index
-        present = np.asarray(places < self.offsets[1:])
+        positions = self.offsets[:-1] + index
+        present = np.asarray(positions < self.offsets[1:])
         if len(self.flat) == 0:
             filler = np.zeros(len(present), np.int64)
             if isinstance(self.flat, np.ndarray):
                 return filler.astype(self.flat.dtype), present, None
             return pa.array([""] * len(present), self.flat.type), present, None
-        places = np.where(present, places, 0)
-        given = None if self.given is None else self.given[places] | ~present
-        return take_values(self.flat, places), present, given
+        positions = np.where(present, positions, 0)
+        non_null = None if self.non_null is None else self.non_null[positions] | ~present
+        return take_values(self.flat, positions), present, non_null
 
-    def equals(self, wanted: list[Any]) -> Mask:
-        """Return the rows whose elements equal `wanted`, in order. A null element equals nothing."""
-        equal = np.asarray(self.lengths == len(wanted))
+    def equals(self, expected: list[Any]) -> Mask:
+        """Return the rows whose elements equal `expected`, in order. A null element equals nothing."""
+        equal = np.asarray(self.lengths == len(expected))
         rows = np.flatnonzero(equal)
-        for place, value in enumerate(wanted):
-            places = self.offsets[rows] + place
-            same = compare_values(take_values(self.flat, places), "==", value)
-            rows = rows[same if self.given is None else same & self.given[places]]
+        for position, value in enumerate(expected):
+            positions = self.offsets[rows] + position
+            same = compare_values(take_values(self.flat, positions), "==", value)
+            rows = rows[same if self.non_null is None else same & self.non_null[positions]]
         result = np.zeros(len(equal), np.bool_)
         result[rows] = True
         return result

@@ -39,7 +39,7 @@ _STARTS: Final = ((_PRIMES[0] + _PRIMES[1]) % (1 << 64), _PRIMES[1], 0, (1 << 64
 def hashes_of(values: Values) -> Hashes:
     """Return the XXH64 hash, with seed 0, of each integer or string."""
     if isinstance(values, np.ndarray):
-        return _hashed(np.ascontiguousarray(values, "<i8").view(np.uint8).reshape(-1, 8))
+        return _hash_rows(np.ascontiguousarray(values, "<i8").view(np.uint8).reshape(-1, 8))
     hashes = np.empty(len(values), np.uint64)
     offsets = np.frombuffer(values.buffers()[1], np.int64, len(values) + 1, values.offset * 8) if len(values) else None
     if offsets is None:
@@ -52,18 +52,18 @@ def hashes_of(values: Values) -> Hashes:
         step = max(1, _HASHED_BYTES_MAX // max(length, 1))
         for start in range(0, len(rows), step):
             block = rows[start : start + step]
-            hashes[block] = _hashed(content[offsets[block][:, None] + np.arange(length)])
+            hashes[block] = _hash_rows(content[offsets[block][:, None] + np.arange(length)])
     return hashes
 
 
-def _hashed(table: npt.NDArray[np.uint8]) -> Hashes:
+def _hash_rows(table: npt.NDArray[np.uint8]) -> Hashes:
     """Hash rows of equal length."""
     count, length = table.shape
     nothing = np.zeros(count, np.uint64)
-    place = length // 32 * 32
-    if place:
+    position = length // 32 * 32
+    if position:
         sums = [np.full(count, start, np.uint64) for start in _STARTS]
-        for stripe in range(0, place, 32):
+        for stripe in range(0, position, 32):
             sums = [_round(one, _lane(table, stripe + 8 * at, 8)) for at, one in enumerate(sums)]
         found = (
             _rotate_left(sums[0], 1) + _rotate_left(sums[1], 7) + _rotate_left(sums[2], 12) + _rotate_left(sums[3], 18)
@@ -73,13 +73,13 @@ def _hashed(table: npt.NDArray[np.uint8]) -> Hashes:
     else:
         found = np.full(count, _P5, np.uint64)
     found = found + np.uint64(length)
-    for at in range(place, length - 7, 8):
+    for at in range(position, length - 7, 8):
         found = _rotate_left(found ^ _round(nothing, _lane(table, at, 8)), 27) * _P1 + _P4
-    place = length // 8 * 8
-    if length - place >= 4:
-        found = _rotate_left(found ^ (_lane(table, place, 4) * _P1), 23) * _P2 + _P3
-        place += 4
-    for at in range(place, length):
+    position = length // 8 * 8
+    if length - position >= 4:
+        found = _rotate_left(found ^ (_lane(table, position, 4) * _P1), 23) * _P2 + _P3
+        position += 4
+    for at in range(position, length):
         found = _rotate_left(found ^ (table[:, at].astype(np.uint64) * _P5), 11) * _P1
     found = (found ^ (found >> np.uint64(33))) * _P2
     found = (found ^ (found >> np.uint64(29))) * _P3
@@ -137,9 +137,9 @@ class BloomFilter:
         blocks = ((hashes >> np.uint64(32)) * np.uint64(len(self.words))) >> np.uint64(32)
         keys = hashes.astype(np.uint32)
         found = np.ones(len(hashes), np.bool_)
-        for place, salt in enumerate(_SALTS):
+        for position, salt in enumerate(_SALTS):
             bits = (keys * np.uint32(salt)) >> np.uint32(27)
-            found &= ((self.words[blocks, place] >> bits) & 1).astype(np.bool_)
+            found &= ((self.words[blocks, position] >> bits) & 1).astype(np.bool_)
         return found
 
 
@@ -179,9 +179,9 @@ class RoaringBitmap:
         """Return the mask of integers that are members."""
         if not len(self.firsts):
             return np.zeros(len(values), np.bool_)
-        wanted = np.asarray(values).astype(np.int64).view(np.uint64)
-        places = np.searchsorted(self.firsts, wanted, side="right") - 1
-        return np.asarray((places >= 0) & (wanted <= self.lasts[places]))
+        probes = np.asarray(values).astype(np.int64).view(np.uint64)
+        positions = np.searchsorted(self.firsts, probes, side="right") - 1
+        return np.asarray((positions >= 0) & (probes <= self.lasts[positions]))
 
 
 def _ranges(data: memoryview) -> RoaringBitmap:
@@ -203,40 +203,40 @@ def _ranges(data: memoryview) -> RoaringBitmap:
 
 def _containers(data: memoryview) -> Iterator[tuple[int, npt.NDArray[Any], npt.NDArray[Any]]]:
     """Yield each container's upper 48 bits and its ranges of the lower 16 bits."""
-    (high_count,), place = struct.unpack_from("<Q", data), 8
+    (high_count,), position = struct.unpack_from("<Q", data), 8
     for _ in range(high_count):
-        high, cookie = struct.unpack_from("<II", data, place)
-        place += 8
+        high, cookie = struct.unpack_from("<II", data, position)
+        position += 8
         if cookie & 0xFFFF == _WITH_RUNS:
             count = (cookie >> 16) + 1
-            flags = np.frombuffer(data, np.uint8, (count + 7) // 8, place)
-            place += len(flags)
+            flags = np.frombuffer(data, np.uint8, (count + 7) // 8, position)
+            position += len(flags)
             has_runs = np.unpackbits(flags, count=count, bitorder="little")
         else:
-            (count,) = struct.unpack_from("<I", data, place)
-            place += 4
+            (count,) = struct.unpack_from("<I", data, position)
+            position += 4
             if cookie != _PLAIN or count > 1 << 16:
                 raise ValueError("no such container")
             has_runs = np.zeros(count, np.uint8)
-        heads = np.frombuffer(data, "<u2", 2 * count, place).reshape(-1, 2)
-        place += 4 * count
+        heads = np.frombuffer(data, "<u2", 2 * count, position).reshape(-1, 2)
+        position += 4 * count
         if cookie == _PLAIN or count >= _OFFSETS_FROM:
-            place += 4 * count
-        for (key, last_place), is_run in zip(heads.tolist(), has_runs.tolist(), strict=True):
-            firsts, lasts, size = _members(data, place, 0 if is_run else last_place + 1)
-            place += size
+            position += 4 * count
+        for (key, last_position), is_run in zip(heads.tolist(), has_runs.tolist(), strict=True):
+            firsts, lasts, size = _members(data, position, 0 if is_run else last_position + 1)
+            position += size
             yield (high << 16 | key) << 16, firsts, lasts
 
 
-def _members(data: memoryview, place: int, count: int) -> tuple[npt.NDArray[Any], npt.NDArray[Any], int]:
+def _members(data: memoryview, position: int, count: int) -> tuple[npt.NDArray[Any], npt.NDArray[Any], int]:
     """Return one container's ranges and its size in bytes. `count` is 0 for a run container."""
     if not count:
-        (run_count,) = struct.unpack_from("<H", data, place)
-        runs = np.frombuffer(data, "<u2", 2 * run_count, place + 2).reshape(-1, 2).astype(np.int64)
+        (run_count,) = struct.unpack_from("<H", data, position)
+        runs = np.frombuffer(data, "<u2", 2 * run_count, position + 2).reshape(-1, 2).astype(np.int64)
         return runs[:, 0], runs.sum(axis=1), 2 + 4 * run_count
     if count <= _ARRAY_MAX:
-        members = np.frombuffer(data, "<u2", count, place)
+        members = np.frombuffer(data, "<u2", count, position)
         return members, members, 2 * count
-    bits = np.unpackbits(np.frombuffer(data, np.uint8, _BITMAP_BYTES, place), bitorder="little").view(np.int8)
+    bits = np.unpackbits(np.frombuffer(data, np.uint8, _BITMAP_BYTES, position), bitorder="little").view(np.int8)
     edges = np.diff(bits, prepend=0, append=0)
     return np.flatnonzero(edges == 1), np.flatnonzero(edges == -1) - 1, _BITMAP_BYTES

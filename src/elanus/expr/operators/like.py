@@ -119,21 +119,21 @@ def _has_wildcard(body: str) -> bool:
 
 def _general(pattern: str) -> LikePattern:
     _check_positions(len(pattern.partition("%")[2]), pattern)  # Before the first `%`, there is one partial match.
-    pieces: list[str] = []
+    chunks: list[str] = []
     escaped = False
     for byte in pattern.encode():
         if escaped:
-            pieces.append(f"\\x{byte:02x}")
+            chunks.append(f"\\x{byte:02x}")
             escaped = False
         elif byte == 0x5C:
             escaped = True
         elif byte == 0x25:
-            pieces.append(".*")
+            chunks.append(".*")
         elif byte == 0x5F:
-            pieces.append(".")
+            chunks.append(".")
         else:
-            pieces.append(f"\\x{byte:02x}")
-    expression = rf"\A(?s:{''.join(pieces)})\z"
+            chunks.append(f"\\x{byte:02x}")
+    expression = rf"\A(?s:{''.join(chunks)})\z"
     try:
         pc.match_substring_regex(pa.array([b""], pa.large_binary()), expression)
     except pa.ArrowInvalid as error:

@@ -20,7 +20,7 @@ _HASH_BITS: Final = 16
 _HASH_SIZE_MAX: Final = 1 << 12
 _ARROW_SORTS_FROM: Final = 256
 """From this many strings, Arrow sorts faster than Python. It also releases the GIL."""
-_PIECE_TEXTS: Final = 1 << 13
+_CHUNK_TEXTS: Final = 1 << 13
 """Strings converted to Arrow per chunk, during which the GIL is held."""
 _HASH_FACTOR: Final = np.uint64(0x9E3779B97F4A7C15)
 
@@ -79,15 +79,15 @@ class NumberSet:
     def _direct(self, column: npt.NDArray[Any], table: Mask) -> Mask:
         # Wrapping subtraction maps the range one to one; everything outside it is clipped onto the two False ends.
         base = np.uint64((int(self.values[0]) - 1) % (1 << 64))
-        places = (column.astype(np.int64, copy=False).view(np.uint64) - base).view(np.int64)
-        return table.take(places, mode="clip")
+        positions = (column.astype(np.int64, copy=False).view(np.uint64) - base).view(np.int64)
+        return table.take(positions, mode="clip")
 
     def _search(self, column: npt.NDArray[Any]) -> Mask:
         if len(self.values) == 0:
             return np.zeros(len(column), np.bool_)
-        places = np.searchsorted(self.values, column)
-        np.minimum(places, len(self.values) - 1, out=places)
-        return np.asarray(self.values[places] == column)
+        positions = np.searchsorted(self.values, column)
+        np.minimum(positions, len(self.values) - 1, out=positions)
+        return np.asarray(self.values[positions] == column)
 
 
 def _hash(values: npt.NDArray[np.int64]) -> npt.NDArray[np.uint64]:
@@ -102,11 +102,11 @@ class StringSet:
 
     @staticmethod
     def of(values: Iterable[str]) -> StringSet:
-        given = list(values)
-        if len(given) < _ARROW_SORTS_FROM:
-            return StringSet(pa.array(sorted(set(given), key=str.encode), pa.large_string()))
-        pieces = [given[at : at + _PIECE_TEXTS] for at in range(0, len(given), _PIECE_TEXTS)]
-        members = pc.unique(pa.chunked_array([pa.array(piece, pa.large_string()) for piece in pieces]))
+        provided = list(values)
+        if len(provided) < _ARROW_SORTS_FROM:
+            return StringSet(pa.array(sorted(set(provided), key=str.encode), pa.large_string()))
+        chunks = [provided[at : at + _CHUNK_TEXTS] for at in range(0, len(provided), _CHUNK_TEXTS)]
+        members = pc.unique(pa.chunked_array([pa.array(chunk, pa.large_string()) for chunk in chunks]))
         return StringSet(members.take(pc.array_sort_indices(members)))
 
     def contains(self, column: pa.Array) -> Mask:

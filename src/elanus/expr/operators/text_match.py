@@ -47,7 +47,7 @@ def matching_rows(leaf: MatchText, scope: Scope) -> Mask:
     else:
         return test_texts(leaf.test, Occurrences.of(leaf.analyzer.tokens(scope.column(field_id).values)))
     key = ("texts", field_id, leaf.analyzer.version)
-    kept = cache.get(key, AnalyzedTextCache) or AnalyzedTextCache()
-    found = kept.passing(leaf.test, column, leaf.analyzer, first)
-    cache.put(key, kept)
+    cached = cache.get(key, AnalyzedTextCache) or AnalyzedTextCache()
+    found = cached.passing(leaf.test, column, leaf.analyzer, first)
+    cache.put(key, cached)
     return found if rows is None else np.asarray(found[rows])

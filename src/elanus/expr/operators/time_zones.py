@@ -72,9 +72,9 @@ def _offset_s(zone: tzinfo, instant_s: int) -> int:
 
 def _table(zone_name: str, years: npt.NDArray[np.int64]) -> _Table:
     """Return the offsets during these years and the years next to them."""
-    wanted = np.unique(np.concatenate([years - 1, years, years + 1]))
+    needed_years = np.unique(np.concatenate([years - 1, years, years + 1]))
     starts, offsets = [], []
-    for year in wanted.tolist():
+    for year in needed_years.tolist():
         cycles = (year - _YEAR_MAX) // _CYCLE_YEARS + 1 if year > _YEAR_MAX else min(0, (year - 2) // _CYCLE_YEARS)
         known = _year_table(zone_name, year - cycles * _CYCLE_YEARS)
         starts.append(known.starts + cycles * _CYCLE_S)
@@ -161,9 +161,9 @@ def to_texts(values: Microseconds, zone_name: str) -> pa.Array:
     offsets = offsets_at(values // SECOND_US, zone_name)
     clock = np.datetime_as_string((values + offsets * SECOND_US).view("M8[us]"), unit="us")
     trimmed = np.strings.rstrip(np.strings.rstrip(clock, "0"), ".")
-    kinds, places = np.unique(offsets, return_inverse=True)
+    kinds, positions = np.unique(offsets, return_inverse=True)
     suffixes = np.array([_suffix(offset) for offset in kinds.tolist()], "U9")
-    texts = np.strings.add(trimmed, suffixes[places]) if len(values) else trimmed
+    texts = np.strings.add(trimmed, suffixes[positions]) if len(values) else trimmed
     return pa.array(texts, pa.large_string())
 
 

@@ -44,18 +44,18 @@ _MASTER = re.compile(
 )
 _STEP = re.compile(rf"\[(?:(?P<key>{_STRING})|(?P<index>[0-9]+))\]")
 _PLAIN_STRING = re.compile(r"""\s*(?:"([^"\\\r\n]*)"|'([^'\\\r\n]*)')\s*(?:,|(?=\]))""")
-_PIECE_STRINGS: Final = 1 << 11
+_CHUNK_STRINGS: Final = 1 << 11
 """List strings matched per chunk."""
-_SOME_STRINGS = re.compile(rf"(?:{_PLAIN_STRING.pattern}){{1,{_PIECE_STRINGS}}}")
+_SOME_STRINGS = re.compile(rf"(?:{_PLAIN_STRING.pattern}){{1,{_CHUNK_STRINGS}}}")
 _PLAIN_LITERAL: Final = r"""(?:"([^"\\\r\n]*)"|'([^'\\\r\n]*)'|(-?(?:0|[1-9][0-9]{0,17})(?![0-9.]))) """.strip()
 _OR: Final = r"(?:(?:or|OR)(?![A-Za-z0-9_])|\|\|)"
 _EQUALITY: Final = re.compile(rf"==\s*{_PLAIN_LITERAL}")
 _CHAIN: Final = re.compile(
-    rf"({_NAME})\s*==\s*{_PLAIN_LITERAL}(?:\s*{_OR}\s*\1\s*==\s*{_PLAIN_LITERAL}){{1,{_PIECE_STRINGS}}}(?=\s*(?:\)|\Z|{_OR}))"
+    rf"({_NAME})\s*==\s*{_PLAIN_LITERAL}(?:\s*{_OR}\s*\1\s*==\s*{_PLAIN_LITERAL}){{1,{_CHUNK_STRINGS}}}(?=\s*(?:\)|\Z|{_OR}))"
 )
 _CHAIN_TEXT_MIN: Final = 1 << 10
 """Filters at least this long are checked for chains of equalities."""
-_PIECE_CHARACTERS: Final = 1 << 15
+_CHUNK_CHARACTERS: Final = 1 << 15
 """Characters of an integer list decoded per chunk."""
 _INTEGERS = msgspec.json.Decoder(list[int])
 _ESCAPED = re.compile(
@@ -252,30 +252,30 @@ def _plain_list(text: str, start: int) -> Token | None:
         end = text.find("]", start)
         if end < 0:
             return None
-        values: Any = None if end - start < _PIECE_CHARACTERS else _integers(text, start + 1, end)
+        values: Any = None if end - start < _CHUNK_CHARACTERS else _integers(text, start + 1, end)
         values = _numbers(text[start : end + 1]) if values is None else values
         return None if values is None else Token("list", values, start, end + 1)
     strings: list[str] = []
     position = start + 1
-    while (piece := _SOME_STRINGS.match(text, position)) is not None:
-        found = _PLAIN_STRING.findall(text, position, piece.end() + 1)  # the lookahead needs the bracket
+    while (chunk := _SOME_STRINGS.match(text, position)) is not None:
+        found = _PLAIN_STRING.findall(text, position, chunk.end() + 1)  # the lookahead needs the bracket
         strings += [double or single for double, single in found]
-        position = piece.end()
+        position = chunk.end()
     return Token("list", strings, start, position + 1) if strings and text[position : position + 1] == "]" else None
 
 
 def _integers(text: str, start: int, stop: int) -> npt.NDArray[np.int64] | None:
     """Parse the comma-separated integers in text[start:stop]; return None if there is anything else."""
-    pieces = []
+    chunks = []
     while start < stop:
-        comma = text.find(",", start + _PIECE_CHARACTERS, stop)
+        comma = text.find(",", start + _CHUNK_CHARACTERS, stop)
         end = stop if comma < 0 else comma
         try:
-            pieces.append(np.array(_INTEGERS.decode(f"[{text[start:end]}]"), np.int64))
+            chunks.append(np.array(_INTEGERS.decode(f"[{text[start:end]}]"), np.int64))
         except (msgspec.DecodeError, OverflowError):
             return None
         start = end + 1
-    return np.concatenate(pieces)
+    return np.concatenate(chunks)
 
 
 def _numbers(body: str) -> list[Any] | None:

@@ -30,11 +30,11 @@ def minhash_signatures_numpy(hashes: Uints64, offsets: Ints64, permutations: Per
     found = np.full((len(offsets) - 1, len(permutations.factors)), _LOW, np.uint32)
     filled = np.flatnonzero(np.diff(offsets))
     if len(filled):
-        for place, (factor, addend) in enumerate(zip(*permutations, strict=True)):
+        for position, (factor, addend) in enumerate(zip(*permutations, strict=True)):
             mixed = hashes * factor + addend
             mixed = (mixed & PRIME) + (mixed >> _PRIME_BITS)
             mixed[mixed >= PRIME] -= PRIME
-            found[filled, place] = np.minimum.reduceat(mixed & _LOW, offsets[filled])
+            found[filled, position] = np.minimum.reduceat(mixed & _LOW, offsets[filled])
     return found
 
 
@@ -43,13 +43,13 @@ def minhash_signatures(hashes: Uints64, offsets: Ints64, permutations: Permutati
     """Return each text's signature. Text i has hashes[offsets[i]:offsets[i + 1]]; without any, all bits are set."""
     found = np.empty((len(offsets) - 1, len(permutations.factors)), np.uint32)
     for text in range(len(offsets) - 1):
-        for place in range(len(permutations.factors)):
-            factor, addend, least = permutations.factors[place], permutations.addends[place], _LOW
+        for position in range(len(permutations.factors)):
+            factor, addend, least = permutations.factors[position], permutations.addends[position], _LOW
             for at in range(offsets[text], offsets[text + 1]):
                 mixed = hashes[at] * factor + addend
                 mixed = (mixed & PRIME) + (mixed >> _PRIME_BITS)
                 if mixed >= PRIME:
                     mixed -= PRIME
                 least = min(least, mixed & _LOW)
-            found[text, place] = least
+            found[text, position] = least
     return found

@@ -33,13 +33,13 @@ def aws_signer(clock: Clock, key_id: str, secret: str, region: str, service: str
         text = "\n".join([_ALGORITHM, instant, scope, hashlib.sha256(request.encode()).hexdigest()])
         key = f"AWS4{secret}".encode()
         for part in scope.split("/"):
-            key = _hashed(key, part)
-        signature = _hashed(key, text).hex()
+            key = _hash(key, part)
+        signature = _hash(key, text).hex()
         identity = f"Credential={key_id}/{scope}, SignedHeaders={signed}, Signature={signature}"
         return {"X-Amz-Date": instant, "Authorization": f"{_ALGORITHM} {identity}"}
 
     return sign
 
 
-def _hashed(key: bytes, text: str) -> bytes:
+def _hash(key: bytes, text: str) -> bytes:
     return hmac.new(key, text.encode(), hashlib.sha256).digest()

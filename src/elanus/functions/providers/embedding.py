@@ -66,41 +66,41 @@ def _item_rows(body: bytes) -> list[msgspec.Raw]:
     return [item.embedding for item in sorted(items, key=lambda item: item.index)]
 
 
-def _openai(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    address = wanted.address("https://api.openai.com/v1/embeddings")
-    endpoint = wanted.endpoint(address, 128, wanted.key("MILVUS_OPENAI_API_KEY"), _OPENAI_TOKENS_MAX)
-    return _like_openai(wanted, output, endpoint)
+def _openai(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    address = config.address("https://api.openai.com/v1/embeddings")
+    endpoint = config.endpoint(address, 128, config.key("MILVUS_OPENAI_API_KEY"), _OPENAI_TOKENS_MAX)
+    return _like_openai(config, output, endpoint)
 
 
-def _siliconflow(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    address = wanted.address("https://api.siliconflow.cn/v1/embeddings")
-    return _like_openai(wanted, output, wanted.endpoint(address, 32, wanted.key("MILVUS_SILICONFLOW_API_KEY")))
+def _siliconflow(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    address = config.address("https://api.siliconflow.cn/v1/embeddings")
+    return _like_openai(config, output, config.endpoint(address, 32, config.key("MILVUS_SILICONFLOW_API_KEY")))
 
 
-def _azure(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    target = f"/openai/deployments/{quote(wanted.model, safe='')}/embeddings?api-version=2024-06-01"
+def _azure(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    target = f"/openai/deployments/{quote(config.model, safe='')}/embeddings?api-version=2024-06-01"
     parts = {API_KEY: "MILVUS_AZURE_OPENAI_API_KEY"}
-    if wanted.named_address:
-        address = wanted.address_named(target)
+    if config.named_address:
+        address = config.address_named(target)
     else:
         parts["resource_name"] = "MILVUS_AZURE_OPENAI_RESOURCE_NAME"
-        address = wanted.address(f"https://{wanted.key_parts(parts)['resource_name']}.openai.azure.com{target}")
-    key = wanted.key_parts(parts)[API_KEY]
-    endpoint = wanted.endpoint(address, 128, key, _OPENAI_TOKENS_MAX)
-    return _like_openai(wanted, output, replace(endpoint, headers={"api-key": key}))
+        address = config.address(f"https://{config.key_parts(parts)['resource_name']}.openai.azure.com{target}")
+    key = config.key_parts(parts)[API_KEY]
+    endpoint = config.endpoint(address, 128, key, _OPENAI_TOKENS_MAX)
+    return _like_openai(config, output, replace(endpoint, headers={"api-key": key}))
 
 
-def _like_openai(wanted: ProviderConfig, output: Output, endpoint: Endpoint) -> EmbeddingForm:
-    asked = {"model": wanted.model, "dimensions": output.dimension, "user": wanted.params.text("user")}
-    fixed = without_empty(asked)
+def _like_openai(config: ProviderConfig, output: Output, endpoint: Endpoint) -> EmbeddingForm:
+    request = {"model": config.model, "dimensions": output.dimension, "user": config.params.text("user")}
+    fixed = without_empty(request)
     return EmbeddingForm(endpoint, lambda texts, is_query: {**fixed, "input": texts}, _item_rows)
 
 
-def _voyageai(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    address = wanted.address("https://api.voyageai.com/v1/embeddings")
-    endpoint = wanted.endpoint(address, 128, wanted.key("MILVUS_VOYAGEAI_API_KEY"), _VOYAGE_TOKENS_MAX)
-    fixed = without_empty({"model": wanted.model, "output_dimension": output.dimension, "output_dtype": output.kind})
-    fixed["truncation"] = wanted.params.truth("truncation")
+def _voyageai(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    address = config.address("https://api.voyageai.com/v1/embeddings")
+    endpoint = config.endpoint(address, 128, config.key("MILVUS_VOYAGEAI_API_KEY"), _VOYAGE_TOKENS_MAX)
+    fixed = without_empty({"model": config.model, "output_dimension": output.dimension, "output_dtype": output.kind})
+    fixed["truncation"] = config.params.truth("truncation")
 
     def body(texts: Sequence[str], is_query: bool) -> object:
         return {**fixed, "input": texts, "input_type": "query" if is_query else "document"}
@@ -109,29 +109,31 @@ def _voyageai(wanted: ProviderConfig, output: Output, clock: Clock) -> Embedding
 
 
 # --- provider-specific formats --------------------------------------------------------------------------------------
-class _CohereAnswer(msgspec.Struct):
+class _CohereResponse(msgspec.Struct):
     embeddings: dict[str, list[msgspec.Raw]]
 
 
-def _cohere(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    address = wanted.address("https://api.cohere.com/v2/embed")
-    endpoint = wanted.endpoint(address, 96, wanted.key("MILVUS_COHERE_API_KEY"))
+def _cohere(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    address = config.address("https://api.cohere.com/v2/embed")
+    endpoint = config.endpoint(address, 96, config.key("MILVUS_COHERE_API_KEY"))
     fixed = without_empty(
         {
-            "model": wanted.model,
+            "model": config.model,
             "embedding_types": [output.kind],
             "output_dimension": output.dimension,
-            "truncate": wanted.params.choice("truncate", ("NONE", "START", "END"), "END"),
+            "truncate": config.params.choice("truncate", ("NONE", "START", "END"), "END"),
         }
     )
-    tells_queries = not wanted.model.endswith("v2.0")
+    reports_queries = not config.model.endswith("v2.0")
 
     def body(texts: Sequence[str], is_query: bool) -> object:
-        kind = {"input_type": "search_query" if is_query else "search_document"} if tells_queries else {}
+        kind = {"input_type": "search_query" if is_query else "search_document"} if reports_queries else {}
         return {**fixed, **kind, "texts": texts}
 
     return EmbeddingForm(
-        endpoint, body, lambda answer: msgspec.json.decode(answer, type=_CohereAnswer).embeddings.get(output.kind, [])
+        endpoint,
+        body,
+        lambda response: msgspec.json.decode(response, type=_CohereResponse).embeddings.get(output.kind, []),
     )
 
 
@@ -144,96 +146,96 @@ class _DashscopeOutput(msgspec.Struct):
     embeddings: list[_DashscopeItem]
 
 
-class _DashscopeAnswer(msgspec.Struct):
+class _DashscopeResponse(msgspec.Struct):
     output: _DashscopeOutput
 
 
-def _dashscope(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    address = wanted.address("https://dashscope.aliyuncs.com/api/v1/services/embeddings/text-embedding/text-embedding")
-    batch = {"text-embedding-v3": 6, "text-embedding-v4": 10}.get(wanted.model, 25)
-    endpoint = wanted.endpoint(address, batch, wanted.key("MILVUS_DASHSCOPE_API_KEY"))
+def _dashscope(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    address = config.address("https://dashscope.aliyuncs.com/api/v1/services/embeddings/text-embedding/text-embedding")
+    batch = {"text-embedding-v3": 6, "text-embedding-v4": 10}.get(config.model, 25)
+    endpoint = config.endpoint(address, batch, config.key("MILVUS_DASHSCOPE_API_KEY"))
     fixed = without_empty({"dimension": output.dimension, "output_type": "dense"})
 
     def body(texts: Sequence[str], is_query: bool) -> object:
         parameters = {**fixed, "text_type": "query" if is_query else "document"}
-        return {"model": wanted.model, "input": {"texts": texts}, "parameters": parameters}
+        return {"model": config.model, "input": {"texts": texts}, "parameters": parameters}
 
-    def rows(answer: bytes) -> list[msgspec.Raw]:
-        items = msgspec.json.decode(answer, type=_DashscopeAnswer).output.embeddings
+    def rows(response: bytes) -> list[msgspec.Raw]:
+        items = msgspec.json.decode(response, type=_DashscopeResponse).output.embeddings
         return [item.embedding for item in sorted(items, key=lambda item: item.text_index)]
 
     return EmbeddingForm(endpoint, body, rows)
 
 
-def _tei(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    if not wanted.named_address:
+def _tei(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    if not config.named_address:
         raise RequestError("endpoint: [] is not a valid http/https link")
-    batch = wanted.params.count("max_client_batch_size", 32)
-    endpoint = wanted.endpoint(wanted.address_named("/embed"), batch, wanted.optional_key())
-    fixed = tei_truncation(wanted) | without_empty({"dimensions": output.dimension or None})
-    prompts = (wanted.params.text("ingestion_prompt"), wanted.params.text("search_prompt"))
+    batch = config.params.count("max_client_batch_size", 32)
+    endpoint = config.endpoint(config.address_named("/embed"), batch, config.optional_key())
+    fixed = tei_truncation(config) | without_empty({"dimensions": output.dimension or None})
+    prompts = (config.params.text("ingestion_prompt"), config.params.text("search_prompt"))
 
     def body(texts: Sequence[str], is_query: bool) -> object:
         prompt = prompts[is_query]
         return {**fixed, "inputs": [prompt + text for text in texts] if prompt else texts}
 
-    return EmbeddingForm(endpoint, body, lambda answer: msgspec.json.decode(answer, type=list[msgspec.Raw]))
+    return EmbeddingForm(endpoint, body, lambda response: msgspec.json.decode(response, type=list[msgspec.Raw]))
 
 
-def tei_truncation(wanted: ProviderConfig) -> dict[str, Any]:
+def tei_truncation(config: ProviderConfig) -> dict[str, Any]:
     """Return the truncation options for Text Embeddings Inference."""
-    direction = wanted.params.choice("truncation_direction", ("Left", "Right"))
-    return {"truncate": wanted.params.truth("truncate"), **without_empty({"truncation_direction": direction})}
+    direction = config.params.choice("truncation_direction", ("Left", "Right"))
+    return {"truncate": config.params.truth("truncate"), **without_empty({"truncation_direction": direction})}
 
 
-def _huggingface(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    endpoint = huggingface_endpoint(wanted, "feature-extraction", 128)
+def _huggingface(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    endpoint = huggingface_endpoint(config, "feature-extraction", 128)
     fixed: dict[str, Any] = without_empty(
-        {name: wanted.params.text(name) for name in ("truncation_direction", "prompt_name")}
+        {name: config.params.text(name) for name in ("truncation_direction", "prompt_name")}
     )
-    fixed |= {name: wanted.params.truth(name) for name in ("normalize", "truncate") if wanted.params.text(name)}
+    fixed |= {name: config.params.truth(name) for name in ("normalize", "truncate") if config.params.text(name)}
     return EmbeddingForm(
         endpoint,
         lambda texts, is_query: {**fixed, "inputs": texts},
-        lambda answer: msgspec.json.decode(answer, type=list[msgspec.Raw]),
+        lambda response: msgspec.json.decode(response, type=list[msgspec.Raw]),
     )
 
 
-def huggingface_endpoint(wanted: ProviderConfig, task: str, batch: int) -> Endpoint:
+def huggingface_endpoint(config: ProviderConfig, task: str, batch: int) -> Endpoint:
     """Return the Hugging Face inference endpoint for the task. The model name becomes part of the path."""
-    if wanted.params.text("hf_provider", "hf-inference") != "hf-inference":
+    if config.params.text("hf_provider", "hf-inference") != "hf-inference":
         raise RequestError("Hugging Face hf_provider only supports hf-inference")
-    if not {"", ".", ".."}.isdisjoint(wanted.model.split("/")):
-        raise RequestError(f"model_name [{wanted.model}] is no name of a model at Hugging Face")
-    own = f"https://router.huggingface.co/hf-inference/models/{quote(wanted.model)}/pipeline/{task}"
-    key = wanted.key("MILVUS_HUGGINGFACE_API_KEY")
-    return wanted.endpoint(wanted.address(own), wanted.params.count("max_client_batch_size", batch), key)
+    if not {"", ".", ".."}.isdisjoint(config.model.split("/")):
+        raise RequestError(f"model_name [{config.model}] is no name of a model at Hugging Face")
+    own = f"https://router.huggingface.co/hf-inference/models/{quote(config.model)}/pipeline/{task}"
+    key = config.key("MILVUS_HUGGINGFACE_API_KEY")
+    return config.endpoint(config.address(own), config.params.count("max_client_batch_size", batch), key)
 
 
 class _GeminiEmbedding(msgspec.Struct):
     values: msgspec.Raw
 
 
-class _GeminiAnswer(msgspec.Struct):
+class _GeminiResponse(msgspec.Struct):
     embeddings: list[_GeminiEmbedding]
 
 
-def _gemini(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    model = wanted.model.removeprefix("models/")
+def _gemini(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    model = config.model.removeprefix("models/")
     if not model:
         raise RequestError("model_name is required for Gemini embedding provider")
     own = f"https://generativelanguage.googleapis.com/v1beta/models/{quote(model, safe='')}:batchEmbedContents"
-    key = wanted.key("MILVUS_GEMINI_API_KEY")
-    endpoint = replace(wanted.endpoint(wanted.address(own), 32, key), headers={"x-goog-api-key": key})
+    key = config.key("MILVUS_GEMINI_API_KEY")
+    endpoint = replace(config.endpoint(config.address(own), 32, key), headers={"x-goog-api-key": key})
     fixed = without_empty({"model": f"models/{model}", "outputDimensionality": output.dimension})
-    task = wanted.params.text("task")
+    task = config.params.text("task")
 
     def body(texts: Sequence[str], is_query: bool) -> object:
         kind = task or ("RETRIEVAL_QUERY" if is_query else "RETRIEVAL_DOCUMENT")
         return {"requests": [{**fixed, "taskType": kind, "content": {"parts": [{"text": text}]}} for text in texts]}
 
-    def rows(answer: bytes) -> list[msgspec.Raw]:
-        return [one.values for one in msgspec.json.decode(answer, type=_GeminiAnswer).embeddings]
+    def rows(response: bytes) -> list[msgspec.Raw]:
+        return [one.values for one in msgspec.json.decode(response, type=_GeminiResponse).embeddings]
 
     return EmbeddingForm(endpoint, body, rows)
 
@@ -242,7 +244,7 @@ class _VertexPrediction(msgspec.Struct):
     embeddings: _GeminiEmbedding
 
 
-class _VertexAnswer(msgspec.Struct):
+class _VertexResponse(msgspec.Struct):
     predictions: list[_VertexPrediction]
 
 
@@ -254,57 +256,57 @@ _VERTEX_TASKS: Final = {
 """For each task, Vertex AI's task types for stored documents and for queries."""
 
 
-def _vertexai(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    location = wanted.host_part("location", "us-central1")
-    project, model = quote(wanted.params.text("projectid"), safe=""), quote(wanted.model, safe="")
+def _vertexai(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    location = config.host_part("location", "us-central1")
+    project, model = quote(config.params.text("projectid"), safe=""), quote(config.model, safe="")
     own = (
         f"https://{location}-aiplatform.googleapis.com/v1/projects/{project}/locations/{location}"
         f"/publishers/google/models/{model}:predict"
     )
-    address = wanted.address(own)
-    parts = wanted.key_parts({"credential_json": "MILVUS_GOOGLE_APPLICATION_CREDENTIALS"})
-    batch = wanted.batch_size(1 if wanted.model.startswith("gemini-embedding") else 128)
-    provider = Provider(wanted.provider, address.origin)
+    address = config.address(own)
+    parts = config.key_parts({"credential_json": "MILVUS_GOOGLE_APPLICATION_CREDENTIALS"})
+    batch = config.batch_size(1 if config.model.startswith("gemini-embedding") else 128)
+    provider = Provider(config.provider, address.origin)
     endpoint = Endpoint(
         provider, address.url, batch, sign=google_signer(parts["credential_json"]), tokens_max=_VERTEX_TOKENS_MAX
     )
-    tasks = _VERTEX_TASKS[wanted.params.choice("task", tuple(_VERTEX_TASKS), "DOC_RETRIEVAL")]
+    tasks = _VERTEX_TASKS[config.params.choice("task", tuple(_VERTEX_TASKS), "DOC_RETRIEVAL")]
     parameters = without_empty({"outputDimensionality": output.dimension})
 
     def body(texts: Sequence[str], is_query: bool) -> object:
         instances = [{"content": text, "task_type": tasks[is_query]} for text in texts]
         return {"instances": instances, "parameters": parameters}
 
-    def rows(answer: bytes) -> list[msgspec.Raw]:
-        return [one.embeddings.values for one in msgspec.json.decode(answer, type=_VertexAnswer).predictions]
+    def rows(response: bytes) -> list[msgspec.Raw]:
+        return [one.embeddings.values for one in msgspec.json.decode(response, type=_VertexResponse).predictions]
 
     return EmbeddingForm(endpoint, body, rows)
 
 
-class _BedrockAnswer(msgspec.Struct):
+class _BedrockResponse(msgspec.Struct):
     embedding: msgspec.Raw
 
 
-def _bedrock(wanted: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
-    region = wanted.host_part("region")
-    own = f"https://bedrock-runtime.{region}.amazonaws.com/model/{quote(wanted.model, safe='')}/invoke"
-    address = wanted.address(own)
-    key = wanted.key_parts(
+def _bedrock(config: ProviderConfig, output: Output, clock: Clock) -> EmbeddingForm:
+    region = config.host_part("region")
+    own = f"https://bedrock-runtime.{region}.amazonaws.com/model/{quote(config.model, safe='')}/invoke"
+    address = config.address(own)
+    key = config.key_parts(
         {
             "access_key_id": "MILVUS_BEDROCK_ACCESS_KEY_ID",
             "secret_access_key": "MILVUS_BEDROCK_SECRET_ACCESS_KEY",
         }
     )
-    provider = Provider(wanted.provider, address.origin, tuple(key.values()))
+    provider = Provider(config.provider, address.origin, tuple(key.values()))
     sign = aws_signer(clock, key["access_key_id"], key["secret_access_key"], region, "bedrock")
     fixed = without_empty({"dimensions": output.dimension})
-    fixed["normalize"] = wanted.params.truth("normalize", default=True)
-    if wanted.model.startswith(("amazon.titan-embed-text-v1", "amazon.titan-embed-g1-text")):
+    fixed["normalize"] = config.params.truth("normalize", default=True)
+    if config.model.startswith(("amazon.titan-embed-text-v1", "amazon.titan-embed-g1-text")):
         fixed = {}  # the first generation rejects every option
     return EmbeddingForm(
         Endpoint(provider, address.url, 1, sign=sign),
         lambda texts, is_query: {**fixed, "inputText": texts[0]},
-        lambda answer: [msgspec.json.decode(answer, type=_BedrockAnswer).embedding],
+        lambda response: [msgspec.json.decode(response, type=_BedrockResponse).embedding],
     )
 
 

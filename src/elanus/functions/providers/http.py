@@ -22,8 +22,8 @@ from elanus.base.runtime.thread_pools import ThreadPool
 
 T = TypeVar("T")
 
-ANSWER_BYTES_MAX: Final = 64 * MIB
-_PIECE_BYTES: Final = 256 * KIB
+RESPONSE_BYTES_MAX: Final = 64 * MIB
+_CHUNK_BYTES: Final = 256 * KIB
 _CONNECT_S_MAX: Final = 10.0
 
 
@@ -40,7 +40,7 @@ class Post(NamedTuple):
     sign: Sign | None = None
 
 
-class HttpAnswer(NamedTuple, Generic[T]):
+class HttpResult(NamedTuple, Generic[T]):
     """The result of a POST.
 
     With status 200, `value` is the parsed body. With any other status, `text` is the body. Status 0 means that there
@@ -62,14 +62,14 @@ class ProviderHttpClient:
         self._connections = threads
         self._managers: dict[str, Any] = {}
 
-    async def post(self, post: Post, within_s: float, read: Callable[[bytes], T]) -> HttpAnswer[T]:
+    async def post(self, post: Post, within_s: float, read: Callable[[bytes], T]) -> HttpResult[T]:
         """Send the request and wait up to `within_s` after sending for the response.
 
         `read` parses the body on the request's thread, and its exceptions propagate.
         """
         return await self._threads.run(self._post, post, within_s, read)
 
-    def _post(self, post: Post, within_s: float, read: Callable[[bytes], T]) -> HttpAnswer[T]:
+    def _post(self, post: Post, within_s: float, read: Callable[[bytes], T]) -> HttpResult[T]:
         import urllib3
 
         timeout = urllib3.Timeout(connect=min(within_s, _CONNECT_S_MAX), read=within_s)
@@ -90,30 +90,30 @@ class ProviderHttpClient:
                 redirect=False,
                 preload_content=False,
             )
-            answer = self._body(response, deadline_s)
+            reply = self._body(response, deadline_s)
         except urllib3.exceptions.HTTPError as error:
-            return HttpAnswer(0, text=_reason(error))
+            return HttpResult(0, text=_reason(error))
         if response.status != HTTPStatus.OK:
             retry_after = response.headers.get("Retry-After", "")
-            return HttpAnswer(response.status, None, answer.decode(errors="replace"), retry_after)
-        return HttpAnswer(response.status, read(answer))
+            return HttpResult(response.status, None, reply.decode(errors="replace"), retry_after)
+        return HttpResult(response.status, read(reply))
 
     def _body(self, response: Any, deadline_s: float) -> bytes:
         """Read the whole body, with a timeout per read and an overall deadline. Reuse the connection on success."""
         import urllib3
 
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         size = 0
-        while piece := response.read1(_PIECE_BYTES):
-            pieces.append(piece)
-            size += len(piece)
-            if size > ANSWER_BYTES_MAX or self._clock.monotonic_s() > deadline_s:
+        while chunk := response.read1(_CHUNK_BYTES):
+            chunks.append(chunk)
+            size += len(chunk)
+            if size > RESPONSE_BYTES_MAX or self._clock.monotonic_s() > deadline_s:
                 response.close()
                 raise urllib3.exceptions.HTTPError(
-                    "the response is too large" if size > ANSWER_BYTES_MAX else "too slow"
+                    "the response is too large" if size > RESPONSE_BYTES_MAX else "too slow"
                 )
         response.release_conn()
-        return b"".join(pieces)
+        return b"".join(chunks)
 
     def _manager(self, url: str) -> Any:
         """Return the connection pool for the URL, using a proxy if the environment sets one."""

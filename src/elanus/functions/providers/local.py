@@ -18,7 +18,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.process.subprocess_rpc import CompanionProcess
+from elanus.base.process.subprocess_rpc import RpcSubprocess
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import FunctionUnavailableError, RequestError
 
@@ -66,9 +66,9 @@ class LocalModels:
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._started: dict[tuple[str, str], CompanionProcess] = {}
+        self._started: dict[tuple[str, str], RpcSubprocess] = {}
 
-    async def ask(
+    async def call(
         self, group: str, name: str, task: Task, read: Callable[[npt.NDArray[Any]], npt.NDArray[Any]]
     ) -> npt.NDArray[Any]:
         """Run the model and return `read` applied to its output, a float32 or int8 array with a row per text.
@@ -80,12 +80,12 @@ class LocalModels:
         key = (group, found.name)
         if key not in self._started:
             command = (sys.executable, "-m", "elanus.functions.providers.worker", *key)
-            self._started[key] = CompanionProcess(self._runtime, f"local model {found.name}", command)
-        answer = await self._started[key].ask(msgspec.msgpack.encode(task))
-        told = msgspec.msgpack.decode(answer, type=ArrayReply)
+            self._started[key] = RpcSubprocess(self._runtime, f"local model {found.name}", command)
+        response = await self._started[key].call(msgspec.msgpack.encode(task))
+        result = msgspec.msgpack.decode(response, type=ArrayReply)
         try:
-            if told.shape[:1] != (len(task.texts),):
-                raise ValueError(f"an array of shape {told.shape} for {len(task.texts)} texts")
-            return read(np.frombuffer(told.data, told.dtype).reshape(told.shape))
+            if result.shape[:1] != (len(task.texts),):
+                raise ValueError(f"an array of shape {result.shape} for {len(task.texts)} texts")
+            return read(np.frombuffer(result.data, result.dtype).reshape(result.shape))
         except ValueError as error:
             raise FunctionUnavailableError(f"local model {found.name} gives a wrong answer: {error}") from None

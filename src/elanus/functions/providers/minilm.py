@@ -78,14 +78,14 @@ class MiniLM:
     weights: dict[str, Floats]
 
     @classmethod
-    def load(cls, folder: Path) -> MiniLM:
+    def load(cls, directory: Path) -> MiniLM:
         """Load the vocabulary and weights, and limit this process's BLAS to one thread.
 
         The matrices are small, and on a busy machine several threads that wait for each other take fifty times as long.
         """
         threadpool_limits(1, "blas")
-        words = (folder / "vocab.txt").read_text(encoding="utf-8").split("\n")
-        weights = read_safetensors(folder / "model.safetensors")
+        words = (directory / "vocab.txt").read_text(encoding="utf-8").split("\n")
+        weights = read_safetensors(directory / "model.safetensors")
         return cls(
             {word: number for number, word in enumerate(words)},
             {name.removeprefix("bert."): values for name, values in weights.items()},
@@ -99,9 +99,9 @@ class MiniLM:
 
     def judge(self, query: str, text: str) -> float:
         """Return the text's relevance to the query. If the pair is too long, the longer one is truncated."""
-        first, second, room = self._numbers(query), self._numbers(text), PAIR_TOKENS_MAX - 3
-        first = first[: max(room - len(second), (room + 1) // 2)]
-        second = second[: room - len(first)]
+        first, second, free = self._numbers(query), self._numbers(text), PAIR_TOKENS_MAX - 3
+        first = first[: max(free - len(second), (free + 1) // 2)]
+        second = second[: free - len(first)]
         begin, end = self.vocabulary["[CLS]"], self.vocabulary["[SEP]"]
         hidden = self._hidden([begin, *first, end, *second, end], len(first) + 2)
         pooled = np.tanh(self._linear("pooler.dense", hidden[0]))
@@ -112,7 +112,7 @@ class MiniLM:
         return [self.vocabulary["[CLS]"], *self._numbers(text)[: TOKENS_MAX - 2], self.vocabulary["[SEP]"]]
 
     def _numbers(self, text: str) -> list[int]:
-        return [number for word in words_of(text) for number in self._pieces(word)]
+        return [number for word in words_of(text) for number in self._chunks(word)]
 
     def _hidden(self, tokens: list[int], first_count: int) -> Floats:
         """Return the last layer's hidden states. The first `first_count` tokens belong to the first text."""
@@ -121,12 +121,12 @@ class MiniLM:
             hidden = self._layer(f"encoder.layer.{layer}", hidden)
         return hidden
 
-    def _pieces(self, word: str) -> list[int]:
+    def _chunks(self, word: str) -> list[int]:
         """Split a word greedily into its longest known pieces. One unknown piece makes the whole word [UNK]."""
         unknown = [self.vocabulary["[UNK]"]]
         if len(word) > WORD_CHARACTERS_MAX:
             return unknown
-        pieces: list[int] = []
+        chunks: list[int] = []
         start = 0
         while start < len(word):
             mark = "##" if start else ""
@@ -134,9 +134,9 @@ class MiniLM:
             end = next((end for end in ends if mark + word[start:end] in self.vocabulary), None)
             if end is None:
                 return unknown
-            pieces.append(self.vocabulary[mark + word[start:end]])
+            chunks.append(self.vocabulary[mark + word[start:end]])
             start = end
-        return pieces
+        return chunks
 
     def _embeddings(self, tokens: list[int], first_count: int) -> Floats:
         table = self.weights

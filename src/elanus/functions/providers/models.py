@@ -51,7 +51,7 @@ class _ModelContext:
     """
 
     compute: Compute
-    kept: QueryEmbeddingCache
+    query_cache: QueryEmbeddingCache
     at_once: int
     finished: QueryEmbeddingCache
 
@@ -60,7 +60,7 @@ class _ModelContext:
 class Embedder:
     """An embedding model for one field.
 
-    `identity` distinguishes it from other models in the query cache. `ask` embeds one batch of texts, given whether
+    `identity` distinguishes it from other models in the query cache. `call` embeds one batch of texts, given whether
     they are queries. A batch has at most `batch` texts and about `tokens_max` tokens (0: no limit).
     """
 
@@ -68,7 +68,7 @@ class Embedder:
     identity: Hashable
     field: FieldSchema
     batch: int
-    ask: Callable[[list[str], bool], Awaitable[Vectors]]
+    call: Callable[[list[str], bool], Awaitable[Vectors]]
     tokens_max: int = 0
 
     async def embed(self, texts: pa.Array, *, are_queries: bool = False) -> Vectors:
@@ -86,7 +86,7 @@ class Embedder:
             key = (self.identity, are_queries, hashlib.sha256(msgspec.msgpack.encode(batch)).digest())
             found = finished.find(key)
             if found is None:
-                found = await self.ask(batch, are_queries)
+                found = await self.call(batch, are_queries)
                 finished.keep(key, found, "")
             vectors[part] = found
             keys.append(key)
@@ -97,30 +97,30 @@ class Embedder:
             finished.discard(key)
         if len(words) == len(texts):
             return vectors
-        places, size = np.asarray(distinct.indices), vectors[:1].nbytes * len(texts)
-        repeated: Vectors = await run_or_offload(compute, BYTE_US * size, vectors.take, places, 0)
+        positions, size = np.asarray(distinct.indices), vectors[:1].nbytes * len(texts)
+        repeated: Vectors = await run_or_offload(compute, BYTE_US * size, vectors.take, positions, 0)
         return repeated
 
     async def embed_queries(self, texts: pa.Array) -> Vectors:
         """Embed query texts through the cache, so that a cached text always gets the same vector."""
-        words, kept = texts.to_pylist(), self.context.kept
-        known = {word: vector for word in words if (vector := kept.find((self.identity, word))) is not None}
+        words, cached = texts.to_pylist(), self.context.query_cache
+        known = {word: vector for word in words if (vector := cached.find((self.identity, word))) is not None}
         missing = [word for word in dict.fromkeys(words) if word not in known]
         if missing:
             vectors = await self.embed(pa.array(missing, pa.large_string()), are_queries=True)
             for word, vector in zip(missing, vectors, strict=True):
                 known[word] = vector
-                kept.keep((self.identity, word), vector, word)
+                cached.keep((self.identity, word), vector, word)
         return np.stack([known[word] for word in words])
 
 
 @dataclass(frozen=True, slots=True)
 class RerankModel:
-    """A model that scores the relevance of texts to a query. `ask` scores one batch for one query."""
+    """A model that scores the relevance of texts to a query. `call` scores one batch for one query."""
 
     context: _ModelContext
     batch: int
-    ask: Callable[[str, list[str]], Awaitable[Scores]]
+    call: Callable[[str, list[str]], Awaitable[Scores]]
 
     async def scores(self, queries: Sequence[str], counts: Sequence[int], texts: pa.Array) -> Scores:
         """Return a score for each text, where larger is better. `counts` are the numbers of texts per query."""
@@ -133,7 +133,7 @@ class RerankModel:
             begin = end
 
         async def fill(query: str, part: slice) -> None:
-            scores[part] = await self.ask(query, texts[part].to_pylist())
+            scores[part] = await self.call(query, texts[part].to_pylist())
 
         async def score(number: int) -> None:
             query, part = parts[number]
@@ -169,28 +169,28 @@ class Models:
             raise RequestError(
                 "embedding model output and field type mismatch, model output is FloatVector, field type is Int8Vector"
             )
-        wanted, output = ProviderConfig(provider, params, self._allowance), embedding.Output(field.data_type, dimension)
-        form = embedding.FORMS[provider](wanted, output, self._clock)
+        config, output = ProviderConfig(provider, params, self._allowance), embedding.Output(field.data_type, dimension)
+        form = embedding.FORMS[provider](config, output, self._clock)
         endpoint = form.endpoint
 
-        async def ask(texts: list[str], are_queries: bool) -> Vectors:
+        async def call(texts: list[str], are_queries: bool) -> Vectors:
             post = endpoint.post(form.body(texts, are_queries))
-            return await self._calls.ask(
-                endpoint.provider, post, lambda answer: as_vectors(form.rows(answer), len(texts), field)
+            return await self._calls.call(
+                endpoint.provider, post, lambda decode: as_vectors(form.rows(decode), len(texts), field)
             )
 
-        return Embedder(self._remote_context, identity, field, endpoint.batch, ask, endpoint.tokens_max)
+        return Embedder(self._remote_context, identity, field, endpoint.batch, call, endpoint.tokens_max)
 
     def _embed_here(
         self, params: Mapping[str, str], field: FieldSchema
     ) -> Callable[[list[str], bool], Awaitable[Vectors]]:
         name = Parameters(params).text("model_name")
 
-        async def ask(texts: list[str], are_queries: bool) -> Vectors:
+        async def call(texts: list[str], are_queries: bool) -> Vectors:
             task = Task(texts, are_queries=are_queries)
-            return await self._local.ask(EMBEDDINGS, name, task, lambda vectors: checked_vectors(vectors, field))
+            return await self._local.call(EMBEDDINGS, name, task, lambda vectors: checked_vectors(vectors, field))
 
-        return ask
+        return call
 
     def judge(self, params: Mapping[str, str]) -> RerankModel:
         """Return the reranking model that the parameters configure. Raises RequestError if they are invalid."""
@@ -200,21 +200,21 @@ class Models:
         form = rerank.FORMS[provider](ProviderConfig(provider, params, self._allowance))
         endpoint = form.endpoint
 
-        async def ask(query: str, texts: list[str]) -> Scores:
+        async def call(query: str, texts: list[str]) -> Scores:
             post = endpoint.post(form.body(query, texts))
-            return await self._calls.ask(
-                endpoint.provider, post, lambda answer: as_scores(form.scores(answer), len(texts))
+            return await self._calls.call(
+                endpoint.provider, post, lambda decode: as_scores(form.scores(decode), len(texts))
             )
 
-        return RerankModel(self._remote_context, endpoint.batch, ask)
+        return RerankModel(self._remote_context, endpoint.batch, call)
 
     def _local_reranker(self, params: Mapping[str, str]) -> Callable[[str, list[str]], Awaitable[Scores]]:
         name = Parameters(params).text("model_name")
 
-        async def ask(query: str, texts: list[str]) -> Scores:
-            return await self._local.ask(RERANKERS, name, Task(texts, query), checked_scores)
+        async def call(query: str, texts: list[str]) -> Scores:
+            return await self._local.call(RERANKERS, name, Task(texts, query), checked_scores)
 
-        return ask
+        return call
 
 
 def embedding_provider(params: Mapping[str, str]) -> str:

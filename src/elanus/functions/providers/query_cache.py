@@ -23,26 +23,26 @@ class QueryEmbeddingCache:
     def __init__(self, bytes_max: int = CACHE_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0
-        self._kept: OrderedDict[Hashable, tuple[Vectors, int]] = OrderedDict()
+        self._cached: OrderedDict[Hashable, tuple[Vectors, int]] = OrderedDict()
 
     def find(self, key: Hashable) -> Vectors | None:
         """Return the cached vector, if any."""
-        if key not in self._kept:
+        if key not in self._cached:
             return None
-        self._kept.move_to_end(key)
-        return self._kept[key][0]
+        self._cached.move_to_end(key)
+        return self._cached[key][0]
 
     def keep(self, key: Hashable, vector: Vectors, text: str) -> None:
         """Cache a vector, unless the key is already cached."""
-        if key in self._kept:
+        if key in self._cached:
             return
         size = vector.nbytes + len(text) + _OVERHEAD_BYTES
-        self._kept[key] = vector.copy(), size  # a view would retain the whole batch
+        self._cached[key] = vector.copy(), size  # a view would retain the whole batch
         self._bytes += size
         while self._bytes > self._bytes_max:
-            self._bytes -= self._kept.popitem(last=False)[1][1]
+            self._bytes -= self._cached.popitem(last=False)[1][1]
 
     def discard(self, key: Hashable) -> None:
         """Remove a key if it is cached."""
-        if key in self._kept:
-            self._bytes -= self._kept.pop(key)[1]
+        if key in self._cached:
+            self._bytes -= self._cached.pop(key)[1]

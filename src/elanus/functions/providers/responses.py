@@ -31,10 +31,10 @@ def as_vectors(rows: Sequence[msgspec.Raw], count: int, field: FieldSchema) -> V
     decoder = _BYTES if field.data_type is DataType.INT8_VECTOR else _FLOATS
     vectors = np.empty((count, field.dimension), NUMPY_DTYPES[field.data_type])
     with np.errstate(over="ignore"):
-        for place, row in enumerate(rows):
+        for position, row in enumerate(rows):
             values = decoder.decode(row)
             _check_dimension(len(values), field)
-            vectors[place] = values
+            vectors[position] = values
     return _finite(vectors)
 
 
@@ -43,10 +43,10 @@ def checked_vectors(vectors: Vectors, field: FieldSchema) -> Vectors:
     if vectors.ndim != 2:
         raise ValueError(f"an array of {vectors.ndim} dimensions, not a vector for each text")
     _check_dimension(vectors.shape[1], field)
-    given = DataType.INT8_VECTOR if vectors.dtype == np.int8 else DataType.FLOAT_VECTOR
-    if given is not field.data_type:
+    actual = DataType.INT8_VECTOR if vectors.dtype == np.int8 else DataType.FLOAT_VECTOR
+    if actual is not field.data_type:
         raise RequestError(
-            f"embedding model output and field type mismatch, model output is {given.label}, "
+            f"embedding model output and field type mismatch, model output is {actual.label}, "
             f"field type is {field.data_type.label}"
         )
     return _finite(vectors)
@@ -55,10 +55,10 @@ def checked_vectors(vectors: Vectors, field: FieldSchema) -> Vectors:
 def as_scores(judged: Sequence[tuple[int, float]], count: int) -> Scores:
     """Return the scores in text order. Raises ValueError if one is missing, out of range or not finite."""
     scores = np.full(count, np.nan, np.float32)
-    for place, score in judged:
-        if not 0 <= place < count:
-            raise ValueError(f"a score for text {place} of {count}")
-        scores[place] = score
+    for position, score in judged:
+        if not 0 <= position < count:
+            raise ValueError(f"a score for text {position} of {count}")
+        scores[position] = score
     return _finite(scores)
 
 
@@ -67,10 +67,11 @@ def checked_scores(scores: Scores) -> Scores:
     return _finite(scores.astype(np.float32).reshape(len(scores)))
 
 
-def _check_dimension(given: int, field: FieldSchema) -> None:
-    if given != field.dimension:
+def _check_dimension(actual: int, field: FieldSchema) -> None:
+    if actual != field.dimension:
         raise RequestError(
-            f"the required embedding dim is [{field.dimension}], but the embedding obtained from the model is [{given}]"
+            f"the required embedding dim is [{field.dimension}], "
+            f"but the embedding obtained from the model is [{actual}]"
         )
 
 

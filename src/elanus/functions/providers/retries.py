@@ -22,7 +22,7 @@ from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import run_concurrently
 from elanus.base.telemetry.metrics import METRICS
-from elanus.functions.providers.http import HttpAnswer, Post, ProviderHttpClient
+from elanus.functions.providers.http import HttpResult, Post, ProviderHttpClient
 from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ RETRY_AFTER_S_MAX: Final = 60.0
 ORIGINS_AT_ONCE: Final = 4
 """Number of providers that can be saturated before they compete for threads."""
 _MESSAGE_LENGTH_MAX: Final = 300
-_ANSWERS: Final = METRICS.counter(
+_STATUS_HINTS: Final = METRICS.counter(
     "elanus_model_answers_total",
     "Responses from model providers by HTTP status; 0 if there was no response.",
     ("provider", "status"),
@@ -79,7 +79,7 @@ class ProviderCalls:
         self._calls_max = calls_max
         self._lines: dict[str, _OriginQueue] = {}
 
-    async def ask(self, provider: Provider, post: Post, read: Callable[[bytes], T]) -> T:
+    async def call(self, provider: Provider, post: Post, read: Callable[[bytes], T]) -> T:
         """Send the request and return `read` applied to the response. `read` raises ValueError if it is invalid.
 
         Raises FunctionUnavailableError or OverloadedError if a retry may succeed, and RequestError if the provider
@@ -89,13 +89,15 @@ class ProviderCalls:
         line.users += 1
         try:
             async with line.turns:
-                return await self._repeat(provider, line, post, read)
+                return await self._post_with_retries(provider, line, post, read)
         finally:
             line.users -= 1
             if not line.users and line.resumes_s <= self._runtime.clock.monotonic_s():
                 self._lines.pop(provider.origin, None)
 
-    async def _repeat(self, provider: Provider, line: _OriginQueue, post: Post, read: Callable[[bytes], T]) -> T:
+    async def _post_with_retries(
+        self, provider: Provider, line: _OriginQueue, post: Post, read: Callable[[bytes], T]
+    ) -> T:
         clock = self._runtime.clock
         deadline_s = clock.monotonic_s() + self._within_s
         backoff, tries = Backoff(self._runtime.random, PAUSE_S, PAUSE_S_MAX), 0
@@ -107,30 +109,30 @@ class ProviderCalls:
                     )
                 await clock.sleep(pause_s)
             try:
-                answer = await self._http.post(post, self._within_s, read)
+                response = await self._http.post(post, self._within_s, read)
             except (ValueError, msgspec.MsgspecError) as error:
                 raise FunctionUnavailableError(
                     f"call service failed, {provider} gives a wrong answer: {error}"
                 ) from None
-            _ANSWERS.of(provider.name, str(answer.status)).inc()
-            if answer.status == HTTPStatus.OK:
-                return answer.value  # type: ignore[return-value]  # `read` has made it
-            if not is_retryable_status(answer.status):
-                refusal = ProviderRefusedError(failure(provider, answer))
-                refusal.http_status = answer.status
+            _STATUS_HINTS.of(provider.name, str(response.status)).inc()
+            if response.status == HTTPStatus.OK:
+                return response.value  # type: ignore[return-value]  # `read` has made it
+            if not is_retryable_status(response.status):
+                refusal = ProviderRefusedError(failure(provider, response))
+                refusal.http_status = response.status
                 raise refusal
             pause_s = backoff.next_s()
-            asked_s = seconds_until(answer.retry_after, clock.now_ms())
-            if asked_s is None:
-                asked_s = _retry_delay_in(answer.text)
-            if asked_s is None:
+            requested_s = seconds_until(response.retry_after, clock.now_ms())
+            if requested_s is None:
+                requested_s = _retry_delay_in(response.text)
+            if requested_s is None:
                 tries += 1
             else:
-                pause_s = max(pause_s, min(asked_s, RETRY_AFTER_S_MAX))  # some send 0 and then reject again
+                pause_s = max(pause_s, min(requested_s, RETRY_AFTER_S_MAX))  # some send 0 and then reject again
                 line.resumes_s = clock.monotonic_s() + pause_s
             if tries == TRIES_MAX or clock.monotonic_s() + pause_s >= deadline_s:
-                kind = OverloadedError if answer.status == HTTPStatus.TOO_MANY_REQUESTS else FunctionUnavailableError
-                raise kind(failure(provider, answer))
+                kind = OverloadedError if response.status == HTTPStatus.TOO_MANY_REQUESTS else FunctionUnavailableError
+                raise kind(failure(provider, response))
             await clock.sleep(pause_s)
 
 
@@ -157,38 +159,37 @@ def _retry_delay_in(body: str) -> float | None:
     return float(found[1]) if found else None
 
 
-def failure(provider: Provider, answer: HttpAnswer[Any]) -> str:
+def failure(provider: Provider, response: HttpResult[Any]) -> str:
     """Return the error message for the caller. The body of an auth error is omitted, as it may quote the key."""
-    if answer.status in _REFUSED_KEY:
-        return f"call service failed, {provider} refuses the server's key ({answer.status})"
-    said = _message(answer.text)
+    if response.status in _REFUSED_KEY:
+        return f"call service failed, {provider} refuses the server's key ({response.status})"
+    message = _message(response.text)
     for secret in provider.secrets:
-        said = said.replace(secret, "***")
-    return (
-        f"call service failed, {provider}: {f'{answer.status} ' if answer.status else ''}{said[:_MESSAGE_LENGTH_MAX]}"
-    )
+        message = message.replace(secret, "***")
+    status = f"{response.status} " if response.status else ""
+    return f"call service failed, {provider}: {status}{message[:_MESSAGE_LENGTH_MAX]}"
 
 
 def _message(text: str) -> str:
     """Extract the message from an error body. Providers use different member names for it."""
     try:
-        said: object = msgspec.json.decode(text)
+        message: object = msgspec.json.decode(text)
     except msgspec.DecodeError:
         return text
-    while isinstance(said, dict):
-        said = next((said[name] for name in ("error", "message", "detail") if said.get(name)), text)
-    return said if isinstance(said, str) else text
+    while isinstance(message, dict):
+        message = next((message[name] for name in ("error", "message", "detail") if message.get(name)), text)
+    return message if isinstance(message, str) else text
 
 
-async def run_bounded(count: int, at_once: int, ask: Callable[[int], Awaitable[T]]) -> list[T]:
-    """Run `ask(0)` to `ask(count - 1)`, at most `at_once` concurrently.
+async def run_bounded(count: int, at_once: int, call: Callable[[int], Awaitable[T]]) -> list[T]:
+    """Run `call(0)` to `call(count - 1)`, at most `at_once` concurrently.
 
     After an error, no new call starts, and the error is raised when the running calls have ended.
     """
-    answers: dict[int, T] = {}
+    responses: dict[int, T] = {}
 
     async def run(number: int) -> None:
-        answers[number] = await ask(number)
+        responses[number] = await call(number)
 
     await run_concurrently((partial(run, number) for number in range(count)), min(count, at_once))
-    return [answers[number] for number in range(count)]
+    return [responses[number] for number in range(count)]

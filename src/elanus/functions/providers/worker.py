@@ -24,7 +24,7 @@ class ModelWorker:
         self._name = name
         self._model: Any = None
 
-    def answer(self, message: bytes) -> bytes:
+    def handle(self, message: bytes) -> bytes:
         """Handle one encoded task and return the encoded result."""
         if self._model is None:
             made = find_model(self._group, self._name).load()
@@ -41,12 +41,12 @@ def _embedded(model: Any, task: Task) -> Any:
     return embed(task.texts)
 
 
-def _ranked(model: Any, task: Task) -> Any:
+def _rank(model: Any, task: Task) -> Any:
     return model(task.query, task.texts)
 
 
-_CALLS: Final[dict[str, Callable[[Any, Task], Any]]] = {EMBEDDINGS: _embedded, RERANKERS: _ranked}
+_CALLS: Final[dict[str, Callable[[Any, Task], Any]]] = {EMBEDDINGS: _embedded, RERANKERS: _rank}
 
 
 if __name__ == "__main__":
-    serve_requests(ModelWorker(*sys.argv[1:]).answer)
+    serve_requests(ModelWorker(*sys.argv[1:]).handle)

@@ -24,7 +24,7 @@ from elanus.base.limits import KIB
 from elanus.index.contract import Floats, Rows
 from elanus.index.scan.brute_force import UNIT_ROUNDOFF
 from elanus.index.scan.faiss_kernels import library
-from elanus.index.vectors import BLOCK_FLOATS, SAFE_SQUARE_MAX, Vectors, normalised
+from elanus.index.vectors import BLOCK_FLOATS, SAFE_SQUARE_MAX, Vectors, normalize
 from elanus.model.segment import Region
 from elanus.model.types import Metric
 
@@ -99,12 +99,12 @@ def _means(vectors: Vectors, count: int) -> Floats:
 def _sizes(vectors: Vectors, centres: Floats) -> tuple[Doubles, Doubles, Rows]:
     """Return the radius, minimum cosine and vector count of the sphere around each centre."""
     owners = nearest_centres(vectors, centres)
-    directions = normalised(centres)
+    directions = normalize(centres)
     squares, cosines = np.zeros(len(centres)), np.ones(len(centres))
     for start, stop in _spans(vectors):
         block, of_block = vectors.block(start, stop), owners[start:stop]
-        away = block - centres[of_block]
-        np.maximum.at(squares, of_block, np.einsum("ij,ij->i", away, away))
+        offsets = block - centres[of_block]
+        np.maximum.at(squares, of_block, np.einsum("ij,ij->i", offsets, offsets))
         inverse_norms = vectors.inverse_norms[start:stop]
         found = np.einsum("ij,ij->i", block, directions[of_block]) * inverse_norms
         np.minimum.at(cosines, of_block, np.where(inverse_norms > 1 / SHORT, -1, found))
@@ -144,7 +144,7 @@ class BoundingSpheres:
 
     @cached_property
     def _directions(self) -> Floats:
-        return normalised(self.centres)
+        return normalize(self.centres)
 
     @cached_property
     def _lengths(self) -> Doubles:
@@ -158,7 +158,7 @@ class BoundingSpheres:
         """
         slack, radii = _slack(self.centres.shape[1]), self.radii[:, None]
         if metric is Metric.COSINE:
-            cosines = (self._directions @ normalised(queries).T).astype(np.float64)
+            cosines = (self._directions @ normalize(queries).T).astype(np.float64)
             angles = np.arccos(np.clip(cosines + slack, -1, 1)) - np.arccos(self.cosines)[:, None]
             return self._best(cosines, metric), self._best(np.cos(np.maximum(angles, 0)) + slack, metric)
         products, lengths = (self.centres @ queries.T).astype(np.float64), _lengths_of(queries)

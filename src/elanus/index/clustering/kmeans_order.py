@@ -55,33 +55,33 @@ def _order_centres(centres: Floats, counts: npt.NDArray[np.float64]) -> Rows:
     done: list[Rows] = []
     left = [np.arange(len(centres))]
     while left:
-        places = left.pop()
-        if len(places) <= max(1, len(centres) // CELLS_MAX):
-            done.append(places)
+        positions = left.pop()
+        if len(positions) <= max(1, len(centres) // CELLS_MAX):
+            done.append(positions)
             continue
-        near, far = _bisect(places, centres, counts)
+        near, far = _bisect(positions, centres, counts)
         if done and _distance(centres, done[-1], near) > _distance(centres, done[-1], far):
             near, far = far, near
         left += [far, near]
     return np.concatenate(done)
 
 
-def _bisect(places: Rows, centres: Floats, counts: npt.NDArray[np.float64]) -> tuple[Rows, Rows]:
+def _bisect(positions: Rows, centres: Floats, counts: npt.NDArray[np.float64]) -> tuple[Rows, Rows]:
     """Split the centres by a hyperplane at the widest gap that leaves each side at least a quarter of the vectors."""
-    weights = counts[places] / counts[places].sum()
-    away = centres[places] - weights @ centres[places]
-    direction = away[np.einsum("ij,ij->i", away, away).argmax()]
+    weights = counts[positions] / counts[positions].sum()
+    offsets = centres[positions] - weights @ centres[positions]
+    direction = offsets[np.einsum("ij,ij->i", offsets, offsets).argmax()]
     for _ in range(POWER_ITERATIONS):
         length = np.linalg.norm(direction)
         if not length:
             break
-        direction = (weights * (away @ (direction / length))) @ away
-    along = away @ direction
+        direction = (weights * (offsets @ (direction / length))) @ offsets
+    along = offsets @ direction
     order = np.argsort(along, kind="stable")
     before = np.cumsum(weights[order])[:-1]
     gaps = np.where((before < LEAST_SHARE) | (before > 1 - LEAST_SHARE), -1, np.diff(along[order]))
     cut = int(gaps.argmax()) + 1
-    return places[order[:cut]], places[order[cut:]]
+    return positions[order[:cut]], positions[order[cut:]]
 
 
 def _distance(centres: Floats, some: Rows, others: Rows) -> float:

@@ -45,8 +45,10 @@ class BinaryVectors:
     values: Bytes
 
     def __post_init__(self) -> None:
-        right = self.values.ndim == 2 and self.values.dtype == np.uint8 and self.values.flags.c_contiguous
-        check(right, f"binary vectors are {self.values.dtype} {self.values.shape}, not contiguous uint8 (n, dim / 8)")
+        is_valid = self.values.ndim == 2 and self.values.dtype == np.uint8 and self.values.flags.c_contiguous
+        check(
+            is_valid, f"binary vectors are {self.values.dtype} {self.values.shape}, not contiguous uint8 (n, dim / 8)"
+        )
 
     def __len__(self) -> int:
         return len(self.values)
@@ -66,14 +68,14 @@ class BinaryVectors:
         differing = hamming(query, self.values if rows is None else self.values[rows]).astype(np.float32)
         if metric is Metric.HAMMING:
             return ScoredRows(chosen, differing)
-        own, asked = self._bit_counts[chosen], float(np.bitwise_count(query).sum())
+        own, prepared = self._bit_counts[chosen], float(np.bitwise_count(query).sum())
         match metric:
             case Metric.JACCARD:
-                return ScoredRows(chosen, _jaccard(own + asked, differing))
+                return ScoredRows(chosen, _jaccard(own + prepared, differing))
             case Metric.SUBSTRUCTURE:
-                holds = differing == own - asked
+                holds = differing == own - prepared
             case Metric.SUPERSTRUCTURE:
-                holds = differing == asked - own
+                holds = differing == prepared - own
             case _:
                 raise InvariantError(f"{metric} does not compare binary vectors")
         return ScoredRows(chosen[holds], np.zeros(int(holds.sum()), np.float32))
@@ -87,8 +89,8 @@ def _jaccard(counted: Floats, differing: Floats) -> Floats:
 
 def sample_bits(values: Bytes, metric: Metric) -> Sample:
     """Build calibration queries: leave-one-out rows, and rows with some bits taken from other rows."""
-    rows, away = sample_rows(len(values))
-    moved = values[rows] ^ ((values[rows] ^ values[away]) & MOVED_BITS)
+    rows, sampled = sample_rows(len(values))
+    moved = values[rows] ^ ((values[rows] ^ values[sampled]) & MOVED_BITS)
     column = BinaryVectors(values)
 
     def exactly(queries: np.ndarray, k: int) -> BestRows:

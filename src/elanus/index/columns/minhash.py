@@ -62,9 +62,9 @@ def check_signatures(params: Mapping[str, str], field: FieldSchema) -> None:
         raise IndexParameterError(f"{BANDS.name} {bands} does not divide the {count} numbers of a signature")
 
 
-def search_params(params: Mapping[str, str], field: FieldSchema, asked: SearchParams) -> dict[str, int]:
+def search_params(params: Mapping[str, str], field: FieldSchema, requested: SearchParams) -> dict[str, int]:
     """Return the bit width and band count for a search, from the index definition and the search's parameters."""
-    by_bands = params.get("index_type") == LSH and not asked.get(RANKS_ALL.name)
+    by_bands = params.get("index_type") == LSH and not requested.get(RANKS_ALL.name)
     return {BITS.name: number_bits(params, field), BANDS.name: int(params.get(BANDS.name, 1)) if by_bands else 0}
 
 
@@ -73,9 +73,9 @@ def numbers_of(vectors: Bytes, bits: int) -> Numbers:
     return vectors.view(f"u{bits // 8}")
 
 
-def share_of(equal_counts: npt.NDArray[Any], place_count: int) -> Floats:
+def share_of(equal_counts: npt.NDArray[Any], position_count: int) -> Floats:
     """Convert counts of matching hash values to MHJACCARD scores."""
-    return np.asarray(equal_counts / np.float32(place_count), np.float32)
+    return np.asarray(equal_counts / np.float32(position_count), np.float32)
 
 
 @dataclass(frozen=True)
@@ -101,21 +101,21 @@ class Signatures:
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         """Score the rows in blocks that fit in the CPU cache."""
-        asked = query.view(self.numbers.dtype)
+        prepared = query.view(self.numbers.dtype)
         chosen = np.arange(len(self)) if rows is None else rows
         equal_counts = np.empty(len(chosen), np.uint16)
         step = max(1, BLOCK_BYTES // query.nbytes)
         for start in range(0, len(chosen), step):
             block = slice(start, start + step)
-            equal = self.numbers[block if rows is None else rows[block]] == asked
+            equal = self.numbers[block if rows is None else rows[block]] == prepared
             np.add.reduce(equal.view(np.uint8), axis=1, dtype=np.uint16, out=equal_counts[block])
         if self.band_count:
-            width = len(asked) // self.band_count
+            width = len(prepared) // self.band_count
             near = np.flatnonzero(equal_counts >= width)
-            bands = (self.numbers[chosen[near]] == asked).reshape(len(near), self.band_count, width)
+            bands = (self.numbers[chosen[near]] == prepared).reshape(len(near), self.band_count, width)
             near = near[bands.all(axis=2).any(axis=1)]
             chosen, equal_counts = chosen[near], equal_counts[near]
-        return ScoredRows(chosen, share_of(equal_counts, len(asked)))
+        return ScoredRows(chosen, share_of(equal_counts, len(prepared)))
 
 
 def _whole(params: SearchParams, parameter: Parameter) -> int:

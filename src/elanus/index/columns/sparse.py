@@ -44,7 +44,7 @@ class FoundEntries(NamedTuple):
     """
 
     rows: Rows
-    places: Rows
+    positions: Rows
     weights: Floats
 
     def summed(self, products: Sums, row_count: int, rows: Rows | None) -> ScoredRows:
@@ -104,7 +104,7 @@ class SparseVectors:
             raise InvariantError(f"{metric} does not compare sparse vectors")
         dimensions, weights = query_terms(query)
         found = self.holders(dimensions)
-        return found.summed(found.weights.astype(np.float64) * weights[found.places], len(self), rows)
+        return found.summed(found.weights.astype(np.float64) * weights[found.positions], len(self), rows)
 
     def holders(self, dimensions: Dimensions) -> FoundEntries:
         """Return all entries with these dimensions, which must be ascending."""
@@ -134,8 +134,8 @@ class SparseVectors:
         entries = self._entries
         starts, counts = entries.offsets[rows], np.diff(entries.offsets)[rows]
         ends = np.cumsum(counts)
-        places = np.arange(ends[-1] if len(ends) else 0) + repeat_in_chunks(starts - (ends - counts), counts)
-        return np.asarray(entries.dimensions[places])
+        positions = np.arange(ends[-1] if len(ends) else 0) + repeat_in_chunks(starts - (ends - counts), counts)
+        return np.asarray(entries.dimensions[positions])
 
 
 def query_terms(query: np.ndarray) -> tuple[Dimensions, Floats]:

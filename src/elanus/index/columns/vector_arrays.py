@@ -24,7 +24,7 @@ from elanus.base.errors import InvariantError, check
 from elanus.index.columns.binary import BinaryVectors
 from elanus.index.columns.whole_query_scan import ScoredRows
 from elanus.index.contract import Floats, RowMask, Rows
-from elanus.index.vectors import Stored, Vectors, as_float32, normalised, squared_norms
+from elanus.index.vectors import Stored, Vectors, as_float32, normalize, squared_norms
 from elanus.model.columns import NUMPY_DTYPES
 from elanus.model.elements import non_null_vector_mask
 from elanus.model.schema import FieldSchema
@@ -87,14 +87,14 @@ class MultiVectors:
         return np.asarray((offsets - offsets[0]) // (np.dtype(NUMPY_DTYPES[self.vector_type]).itemsize * self._width))
 
     @cached_property
-    def given(self) -> npt.NDArray[np.bool_] | None:
+    def non_null(self) -> npt.NDArray[np.bool_] | None:
         """The mask of non-null vectors, or None if there are no nulls."""
         return non_null_vector_mask(self._stored) if self.may_lack else None
 
     @cached_property
     def _filled(self) -> Stored:
         """All vectors of all rows in their storage type, with zeros for null ones."""
-        return self._stored if self.given is None else np.where(self.given[:, None], self._stored, 0)
+        return self._stored if self.non_null is None else np.where(self.non_null[:, None], self._stored, 0)
 
     @property
     def flat(self) -> Stored:
@@ -112,7 +112,7 @@ class MultiVectors:
 
     @cached_property
     def _units(self) -> Floats:
-        return normalised(self.flat)
+        return normalize(self.flat)
 
     @cached_property
     def _squares(self) -> Floats:
@@ -130,45 +130,45 @@ class MultiVectors:
     def elements_in(self, mask: RowMask | None) -> RowMask | None:
         """Expand a row mask to an element mask that also excludes null elements."""
         if mask is None:
-            return None if self.given is None else RowMask.of(self.given)
+            return None if self.non_null is None else RowMask.of(self.non_null)
         keep = repeat_in_chunks(mask.keep, np.diff(self.bounds))
-        return RowMask.of(keep if self.given is None else keep & self.given)
+        return RowMask.of(keep if self.non_null is None else keep & self.non_null)
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> ScoredRows:
         floats = query[~np.isnan(query)]
         check(len(floats) % self.dimension == 0, "the query length is not a multiple of the dimension")
-        asked = floats.reshape(-1, self.dimension)
+        prepared = floats.reshape(-1, self.dimension)
         chosen = np.arange(len(self)) if rows is None else rows
         chosen = chosen[self.bounds[chosen + 1] > self.bounds[chosen]]
-        if not len(chosen) or not len(asked):
+        if not len(chosen) or not len(prepared):
             return ScoredRows(chosen[:0], np.empty(0, np.float32))
         starts, lengths = self.bounds[chosen], self.bounds[chosen + 1] - self.bounds[chosen]
         begins = np.cumsum(lengths) - lengths
         members = repeat_in_chunks(starts - begins, lengths) + np.arange(int(lengths.sum()))
-        pairs = self._pairs(asked, metric, members)
+        pairs = self._pairs(prepared, metric, members)
         best = (np.maximum if metric.larger_is_better else np.minimum).reduceat(pairs, begins, axis=0)
         return ScoredRows(chosen, best.sum(axis=1, dtype=np.float64).astype(np.float32))
 
-    def _pairs(self, asked: Floats, metric: Metric, members: Rows) -> Floats:
+    def _pairs(self, prepared: Floats, metric: Metric, members: Rows) -> Floats:
         """Score the elements `members` against the query's vectors, with shape (m, query vectors)."""
         match metric:
             case Metric.MAX_SIM | Metric.MAX_SIM_COSINE:
-                return np.asarray(self._units[members] @ normalised(asked).T)
+                return np.asarray(self._units[members] @ normalize(prepared).T)
             case Metric.MAX_SIM_IP:
-                return np.asarray(as_float32(self._filled[members]) @ asked.T)
+                return np.asarray(as_float32(self._filled[members]) @ prepared.T)
             case Metric.MAX_SIM_L2:
-                products = as_float32(self._filled[members]) @ asked.T
-                squares = self._squares[members][:, None] + squared_norms(asked)[None, :]
+                products = as_float32(self._filled[members]) @ prepared.T
+                squares = self._squares[members][:, None] + squared_norms(prepared)[None, :]
                 return np.asarray(np.maximum(squares - 2 * products, 0))
             case Metric.MAX_SIM_HAMMING | Metric.MAX_SIM_JACCARD:
                 column, inner = BinaryVectors(self._filled[members]), INNER_METRICS[metric]
-                return np.stack([column.scored(bits, inner, None).scores for bits in packed_bits(asked)], axis=1)
+                return np.stack([column.scored(bits, inner, None).scores for bits in packed_bits(prepared)], axis=1)
         raise InvariantError(f"{metric} does not compare vector arrays")
 
 
-def packed_bits(asked: Floats) -> Stored:
+def packed_bits(prepared: Floats) -> Stored:
     """Convert query vectors of zeros and ones back to binary vectors."""
-    return np.packbits(asked != 0, axis=1)
+    return np.packbits(prepared != 0, axis=1)
 
 
 def pack_vector_array_queries(queries: Sequence[bytes], vector_type: DataType = DataType.FLOAT_VECTOR) -> Floats:

@@ -46,30 +46,30 @@ def search_scored(
 
     Results are padded as described in `contract`.
     """
-    answer = empty_best_rows(len(queries), k, metric)
+    result = empty_best_rows(len(queries), k, metric)
     rows = None if mask is None else mask.rows
     if not len(vectors) or (rows is not None and not len(rows)):
-        return answer
-    for place, query in enumerate(queries):
+        return result
+    for position, query in enumerate(queries):
         found = vectors.scored(query, metric, rows)
         if "radius" in params:
             inside = np.flatnonzero(in_range(found.scores, metric, params))
             found = ScoredRows(found.rows[inside], found.scores[inside])
         best = best_of(found.scores, found.rows, k, metric)
-        answer.scores[place], answer.rows[place] = best.scores[0], best.rows[0]
-    return answer
+        result.scores[position], result.rows[position] = best.scores[0], best.rows[0]
+    return result
 
 
 def best_scored_among(
     vectors: ScoredVectors, queries: np.ndarray, k: int, metric: Metric, candidates: Rows
 ) -> BestRows:
     """Return the top k of each query's candidates (q, any), which must be distinct apart from -1 padding."""
-    answer = empty_best_rows(len(queries), k, metric)
-    for place, query in enumerate(queries):
-        found = vectors.scored(query, metric, np.sort(candidates[place][candidates[place] >= 0]))
+    result = empty_best_rows(len(queries), k, metric)
+    for position, query in enumerate(queries):
+        found = vectors.scored(query, metric, np.sort(candidates[position][candidates[position] >= 0]))
         best = best_of(found.scores, found.rows, k, metric)
-        answer.scores[place], answer.rows[place] = best.scores[0], best.rows[0]
-    return answer
+        result.scores[position], result.rows[position] = best.scores[0], best.rows[0]
+    return result
 
 
 def scored_cost_us(vectors: ScoredVectors, queries: np.ndarray) -> float:

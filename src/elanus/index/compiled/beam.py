@@ -47,16 +47,16 @@ class NodeLayout(NamedTuple):
 class Records(NamedTuple):
     """The words just read, viewed as floats and as integers, and each frontier record's offset in them (q, beam).
 
-    Nodes below `kept_count` are never read: they are cached in `kept_floats` and `kept_integers`, laid out by
+    Nodes below `cached_count` are never read: they are cached in `cached_floats` and `cached_integers`, laid out by
     `placing`.
     """
 
     floats: Floats32
     integers: Ints32
     starts: Ints64
-    kept_floats: Floats32
-    kept_integers: Ints32
-    kept_count: int
+    cached_floats: Floats32
+    cached_integers: Ints32
+    cached_count: int
     placing: NodeLayout
 
 
@@ -100,21 +100,21 @@ def start_beam_search(query_count: int, row_count: int, capacity: int, beam: int
     return walk
 
 
-def step_numpy(codes: Uints8, asked: BeamQueries, records: Records, walk: BeamState) -> int:
+def step_numpy(codes: Uints8, batch: BeamQueries, records: Records, walk: BeamState) -> int:
     """NumPy fallback of `step`: process all nodes read, then continue while the frontiers are cached in memory."""
     ready = np.flatnonzero(walk.frontier_counts)
     while len(ready):
-        _advance_numpy(codes, asked, records, walk, ready)
-        wanted = np.arange(walk.frontier.shape[1]) < walk.frontier_counts[ready, None]
-        is_away = (wanted & (walk.frontier[ready] >= records.kept_count)).any(axis=1)
-        ready = ready[wanted.any(axis=1) & ~is_away]
+        _advance_numpy(codes, batch, records, walk, ready)
+        pending = np.arange(walk.frontier.shape[1]) < walk.frontier_counts[ready, None]
+        is_non_resident = (pending & (walk.frontier[ready] >= records.cached_count)).any(axis=1)
+        ready = ready[pending.any(axis=1) & ~is_non_resident]
     return int(walk.frontier_counts.sum())
 
 
-def _advance_numpy(codes: Uints8, asked: BeamQueries, records: Records, walk: BeamState, ready: Ints64) -> None:
+def _advance_numpy(codes: Uints8, batch: BeamQueries, records: Records, walk: BeamState, ready: Ints64) -> None:
     """Process the frontiers of the `ready` queries and choose their next ones."""
-    lines, places = np.nonzero(np.arange(walk.frontier.shape[1]) < walk.frontier_counts[ready, None])
-    owners, around = _score_numpy(asked, records, walk, ready[lines], places)
+    lines, positions = np.nonzero(np.arange(walk.frontier.shape[1]) < walk.frontier_counts[ready, None])
+    owners, around = _score_numpy(batch, records, walk, ready[lines], positions)
     walk.found_counts[ready] += walk.frontier_counts[ready]
     row_count = len(codes)
     met = walk.met.reshape(-1)
@@ -124,7 +124,7 @@ def _advance_numpy(codes: Uints8, asked: BeamQueries, records: Records, walk: Be
     owners, around = np.divmod(pairs, row_count)
     part_count = codes.shape[1]
     at = (owners[:, None] * part_count + np.arange(part_count)) * CODE_VALUES + codes[around]
-    distances = asked.tables.reshape(-1)[at].sum(axis=1)
+    distances = batch.tables.reshape(-1)[at].sum(axis=1)
     begins, ends = np.searchsorted(owners, ready), np.searchsorted(owners, ready, side="right")
     for query, begin, end in zip(ready.tolist(), begins.tolist(), ends.tolist(), strict=True):
         _join_numpy(walk, query, around[begin:end].astype(np.int32), distances[begin:end])
@@ -132,25 +132,25 @@ def _advance_numpy(codes: Uints8, asked: BeamQueries, records: Records, walk: Be
 
 
 def _score_numpy(
-    asked: BeamQueries, records: Records, walk: BeamState, queries: Ints64, places: Ints64
+    batch: BeamQueries, records: Records, walk: BeamState, queries: Ints64, positions: Ints64
 ) -> tuple[Ints64, Ints64]:
     """Score the frontier nodes. Return the query of each of their neighbours, and the neighbours."""
-    dimension, placing = asked.queries.shape[1], records.placing
-    nodes = walk.frontier[queries, places].astype(np.int64)
+    dimension, placing = batch.queries.shape[1], records.placing
+    nodes = walk.frontier[queries, positions].astype(np.int64)
     columns = np.arange(dimension + 1 + placing.degree)
     words = np.empty((len(nodes), len(columns)), np.float32)
-    kept = nodes < records.kept_count
-    groups, slots = np.divmod(nodes[kept], placing.group_nodes)
+    cached = nodes < records.cached_count
+    groups, slots = np.divmod(nodes[cached], placing.group_nodes)
     starts = groups * placing.group_words + slots * placing.record_words
-    words[kept] = records.kept_floats[starts[:, None] + columns]
-    words[~kept] = records.floats[records.starts[queries, places][~kept][:, None] + columns]
-    vectors, own = words[:, :dimension], asked.queries[queries]
-    if asked.is_distance:
+    words[cached] = records.cached_floats[starts[:, None] + columns]
+    words[~cached] = records.floats[records.starts[queries, positions][~cached][:, None] + columns]
+    vectors, own = words[:, :dimension], batch.queries[queries]
+    if batch.is_distance:
         own = own - vectors
         scores = np.einsum("ij,ij->i", own, own)
     else:
         scores = -np.einsum("ij,ij->i", own, vectors)
-    found_at = walk.found_counts[queries] + places
+    found_at = walk.found_counts[queries] + positions
     walk.found[queries, found_at] = nodes
     walk.scores[queries, found_at] = scores
     integers = words.view(np.int32)
@@ -178,8 +178,8 @@ def _join_numpy(walk: BeamState, query: int, fresh: Ints32, distances: Floats32)
 
 
 def _choose_numpy(walk: BeamState, query: int) -> None:
-    room = walk.found.shape[1] - walk.found_counts[query]
-    unread = np.flatnonzero(walk.is_read[query, : walk.counts[query]] == 0)[: min(walk.frontier.shape[1], room)]
+    free = walk.found.shape[1] - walk.found_counts[query]
+    unread = np.flatnonzero(walk.is_read[query, : walk.counts[query]] == 0)[: min(walk.frontier.shape[1], free)]
     walk.is_read[query, unread] = 1
     walk.frontier[query, : len(unread)] = walk.nodes[query, unread]
     walk.frontier_counts[query] = len(unread)
@@ -188,8 +188,8 @@ def _choose_numpy(walk: BeamState, query: int) -> None:
 @part
 def _code_distance(codes: Uints8, node: int, tables: Floats32) -> np.float32:
     total = np.float32(0)
-    for place in range(codes.shape[1]):
-        total += tables[place, codes[node, place]]
+    for position in range(codes.shape[1]):
+        total += tables[position, codes[node, position]]
     return total
 
 
@@ -197,12 +197,12 @@ def _code_distance(codes: Uints8, node: int, tables: Floats32) -> np.float32:
 def _exact_score(query: Floats32, words: Floats32, start: int, is_distance: bool) -> np.float32:
     total = np.float32(0)
     if is_distance:
-        for place in range(len(query)):
-            difference = query[place] - words[start + place]
+        for position in range(len(query)):
+            difference = query[position] - words[start + position]
             total += difference * difference
         return total
-    for place in range(len(query)):
-        total += query[place] * words[start + place]
+    for position in range(len(query)):
+        total += query[position] * words[start + position]
     return -total
 
 
@@ -227,10 +227,10 @@ def _insert(walk: BeamState, query: int, node: int, distance: np.float32) -> Non
 
 @part
 def _choose_next(walk: BeamState, query: int) -> int:
-    room = walk.found.shape[1] - walk.found_counts[query]
+    free = walk.found.shape[1] - walk.found_counts[query]
     chosen = 0
     for at in range(walk.counts[query]):
-        if chosen == min(walk.frontier.shape[1], room):
+        if chosen == min(walk.frontier.shape[1], free):
             break
         if walk.is_read[query, at] == 0:
             walk.is_read[query, at] = 1
@@ -241,38 +241,38 @@ def _choose_next(walk: BeamState, query: int) -> int:
 
 
 @part
-def _is_kept(walk: BeamState, query: int, kept_count: int) -> bool:
+def _is_cached(walk: BeamState, query: int, retained_count: int) -> bool:
     """Return whether the query's whole frontier is cached in memory."""
-    is_kept = True
-    for place in range(walk.frontier_counts[query]):
-        is_kept &= walk.frontier[query, place] < kept_count
-    return is_kept
+    is_retained = True
+    for position in range(walk.frontier_counts[query]):
+        is_retained &= walk.frontier[query, position] < retained_count
+    return is_retained
 
 
 @part
-def _kept_start(node: int, placing: NodeLayout) -> int:
+def _cached_start(node: int, placing: NodeLayout) -> int:
     return node // placing.group_nodes * placing.group_words + node % placing.group_nodes * placing.record_words
 
 
 @kernel(step_numpy)
-def step(codes: Uints8, asked: BeamQueries, records: Records, walk: BeamState) -> int:
+def step(codes: Uints8, batch: BeamQueries, records: Records, walk: BeamState) -> int:
     """Advance all searches by one step, using PQ `codes` (n, m). Return the total number of nodes to read next."""
-    dimension = asked.queries.shape[1]
-    wanted = 0
+    dimension = batch.queries.shape[1]
+    pending = 0
     for query in range(len(walk.counts)):
-        tables, met = asked.tables[query], walk.met[query]
+        tables, met = batch.tables[query], walk.met[query]
         goes_on = walk.frontier_counts[query] > 0
         while goes_on:
-            for place in range(walk.frontier_counts[query]):
-                own = walk.frontier[query, place]
-                start = records.starts[query, place]
+            for position in range(walk.frontier_counts[query]):
+                own = walk.frontier[query, position]
+                start = records.starts[query, position]
                 floats, integers = records.floats, records.integers
-                if own < records.kept_count:
-                    start = _kept_start(own, records.placing)
-                    floats, integers = records.kept_floats, records.kept_integers
+                if own < records.cached_count:
+                    start = _cached_start(own, records.placing)
+                    floats, integers = records.cached_floats, records.cached_integers
                 count = walk.found_counts[query]
                 walk.found[query, count] = own
-                walk.scores[query, count] = _exact_score(asked.queries[query], floats, start, asked.is_distance)
+                walk.scores[query, count] = _exact_score(batch.queries[query], floats, start, batch.is_distance)
                 walk.found_counts[query] += 1
                 first = start + dimension + 1
                 for at in range(first, first + integers[first - 1]):
@@ -280,6 +280,6 @@ def step(codes: Uints8, asked: BeamQueries, records: Records, walk: BeamState) -
                     if met[node] == 0:
                         met[node] = 1
                         _insert(walk, query, node, _code_distance(codes, node, tables))
-            goes_on = _choose_next(walk, query) > 0 and _is_kept(walk, query, records.kept_count)
-        wanted += walk.frontier_counts[query]
-    return wanted
+            goes_on = _choose_next(walk, query) > 0 and _is_cached(walk, query, records.cached_count)
+        pending += walk.frontier_counts[query]
+    return pending

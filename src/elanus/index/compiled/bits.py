@@ -39,22 +39,22 @@ Nearest = tuple[Floats32, Ints32, Ints64]
 """Negated distances and rows (q, k), best first, and the number of hits per query."""
 
 
-def nearest_bits_numpy(lists: BitLists, queries: Uints64, wanted: BitSearchOptions) -> Nearest:
+def nearest_bits_numpy(lists: BitLists, queries: Uints64, options: BitSearchOptions) -> Nearest:
     """NumPy fallback of `nearest_bits`."""
-    scores = np.empty((len(queries), wanted.k), np.float32)
-    rows, counts = np.empty((len(queries), wanted.k), np.int32), np.zeros(len(queries), np.int64)
-    for place, query in enumerate(queries):
-        nearest = np.argsort(-_closeness(lists.centroids, query, wanted.is_jaccard), kind="stable")
-        spans = [slice(lists.offsets[one], lists.offsets[one + 1]) for one in nearest[: wanted.list_count]]
+    scores = np.empty((len(queries), options.k), np.float32)
+    rows, counts = np.empty((len(queries), options.k), np.int32), np.zeros(len(queries), np.int64)
+    for position, query in enumerate(queries):
+        nearest = np.argsort(-_closeness(lists.centroids, query, options.is_jaccard), kind="stable")
+        spans = [slice(lists.offsets[one], lists.offsets[one + 1]) for one in nearest[: options.list_count]]
         met = np.concatenate([lists.rows[span] for span in spans])
         members = np.concatenate([lists.vectors[span] for span in spans])
-        if len(wanted.keep):
-            kept = np.flatnonzero(wanted.keep[met])
-            met, members = met[kept], members[kept]
-        found = _closeness(members, query, wanted.is_jaccard)
-        best = np.lexsort((met, -found))[: wanted.k]
-        counts[place] = len(best)
-        scores[place, : len(best)], rows[place, : len(best)] = found[best], met[best]
+        if len(options.keep):
+            passing = np.flatnonzero(options.keep[met])
+            met, members = met[passing], members[passing]
+        found = _closeness(members, query, options.is_jaccard)
+        best = np.lexsort((met, -found))[: options.k]
+        counts[position] = len(best)
+        scores[position, : len(best)], rows[position, : len(best)] = found[best], met[best]
     return scores, rows, counts
 
 
@@ -89,23 +89,23 @@ def _near(vector: Uints64, query: Uints64, is_jaccard: bool) -> float:
 
 
 @kernel(nearest_bits_numpy)
-def nearest_bits(lists: BitLists, queries: Uints64, wanted: BitSearchOptions) -> Nearest:
+def nearest_bits(lists: BitLists, queries: Uints64, options: BitSearchOptions) -> Nearest:
     """Return the top k rows of each query from its nearest lists."""
-    scores = np.empty((len(queries), wanted.k), np.float32)
-    rows, counts = np.empty((len(queries), wanted.k), np.int32), np.zeros(len(queries), np.int64)
-    list_scores, nearest = np.empty(wanted.list_count, np.float32), np.empty(wanted.list_count, np.int32)
-    for place in range(len(queries)):
-        query, list_count, count = queries[place], 0, 0
+    scores = np.empty((len(queries), options.k), np.float32)
+    rows, counts = np.empty((len(queries), options.k), np.int32), np.zeros(len(queries), np.int64)
+    list_scores, nearest = np.empty(options.list_count, np.float32), np.empty(options.list_count, np.int32)
+    for position in range(len(queries)):
+        query, list_count, count = queries[position], 0, 0
         for one in range(len(lists.centroids)):
-            near = _near(lists.centroids[one], query, wanted.is_jaccard)
+            near = _near(lists.centroids[one], query, options.is_jaccard)
             list_count = push(list_scores, nearest, list_count, near, one)
         for one in nearest[:list_count]:
             for at in range(lists.offsets[one], lists.offsets[one + 1]):
                 row = lists.rows[at]
-                if len(wanted.keep) == 0 or wanted.keep[row]:
-                    near = _near(lists.vectors[at], query, wanted.is_jaccard)
-                    if count < wanted.k or near >= scores[place, 0]:
-                        count = push(scores[place], rows[place], count, near, row)
-        order(scores[place], rows[place], count)
-        counts[place] = count
+                if len(options.keep) == 0 or options.keep[row]:
+                    near = _near(lists.vectors[at], query, options.is_jaccard)
+                    if count < options.k or near >= scores[position, 0]:
+                        count = push(scores[position], rows[position], count, near, row)
+        order(scores[position], rows[position], count)
+        counts[position] = count
     return scores, rows, counts

@@ -34,11 +34,11 @@ def scan_codes(codes: Uints8, query: Floats32, is_distance: bool) -> Floats32:
     for row in range(len(codes)):
         total = np.float32(0)
         if is_distance:
-            for place in range(len(query)):
-                difference = query[place] - np.float32(codes[row, place])
+            for position in range(len(query)):
+                difference = query[position] - np.float32(codes[row, position])
                 total += difference * difference
         else:
-            for place in range(len(query)):
-                total += query[place] * np.float32(codes[row, place])
+            for position in range(len(query)):
+                total += query[position] * np.float32(codes[row, position])
         out[row] = total
     return out

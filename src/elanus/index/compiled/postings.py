@@ -117,23 +117,23 @@ Best = tuple[Floats32, Ints32]
 """Up to k scores and rows, unordered."""
 
 
-def best_rows_numpy(lists: PostingLists, terms: Terms, wanted: PostingSearchOptions) -> Best:
+def best_rows_numpy(lists: PostingLists, terms: Terms, options: PostingSearchOptions) -> Best:
     """NumPy fallback of `best_rows`: accumulate all products, one term at a time."""
     sums, touched = np.zeros(lists.row_count), np.zeros(lists.row_count, np.bool_)
     for start, stop, worth in zip(terms.starts, terms.stops, terms.worth, strict=True):
         rows = lists.rows[start:stop]
         sums[rows] += _shares_numpy(lists, terms, start, stop) * worth
         touched[rows] = True
-    if len(wanted.keep):
-        touched &= wanted.keep.view(np.bool_)
+    if len(options.keep):
+        touched &= options.keep.view(np.bool_)
     rows = np.flatnonzero(touched).astype(np.int32)
     scores = sums[rows].astype(np.float32)
-    inside = (scores > wanted.floor) & (scores <= wanted.ceiling)
+    inside = (scores > options.floor) & (scores <= options.ceiling)
     rows, scores = rows[inside], scores[inside]
-    if len(rows) > wanted.k:
-        near = scores >= np.partition(scores, -wanted.k)[-wanted.k]
+    if len(rows) > options.k:
+        near = scores >= np.partition(scores, -options.k)[-options.k]
         rows, scores = rows[near], scores[near]
-    order = np.lexsort((rows, -scores))[: wanted.k]
+    order = np.lexsort((rows, -scores))[: options.k]
     return scores[order], rows[order]
 
 
@@ -213,11 +213,11 @@ def _sort_by_bound(order: Ints64, bounds: Floats64) -> None:
         order[:] = np.argsort(bounds)
         return
     for last in range(1, len(order)):
-        term, place = order[last], last
-        while place > 0 and bounds[order[place - 1]] > bounds[term]:
-            order[place] = order[place - 1]
-            place -= 1
-        order[place] = term
+        term, position = order[last], last
+        while position > 0 and bounds[order[position - 1]] > bounds[term]:
+            order[position] = order[position - 1]
+            position -= 1
+        order[position] = term
 
 
 class Scratch(NamedTuple):
@@ -225,7 +225,8 @@ class Scratch(NamedTuple):
 
     Per term: its postings [begins, ends) in the window, its bound there, and whether it is non-essential (`is_weak`).
     `order` sorts the terms by bound. `sums` has one accumulator per window row, and is 0 between windows. `noted` and
-    `found` hold the offsets of touched rows and of candidates. `kept_scores` and `kept_rows` are the top-k heap.
+    `found` hold the offsets of touched rows and of candidates. `retained_scores` and `retained_rows` are the top-k
+    heap.
     """
 
     begins: Ints64
@@ -236,8 +237,8 @@ class Scratch(NamedTuple):
     sums: Floats32
     noted: Ints32
     found: Ints32
-    kept_scores: Floats32
-    kept_rows: Ints32
+    retained_scores: Floats32
+    retained_rows: Ints32
 
 
 @part
@@ -256,10 +257,10 @@ def _add_and_track(
     """Like `_add_up`, but append newly touched offsets to the first `count` of `noted`. Return the new count."""
     factor, sums, noted = np.float32(weight), scratch.sums, scratch.noted
     for at in range(span[0], span[1]):
-        place = lists.rows[at] - window
-        noted[count] = place
-        count += sums[place] == 0
-        sums[place] += factor * lists.weights[at] + TINY
+        position = lists.rows[at] - window
+        noted[count] = position
+        count += sums[position] == 0
+        sums[position] += factor * lists.weights[at] + TINY
     return count
 
 
@@ -267,8 +268,8 @@ def _add_and_track(
 def _add_codes(codes: Uints8, step: float, sums: Floats32) -> None:
     """Add a dense term's codes for one window to the accumulators."""
     factor = np.float32(step)
-    for place in range(len(codes)):
-        sums[place] += factor * np.float32(codes[place])
+    for position in range(len(codes)):
+        sums[position] += factor * np.float32(codes[position])
 
 
 @part
@@ -278,44 +279,44 @@ def _add_four_codes(lists: PostingLists, window: int, dense: Ints64, steps: Floa
     first, second = lists.codes[dense[0], window:end], lists.codes[dense[1], window:end]
     third, fourth = lists.codes[dense[2], window:end], lists.codes[dense[3], window:end]
     one, two, three, four = np.float32(steps[0]), np.float32(steps[1]), np.float32(steps[2]), np.float32(steps[3])
-    for place in range(len(first)):
-        sums[place] += (one * np.float32(first[place]) + two * np.float32(second[place])) + (
-            three * np.float32(third[place]) + four * np.float32(fourth[place])
+    for position in range(len(first)):
+        sums[position] += (one * np.float32(first[position]) + two * np.float32(second[position])) + (
+            three * np.float32(third[position]) + four * np.float32(fourth[position])
         )
 
 
 @part
-def _places_above(sums: Floats32, threshold: float, found: Ints32) -> int:
+def _positions_above(sums: Floats32, threshold: float, found: Ints32) -> int:
     """Fill `found` with the ascending offsets whose sum exceeds both the threshold and 0; return their count."""
     count = 0
     limit = np.float32(max(threshold, 0.0))
     for start in range(0, len(sums), CHUNK):
         largest = np.float32(0)
-        for place in range(start, start + CHUNK):
-            largest = max(largest, sums[place])
+        for position in range(start, start + CHUNK):
+            largest = max(largest, sums[position])
         if largest > limit:
-            for place in range(start, start + CHUNK):
-                found[count] = place
-                count += sums[place] > limit
+            for position in range(start, start + CHUNK):
+                found[count] = position
+                count += sums[position] > limit
     return count
 
 
 @part
-def _only_kept(found: Ints32, count: int, keep: Uints8, window: int) -> int:
-    kept = 0
+def _only_passing(found: Ints32, count: int, keep: Uints8, window: int) -> int:
+    retained = 0
     for at in range(count):
-        found[kept] = found[at]
-        kept += keep[window + found[at]]
-    return kept
+        found[retained] = found[at]
+        retained += keep[window + found[at]]
+    return retained
 
 
 @part
 def _only_above(found: Ints32, count: int, sums: Floats32, limit: float) -> int:
-    kept = 0
+    retained = 0
     for at in range(count):
-        found[kept] = found[at]
-        kept += sums[found[at]] > limit
-    return kept
+        found[retained] = found[at]
+        retained += sums[found[at]] > limit
+    return retained
 
 
 @part
@@ -324,18 +325,18 @@ def _look_up(
 ) -> None:
     """Add the term to the accumulators of the candidates in `found`."""
     factor = np.float32(weight)
-    for place in found:
-        at = _seek(lists.rows, span[0], span[1], window + place)
-        if at < span[1] and lists.rows[at] == window + place:
-            sums[place] += factor * lists.weights[at]
+    for position in found:
+        at = _seek(lists.rows, span[0], span[1], window + position)
+        if at < span[1] and lists.rows[at] == window + position:
+            sums[position] += factor * lists.weights[at]
 
 
 @part
 def _look_up_codes(codes: Uints8, step: float, found: Ints32, sums: Floats32) -> None:
     """Add a dense term to the accumulators of the candidates in `found`."""
     factor = np.float32(step)
-    for place in found:
-        sums[place] += factor * np.float32(codes[place])
+    for position in found:
+        sums[position] += factor * np.float32(codes[position])
 
 
 @part
@@ -398,17 +399,19 @@ def _add_essential(lists: PostingLists, terms: Terms, window: int, scratch: Scra
 
 
 @part
-def _add_weak(lists: PostingLists, terms: Terms, term: int, window: int, scratch: Scratch, places: int) -> bool:
+def _add_weak(
+    lists: PostingLists, terms: Terms, term: int, window: int, scratch: Scratch, candidate_count: int
+) -> bool:
     """Add a non-essential term to the candidates, or to all rows if that is faster; return True in that case."""
-    span, found, sums = (scratch.begins[term], scratch.ends[term]), scratch.found[:places], scratch.sums
+    span, found, sums = (scratch.begins[term], scratch.ends[term]), scratch.found[:candidate_count], scratch.sums
     if terms.dense[term] >= 0:
         codes = lists.codes[terms.dense[term], window : window + WINDOW]
-        if places * GATHERED > len(codes):
+        if candidate_count * GATHERED > len(codes):
             _add_codes(codes, terms.steps[term], sums)
             return True
         _look_up_codes(codes, terms.steps[term], found, sums)
         return False
-    if span[1] - span[0] < SCATTERED * places:
+    if span[1] - span[0] < SCATTERED * candidate_count:
         _add_up(lists, span, terms.weights[term], window, sums)
         return True
     _look_up(lists, span, terms.weights[term], window, found, sums)
@@ -434,18 +437,18 @@ def _offer(
     """
     score = _exact(lists, terms, scratch.begins, scratch.ends, row)
     if score > limits[0] and score <= limits[1]:
-        return push(scratch.kept_scores, scratch.kept_rows, count, score, row)
+        return push(scratch.retained_scores, scratch.retained_rows, count, score, row)
     return count
 
 
 @part
 def _max_score_window(
-    lists: PostingLists, terms: Terms, wanted: PostingSearchOptions, window: int, scratch: Scratch, count: int
+    lists: PostingLists, terms: Terms, options: PostingSearchOptions, window: int, scratch: Scratch, count: int
 ) -> int:
     """Run MaxScore on one window, for rows with a positive score. Return the heap's new size."""
-    least = max(wanted.floor, 0.0)
-    if count == wanted.k:
-        least = max(least, np.float64(scratch.kept_scores[0]))
+    least = max(options.floor, 0.0)
+    if count == options.k:
+        least = max(least, np.float64(scratch.retained_scores[0]))
     _bound_window(lists, terms, scratch.begins, scratch.ends, scratch.bounds)
     order = scratch.order
     _sort_by_bound(order, scratch.bounds)
@@ -463,27 +466,27 @@ def _max_score_window(
     for term in order[:weak_count]:
         rest += scratch.bounds[term] if scratch.is_weak[term] else 0.0
     slack = 1.0 + (len(order) + 8) * ROUNDING
-    places = noted if few else _places_above(scratch.sums, least / slack - rest, scratch.found)
-    if len(wanted.keep):
-        places = _only_kept(scratch.found, places, wanted.keep, window)
+    candidate_count = noted if few else _positions_above(scratch.sums, least / slack - rest, scratch.found)
+    if len(options.keep):
+        candidate_count = _only_passing(scratch.found, candidate_count, options.keep, window)
     for term in order[:weak_count][::-1]:
         if scratch.is_weak[term]:
-            places = _only_above(scratch.found, places, scratch.sums, least / slack - rest)
-            if places == 0:
+            candidate_count = _only_above(scratch.found, candidate_count, scratch.sums, least / slack - rest)
+            if candidate_count == 0:
                 break
-            few &= not _add_weak(lists, terms, term, window, scratch, places)
+            few &= not _add_weak(lists, terms, term, window, scratch, candidate_count)
             rest -= scratch.bounds[term]
-    places = _only_above(scratch.found, places, scratch.sums, least / slack)
+    candidate_count = _only_above(scratch.found, candidate_count, scratch.sums, least / slack)
     if noted:
-        scratch.found[:places].sort()
-    for place in scratch.found[:places]:
-        if scratch.sums[place] * slack > least:
-            count = _offer(lists, terms, scratch, count, window + place, (least, wanted.ceiling))
-            if count == wanted.k:
-                least = max(least, np.float64(scratch.kept_scores[0]))
+        scratch.found[:candidate_count].sort()
+    for position in scratch.found[:candidate_count]:
+        if scratch.sums[position] * slack > least:
+            count = _offer(lists, terms, scratch, count, window + position, (least, options.ceiling))
+            if count == options.k:
+                least = max(least, np.float64(scratch.retained_scores[0]))
     if few:
-        for place in scratch.noted[:noted]:
-            scratch.sums[place] = 0
+        for position in scratch.noted[:noted]:
+            scratch.sums[position] = 0
     else:
         scratch.sums[:] = 0
     return count
@@ -491,29 +494,29 @@ def _max_score_window(
 
 @part
 def _score_window_exhaustively(
-    lists: PostingLists, terms: Terms, wanted: PostingSearchOptions, window: int, scratch: Scratch, count: int
+    lists: PostingLists, terms: Terms, options: PostingSearchOptions, window: int, scratch: Scratch, count: int
 ) -> int:
     """Score every row of one window that matches any term, without pruning. Return the heap's new size."""
-    least = max(wanted.floor, np.float64(scratch.kept_scores[0])) if count == wanted.k else wanted.floor
-    places = 0
+    least = max(options.floor, np.float64(scratch.retained_scores[0])) if count == options.k else options.floor
+    candidate_count = 0
     for term in range(len(terms.starts)):
         for at in range(scratch.begins[term], scratch.ends[term]):
-            place = lists.rows[at] - window
-            scratch.found[places] = place
-            places += scratch.sums[place] == 0
-            scratch.sums[place] = 1
-    scratch.found[:places].sort()
-    for place in scratch.found[:places]:
-        scratch.sums[place] = 0
-        if len(wanted.keep) == 0 or wanted.keep[window + place]:
-            count = _offer(lists, terms, scratch, count, window + place, (least, wanted.ceiling))
-            if count == wanted.k:
-                least = max(least, np.float64(scratch.kept_scores[0]))
+            position = lists.rows[at] - window
+            scratch.found[candidate_count] = position
+            candidate_count += scratch.sums[position] == 0
+            scratch.sums[position] = 1
+    scratch.found[:candidate_count].sort()
+    for position in scratch.found[:candidate_count]:
+        scratch.sums[position] = 0
+        if len(options.keep) == 0 or options.keep[window + position]:
+            count = _offer(lists, terms, scratch, count, window + position, (least, options.ceiling))
+            if count == options.k:
+                least = max(least, np.float64(scratch.retained_scores[0]))
     return count
 
 
 @kernel(best_rows_numpy)
-def best_rows(lists: PostingLists, terms: Terms, wanted: PostingSearchOptions) -> Best:
+def best_rows(lists: PostingLists, terms: Terms, options: PostingSearchOptions) -> Best:
     """Return the top k rows. Rows with a score of 0 or less are considered only if fewer than k others match."""
     size = len(terms.starts)
     scratch = Scratch(
@@ -525,17 +528,17 @@ def best_rows(lists: PostingLists, terms: Terms, wanted: PostingSearchOptions) -
         np.zeros(WINDOW, np.float32),
         np.empty(WINDOW + 1, np.int32),
         np.empty(WINDOW + 1, np.int32),
-        np.empty(wanted.k, np.float32),
-        np.empty(wanted.k, np.int32),
+        np.empty(options.k, np.float32),
+        np.empty(options.k, np.int32),
     )
     count = 0
     if terms.prunes:
         for window in range(0, lists.row_count, WINDOW):
             _enter(lists, terms, window, scratch)
-            count = _max_score_window(lists, terms, wanted, window, scratch, count)
-    if not terms.prunes or (count < wanted.k and wanted.floor < 0):
+            count = _max_score_window(lists, terms, options, window, scratch, count)
+    if not terms.prunes or (count < options.k and options.floor < 0):
         count = 0
         for window in range(0, lists.row_count, WINDOW):
             _enter(lists, terms, window, scratch)
-            count = _score_window_exhaustively(lists, terms, wanted, window, scratch, count)
-    return scratch.kept_scores[:count], scratch.kept_rows[:count]
+            count = _score_window_exhaustively(lists, terms, options, window, scratch, count)
+    return scratch.retained_scores[:count], scratch.retained_rows[:count]

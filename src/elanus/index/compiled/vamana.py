@@ -42,10 +42,10 @@ class VamanaParams(NamedTuple):
 def link_numpy(points: Floats32, graph: Adjacency, shape: VamanaParams, batch: Ints32, marks: Ints32) -> Ints32:
     """NumPy fallback of `link`."""
     out = np.full((len(batch), shape.degree), -1, np.int32)
-    for place, point in enumerate(batch):
+    for position, point in enumerate(batch):
         nodes, distances = _expanded_numpy(points, graph, shape, int(point))
         chosen = _robust_prune_numpy(points, shape, nodes, distances)
-        out[place, : len(chosen)] = chosen
+        out[position, : len(chosen)] = chosen
     return out
 
 
@@ -92,8 +92,8 @@ def _robust_prune_numpy(points: Floats32, shape: VamanaParams, nodes: Ints32, di
 
 def link_back_numpy(points: Floats32, graph: Adjacency, shape: VamanaParams, bounds: Ints64, edges: Ints32) -> int:
     """NumPy fallback of `link_back`."""
-    for place in range(len(bounds) - 1):
-        begin, end = int(bounds[place]), int(bounds[place + 1])
+    for position in range(len(bounds) - 1):
+        begin, end = int(bounds[position]), int(bounds[position + 1])
         target = int(edges[begin, 0])
         old = graph.neighbours[target, : graph.degrees[target]]
         new = edges[begin:end, 1]
@@ -121,8 +121,8 @@ def thin_numpy(points: Floats32, graph: Adjacency, shape: VamanaParams, begin: i
 @part
 def _distance(points: Floats32, one: int, other: int) -> np.float32:
     total = np.float32(0)
-    for place in range(points.shape[1]):
-        difference = points[one, place] - points[other, place]
+    for position in range(points.shape[1]):
+        difference = points[one, position] - points[other, position]
         total += difference * difference
     return total
 
@@ -191,8 +191,8 @@ def link(points: Floats32, graph: Adjacency, shape: VamanaParams, batch: Ints32,
     known, distances = np.empty(shape.list_size, np.int32), np.empty(shape.list_size, np.float32)
     limit = 4 * shape.list_size
     found, found_distances = np.empty(limit, np.int32), np.empty(limit, np.float32)
-    for place in range(len(batch)):
-        point = batch[place]
+    for position in range(len(batch)):
+        point = batch[position]
         marks[-1] += 2
         mark = marks[-1]
         marks[shape.entry] = mark
@@ -218,7 +218,7 @@ def link(points: Floats32, graph: Adjacency, shape: VamanaParams, batch: Ints32,
             first = min(first, lowest)
             while first < count and marks[known[first]] == mark + 1:
                 first += 1
-        _robust_prune(points, shape, found[:found_count], found_distances[:found_count], out[place])
+        _robust_prune(points, shape, found[:found_count], found_distances[:found_count], out[position])
     return out
 
 
@@ -229,8 +229,8 @@ def link_back(points: Floats32, graph: Adjacency, shape: VamanaParams, bounds: I
     Edges are grouped by target: group i is [bounds[i], bounds[i + 1]). Only the targets' lists are modified.
     """
     width = graph.neighbours.shape[1]
-    for place in range(len(bounds) - 1):
-        begin, end = bounds[place], bounds[place + 1]
+    for position in range(len(bounds) - 1):
+        begin, end = bounds[position], bounds[position + 1]
         target = edges[begin, 0]
         own, count = graph.neighbours[target], graph.degrees[target]
         joined = np.empty(count + end - begin, np.int32)

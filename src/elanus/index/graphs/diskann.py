@@ -47,7 +47,7 @@ from elanus.index.graphs.diskann_build import (
 from elanus.index.graphs.diskann_layout import WORD_BYTES, DiskGraph, FileGroups, Layout, MappedGroups, NodeGroups, pack
 from elanus.index.parameters import INT32_MAX, IntegerParameter, NumberParameter, Setting
 from elanus.index.scan.brute_force import empty_best_rows
-from elanus.index.vectors import normalised
+from elanus.index.vectors import normalize
 from elanus.model.schema import FieldSchema
 from elanus.model.types import Metric
 
@@ -102,36 +102,38 @@ class DiskAnnIndex:
         groups: NodeGroups = MappedGroups(read_array(data, trailer, "nodes"))
         if file is not None:
             groups = FileGroups(file, trailer.sections["nodes"].offset, layout.group_words * WORD_BYTES)
-        kept = int(trailer.params["kept_groups"])
-        self._graph = DiskGraph(layout, arrays["codebooks"], arrays["codes"], groups, kept)
+        cached = int(trailer.params["kept_groups"])
+        self._graph = DiskGraph(layout, arrays["codebooks"], arrays["codes"], groups, cached)
 
     def search(self, queries: Floats, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the graph. A mask does not affect the traversal; it only filters the visited rows."""
         check(queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
-        answer = empty_best_rows(len(queries), k, self.metric)
+        result = empty_best_rows(len(queries), k, self.metric)
         if self.row_count:
-            asked = _prepared(queries, self.metric)
+            prepared = _prepared(queries, self.metric)
             list_size, is_distance = self._list_size(k, params), self.metric is Metric.L2
             advance = step.soon if self._compiles else step.now
             step_size = max(1, min(QUERY_BLOCK, MET_BYTES_MAX // self.row_count))
-            for start in range(0, len(asked), step_size):
-                block = asked[start : start + step_size]
+            for start in range(0, len(prepared), step_size):
+                block = prepared[start : start + step_size]
                 walk = self._graph.walk(block, list_size, _beam(params), is_distance, advance)
-                for place in range(len(walk.found_counts)):
-                    self._take_best(walk, place, mask, answer.scores[start + place], answer.rows[start + place])
-        return answer
+                for position in range(len(walk.found_counts)):
+                    self._take_best(
+                        walk, position, mask, result.scores[start + position], result.rows[start + position]
+                    )
+        return result
 
-    def _take_best(self, walk: BeamState, place: int, mask: RowMask | None, scores: Floats, rows: Rows) -> None:
+    def _take_best(self, walk: BeamState, position: int, mask: RowMask | None, scores: Floats, rows: Rows) -> None:
         """Write one query's best rows over the padding, expanding each node to all rows with that vector."""
-        count = walk.found_counts[place]
-        nodes, own = walk.found[place, :count], walk.scores[place, :count]
+        count = walk.found_counts[position]
+        nodes, own = walk.found[position, :count], walk.scores[position, :count]
         sizes = self._starts[nodes + 1] - self._starts[nodes]
         offsets = np.arange(sizes.sum()) - np.repeat(np.cumsum(sizes) - sizes, sizes)
         met = self._rows[np.repeat(self._starts[nodes], sizes) + offsets].astype(np.int64)
         badness = np.repeat(own, sizes)
         if mask is not None:
-            kept = mask.keep[met]
-            met, badness = met[kept], badness[kept]
+            passing = mask.keep[met]
+            met, badness = met[passing], badness[passing]
         order = np.lexsort((met, badness))[: len(rows)]
         rows[: len(order)] = met[order]
         scores[: len(order)] = _as_scores(badness[order], self.metric)
@@ -152,8 +154,8 @@ class DiskAnnIndex:
         return CALL_US + self._list_size(k, params) * (READ_US if step.is_ready else PLAIN_READ_US)
 
     def _list_size(self, k: int, params: SearchParams) -> int:
-        given = _requested_list_size(params)
-        return max(k, given or SEARCH_LIST_MIN, 0 if given else _requested_list_size(self.params_for(k, k, {})))
+        requested = _requested_list_size(params)
+        return max(k, requested or SEARCH_LIST_MIN, 0 if requested else _requested_list_size(self.params_for(k, k, {})))
 
 
 def _requested_list_size(params: SearchParams) -> int:
@@ -167,7 +169,7 @@ def _beam(params: SearchParams) -> int:
 
 
 def _prepared(vectors: Floats, metric: Metric) -> Floats:
-    return normalised(vectors) if metric is Metric.COSINE else np.ascontiguousarray(vectors, np.float32)
+    return normalize(vectors) if metric is Metric.COSINE else np.ascontiguousarray(vectors, np.float32)
 
 
 def _as_scores(badness: Floats, metric: Metric) -> Floats:
@@ -195,15 +197,15 @@ class DiskAnn(Declaration):
         """Resolve the parameters, replacing missing or invalid values with defaults."""
         built: dict[str, Setting] = {}
         for one in _LENIENT:
-            built[one.name] = _parsed(one, params.get(one.name))
+            built[one.name] = _parse(one, params.get(one.name))
         built["dim"] = field.dimension
         return ResolvedIndex(self.name, Metric(params["metric_type"]), built, needs_file=True)
 
     def check_search(self, params: SearchParams, k: int) -> None:
         """Require a search list of at least k entries."""
-        given = _requested_list_size(params)
-        if given and given < k:
-            raise SearchParameterError(f"search_list_size({given}) should be larger than k({k})")
+        requested = _requested_list_size(params)
+        if requested and requested < k:
+            raise SearchParameterError(f"search_list_size({requested}) should be larger than k({k})")
 
     def resident_bytes(self, file_bytes: int, params: Mapping[str, str]) -> int:
         """Count the PQ codes, the node cache and the node-to-row mapping."""
@@ -211,8 +213,8 @@ class DiskAnn(Declaration):
         share = float(params["pq_code_budget_gb_ratio"])
         node_bytes = layout.group_words * WORD_BYTES / layout.group_nodes + part_count(layout.dimension, share) + 12
         nodes = file_bytes / node_bytes
-        kept = node_cache_bytes(int(nodes), layout.dimension, float(params["search_cache_budget_gb_ratio"]))
-        return int(nodes * (part_count(layout.dimension, share) + 12)) + kept
+        cached = node_cache_bytes(int(nodes), layout.dimension, float(params["search_cache_budget_gb_ratio"]))
+        return int(nodes * (part_count(layout.dimension, share) + 12)) + cached
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
         """Build and calibrate the graph, PQ codes and node records. Holds the file in memory next to the vectors."""
@@ -229,8 +231,8 @@ class DiskAnn(Declaration):
         parts = part_count(dimension, float(params["pq_code_budget_gb_ratio"]))
         codes = encode(unique.vectors, parts, threads)
         nodes = pack(layout, unique.vectors, graph)
-        kept = node_cache_bytes(len(order), dimension, float(params["search_cache_budget_gb_ratio"]))
-        kept_groups = min(len(nodes), kept // (layout.group_words * WORD_BYTES))
+        cached = node_cache_bytes(len(order), dimension, float(params["search_cache_budget_gb_ratio"]))
+        cached_groups = min(len(nodes), cached // (layout.group_words * WORD_BYTES))
         sections: dict[str, np.ndarray] = {
             "codebooks": codes.codebooks,
             "codes": codes.codes,
@@ -238,9 +240,9 @@ class DiskAnn(Declaration):
             "starts": unique.starts,
             "nodes": nodes,
         }
-        disk_graph = DiskGraph(layout, codes.codebooks, codes.codes, MappedGroups(nodes), kept_groups)
-        efforts = _calibrated(disk_graph, unique.vectors, metric, threads)
-        trailer = Trailer(self.name, metric, len(vectors), dimension, _stored(params, kept_groups), efforts)
+        disk_graph = DiskGraph(layout, codes.codebooks, codes.codes, MappedGroups(nodes), cached_groups)
+        efforts = _calibrate(disk_graph, unique.vectors, metric, threads)
+        trailer = Trailer(self.name, metric, len(vectors), dimension, _stored(params, cached_groups), efforts)
         return write_arrays(sections, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
@@ -275,7 +277,7 @@ def _reordered(unique: DistinctVectors, graph: Adjacency, order: Rows) -> tuple[
     return DistinctVectors(unique.vectors[order], rows, starts), Adjacency(neighbours, graph.degrees[order])
 
 
-def _calibrated(graph: DiskGraph, vectors: Floats, metric: Metric, threads: int) -> tuple[Effort, ...]:
+def _calibrate(graph: DiskGraph, vectors: Floats, metric: Metric, threads: int) -> tuple[Effort, ...]:
     # COSINE vectors are already normalized, so inner product gives the same order.
     plain = Metric.IP if metric is Metric.COSINE else metric
 
@@ -292,8 +294,8 @@ def _calibrated(graph: DiskGraph, vectors: Floats, metric: Metric, threads: int)
     return calibrate(in_threads(search, threads), sample_dense(vectors, plain), ladder)
 
 
-def _stored(params: dict[str, Setting], kept_groups: int) -> dict[str, Setting]:
-    return {**params, "kept_groups": kept_groups}
+def _stored(params: dict[str, Setting], cached_groups: int) -> dict[str, Setting]:
+    return {**params, "kept_groups": cached_groups}
 
 
 def _empty_sections(layout: Layout) -> dict[str, np.ndarray]:
@@ -306,7 +308,7 @@ def _empty_sections(layout: Layout) -> dict[str, np.ndarray]:
     }
 
 
-def _parsed(parameter: IntegerParameter | NumberParameter, text: str | None) -> Setting:
+def _parse(parameter: IntegerParameter | NumberParameter, text: str | None) -> Setting:
     default = parameter.default
     check(default is not None, f"{parameter.name} has a default")
     assert default is not None

@@ -81,7 +81,7 @@ def encode(vectors: Floats, part_count: int, threads: int) -> Codes:
     """
     width = -(-vectors.shape[1] // part_count)
     step = max(1, len(vectors) // TRAINED_ROWS_MAX)
-    sample = _padded(vectors[::step][:TRAINED_ROWS_MAX], width * part_count)
+    sample = _pad(vectors[::step][:TRAINED_ROWS_MAX], width * part_count)
     sample = np.resize(sample, (max(len(sample), CODE_VALUES), sample.shape[1]))
     books = np.empty((part_count, CODE_VALUES, width), np.float32)
     codes = np.empty((len(vectors), part_count), np.uint8)
@@ -89,18 +89,18 @@ def encode(vectors: Floats, part_count: int, threads: int) -> Codes:
     def fill(begin: int, end: int) -> None:
         columns = slice(begin * width, end * width)
         with threads_set(1):
-            quantizer = _trained(sample[:, columns], end - begin)
+            quantizer = _train(sample[:, columns], end - begin)
             found = library().vector_to_array(quantizer.centroids)
             books[begin:end] = found.reshape(end - begin, CODE_VALUES, width)
             for start in range(0, len(vectors), HASHED_ROWS):
-                block = _padded(vectors[start : start + HASHED_ROWS], width * part_count)[:, columns]
+                block = _pad(vectors[start : start + HASHED_ROWS], width * part_count)[:, columns]
                 codes[start : start + HASHED_ROWS, begin:end] = quantizer.compute_codes(np.ascontiguousarray(block))
 
     run_in_threads([_bound(fill, *span) for span in _spans(np.linspace(0, part_count, threads + 1).astype(int))])
     return Codes(books, codes)
 
 
-def _trained(sample: Floats, part_count: int) -> Any:
+def _train(sample: Floats, part_count: int) -> Any:
     quantizer = library().ProductQuantizer(sample.shape[1], part_count, 8)
     quantizer.cp.niter = TRAINING_ROUNDS
     quantizer.cp.min_points_per_centroid = 1
@@ -109,7 +109,7 @@ def _trained(sample: Floats, part_count: int) -> Any:
     return quantizer
 
 
-def _padded(vectors: Floats, width: int) -> Floats:
+def _pad(vectors: Floats, width: int) -> Floats:
     if vectors.shape[1] == width:
         return np.ascontiguousarray(vectors)
     padded = np.zeros((len(vectors), width), np.float32)
@@ -138,7 +138,7 @@ def build_graph(points: Floats, degree: int, list_size: int, threads: int) -> Ad
     done, size = 0, 1
     while done < len(order):
         batch = order[done : done + size]
-        out = _linked(points, graph, shape, batch, marks)
+        out = _link(points, graph, shape, batch, marks)
         _set_edges(graph, batch, out)
         _add_back(points, graph, shape, _back_edges(batch, out), threads)
         done += len(batch)
@@ -160,7 +160,7 @@ def entry_of(points: Floats) -> int:
     return int(np.argmin(distances))
 
 
-def _linked(points: Floats, graph: Adjacency, shape: VamanaParams, batch: Ints32, marks: list[Ints32]) -> Ints32:
+def _link(points: Floats, graph: Adjacency, shape: VamanaParams, batch: Ints32, marks: list[Ints32]) -> Ints32:
     bounds = np.linspace(0, len(batch), len(marks) + 1).astype(int)
     out = np.empty((len(batch), shape.degree), np.int32)
 

@@ -66,7 +66,7 @@ class FileGroups:
         return groups
 
     def read(self, groups: Sequence[int], into: Sequence[memoryview]) -> None:
-        self._file.read_pieces([self._offset + group * self._group_bytes for group in groups], into)
+        self._file.read_chunks([self._offset + group * self._group_bytes for group in groups], into)
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -102,26 +102,28 @@ def pack(layout: Layout, vectors: Floats, graph: Adjacency) -> np.ndarray:
     groups = -(-count // layout.group_nodes)
     words = np.zeros((groups, layout.group_words), np.uint32)
     used = words[:, : layout.group_nodes * layout.record_words].reshape(groups, layout.group_nodes, -1)
-    places = np.divmod(np.arange(count), layout.group_nodes)
+    positions = np.divmod(np.arange(count), layout.group_nodes)
     dimension = layout.dimension
-    used[places[0], places[1], :dimension] = vectors.view(np.uint32)
-    used[places[0], places[1], dimension] = graph.degrees
-    used[places[0], places[1], dimension + 1 :] = graph.neighbours[:, : layout.degree].view(np.uint32)
+    used[positions[0], positions[1], :dimension] = vectors.view(np.uint32)
+    used[positions[0], positions[1], dimension] = graph.degrees
+    used[positions[0], positions[1], dimension + 1 :] = graph.neighbours[:, : layout.degree].view(np.uint32)
     return words
 
 
 class DiskGraph:
     """A searchable graph: PQ codes in memory and node groups behind a reader. Safe for concurrent searches."""
 
-    def __init__(self, layout: Layout, books: Floats, codes: np.ndarray, groups: NodeGroups, kept_groups: int) -> None:
+    def __init__(
+        self, layout: Layout, books: Floats, codes: np.ndarray, groups: NodeGroups, cached_groups: int
+    ) -> None:
         self._placing = layout.placing
         self._books = books
         self._book_squares = np.einsum("mcd,mcd->mc", books, books)
         self._codes = codes.view()
         self._codes.flags.writeable = False
         self._groups = groups
-        self._kept_groups = kept_groups
-        self._kept: np.ndarray | None = None
+        self._cached_groups = cached_groups
+        self._cached: np.ndarray | None = None
 
     def walk(self, queries: Floats, list_size: int, beam: int, is_distance: bool, advance: Advance) -> BeamState:
         """Run beam searches for `queries` (q, dim) to completion, with `list_size` candidates each.
@@ -129,49 +131,49 @@ class DiskGraph:
         `advance` is the `step` kernel, compiled or not as the caller chooses: numba uses more memory than the codes of
         a million vectors.
         """
-        asked = BeamQueries(queries, self._tables(queries, is_distance), is_distance)
+        batch = BeamQueries(queries, self._tables(queries, is_distance), is_distance)
         walk = start_beam_search(len(queries), len(self._codes), min(list_size, len(self._codes)), beam)
-        walk.distances[:, 0] = asked.tables[:, np.arange(len(self._books)), self._codes[0]].sum(axis=1)
-        kept = self._kept_words()
-        kept_count = min(kept.size // self._placing.group_words * self._placing.group_nodes, len(self._codes))
-        is_all_kept = kept_count == len(self._codes)
-        words = np.empty((0 if is_all_kept else walk.frontier.size, self._placing.group_words), np.uint32)
+        walk.distances[:, 0] = batch.tables[:, np.arange(len(self._books)), self._codes[0]].sum(axis=1)
+        cached = self._cached_words()
+        retained_count = min(cached.size // self._placing.group_words * self._placing.group_nodes, len(self._codes))
+        all_pass = retained_count == len(self._codes)
+        words = np.empty((0 if all_pass else walk.frontier.size, self._placing.group_words), np.uint32)
         buffers = [memoryview(row.view(np.uint8).data) for row in words]
         flat, starts = words.reshape(-1), np.zeros(walk.frontier.shape, np.int64)
         records = Records(
             floats=flat.view(np.float32),
             integers=flat.view(np.int32),
             starts=starts,
-            kept_floats=kept.view(np.float32),
-            kept_integers=kept.view(np.int32),
-            kept_count=kept_count,
+            cached_floats=cached.view(np.float32),
+            cached_integers=cached.view(np.int32),
+            cached_count=retained_count,
             placing=self._placing,
         )
         remaining = len(queries)
         while remaining:
-            if not is_all_kept:
+            if not all_pass:
                 self._fetch(walk, records, buffers)
-            remaining = advance(self._codes, asked, records, walk)
+            remaining = advance(self._codes, batch, records, walk)
         return walk
 
     def _fetch(self, walk: BeamState, records: Records, buffers: Sequence[memoryview]) -> None:
         """Read the frontier's uncached groups, each once, and store the record offsets in `records.starts`."""
         placing, frontier = self._placing, walk.frontier
-        wanted = np.arange(frontier.shape[1]) < walk.frontier_counts[:, None]
-        away = np.nonzero(wanted & (frontier >= records.kept_count))
-        nodes = frontier[away].astype(np.int64)
+        pending = np.arange(frontier.shape[1]) < walk.frontier_counts[:, None]
+        uncached = np.nonzero(pending & (frontier >= records.cached_count))
+        nodes = frontier[uncached].astype(np.int64)
         if len(nodes):
             groups, slots = np.unique(nodes // placing.group_nodes, return_inverse=True)
             self._groups.read(groups.tolist(), buffers[: len(groups)])
-            records.starts[away] = slots * placing.group_words + nodes % placing.group_nodes * placing.record_words
+            records.starts[uncached] = slots * placing.group_words + nodes % placing.group_nodes * placing.record_words
 
-    def _kept_words(self) -> np.ndarray:
+    def _cached_words(self) -> np.ndarray:
         """Return the cached groups near the entry point, reading them on first use. Two threads may both read."""
-        if self._kept is None:
-            kept = self._groups.first(self._kept_groups).reshape(-1)
-            kept.flags.writeable = False
-            self._kept = kept
-        return self._kept
+        if self._cached is None:
+            cached = self._groups.first(self._cached_groups).reshape(-1)
+            cached.flags.writeable = False
+            self._cached = cached
+        return self._cached
 
     def _tables(self, queries: Floats, is_distance: bool) -> Floats:
         """Return the PQ distance tables (q, m, 256), omitting the term that is constant per query."""

@@ -64,8 +64,8 @@ from elanus.index.scan.faiss_kernels import (
     threads_set,
 )
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quantizer, scalar_codes, with_native_quantizer
-from elanus.index.scan.sq8 import ByteCoded, ByteCodes
-from elanus.index.vectors import OwnVectors, Vectors, normalised
+from elanus.index.scan.sq8 import ByteCoded, Sq8Codes
+from elanus.index.vectors import OwnVectors, Vectors, normalize
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
@@ -83,14 +83,14 @@ EF_PER_RANK_FALLBACK: Final = 3.0
 BYTES: Final = "BYTE"
 BUILD_QUANTIZATIONS: Final = (BYTES, "FP16")
 """Quantizations that a small graph may be built on instead of float32, fastest first."""
-WALKED: Final = "walked"
+TRAVERSAL_CODES: Final = "walked"
 """The trailer parameter that names the quantization used for traversal, if raw vectors follow for reranking."""
-WALKED_FACTOR: Final = 0.7
+TRAVERSAL_CODES_FACTOR: Final = 0.7
 """The cost of visiting an SQ8 node, relative to float32."""
-SCAFFOLD_SAMPLE_ROWS: Final = 4096
-SCAFFOLD_PROBES: Final = 256
-SCAFFOLD_VALUE_MAX: Final = 60000.0
-SCAFFOLD_RATIO_MIN: Final = 20.0
+BUILD_QUANTIZER_SAMPLE_ROWS: Final = 4096
+BUILD_QUANTIZER_PROBES: Final = 256
+BUILD_QUANTIZER_VALUE_MAX: Final = 60000.0
+BUILD_QUANTIZER_RATIO_MIN: Final = 20.0
 """The minimum ratio of nearest-neighbour distance to quantization error."""
 
 SEARCH_US: Final = 40.0
@@ -103,22 +103,24 @@ class FloatGraph:
     """A memory-mapped graph over float vectors or their quantized codes."""
 
     def __init__(self, data: memoryview, trailer: Trailer) -> None:
-        self._index, self._alive = map_with_refine_vectors(data) if WALKED in trailer.params else map_faiss(data)
-        self._metric, self._is_refined = trailer.metric, WALKED in trailer.params
+        self._index, self._alive = (
+            map_with_refine_vectors(data) if TRAVERSAL_CODES in trailer.params else map_faiss(data)
+        )
+        self._metric, self._is_refined = trailer.metric, TRAVERSAL_CODES in trailer.params
 
     def search(self, queries: np.ndarray, k: int, parameters: Any) -> BestRows:
         """Return faiss's approximate k nearest rows."""
-        queries = normalised(queries) if self._metric is Metric.COSINE else np.ascontiguousarray(queries, np.float32)
+        queries = normalize(queries) if self._metric is Metric.COSINE else np.ascontiguousarray(queries, np.float32)
         scores = np.empty((len(queries), k), np.float32)
         rows = np.empty((len(queries), k), np.int64)
         pointer = library().swig_ptr
         self._index.search_c(len(queries), pointer(queries), k, pointer(scores), pointer(rows), parameters)
         return BestRows(scores, rows)
 
-    def byte_codes(self) -> ByteCodes:
+    def byte_codes(self) -> Sq8Codes:
         """Return the SQ8 codes of a graph that is traversed on them."""
         downcast = library().downcast_index
-        return ByteCodes.of(downcast(downcast(self._index.base_index).storage), self)
+        return Sq8Codes.of(downcast(downcast(self._index.base_index).storage), self)
 
     def for_kernel(self) -> KernelGraph | None:
         """Describe the graph to the kernel, or return None if that cannot read its vectors."""
@@ -136,8 +138,8 @@ class HnswIndex(ByteCoded, KernelSearchable):
         self._is_binary = trailer.metric in GRAPH_METRICS
         self._graph = BitGraph(data) if self._is_binary else FloatGraph(data, trailer)
         self._trailer = trailer
-        self._is_walked = WALKED in trailer.params
-        self._factor = WALKED_FACTOR if self._is_walked else kind.cost_factor(trailer.params)
+        self._uses_traversal_codes = TRAVERSAL_CODES in trailer.params
+        self._factor = TRAVERSAL_CODES_FACTOR if self._uses_traversal_codes else kind.cost_factor(trailer.params)
         self.index_type = trailer.index_type
         self.scores_exactly = trailer.metric is not Metric.JACCARD and not kind.is_coded(trailer.params)
         self._parameters: dict[tuple[int, int], Any] = {}
@@ -146,7 +148,7 @@ class HnswIndex(ByteCoded, KernelSearchable):
         self.row_count = trailer.row_count
         self.dimension = trailer.dimension
         self.size_bytes = len(data)
-        if self._is_walked and isinstance(self._graph, FloatGraph):
+        if self._uses_traversal_codes and isinstance(self._graph, FloatGraph):
             self.byte_codes = self._graph.byte_codes()
         if isinstance(kind, Hnsw) and isinstance(self._graph, FloatGraph) and self.row_count >= KERNEL_ROWS_MIN:
             self.kernel_graph = self._graph.for_kernel()
@@ -159,15 +161,17 @@ class HnswIndex(ByteCoded, KernelSearchable):
         ef = self._ef(k, params)
         if self.kernel_graph is not None and KERNEL.entries:
             return self.kernel_graph.walk(k, mask, Widths.fixed(ef)).run(queries)[0]
-        asked = self._shared(ef, k) if mask is None else self._asked(ef, k, selector(mask))
-        return self._graph.search(queries, k, asked)
+        search_params = (
+            self._shared_parameters(ef, k) if mask is None else self._faiss_parameters(ef, k, selector(mask))
+        )
+        return self._graph.search(queries, k, search_params)
 
     def candidates(self, k: int, params: SearchParams) -> int:
         """Return the candidate count. JACCARD uses the calibrated count, or the given ef if that is larger."""
         if self.scores_exactly:
             return k
         if self._is_binary and CANDIDATES not in params:
-            return max(candidates_for(self._trailer.efforts, k, self.row_count), self._given(params))
+            return max(candidates_for(self._trailer.efforts, k, self.row_count), self._requested_ef(params))
         count = candidate_count(k, params, self._trailer.params)
         is_bytes = self._trailer.params.get("code") == BYTES
         return max(count, _rerank_count(k, self._ef(k, params))) if is_bytes else count
@@ -178,13 +182,13 @@ class HnswIndex(ByteCoded, KernelSearchable):
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
         """Choose ef and the candidate count from the calibration. A larger given ef is scaled up for `rank`."""
         needed = self._needed_ef(rank)
-        given = self._given(params)
-        if given:
-            needed = max(needed, math.ceil(given * max(1.0, needed / self._needed_ef(k))))
+        requested = self._requested_ef(params)
+        if requested:
+            needed = max(needed, math.ceil(requested * max(1.0, needed / self._needed_ef(k))))
         if self.scores_exactly:
             return {**params, "ef": max(needed, rank)}
-        wanted = candidates_for(self._trailer.efforts, rank, self.row_count)
-        return {**params, "ef": max(needed, wanted), CANDIDATES: wanted}
+        target = candidates_for(self._trailer.efforts, rank, self.row_count)
+        return {**params, "ef": max(needed, target), CANDIDATES: target}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         degree = int(self._trailer.params["M"]) / 16
@@ -194,8 +198,8 @@ class HnswIndex(ByteCoded, KernelSearchable):
         return SEARCH_US + self._ef(k, params) * visit_us * self._factor
 
     def _ef(self, k: int, params: SearchParams) -> int:
-        wanted = self._given(params) or max(EF_MIN_DEFAULT, self._given(self.params_for(k, k, {})))
-        return max(k, min(wanted, self.row_count))  # faiss allocates memory in proportion to ef
+        needed = self._requested_ef(params) or max(EF_MIN_DEFAULT, self._requested_ef(self.params_for(k, k, {})))
+        return max(k, min(needed, self.row_count))  # faiss allocates memory in proportion to ef
 
     def _needed_ef(self, rank: int) -> int:
         found = self._needed.get(rank)
@@ -205,25 +209,25 @@ class HnswIndex(ByteCoded, KernelSearchable):
                 self._needed[rank] = found
         return found
 
-    def _given(self, params: SearchParams) -> int:
+    def _requested_ef(self, params: SearchParams) -> int:
         value = params.get("ef", 0)
         return value if isinstance(value, int) else 0
 
-    def _shared(self, ef: int, k: int) -> Any:
+    def _shared_parameters(self, ef: int, k: int) -> Any:
         found = self._parameters.get((ef, k))
         if found is None:
-            found = self._asked(ef, k, None)
+            found = self._faiss_parameters(ef, k, None)
             if len(self._parameters) < EF_CACHE_MAX:
                 self._parameters[ef, k] = found
         return found
 
-    def _asked(self, ef: int, k: int, chosen: Any) -> Any:
-        asked = hnsw_search_parameters(ef, chosen)
-        if not self._is_walked:
-            return asked
+    def _faiss_parameters(self, ef: int, k: int, chosen: Any) -> Any:
+        search_params = hnsw_search_parameters(ef, chosen)
+        if not self._uses_traversal_codes:
+            return search_params
         # faiss truncates k * k_factor.
         factor = (_rerank_count(k, ef) + 0.5) / k
-        return library().IndexRefineSearchParameters(k_factor=factor, base_index_params=asked)
+        return library().IndexRefineSearchParameters(k_factor=factor, base_index_params=search_params)
 
 
 class HnswType(Declaration):
@@ -248,7 +252,7 @@ class HnswType(Declaration):
         """Return a faiss index with the codes of all vectors in row order, or None to store the raw vectors."""
         raise NotImplementedError
 
-    def fitted(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
+    def fit_parameters(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
         """Adjust the parameters to what `row_count` rows can support."""
         return params
 
@@ -263,16 +267,16 @@ class HnswType(Declaration):
         metric = resolved.metric or Metric.COSINE
         values = np.ascontiguousarray(vectors, np.float32)
         if metric is Metric.COSINE:
-            values = normalised(values, out=values if isinstance(vectors, OwnVectors) else None)
-        params = self.fitted(resolved.params, len(values))
+            values = normalize(values, out=values if isinstance(vectors, OwnVectors) else None)
+        params = self.fit_parameters(resolved.params, len(values))
         with threads_set(threads):
             uses_kernel = _is_kernel_ready_for(values)
             sample = sample_dense(values, _plain(metric))
-            scaffold = _choose_scaffold(values, sample, _plain(metric), params)
-            if scaffold == BYTES and "code" in params and len(values) >= KERNEL_ROWS_MIN:
+            build_quantizer = _choose_build_quantizer(values, sample, _plain(metric), params)
+            if build_quantizer == BYTES and "code" in params and len(values) >= KERNEL_ROWS_MIN:
                 params = params | {"code": BYTES}
             trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
-            graph = _empty_graph(values, faiss_metric(metric), params, scaffold)
+            graph = _empty_graph(values, faiss_metric(metric), params, build_quantizer)
             if uses_kernel:
                 build_graph(graph, values, metric, threads)
             elif len(values):
@@ -280,12 +284,12 @@ class HnswType(Declaration):
             codes = self.storage(values, faiss_metric(metric), params)
             if codes is not None:
                 graph = _with_storage(graph, codes, trailer)
-            elif scaffold == BYTES:
-                trailer = msgspec.structs.replace(trailer, params=params | {WALKED: BYTES})
+            elif build_quantizer == BYTES:
+                trailer = msgspec.structs.replace(trailer, params=params | {TRAVERSAL_CODES: BYTES})
             trailer = msgspec.structs.replace(trailer, efforts=self._efforts(graph, values, trailer, sample))
         if codes is not None:
             return write(graph, trailer)
-        return (write_with_refine_vectors if WALKED in trailer.params else write_graph_with_vectors)(
+        return (write_with_refine_vectors if TRAVERSAL_CODES in trailer.params else write_graph_with_vectors)(
             graph, values, trailer
         )
 
@@ -294,14 +298,14 @@ class HnswType(Declaration):
 
     def _efforts(self, graph: Any, values: Floats, trailer: Trailer, sample: Sample) -> tuple[Effort, ...]:
         plain = _plain(trailer.metric)
-        is_coded, is_walked = self.is_coded(trailer.params), WALKED in trailer.params
+        is_coded, uses_traversal_codes = self.is_coded(trailer.params), TRAVERSAL_CODES in trailer.params
         column = Vectors(values)
 
         def search(queries: np.ndarray, k: int, ef: int) -> BestRows:
             if is_coded:
                 return BestRows(*graph.search(queries, k, params=hnsw_search_parameters(ef)))
             # The graph still uses its build-time codes: it finds the same neighbourhood, then floats rerank it.
-            count = _rerank_count(k, ef) if is_walked else max(k, ef)
+            count = _rerank_count(k, ef) if uses_traversal_codes else max(k, ef)
             met = graph.search(queries, count, params=hnsw_search_parameters(ef))[1]
             return best_among(column, queries, k, plain, met)
 
@@ -391,7 +395,9 @@ def _empty_graph(values: Floats, metric: int, params: Mapping[str, Setting], cod
     return index
 
 
-def _choose_scaffold(values: Floats, sample: Sample, metric: Metric, params: Mapping[str, Setting]) -> str | None:
+def _choose_build_quantizer(
+    values: Floats, sample: Sample, metric: Metric, params: Mapping[str, Setting]
+) -> str | None:
     """Return the quantization to build the graph on, or None for the raw vectors.
 
     faiss reranks a fixed number of candidates, so the small graphs that it serves need codes with a wider margin.
@@ -405,21 +411,21 @@ def _choose_scaffold(values: Floats, sample: Sample, metric: Metric, params: Map
 
 def _precise_quantization(values: Floats) -> str | None:
     """Return the first of `BUILD_QUANTIZATIONS` whose error on a sample is far below the nearest-neighbour distance."""
-    step = max(1, len(values) // SCAFFOLD_SAMPLE_ROWS)
-    sample = np.ascontiguousarray(values[::step][:SCAFFOLD_SAMPLE_ROWS])
+    step = max(1, len(values) // BUILD_QUANTIZER_SAMPLE_ROWS)
+    sample = np.ascontiguousarray(values[::step][:BUILD_QUANTIZER_SAMPLE_ROWS])
     if len(sample) < 2:
         return None
     ends = np.array([[values.min()], [values.max()]], np.float32)
-    if not np.abs(ends).max() < SCAFFOLD_VALUE_MAX:
+    if not np.abs(ends).max() < BUILD_QUANTIZER_VALUE_MAX:
         return None
     flat = library().IndexFlatL2(values.shape[1])
     flat.add(sample)
-    squares, _ = flat.search(sample[:SCAFFOLD_PROBES], 2)
+    squares, _ = flat.search(sample[:BUILD_QUANTIZER_PROBES], 2)
     apart = np.quantile(np.sqrt(np.maximum(squares[:, 1], 0)), 0.05)
     for code in BUILD_QUANTIZATIONS:
         coder = library().IndexScalarQuantizer(values.shape[1], quantizer(code))
         coder.train(np.repeat(ends, values.shape[1], axis=1))
         moved = np.linalg.norm(sample - coder.sa_decode(coder.sa_encode(sample)), axis=1).max()
-        if apart > SCAFFOLD_RATIO_MIN * moved:
+        if apart > BUILD_QUANTIZER_RATIO_MIN * moved:
             return code
     return None

@@ -48,10 +48,10 @@ def nearest_bits(index: Any, queries: Bytes, k: int, parameters: Any) -> BestRow
     distances, rows = index.search(queries, max(k, parameters.efSearch), params=parameters)
     keys = np.where(rows < 0, _NOTHING, (distances.astype(np.int64) << _ROW_BITS) | rows)
     keys = np.sort(keys, axis=1)[:, :k]
-    return _unpacked(keys)
+    return _unpack(keys)
 
 
-def _unpacked(keys: npt.NDArray[np.int64]) -> BestRows:
+def _unpack(keys: npt.NDArray[np.int64]) -> BestRows:
     is_there = keys != _NOTHING
     scores = np.where(is_there, keys >> _ROW_BITS, np.inf).astype(np.float32)
     return BestRows(scores, np.where(is_there, keys & ((1 << _ROW_BITS) - 1), -1))

@@ -70,7 +70,7 @@ class HnswPq(HnswType):
         super().check_field(params, field)
         check_product_code(self.built(params), field)
 
-    def fitted(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
+    def fit_parameters(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
         """Reduce `nbits` if there are few rows."""
         return params | {"nbits": code_bits(params["nbits"], row_count)}
 

@@ -34,5 +34,5 @@ def _heap_honours_selector() -> bool:
     origin = np.zeros((1, 1), np.float32)
     graph = faiss.IndexHNSWFlat(1, 2)
     graph.add(np.repeat(origin, 2, axis=0))
-    asked = faiss.SearchParametersHNSW(efSearch=2, sel=faiss.IDSelectorRange(1, 2), bounded_queue=False)
-    return 0 not in graph.search(origin, 2, params=asked)[1]
+    search_params = faiss.SearchParametersHNSW(efSearch=2, sel=faiss.IDSelectorRange(1, 2), bounded_queue=False)
+    return 0 not in graph.search(origin, 2, params=search_params)[1]

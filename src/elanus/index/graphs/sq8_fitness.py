@@ -26,9 +26,9 @@ def sq8_ranks_well(values: Floats, sample: Sample, metric: Metric) -> bool:
     if not step:
         return False
     found = np.zeros(len(RANKS))
-    for given, near in zip(sample.queries, sample.truths[max(sample.truths)], strict=True):
+    for provided, near in zip(sample.queries, sample.truths[max(sample.truths)], strict=True):
         # Reversed, so that a tie between codes goes to the worse row.
-        query, rows = given.astype(np.float64), values[near[::-1]].astype(np.float64)
+        query, rows = provided.astype(np.float64), values[near[::-1]].astype(np.float64)
         decoded = low + (np.floor((rows - low) / step) + 0.5) * step
         unit = step if metric is Metric.L2 else float(np.abs(query).max()) / 127 or 1.0
         estimates = _distances(np.rint(query / unit) * unit, decoded, metric)

@@ -24,7 +24,7 @@ from elanus.index.file import Effort, Trailer, map_faiss, read_trailer, write
 from elanus.index.parameters import IntegerParameter, Parameter, Setting
 from elanus.index.scan.faiss_kernels import faiss_metric, library, selector, threads_set
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quiet_clustering, training_rows
-from elanus.index.vectors import normalised
+from elanus.index.vectors import normalize
 from elanus.model.types import Metric
 
 NPROBE_DEFAULT: Final = 8
@@ -83,25 +83,25 @@ class IvfType(Declaration):
         """Return faiss's search parameters. `chosen` is a selector or None."""
         return library().SearchParametersIVF(nprobe=nprobe, sel=chosen)
 
-    def fitted(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
+    def fit_parameters(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
         """Adjust the parameters to what `row_count` rows can support."""
         return params | {"nlist": max(1, min(int(params["nlist"]), row_count))}
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
         """Train the centroids on a sample, assign all vectors to lists, and calibrate."""
         metric = resolved.metric or Metric.COSINE
-        values = normalised(vectors) if metric is Metric.COSINE else np.ascontiguousarray(vectors, np.float32)
-        params = self.fitted(resolved.params, len(values))
+        values = normalize(vectors) if metric is Metric.COSINE else np.ascontiguousarray(vectors, np.float32)
+        params = self.fit_parameters(resolved.params, len(values))
         trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
         with threads_set(threads):
-            index = self._filled(values, trailer)
+            index = self._fill(values, trailer)
             trailer = msgspec.structs.replace(trailer, efforts=self._efforts(index, values, trailer))
         return write(index, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
         return IvfIndex(self, data)
 
-    def _filled(self, values: Floats, trailer: Trailer) -> Any:
+    def _fill(self, values: Floats, trailer: Trailer) -> Any:
         faiss = library()
         metric, count, dimension = trailer.metric, int(trailer.params["nlist"]), trailer.dimension
         coarse = (faiss.IndexFlatL2 if metric is Metric.L2 else faiss.IndexFlatIP)(dimension)
@@ -137,8 +137,8 @@ class Probes(NamedTuple):
 
     def needed(self, k: int, rank: int, params: SearchParams) -> int:
         """Return nprobe for `contract.VectorIndex.params_for`. A larger given nprobe is scaled up for `rank`."""
-        needed, given = self._of(rank), params.get("nprobe", 1)
-        scaled = given * max(1.0, needed / self._of(k)) if isinstance(given, int) else 1
+        needed, requested = self._of(rank), params.get("nprobe", 1)
+        scaled = requested * max(1.0, needed / self._of(k)) if isinstance(requested, int) else 1
         return min(self.list_count, math.ceil(max(needed, scaled)))
 
     def _of(self, rank: int) -> float:
@@ -166,10 +166,10 @@ class IvfIndex:
         """Search the nearest lists, applying the mask within them."""
         check(queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
         is_cosine = self.metric is Metric.COSINE
-        queries = normalised(queries) if is_cosine else np.ascontiguousarray(queries, np.float32)
+        queries = normalize(queries) if is_cosine else np.ascontiguousarray(queries, np.float32)
         chosen = None if mask is None else selector(mask)
-        wanted = self._kind.search_parameters_of(self._nprobe(params), chosen, params)
-        scores, rows = self._index.search(queries, k, params=wanted)
+        parameters = self._kind.search_parameters_of(self._nprobe(params), chosen, params)
+        scores, rows = self._index.search(queries, k, params=parameters)
         if not self.scores_exactly:
             # If all codes in a list are equal, the fast-scan tables have a zero scale and produce NaN.
             np.nan_to_num(scores, copy=False, nan=0.0, posinf=np.inf, neginf=-np.inf)
@@ -184,8 +184,8 @@ class IvfIndex:
         nprobe = Probes(efforts, self._list_count, self.row_count).needed(k, rank, params)
         if self.scores_exactly:
             return {**params, "nprobe": nprobe}
-        wanted = math.ceil(candidates_for(efforts, rank, self.row_count) * NPROBE_MARGIN)
-        return {**params, "nprobe": nprobe, CANDIDATES: wanted}
+        needed = math.ceil(candidates_for(efforts, rank, self.row_count) * NPROBE_MARGIN)
+        return {**params, "nprobe": nprobe, CANDIDATES: needed}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         read = self.row_count * self._nprobe(params) / self._list_count

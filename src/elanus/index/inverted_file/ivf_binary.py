@@ -54,16 +54,16 @@ class BinaryLists:
 
     def search(self, queries: Bytes, k: int, nprobe: int, metric: Metric, keep: np.ndarray | None) -> BestRows:
         """Return the top k rows within `keep` from the nearest lists, for each query (q, width)."""
-        kept = np.empty(0, np.uint8) if keep is None else keep.view(np.uint8)
-        wanted = BitSearchOptions(min(k, len(self._lists.rows)), nprobe, metric is Metric.JACCARD, kept)
-        answer = empty_best_rows(len(queries), k, metric)
-        if wanted.k and len(queries):
-            ask = nearest_bits.soon if self._lists.vectors.nbytes >= COMPILED_BYTES_MIN else nearest_bits.now
-            near, rows, counts = ask(self._lists, _words(queries), wanted)
-            for place, count in enumerate(counts.tolist()):
-                answer.rows[place, :count] = rows[place, :count]
-                np.negative(near[place, :count], out=answer.scores[place, :count])
-        return answer
+        passing = np.empty(0, np.uint8) if keep is None else keep.view(np.uint8)
+        options = BitSearchOptions(min(k, len(self._lists.rows)), nprobe, metric is Metric.JACCARD, passing)
+        result = empty_best_rows(len(queries), k, metric)
+        if options.k and len(queries):
+            kernel = nearest_bits.soon if self._lists.vectors.nbytes >= COMPILED_BYTES_MIN else nearest_bits.now
+            near, rows, counts = kernel(self._lists, _words(queries), options)
+            for position, count in enumerate(counts.tolist()):
+                result.rows[position, :count] = rows[position, :count]
+                np.negative(near[position, :count], out=result.scores[position, :count])
+        return result
 
 
 def _words(vectors: Bytes) -> npt.NDArray[Any]:
@@ -133,7 +133,7 @@ class BinIvfFlat(Declaration):
         list_count = max(1, min(int(resolved.params["nlist"]), row_count))
         metric = resolved.metric or Metric.HAMMING
         with threads_set(threads):
-            arrays = _clustered(values, list_count)
+            arrays = _cluster(values, list_count)
             efforts = _efforts(BinaryLists(arrays), values, metric, threads)
         trailer = Trailer(self.name, metric, row_count, 8 * width, {"nlist": list_count}, efforts)
         return write_arrays(arrays, trailer)
@@ -142,7 +142,7 @@ class BinIvfFlat(Declaration):
         return BinIvfFlatIndex(data)
 
 
-def _clustered(values: Bytes, list_count: int) -> dict[str, npt.NDArray[Any]]:
+def _cluster(values: Bytes, list_count: int) -> dict[str, npt.NDArray[Any]]:
     """Cluster the vectors and return the file's arrays."""
     faiss = library()
     width = values.shape[1]

@@ -108,9 +108,9 @@ class IvfPq(IvfType):
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
         return int(params["m"]) * PART_NS + LIST_SHARE_NS
 
-    def fitted(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
+    def fit_parameters(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
         """Also reduce `nbits` if there are few rows."""
-        return super().fitted(params, row_count) | {"nbits": code_bits(params["nbits"], row_count)}
+        return super().fit_parameters(params, row_count) | {"nbits": code_bits(params["nbits"], row_count)}
 
     def training_rows_min(self, params: Mapping[str, Setting]) -> int:
         """Require one row per PQ centroid."""
@@ -161,6 +161,8 @@ class IvfRabitq(IvfType):
         Milvus's user guide calls it `rbq_query_bits`.
         """
         faiss = library()
-        given = params.get("rbq_bits_query", params.get("rbq_query_bits", 0))
-        inner = faiss.IVFRaBitQSearchParameters(nprobe=nprobe, sel=chosen, qb=given if isinstance(given, int) else 0)
+        requested = params.get("rbq_bits_query", params.get("rbq_query_bits", 0))
+        inner = faiss.IVFRaBitQSearchParameters(
+            nprobe=nprobe, sel=chosen, qb=requested if isinstance(requested, int) else 0
+        )
         return faiss.SearchParametersPreTransform(index_params=inner)

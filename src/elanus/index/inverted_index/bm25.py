@@ -84,4 +84,4 @@ class Bm25Column:
         dimensions, weights = query_terms(query)
         found = self.counts.holders(dimensions)
         shares = self.saturation.added(found.weights, self.counts.lengths[found.rows])
-        return found.summed(shares * weights[found.places], len(self.counts), rows)
+        return found.summed(shares * weights[found.positions], len(self.counts), rows)

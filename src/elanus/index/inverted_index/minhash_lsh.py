@@ -21,7 +21,7 @@ from elanus.base.chunked_numpy import distinct, stable_order
 from elanus.base.errors import check
 from elanus.base.runtime.thread_pools import run_in_threads
 from elanus.index.columns.minhash import BANDS, BITS, LSH, RANKS_ALL, Numbers, number_bits, numbers_of, share_of
-from elanus.index.contract import BestRows, CompleteIndex, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, ExactIndex, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import Declaration
 from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
 from elanus.index.parameters import INT32_MAX, FlagParameter, IntegerParameter, NumberParameter
@@ -31,12 +31,12 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
 CALL_US: Final = 100.0
-PLACE_US: Final = 5.0
+POSITION_US: Final = 5.0
 ROW_NS: Final = 0.5
 """Cost per query, per signature position and per row. Measured on 100k rows of 128 hash values."""
 
 
-class SignatureIndex(CompleteIndex):
+class SignatureIndex(ExactIndex):
     """A memory-mapped MINHASH_LSH index."""
 
     index_type = LSH
@@ -57,14 +57,14 @@ class SignatureIndex(CompleteIndex):
         check(params[BITS.name] == self._bits, "the numbers of the query and the index differ in bit width")
         band_count = params[BANDS.name]
         assert isinstance(band_count, int)
-        answer = empty_best_rows(len(queries), k, self.metric)
-        for place, query in enumerate(numbers_of(np.ascontiguousarray(queries), self._bits)):
-            holders = self._holders(query)
+        result = empty_best_rows(len(queries), k, self.metric)
+        for position, query in enumerate(numbers_of(np.ascontiguousarray(queries), self._bits)):
+            postings = self._matching_rows(query)
             equal_counts = np.zeros(self.row_count, np.uint16)
-            for rows in filter(len, holders):
+            for rows in filter(len, postings):
                 equal_counts[rows] += 1
             if band_count:
-                rows = _passing(_sharing(holders, band_count), mask)
+                rows = _passing(_sharing(postings, band_count), mask)
             else:
                 rows = _passing(np.flatnonzero(equal_counts), mask)
                 rows = rows if len(rows) >= k else np.union1d(rows, self._unlike(equal_counts, k, len(rows), mask))
@@ -73,10 +73,10 @@ class SignatureIndex(CompleteIndex):
                 inside = in_range(scores, self.metric, params)
                 rows, scores = rows[inside], scores[inside]
             best = best_of(scores, rows, k, self.metric)
-            answer.scores[place], answer.rows[place] = best.scores[0], best.rows[0]
-        return answer
+            result.scores[position], result.rows[position] = best.scores[0], best.rows[0]
+        return result
 
-    def _holders(self, query: Numbers) -> list[Rows]:
+    def _matching_rows(self, query: Numbers) -> list[Rows]:
         """Return, for each position, the rows that have the query's hash value there."""
         starts = [numbers.searchsorted(number) for numbers, number in zip(self._numbers, query, strict=True)]
         stops = [numbers.searchsorted(number, "right") for numbers, number in zip(self._numbers, query, strict=True)]
@@ -89,7 +89,7 @@ class SignatureIndex(CompleteIndex):
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         looked_at = 0 if params.get(BANDS.name) else self.row_count
-        return CALL_US + len(self._rows) * PLACE_US + looked_at * ROW_NS / 1000
+        return CALL_US + len(self._rows) * POSITION_US + looked_at * ROW_NS / 1000
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
         return len(queries) * self.cost_us(1, {})
@@ -99,15 +99,15 @@ def _passing(rows: Rows, mask: RowMask | None) -> Rows:
     return rows if mask is None else rows[mask.keep[rows]]
 
 
-def _sharing(holders: Sequence[Rows], band_count: int) -> Rows:
+def _sharing(postings: Sequence[Rows], band_count: int) -> Rows:
     """Return the rows that match the query in at least one whole band, in ascending order."""
-    width = len(holders) // band_count
+    width = len(postings) // band_count
     found = [np.empty(0, np.int64)]
-    for start in range(0, len(holders), width):
-        band = holders[start : start + width]
+    for start in range(0, len(postings), width):
+        band = postings[start : start + width]
         if all(map(len, band)):
-            together = np.sort(np.concatenate(band))
-            found.append(together[width - 1 :][together[width - 1 :] == together[: len(together) - width + 1]])
+            combined = np.sort(np.concatenate(band))
+            found.append(combined[width - 1 :][combined[width - 1 :] == combined[: len(combined) - width + 1]])
     return distinct(np.concatenate(found))
 
 
@@ -139,16 +139,16 @@ class MinHashLsh(Declaration):
         """Sort each signature position independently, splitting the positions across threads."""
         values = np.ascontiguousarray(vectors, np.uint8)
         bits = int(resolved.params[BITS.name])
-        by_place = numbers_of(values, bits).T
-        numbers, rows = np.empty(by_place.shape, by_place.dtype), np.empty(by_place.shape, np.int32)
+        by_position = numbers_of(values, bits).T
+        numbers, rows = np.empty(by_position.shape, by_position.dtype), np.empty(by_position.shape, np.int32)
 
-        def sort(places: range) -> None:
-            for place in places:
-                column = by_place[place]
-                rows[place] = stable_order(column if bits > 8 else column.astype(np.uint16))
-                numbers[place] = column[rows[place]]
+        def sort(positions: range) -> None:
+            for position in positions:
+                column = by_position[position]
+                rows[position] = stable_order(column if bits > 8 else column.astype(np.uint16))
+                numbers[position] = column[rows[position]]
 
-        run_in_threads([partial(sort, range(first, len(by_place), threads)) for first in range(threads)])
+        run_in_threads([partial(sort, range(first, len(by_position), threads)) for first in range(threads)])
         trailer = Trailer(self.name, Metric.MHJACCARD, len(values), 8 * values.shape[1], {BITS.name: bits})
         return write_arrays({"numbers": numbers, "rows": rows}, trailer)
 

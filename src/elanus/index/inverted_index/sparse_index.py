@@ -33,7 +33,7 @@ from elanus.index.compiled.postings import BLOCK, CODE_MAX, WINDOW, PostingLists
 from elanus.index.contract import (
     BestRows,
     Bools,
-    CompleteIndex,
+    ExactIndex,
     Floats,
     ResolvedIndex,
     RowMask,
@@ -139,7 +139,7 @@ class HiddenRowStatistics(NamedTuple):
     holder_counts: np.ndarray
 
 
-class PostingsIndex(CompleteIndex):
+class PostingsIndex(ExactIndex):
     """A memory-mapped inverted index. `hidden` is a cache that `term_statistics` owns and replaces."""
 
     def __init__(self, data: memoryview) -> None:
@@ -187,13 +187,13 @@ class PostingsIndex(CompleteIndex):
 
     def holders(self, dimensions: Dimensions) -> tuple[Rows, Rows]:
         """Return each dimension's position in the index (-1 if absent) and its document frequency."""
-        at, is_known = self._places_of(dimensions)
+        at, is_known = self._positions_of(dimensions)
         counts = self._starts.take(at + 1, mode="clip") - self._starts[at]
         if is_known.all():
             return at, counts
         return np.where(is_known, at, -1), np.where(is_known, counts, 0)
 
-    def _places_of(self, dimensions: Dimensions) -> tuple[Rows, Bools]:
+    def _positions_of(self, dimensions: Dimensions) -> tuple[Rows, Bools]:
         """Return each dimension's insertion position in the index, and whether it is present."""
         at = self._dimensions.searchsorted(dimensions)
         if not self.term_count:
@@ -211,8 +211,8 @@ class PostingsIndex(CompleteIndex):
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         """Estimate a query of ten terms with average list length. `queries_cost_us` is more accurate."""
-        kept = 1 - _number(params, "drop_ratio_search", 0.0)
-        return CALL_US + kept * 10 * len(self._lists.rows) / max(1, len(self._dimensions)) * POSTING_NS / 1000
+        retained = 1 - _number(params, "drop_ratio_search", 0.0)
+        return CALL_US + retained * 10 * len(self._lists.rows) / max(1, len(self._dimensions)) * POSTING_NS / 1000
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
         return sum((CALL_US + self.lists_cost_us(self._terms(packed), mask) for packed in queries), 0.0)
@@ -235,12 +235,17 @@ class PostingsIndex(CompleteIndex):
 
     def lists(self, dimensions: Dimensions, weights: Floats) -> TermLists:
         """Return the posting lists of a query's terms, whose dimensions must be ascending."""
-        at, is_known = self._places_of(dimensions)
+        at, is_known = self._positions_of(dimensions)
         if not is_known.all():
             at, weights = at[is_known], weights[is_known]
-        asked, dense = weights.astype(np.float64), self._dense[at].astype(np.int64)
+        query_weights, dense = weights.astype(np.float64), self._dense[at].astype(np.int64)
         return TermLists(
-            self._starts[at], self._starts[at + 1], self._blocks[at], dense, self._steps[dense] * asked, asked
+            self._starts[at],
+            self._starts[at + 1],
+            self._blocks[at],
+            dense,
+            self._steps[dense] * query_weights,
+            query_weights,
         )
 
     def best(self, lists: TermLists, k: int, mask: RowMask | None, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
@@ -250,15 +255,15 @@ class PostingsIndex(CompleteIndex):
         dropped = int(scoring.dropped_share * len(lists.weights))
         heavy = lists.only(_heaviest(lists.weights, dropped)) if dropped else lists
         if len(heavy.weights) < len(lists.weights):
-            wanted = PostingSearchOptions(min(CANDIDATES_FACTOR * k, self.row_count), -np.inf, np.inf, _kept(mask))
-            return self._best_among(lists, np.sort(self._run_max_score(heavy, wanted, scoring)[1]), k, scoring)
+            options = PostingSearchOptions(min(CANDIDATES_FACTOR * k, self.row_count), -np.inf, np.inf, _passing(mask))
+            return self._best_among(lists, np.sort(self._run_max_score(heavy, options, scoring)[1]), k, scoring)
         if mask is not None and self._rows_ns(lists, mask) < lists.cost_ns(self.row_count):
             return self._best_among(lists, mask.rows, k, scoring)
-        wanted = PostingSearchOptions(min(k, self.row_count), scoring.floor, scoring.ceiling, _kept(mask))
-        return self._run_max_score(lists, wanted, scoring)
+        options = PostingSearchOptions(min(k, self.row_count), scoring.floor, scoring.ceiling, _passing(mask))
+        return self._run_max_score(lists, options, scoring)
 
     def _run_max_score(
-        self, lists: TermLists, wanted: PostingSearchOptions, scoring: SparseScoringParams
+        self, lists: TermLists, options: PostingSearchOptions, scoring: SparseScoringParams
     ) -> tuple[Floats, Rows]:
         """Run the MaxScore kernel with upper bounds for each term.
 
@@ -272,7 +277,7 @@ class PostingsIndex(CompleteIndex):
                 bounds = lists._replace(steps=lists.steps * growth, weights=lists.weights * growth)
         terms = Terms(*bounds, lists.weights, *scoring.saturation, ratio=scoring.ratio, prunes=prunes)
         has_negative = self._is_negative or (lists.weights < 0).any()
-        scores, rows = (best_rows.reference if has_negative else best_rows.soon)(self._lists, terms, wanted)
+        scores, rows = (best_rows.reference if has_negative else best_rows.soon)(self._lists, terms, options)
         return scores, rows.astype(np.int64)
 
     def _best_among(self, query: TermLists, rows: Rows, k: int, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
@@ -282,11 +287,11 @@ class PostingsIndex(CompleteIndex):
             own = lists.rows[start:stop]
             at = np.minimum(np.searchsorted(own, rows), len(own) - 1)
             met = np.flatnonzero(own[at] == rows)
-            places = start + at[met]
+            positions = start + at[met]
             if self.metric is Metric.BM25:
-                sums[met] += scoring.saturation.added(lists.counts[places], lists.lengths[rows[met]]) * weight
+                sums[met] += scoring.saturation.added(lists.counts[positions], lists.lengths[rows[met]]) * weight
             else:
-                sums[met] += lists.weights[places] * weight
+                sums[met] += lists.weights[positions] * weight
             touched[met] = True
         scores = sums.astype(np.float32)
         chosen = np.flatnonzero(touched & (scores > scoring.floor) & (scores <= scoring.ceiling))
@@ -313,8 +318,8 @@ _TEXT_SECTIONS: Final = ("counts", "lengths")
 _UNSATURATED: Final = Saturation(0.0, 0.0, 0.0)
 _NONE: Final = np.empty(0, np.float32)
 _NONE.flags.writeable = False  # like the sections, so that numba compiles only one signature
-_ALL_KEPT: Final = np.empty(0, np.uint8)
-_ALL_KEPT.flags.writeable = False
+_ALL_PASS: Final = np.empty(0, np.uint8)
+_ALL_PASS.flags.writeable = False
 _RANGE: Final = (("radius", -np.inf), ("range_filter", np.inf))
 
 
@@ -324,12 +329,12 @@ def _number(params: SearchParams, name: str, default: float) -> float:
     return float(value)  # type: ignore[arg-type]
 
 
-def _kept(mask: RowMask | None) -> np.ndarray:
+def _passing(mask: RowMask | None) -> np.ndarray:
     if mask is None:
-        return _ALL_KEPT
-    kept = mask.keep.view(np.uint8)
-    kept.flags.writeable = False
-    return kept
+        return _ALL_PASS
+    passing = mask.keep.view(np.uint8)
+    passing.flags.writeable = False
+    return passing
 
 
 def _heaviest(weights: np.ndarray, dropped: int) -> np.ndarray:
@@ -375,11 +380,11 @@ def _dense(starts: Rows, rows: np.ndarray, weights: Floats, row_count: int) -> t
     codes = np.zeros((len(chosen), row_count), np.uint8)
     windows = np.arange(0, row_count + WINDOW, WINDOW)
     splits = np.empty((len(chosen), len(windows)), np.int32)
-    for place, one in enumerate(chosen):
+    for position, one in enumerate(chosen):
         own, its = rows[starts[one] : starts[one + 1]], weights[starts[one] : starts[one + 1]]
-        steps[place] = np.nextafter(its.max() / np.float32(CODE_MAX), np.float32(np.inf))
-        codes[place, own] = np.clip(np.ceil(its / steps[place]), 1, CODE_MAX)
-        splits[place] = np.searchsorted(own, windows)
+        steps[position] = np.nextafter(its.max() / np.float32(CODE_MAX), np.float32(np.inf))
+        codes[position, own] = np.clip(np.ceil(its / steps[position]), 1, CODE_MAX)
+        splits[position] = np.searchsorted(own, windows)
     return numbers, steps, codes, splits
 
 
@@ -415,10 +420,10 @@ class SparseInverted(Declaration):
 
     def resolve_for(self, metric: Metric, params: Mapping[str, str]) -> ResolvedIndex:
         """Resolve like `resolve`, for a given metric."""
-        given = self.built(params)
-        built: dict[str, Setting] = {"inverted_index_algo": self.algorithm or given["inverted_index_algo"]}
+        provided = self.built(params)
+        built: dict[str, Setting] = {"inverted_index_algo": self.algorithm or provided["inverted_index_algo"]}
         if metric is Metric.BM25:
-            built |= {name: given.get(name, default) for name, default in SATURATION_DEFAULTS.items()}
+            built |= {name: provided.get(name, default) for name, default in SATURATION_DEFAULTS.items()}
         return ResolvedIndex(self.name, metric, built, needs_file=True)
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:

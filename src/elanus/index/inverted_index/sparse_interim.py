@@ -14,7 +14,7 @@ import numpy as np
 from elanus.base.errors import check
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import scored_cost_us, search_scored
-from elanus.index.contract import BestRows, CompleteIndex, ResolvedIndex, RowMask, SearchParams
+from elanus.index.contract import BestRows, ExactIndex, ResolvedIndex, RowMask, SearchParams
 from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseInverted, as_scored
 from elanus.index.scan.brute_force import best_of, empty_best_rows
 from elanus.model.types import Metric
@@ -27,8 +27,8 @@ SCAN_US_MIN: Final = 1000.0
 def build_postings(vectors: SparseVectors, metric: Metric, params: Mapping[str, object]) -> PostingsIndex:
     """Build in-memory postings for these rows. `params` holds the BM25 parameters, if any."""
     kind = SparseInverted()
-    given = {name: str(params[name]) for name in (one.name for one in kind.build_parameters) if name in params}
-    resolved: ResolvedIndex = kind.resolve_for(metric, given)
+    provided = {name: str(params[name]) for name in (one.name for one in kind.build_parameters) if name in params}
+    resolved: ResolvedIndex = kind.resolve_for(metric, provided)
     return PostingsIndex(memoryview(b"".join(kind.build(resolved, vectors.values, 1))))
 
 
@@ -41,7 +41,7 @@ def is_worth_postings(vectors: SparseVectors, head: PostingsIndex | None, metric
     return vectors.cost_us(np.empty(1)) * tail / len(vectors) >= SCAN_US_MIN
 
 
-class SparseInterim(CompleteIndex):
+class SparseInterim(ExactIndex):
     """Postings for a column's first rows, plus a scan of the rest."""
 
     index_type = "INTERIM"
@@ -74,16 +74,16 @@ class SparseInterim(CompleteIndex):
         if not len(self.tail):
             return first
         second = search_scored(as_scored(self.tail, self.metric, params), queries, k, self.metric, late, params)
-        answer = empty_best_rows(len(queries), k, self.metric)
-        for place in range(len(queries)):
-            added = np.where(second.rows[place] < 0, -1, second.rows[place] + self.head.row_count)
-            rows = np.concatenate((first.rows[place], added))
-            scores = np.concatenate((first.scores[place], second.scores[place]))
+        result = empty_best_rows(len(queries), k, self.metric)
+        for position in range(len(queries)):
+            added = np.where(second.rows[position] < 0, -1, second.rows[position] + self.head.row_count)
+            rows = np.concatenate((first.rows[position], added))
+            scores = np.concatenate((first.scores[position], second.scores[position]))
             order = np.argsort(rows)
             order = order[rows[order] >= 0]
             best = best_of(scores[order], rows[order], k, self.metric)
-            answer.scores[place], answer.rows[place] = best.scores[0], best.rows[0]
-        return answer
+            result.scores[position], result.rows[position] = best.scores[0], best.rows[0]
+        return result
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         """Estimate a typical query. `queries_cost_us` is more accurate."""

@@ -50,36 +50,38 @@ def term_statistics(
         return TermStatistics(head.row_count + tail.row_count, head.token_count + tail.token_count, counts)
     if not isinstance(index, PostingsIndex):
         return _by_scan(texts, terms, mask)
-    places, counts = index.holders(terms)
+    positions, counts = index.holders(terms)
     if mask is None:
         return TermStatistics(index.row_count, index.token_count, counts)
     hidden = index.hidden
     if hidden.keep is not mask.keep:
-        hidden = index.hidden = _moved(index, texts, hidden, mask.keep)
-    found = places >= 0
-    counts[found] -= hidden.holder_counts[places[found]]
+        hidden = index.hidden = _update_hidden(index, texts, hidden, mask.keep)
+    found = positions >= 0
+    counts[found] -= hidden.holder_counts[positions[found]]
     return TermStatistics(index.row_count - hidden.row_count, index.token_count - hidden.token_count, counts)
 
 
 def _by_scan(texts: SparseVectors, terms: Dimensions, mask: RowMask | None) -> TermStatistics:
-    found, lengths, places = texts.holders(terms), texts.lengths, None
+    found, lengths, positions = texts.holders(terms), texts.lengths, None
     if mask is not None:
-        places, lengths = found.places[mask.keep[found.rows]], lengths[mask.keep]
-    holders = np.bincount(found.places if places is None else places, minlength=len(terms))
-    return TermStatistics(len(lengths), int(lengths.sum(dtype=np.float64)), holders)
+        positions, lengths = found.positions[mask.keep[found.rows]], lengths[mask.keep]
+    document_counts = np.bincount(found.positions if positions is None else positions, minlength=len(terms))
+    return TermStatistics(len(lengths), int(lengths.sum(dtype=np.float64)), document_counts)
 
 
-def _moved(index: PostingsIndex, texts: SparseVectors, hidden: HiddenRowStatistics, keep: Bools) -> HiddenRowStatistics:
+def _update_hidden(
+    index: PostingsIndex, texts: SparseVectors, hidden: HiddenRowStatistics, keep: Bools
+) -> HiddenRowStatistics:
     """Update the hidden-row statistics for a new mask."""
     changed = np.flatnonzero(hidden.keep != keep)
     counts, tokens = hidden.holder_counts.copy(), hidden.token_count
     for rows, sign in ((changed[~keep[changed]], 1), (changed[keep[changed]], -1)):
-        counts += sign * _holders_among(index, texts, rows)
+        counts += sign * _document_counts_among(index, texts, rows)
         tokens += sign * int(index.lengths[rows].sum(dtype=np.float64))
     return HiddenRowStatistics(keep, len(keep) - int(np.count_nonzero(keep)), tokens, counts)
 
 
-def _holders_among(index: PostingsIndex, texts: SparseVectors, rows: Rows) -> Ints32:
+def _document_counts_among(index: PostingsIndex, texts: SparseVectors, rows: Rows) -> Ints32:
     """Return the document frequency of each of the index's terms within these rows."""
-    places, _ = index.holders(texts.dimensions_of(rows))
-    return np.bincount(places, minlength=index.term_count).astype(np.int32)
+    positions, _ = index.holders(texts.dimensions_of(rows))
+    return np.bincount(positions, minlength=index.term_count).astype(np.int32)

@@ -79,11 +79,11 @@ class _Build:
 
 def _lay_out_levels(links: Any, row_count: int) -> tuple[np.ndarray, Rows]:
     """Draw each row's levels into faiss's structure. Return their counts, and the rows shuffled, highest first."""
-    faiss, chance = library(), np.random.default_rng(LEVEL_SEED)
+    faiss, rng = library(), np.random.default_rng(LEVEL_SEED)
     slots = faiss.vector_to_array(links.cum_nneighbor_per_level)
-    tops = np.searchsorted(np.cumsum(faiss.vector_to_array(links.assign_probas)), chance.random(row_count))
+    tops = np.searchsorted(np.cumsum(faiss.vector_to_array(links.assign_probas)), rng.random(row_count))
     levels = np.minimum(tops + 1, len(slots) - 1).astype(np.int32)
-    order = chance.permutation(row_count)
+    order = rng.permutation(row_count)
     order = order[np.argsort(-levels[order], kind="stable")]
     faiss.copy_array_to_vector(levels, links.levels)
     faiss.copy_array_to_vector(np.concatenate(([0], np.cumsum(slots[levels]))).astype(np.uint64), links.offsets)

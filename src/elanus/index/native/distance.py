@@ -63,16 +63,16 @@ def prefetch_bytes(address: int, size: int) -> None:
 
 def _normalize(graph: Graph, walk: Walk) -> None:
     """Replace the query by a copy of unit length. Zero stays zero."""
-    dimension, given, unit = graph.dimension, float32s(walk.query), float32s(walk.floats + 4 * graph.dimension)
+    dimension, source, unit = graph.dimension, float32s(walk.query), float32s(walk.floats + 4 * graph.dimension)
     square = float_score(walk.query, FLOAT32, walk.query, dimension, 0)
     if not SAFE_SQUARE_MIN < square < SAFE_SQUARE_MAX:
         square = 0.0
         for at in range(dimension):
-            value = given[at] * 1.0
+            value = source[at] * 1.0
             square += value * value
     factor = 1 / square_root(square) if square > 0 else 0.0
     for at in range(dimension):
-        unit[at] = given[at] * factor
+        unit[at] = source[at] * factor
     walk.query = walk.floats + 4 * dimension
 
 

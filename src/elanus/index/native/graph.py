@@ -29,7 +29,7 @@ KERNEL_ROWS_MIN: Final = 4096
 """Smaller graphs are left to faiss. They are fast either way, and so never depend on the state of the kernel cache."""
 
 SCRATCH_BYTES_MIN: Final = 1 << 16
-SCRATCH_BYTES_KEPT_MAX: Final = 4 * MIB
+CACHED_SCRATCH_BYTES_MAX: Final = 4 * MIB
 """Larger scratch memory is freed after its search."""
 
 CALL_US: Final = 8.0
@@ -79,7 +79,7 @@ class KernelSearch:
         call = KERNEL.entries[self._entry]
         while (short := call(scratch, self._request, queries, count, scores, rows)) < 0:
             scratch = new_scratch(-short)
-        if scratch.nbytes <= SCRATCH_BYTES_KEPT_MAX:
+        if scratch.nbytes <= CACHED_SCRATCH_BYTES_MAX:
             _idle_scratch.append(scratch)
         return BestRows(scores, rows), short
 

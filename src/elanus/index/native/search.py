@@ -188,12 +188,12 @@ def _scan(graph: Graph, walk: Walk, request: Request) -> int:
                 size = min(size + 1, k)
         if size == k:
             limit = _scan_limit(graph, walk, pool[k - 1], slack)
-    kept = 0
+    passing = 0
     for at in range(spilled):
         key = spill[at]
-        spill[kept] = key
-        kept += key <= limit
-    return kept
+        spill[passing] = key
+        passing += key <= limit
+    return passing
 
 
 @entry

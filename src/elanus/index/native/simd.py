@@ -273,7 +273,7 @@ def _floats(code: _Function, target: Target, encoding: int, first: Any, count: i
 
 def _float_score(module: Any, target: Target) -> None:
     code = _Function(module, "float_score", F64, I64, I64, I64, I64, I64)
-    _, given, query, dimension, is_given_distance = code.args
+    _, source, query, dimension, is_given_distance = code.args
 
     def step(encoding: int, is_distance: int, total: Any, first: Any) -> Any:
         count = total.type.count
@@ -283,7 +283,7 @@ def _float_score(module: Any, target: Target) -> None:
         return code.fadd(total, code.fmul(one, two))
 
     unknown = code.append_basic_block()
-    cases = code.switch(code.add(code.mul(given, I64(2)), is_given_distance), unknown)
+    cases = code.switch(code.add(code.mul(source, I64(2)), is_given_distance), unknown)
     for encoding in (FLOAT32, FLOAT16, BFLOAT16, INT8):
         for is_distance in range(2):
             code.position_at_end(code.append_basic_block())

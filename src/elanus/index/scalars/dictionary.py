@@ -24,7 +24,7 @@ class Distinct(NamedTuple):
     """The sorted distinct values, and the ordinal of each input value."""
 
     keys: Values
-    places: Rows
+    ordinals: Rows
 
 
 def distinct(values: Values) -> Distinct:
@@ -49,9 +49,9 @@ def _distinct_numbers(values: npt.NDArray[Any]) -> Distinct:
     other = np.ones(len(values), np.bool_)
     other[1:] = ordered[1:] != ordered[:-1]
     firsts = np.flatnonzero(other)
-    places: Rows = np.empty(len(values), np.int64)
-    places[order] = repeat_in_chunks(np.arange(len(firsts)), np.diff(np.append(firsts, len(values))))
-    return Distinct(ordered[firsts], places)
+    positions: Rows = np.empty(len(values), np.int64)
+    positions[order] = repeat_in_chunks(np.arange(len(firsts)), np.diff(np.append(firsts, len(values))))
+    return Distinct(ordered[firsts], positions)
 
 
 def in_relation(keys: Values, symbol: str, value: Any) -> range:
@@ -73,30 +73,30 @@ def with_prefix(keys: pa.Array, prefix: str) -> range:
     return range(start, int(stop[0]))
 
 
-def members(keys: Values, wanted: ValueSet) -> KeyOrdinals:
-    """Return the keys that are in `wanted`, whose members must have the keys' type."""
-    if isinstance(wanted, StringSet):
-        return _found(keys, wanted.values)
-    if isinstance(wanted, BoolSet):
-        return _found(keys, np.array([0] * wanted.has_false + [1] * wanted.has_true, np.uint8))
-    return _found(keys, _narrowed(wanted, np.asarray(keys).dtype))
+def members(keys: Values, probes: ValueSet) -> KeyOrdinals:
+    """Return the keys that are in `probes`, whose members must have the keys' type."""
+    if isinstance(probes, StringSet):
+        return _found(keys, probes.values)
+    if isinstance(probes, BoolSet):
+        return _found(keys, np.array([0] * probes.has_false + [1] * probes.has_true, np.uint8))
+    return _found(keys, _narrow(probes, np.asarray(keys).dtype))
 
 
-def _narrowed(wanted: NumberSet, dtype: np.dtype[Any]) -> npt.NDArray[Any]:
+def _narrow(probes: NumberSet, dtype: np.dtype[Any]) -> npt.NDArray[Any]:
     """Return the members that `dtype` can represent."""
-    values = wanted.values
+    values = probes.values
     if dtype.kind == "i" and values.dtype != dtype:
         limits = np.iinfo(dtype)
         values = values[(values >= limits.min) & (values <= limits.max)]
     return values.astype(dtype)
 
 
-def _found(keys: Values, wanted: Values) -> KeyOrdinals:
+def _found(keys: Values, probes: Values) -> KeyOrdinals:
     if isinstance(keys, np.ndarray):
-        places = np.searchsorted(keys, wanted).astype(np.int64)
+        positions = np.searchsorted(keys, probes).astype(np.int64)
     else:
-        places = search_sorted(keys, wanted)
-    inside = np.flatnonzero(places < len(keys))
-    places, wanted = places[inside], take_values(wanted, inside)
-    found: Rows = places[compare_values(take_values(keys, places), "==", wanted)]
+        positions = search_sorted(keys, probes)
+    inside = np.flatnonzero(positions < len(keys))
+    positions, probes = positions[inside], take_values(probes, inside)
+    found: Rows = positions[compare_values(take_values(keys, positions), "==", probes)]
     return found

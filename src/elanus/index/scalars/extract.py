@@ -36,13 +36,14 @@ def column_values(column: Column, field: FieldSchema) -> IndexedValues:
     if field.data_type is DataType.ARRAY:
         view = ListView.of(column.values)
         owners = repeat_in_chunks(np.arange(count), view.lengths)
-        kept = view.given
+        selected = view.non_null
         if column.valid is not None:
-            kept = column.valid[owners] if kept is None else kept & column.valid[owners]
-        return _kept(
-            IndexedValues(count, field.element_type, _flat(view.flat), owners, is_list=True, valid=column.valid), kept
+            selected = column.valid[owners] if selected is None else selected & column.valid[owners]
+        return _select(
+            IndexedValues(count, field.element_type, _flat(view.flat), owners, is_list=True, valid=column.valid),
+            selected,
         )
-    return _kept(
+    return _select(
         IndexedValues(count, field.data_type, _flat(column.values), np.arange(count), valid=column.valid), column.valid
     )
 
@@ -55,28 +56,28 @@ def path_values(column: Column, cast: Cast) -> IndexedValues:
     if cast.numeric_texts:
         found = json_shredding.with_numbers(found)
     solid = found.solid if column.valid is None else found.solid & column.valid
-    kept = of_type(found, cast.value_type)
+    selected = of_type(found, cast.value_type)
     if column.valid is not None:
-        kept &= column.valid
+        selected &= column.valid
     owners = np.arange(len(column))
     values = shredded(found, cast.value_type)
     indexed = IndexedValues(
         len(column), cast.value_type, values, owners, False, cast.path, cast.numeric_texts, column.valid, solid
     )
-    return _kept(indexed, kept)
+    return _select(indexed, selected)
 
 
 def _list_values(column: Column, cast: Cast) -> IndexedValues:
     found = json_shredding.shred_lists(column, cast.path)
     owners = repeat_in_chunks(np.arange(len(column)), np.diff(found.offsets))
-    kept = of_type(found.elements, cast.value_type)
+    selected = of_type(found.elements, cast.value_type)
     if column.valid is not None:
-        kept &= column.valid[owners]
+        selected &= column.valid[owners]
     values = shredded(found.elements, cast.value_type)
     indexed = IndexedValues(
         len(column), cast.value_type, values, owners, is_list=True, path=cast.path, valid=column.valid
     )
-    return _kept(indexed, kept)
+    return _select(indexed, selected)
 
 
 def of_type(found: json_shredding.Shred, value_type: DataType) -> Mask:
@@ -103,16 +104,16 @@ def _flat(values: Values) -> Values:
     return values.view(np.uint8) if isinstance(values, np.ndarray) and values.dtype == np.bool_ else values
 
 
-def _kept(indexed: IndexedValues, kept: Mask | None) -> IndexedValues:
-    """Drop the values outside `kept`, and NaN, which fails every comparison."""
+def _select(indexed: IndexedValues, selected: Mask | None) -> IndexedValues:
+    """Drop the values outside `selected`, and NaN, which fails every comparison."""
     values: Values = indexed.values
     if isinstance(values, np.ndarray) and values.dtype.kind == "f":
         numbers = ~np.isnan(values)
-        kept = numbers if kept is None else kept & numbers
-    if kept is None or kept.all():
+        selected = numbers if selected is None else selected & numbers
+    if selected is None or selected.all():
         return indexed
-    places: Rows = np.flatnonzero(kept)
-    return replace(indexed, values=take_values(values, places), owners=indexed.owners[places])
+    positions: Rows = np.flatnonzero(selected)
+    return replace(indexed, values=take_values(values, positions), owners=indexed.owners[positions])
 
 
 def pack_bits(mask: Mask) -> npt.NDArray[Any]:

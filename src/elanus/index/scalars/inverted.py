@@ -50,13 +50,13 @@ class KeyedIndex(MappedIndex):
     def __init__(self, data: memoryview) -> None:
         super().__init__(data)
         self._keys = self.file.values(KEYS)
-        self._holders = open_postings(self.file)
+        self._postings = open_postings(self.file)
 
-    def answers(self) -> KeyLookups:
+    def lookups(self) -> KeyLookups:
         """Return the predicate evaluator. Caching it would create a reference cycle that keeps the file mapped."""
         of_json = self.trailer.path is not None
         return KeyLookups(
-            self.index_type, self.row_count, self.file.value_type, of_json, self._keys, self._holders, self.known
+            self.index_type, self.row_count, self.file.value_type, of_json, self._keys, self._postings, self.known
         )
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
@@ -66,9 +66,9 @@ class KeyedIndex(MappedIndex):
             case Exists(operand):
                 return self.flags(self._solid_rows) if self._is_about(operand) and self.file.has(SOLID) else None
             case Compare(operand) | Between(operand) | InSet(operand) | Like(operand) if not self.trailer.is_list:
-                return self.answers().of_values(leaf) if self._compares(operand) else None
+                return self.lookups().of_values(leaf) if self._compares(operand) else None
             case Contains(operand, values) if self.trailer.is_list and values and self._is_about(operand):
-                return self.answers().of_lists(leaf)
+                return self.lookups().of_lists(leaf)
         return None
 
     def _is_about(self, operand: Operand) -> bool:

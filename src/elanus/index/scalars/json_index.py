@@ -107,10 +107,10 @@ class _PathValues:
         for parts, section in zip(self.parts, SECTIONS, strict=True):
             if section.is_list is is_list:
                 fitting = of_type(found, section.value_type) & ~np.isnan(found.numbers)
-                places = np.flatnonzero(fitting)
-                if len(places):
-                    values = take_values(shredded(found, section.value_type), places)
-                    parts.append(_Values(values, owners[places]))
+                positions = np.flatnonzero(fitting)
+                if len(positions):
+                    values = take_values(shredded(found, section.value_type), positions)
+                    parts.append(_Values(values, owners[positions]))
                     added |= fitting
         return added
 
@@ -161,8 +161,10 @@ def _members(at: _Members, is_object: Mask) -> Iterator[_Members]:
     starts = np.concatenate((np.zeros(1, np.int64), stops[:-1]))
     names = coded.dictionary.to_pylist()
     for code in range(len(names)):
-        places = order[starts[code] : stops[code]]
-        yield _Members((*at.path, names[code]), owners[places], [values[place] for place in places.tolist()])
+        positions = order[starts[code] : stops[code]]
+        yield _Members(
+            (*at.path, names[code]), owners[positions], [values[position] for position in positions.tolist()]
+        )
 
 
 def document_file(index_type: str, column: Column, prefix: Path) -> Sequence[memoryview]:
@@ -199,20 +201,20 @@ class _Keyed(NamedTuple):
 def _keyed(parts: Sequence[_Values], value_type: DataType) -> _Keyed:
     if not parts:
         return _Keyed(_EMPTY[value_type], _NO_ROWS, _NO_ROWS)
-    found = distinct(_joined([one.values for one in parts]))
-    groups = group_rows_by_label(found.places, np.concatenate([one.owners for one in parts]))
+    found = distinct(_concatenate([one.values for one in parts]))
+    groups = group_rows_by_label(found.ordinals, np.concatenate([one.owners for one in parts]))
     return _Keyed(found.keys, np.diff(groups.starts), groups.rows)
 
 
 def _section_arrays(section: _Section, keyed: Sequence[_Keyed]) -> dict[str, npt.NDArray[Any]]:
     """Return one section's arrays: the values of all paths, their posting offsets, and the postings."""
-    keys = _joined([_EMPTY[section.value_type], *(one.keys for one in keyed)])
+    keys = _concatenate([_EMPTY[section.value_type], *(one.keys for one in keyed)])
     starts = np.cumsum(np.concatenate([np.zeros(1, np.int64), *(one.counts for one in keyed)]))
     rows = np.concatenate([_NO_ROWS, *(one.rows for one in keyed)]).astype(np.uint32)
     return {**value_arrays(section.name, keys), f"{section.name}_starts": starts, f"{section.name}_rows": rows}
 
 
-def _joined(parts: Sequence[Values]) -> Values:
+def _concatenate(parts: Sequence[Values]) -> Values:
     return np.concatenate(parts) if isinstance(parts[0], np.ndarray) else pa.concat_arrays(parts)
 
 
@@ -237,12 +239,12 @@ class DocumentIndex(MappedIndex):
                 spans = self._spans_at(operand)
                 return None if spans is None else self._existing(spans)
             case Compare(operand) | Between(operand) | InSet(operand) | Like(operand):
-                asked = (one.of_values(leaf) for one in self._answers(operand, is_list=False))
+                lookups = (one.of_values(leaf) for one in self._lookups(operand, is_list=False))
             case Contains(operand, values) if values:
-                asked = (one.of_lists(leaf) for one in self._answers(operand, is_list=True))
+                lookups = (one.of_lists(leaf) for one in self._lookups(operand, is_list=True))
             case _:
                 return None
-        return next((one for one in asked if one is not None), None)
+        return next((one for one in lookups if one is not None), None)
 
     def _spans_at(self, operand: Operand) -> Spans | None:
         """Return the spans of the operand's path, or None if the index does not cover it."""
@@ -253,7 +255,7 @@ class DocumentIndex(MappedIndex):
             return None
         return self._spans.get(operand.path, self._nowhere if self.trailer.knows_all else None)
 
-    def _answers(self, operand: Operand, *, is_list: bool) -> Iterator[KeyLookups]:
+    def _lookups(self, operand: Operand, *, is_list: bool) -> Iterator[KeyLookups]:
         """Yield an evaluator per value type. Numbers are skipped if numeric strings must count as numbers."""
         spans = self._spans_at(operand)
         for number, section in enumerate(SECTIONS if spans is not None else ()):
@@ -261,11 +263,11 @@ class DocumentIndex(MappedIndex):
             if section.is_list is is_list and not casts:
                 assert spans is not None
                 first, last = spans[number]
-                holders = Postings(
+                postings = Postings(
                     self._starts[number][first : last + 1], self._rows[number], self.row_count, is_partition=False
                 )
                 keys = self._keys[number][first:last]
-                yield KeyLookups(self.index_type, self.row_count, section.value_type, True, keys, holders, self.known)
+                yield KeyLookups(self.index_type, self.row_count, section.value_type, True, keys, postings, self.known)
 
     def _existing(self, spans: Spans) -> Lookup:
         """Look up the rows that have a non-empty value at the path."""

@@ -47,7 +47,7 @@ class KeyLookups:
     value_type: DataType
     of_json: bool
     keys: Values
-    holders: KeyPostings
+    postings: KeyPostings
     known: Callable[[], Mask | None]
 
     # --- one value per row ------------------------------------------------------------------------------------------
@@ -57,24 +57,28 @@ class KeyLookups:
             return self._like(leaf.pattern)
         if isinstance(leaf, InSet) and _is_large(leaf.values):
             return self._of_many(leaf.values) if self._fits_all(leaf.values) else None
-        places = self._places(leaf)
-        return None if places is None else self.answer(places)
+        ordinals = self._ordinals(leaf)
+        return None if ordinals is None else self.match(ordinals)
 
-    def answer(self, places: KeyOrdinals) -> Lookup:
+    def match(self, ordinals: KeyOrdinals) -> Lookup:
         """Look up the rows that have one of these keys."""
-        holders = self.holders
+        postings = self.postings
         return Lookup(
-            self.index_type, holders.cost(places), holders.count(places), lambda: holders.mask(places), self.known
+            self.index_type,
+            postings.cost(ordinals),
+            postings.count(ordinals),
+            lambda: postings.mask(ordinals),
+            self.known,
         )
 
-    def _of_many(self, wanted: NumberSet | StringSet) -> Lookup:
+    def _of_many(self, probes: NumberSet | StringSet) -> Lookup:
         """Look up a large IN list, deferring the key search until the mask is needed."""
-        members_max = min(len(wanted.values), len(self.keys))
+        members_max = min(len(probes.values), len(self.keys))
         rows = min(self.row_count, members_max * -(-self.row_count // max(1, len(self.keys))))
-        cost = _MEMBER_COST * len(wanted.values) + MASK_COST * self.row_count + SCATTER_COST * rows
-        return Lookup(self.index_type, cost, rows, lambda: self.holders.mask(members(self.keys, wanted)), self.known)
+        cost = _MEMBER_COST * len(probes.values) + MASK_COST * self.row_count + SCATTER_COST * rows
+        return Lookup(self.index_type, cost, rows, lambda: self.postings.mask(members(self.keys, probes)), self.known)
 
-    def _places(self, leaf: Compare | Between | InSet) -> KeyOrdinals | None:
+    def _ordinals(self, leaf: Compare | Between | InSet) -> KeyOrdinals | None:
         """Return the keys for which the predicate is TRUE, or None if the keys cannot decide it."""
         match leaf:
             case Compare(_, symbol, value):
@@ -97,15 +101,15 @@ class KeyLookups:
             return isinstance(value, str if kind.is_string else bool)
         return is_number(value) and (isinstance(value, float) or -EXACT_MAX < value < EXACT_MAX)
 
-    def _fits_all(self, wanted: ValueSet) -> bool:
+    def _fits_all(self, probes: ValueSet) -> bool:
         kind = self.value_type
         if not self.of_json:
             return True
-        if not isinstance(wanted, NumberSet):
-            return isinstance(wanted, StringSet if kind.is_string else BoolSet) and kind is not DataType.DOUBLE
+        if not isinstance(probes, NumberSet):
+            return isinstance(probes, StringSet if kind.is_string else BoolSet) and kind is not DataType.DOUBLE
         if kind is not DataType.DOUBLE:
             return False
-        values = wanted.values
+        values = probes.values
         return values.dtype.kind == "f" or bool(((values < EXACT_MAX) & (values > -EXACT_MAX)).all())
 
     # --- strings ----------------------------------------------------------------------------------------------------
@@ -114,11 +118,11 @@ class KeyLookups:
             return None
         match pattern.shape:
             case LikeShape.ALL:
-                return self.answer(range(len(self.keys)))
+                return self.match(range(len(self.keys)))
             case LikeShape.EQUAL:
-                return self.answer(in_relation(self.keys, "==", pattern.text))
+                return self.match(in_relation(self.keys, "==", pattern.text))
             case LikeShape.PREFIX:
-                return self.answer(with_prefix(self.keys, pattern.text))
+                return self.match(with_prefix(self.keys, pattern.text))
         return self.matching(pattern)
 
     def matching(self, pattern: LikePattern) -> Lookup:
@@ -128,7 +132,7 @@ class KeyLookups:
             self.index_type,
             _TEXT_COST * len(self.keys) + count,
             count,
-            lambda: self.holders.mask(np.flatnonzero(pattern.matches(self.keys))),
+            lambda: self.postings.mask(np.flatnonzero(pattern.matches(self.keys))),
             self.known,
         )
 
@@ -139,19 +143,19 @@ class KeyLookups:
             return None
         spans = [in_relation(self.keys, "==", _key(value)) for value in leaf.values]
         if not leaf.every:
-            return self.answer(np.unique(np.array([place for span in spans for place in span], np.int64)))
-        answers = sorted((self.answer(span) for span in spans), key=lambda one: one.row_estimate)
+            return self.match(np.unique(np.array([position for span in spans for position in span], np.int64)))
+        responses = sorted((self.match(span) for span in spans), key=lambda one: one.row_estimate)
         return Lookup(
             self.index_type,
-            sum(one.cost for one in answers),
-            answers[0].row_estimate,
-            lambda: np.logical_and.reduce([one.mask() for one in answers]),
+            sum(one.cost for one in responses),
+            responses[0].row_estimate,
+            lambda: np.logical_and.reduce([one.mask() for one in responses]),
             self.known,
         )
 
 
-def _is_large(wanted: ValueSet) -> TypeGuard[NumberSet | StringSet]:
-    return not isinstance(wanted, BoolSet) and len(wanted.values) > _MEMBERS_FOUND_MAX
+def _is_large(probes: ValueSet) -> TypeGuard[NumberSet | StringSet]:
+    return not isinstance(probes, BoolSet) and len(probes.values) > _MEMBERS_FOUND_MAX
 
 
 def _key(value: Any) -> Any:

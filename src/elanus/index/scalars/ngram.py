@@ -111,8 +111,8 @@ def _grams_of(
 def _numbers(data: npt.NDArray[np.uint8], starts: Rows, length: int) -> npt.NDArray[np.uint64]:
     """Return each data[start:start + length] as a big-endian integer."""
     numbers = np.zeros(len(starts), np.uint64)
-    for place in range(length):
-        numbers = (numbers << np.uint64(8)) | data[starts + place].astype(np.uint64)
+    for position in range(length):
+        numbers = (numbers << np.uint64(8)) | data[starts + position].astype(np.uint64)
     return numbers
 
 
@@ -134,7 +134,7 @@ class GramLookups(KeyLookups):
 
         def mask() -> npt.NDArray[np.bool_]:
             texts = lists.texts()
-            return self.holders.mask(texts[pattern.matches(take_values(self.keys, texts))])
+            return self.postings.mask(texts[pattern.matches(take_values(self.keys, texts))])
 
         cost = _FIXED_COST + _TEXT_COST * lists.count_max + MASK_COST * count
         return Lookup(self.index_type, cost, rows, mask, self.known)
@@ -143,16 +143,16 @@ class GramLookups(KeyLookups):
 class GramIndex(KeyedIndex):
     """A memory-mapped file from `gram_file`."""
 
-    def answers(self) -> KeyLookups:
+    def lookups(self) -> KeyLookups:
         """Return an evaluator that also uses the n-grams."""
-        keys = super().answers()
+        keys = super().lookups()
         return GramLookups(
             keys.index_type,
             keys.row_count,
             keys.value_type,
             keys.of_json,
             keys.keys,
-            keys.holders,
+            keys.postings,
             keys.known,
             self.file,
         )
@@ -164,15 +164,15 @@ class GramLists:
     def __init__(self, file: MappedFile, length: int, text: bytes) -> None:
         grams = file.array(f"grams_{length}")
         data = np.frombuffer(text, np.uint8)
-        wanted = np.unique(_numbers(data, np.arange(len(data) - length + 1), length))
-        places = np.searchsorted(grams, wanted)
-        inside = np.minimum(places, max(0, len(grams) - 1))
+        probes = np.unique(_numbers(data, np.arange(len(data) - length + 1), length))
+        positions = np.searchsorted(grams, probes)
+        inside = np.minimum(positions, max(0, len(grams) - 1))
         starts = file.array(f"gram_starts_{length}")
         self._texts = file.array(f"gram_texts_{length}")
-        if not len(grams) or (grams[inside] != wanted).any():
+        if not len(grams) or (grams[inside] != probes).any():
             self._spans = [(0, 0)]
         else:
-            spans = [(int(starts[place]), int(starts[place + 1])) for place in places.tolist()]
+            spans = [(int(starts[position]), int(starts[position + 1])) for position in positions.tolist()]
             self._spans = sorted(spans, key=lambda span: span[1] - span[0])[:LISTS_MAX]
 
     @property

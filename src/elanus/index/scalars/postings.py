@@ -31,15 +31,15 @@ _BITS_COST: Final = 1 / 64
 class KeyPostings(Protocol):
     """A mapping from keys to their rows."""
 
-    def count(self, places: KeyOrdinals) -> int:
+    def count(self, ordinals: KeyOrdinals) -> int:
         """Count the rows with these keys. For arrays, a row counts once per matching key."""
         ...
 
-    def cost(self, places: KeyOrdinals) -> float:
+    def cost(self, ordinals: KeyOrdinals) -> float:
         """Estimate the cost of `mask`, in numeric comparisons."""
         ...
 
-    def mask(self, places: KeyOrdinals) -> Mask:
+    def mask(self, ordinals: KeyOrdinals) -> Mask:
         """Return the mask of rows that have one of these keys."""
         ...
 
@@ -90,7 +90,7 @@ class Postings:
     @staticmethod
     def arrays(indexed: IndexedValues, found: Distinct) -> dict[str, npt.NDArray[Any]]:
         """Build the file sections."""
-        starts, rows = group_rows_by_label(found.places, indexed.owners).narrowed()
+        starts, rows = group_rows_by_label(found.ordinals, indexed.owners).narrowed()
         return {"starts": starts, "rows": rows}
 
     @classmethod
@@ -99,41 +99,41 @@ class Postings:
         rows, count = file.array("rows"), file.trailer.row_count
         return cls(file.array("starts"), rows, count, not file.trailer.is_list and len(rows) == count)
 
-    def count(self, places: KeyOrdinals) -> int:
-        if isinstance(places, range):
-            return int(self._starts[places.stop]) - int(self._starts[places.start])
-        return int((self._starts[places + 1].astype(np.int64) - self._starts[places]).sum())
+    def count(self, ordinals: KeyOrdinals) -> int:
+        if isinstance(ordinals, range):
+            return int(self._starts[ordinals.stop]) - int(self._starts[ordinals.start])
+        return int((self._starts[ordinals + 1].astype(np.int64) - self._starts[ordinals]).sum())
 
-    def cost(self, places: KeyOrdinals) -> float:
-        count = self.count(places)
-        if self._uses_complement(places, count):
+    def cost(self, ordinals: KeyOrdinals) -> float:
+        count = self.count(ordinals)
+        if self._uses_complement(ordinals, count):
             count = self._row_count - count
         return MASK_COST * self._row_count + SCATTER_COST * count
 
-    def mask(self, places: KeyOrdinals) -> Mask:
-        if isinstance(places, range) and self._uses_complement(places, self.count(places)):
+    def mask(self, ordinals: KeyOrdinals) -> Mask:
+        if isinstance(ordinals, range) and self._uses_complement(ordinals, self.count(ordinals)):
             mask = np.ones(self._row_count, np.bool_)
-            mask[self._rows[: self._starts[places.start]]] = False
-            mask[self._rows[self._starts[places.stop] :]] = False
+            mask[self._rows[: self._starts[ordinals.start]]] = False
+            mask[self._rows[self._starts[ordinals.stop] :]] = False
             return mask
         mask = np.zeros(self._row_count, np.bool_)
-        mask[self.rows(places)] = True
+        mask[self.rows(ordinals)] = True
         return mask
 
-    def rows(self, places: KeyOrdinals) -> npt.NDArray[Any]:
+    def rows(self, ordinals: KeyOrdinals) -> npt.NDArray[Any]:
         """Return the rows of these keys, in key order."""
-        if isinstance(places, range):
-            return self._rows[self._starts[places.start] : self._starts[places.stop]]
-        if len(places) == 1:
-            return self._rows[self._starts[places[0]] : self._starts[places[0] + 1]]
-        starts = self._starts[places].astype(np.int64)
-        lengths = self._starts[places + 1] - starts
+        if isinstance(ordinals, range):
+            return self._rows[self._starts[ordinals.start] : self._starts[ordinals.stop]]
+        if len(ordinals) == 1:
+            return self._rows[self._starts[ordinals[0]] : self._starts[ordinals[0] + 1]]
+        starts = self._starts[ordinals].astype(np.int64)
+        lengths = self._starts[ordinals + 1] - starts
         ends = np.cumsum(lengths)
-        places = np.arange(int(ends[-1]) if len(ends) else 0) + repeat_in_chunks(starts - ends + lengths, lengths)
-        return np.asarray(self._rows[places])
+        ordinals = np.arange(int(ends[-1]) if len(ends) else 0) + repeat_in_chunks(starts - ends + lengths, lengths)
+        return np.asarray(self._rows[ordinals])
 
-    def _uses_complement(self, places: KeyOrdinals, count: int) -> bool:
-        return self._is_partition and isinstance(places, range) and 2 * count > self._row_count
+    def _uses_complement(self, ordinals: KeyOrdinals, count: int) -> bool:
+        return self._is_partition and isinstance(ordinals, range) and 2 * count > self._row_count
 
 
 class Bitmaps:
@@ -147,12 +147,12 @@ class Bitmaps:
     @staticmethod
     def arrays(indexed: IndexedValues, found: Distinct) -> dict[str, npt.NDArray[Any]]:
         """Build the file sections."""
-        _, starts, rows = group_rows_by_label(found.places, indexed.owners)
+        _, starts, rows = group_rows_by_label(found.ordinals, indexed.owners)
         bits = np.zeros((len(found.keys), -(-indexed.row_count // 8)), np.uint8)
-        for place in range(len(found.keys)):  # at most `BITMAP_KEYS_MAX`
+        for position in range(len(found.keys)):  # at most `BITMAP_KEYS_MAX`
             mask = np.zeros(indexed.row_count, np.bool_)
-            mask[rows[starts[place] : starts[place + 1]]] = True
-            bits[place] = pack_bits(mask)
+            mask[rows[starts[position] : starts[position + 1]]] = True
+            bits[position] = pack_bits(mask)
         return {"bits": bits, "counts": np.diff(starts).astype(np.uint32)}
 
     @classmethod
@@ -160,19 +160,19 @@ class Bitmaps:
         """Open the bitmaps of a file."""
         return cls(file.array("bits"), file.array("counts"), file.trailer.row_count)
 
-    def count(self, places: KeyOrdinals) -> int:
-        return int(self._counts[_chosen(places)].sum(dtype=np.int64))
+    def count(self, ordinals: KeyOrdinals) -> int:
+        return int(self._counts[_chosen(ordinals)].sum(dtype=np.int64))
 
-    def cost(self, places: KeyOrdinals) -> float:
-        return self._row_count * (MASK_COST + _BITS_COST * len(places))
+    def cost(self, ordinals: KeyOrdinals) -> float:
+        return self._row_count * (MASK_COST + _BITS_COST * len(ordinals))
 
-    def mask(self, places: KeyOrdinals) -> Mask:
-        joined: npt.NDArray[np.uint8] = np.bitwise_or.reduce(self._bits[_chosen(places)], axis=0)
+    def mask(self, ordinals: KeyOrdinals) -> Mask:
+        joined: npt.NDArray[np.uint8] = np.bitwise_or.reduce(self._bits[_chosen(ordinals)], axis=0)
         return unpack_bits(joined, self._row_count)
 
 
-def _chosen(places: KeyOrdinals) -> slice | Rows:
-    return slice(places.start, places.stop) if isinstance(places, range) else places
+def _chosen(ordinals: KeyOrdinals) -> slice | Rows:
+    return slice(ordinals.start, ordinals.stop) if isinstance(ordinals, range) else ordinals
 
 
 def posting_arrays(indexed: IndexedValues, found: Distinct, bitmap_keys_max: int) -> Mapping[str, npt.NDArray[Any]]:

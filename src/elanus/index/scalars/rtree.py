@@ -95,14 +95,14 @@ class BoxIndex(MappedIndex):
 
     def _intersecting(self, box: Box) -> Mask:
         """Return the rows whose bounding box intersects `box`."""
-        places = np.arange(len(self._levels[0]))
+        positions = np.arange(len(self._levels[0]))
         for number, level in enumerate(self._levels):
             if number:
-                places = (places[:, None] * NODE_BOXES + np.arange(NODE_BOXES)).reshape(-1)
-                places = places[places < len(level)]
-            places = places[_intersects(level[places], box)]
+                positions = (positions[:, None] * NODE_BOXES + np.arange(NODE_BOXES)).reshape(-1)
+                positions = positions[positions < len(level)]
+            positions = positions[_intersects(level[positions], box)]
         mask = np.zeros(self.row_count, np.bool_)
-        mask[self._rows[places]] = True
+        mask[self._rows[positions]] = True
         return mask
 
 

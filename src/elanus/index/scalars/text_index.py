@@ -27,7 +27,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.text.errors import AnalyzerError
 from elanus.text.fields import field_analyzer, is_matched
 from elanus.text.positions import Occurrences
-from elanus.text.token_cache import piece_rows
+from elanus.text.token_cache import chunk_rows
 
 WORDS: Final = "WORDS"
 """The index type's name."""
@@ -56,9 +56,9 @@ def word_indexes(schema: CollectionSchema) -> tuple[IndexDefinition, ...]:
 def words_file(index_type: str, field: FieldSchema, column: Column) -> Sequence[memoryview]:
     """Build the text index file for a column. NULLs have no terms."""
     analyzer = field_analyzer(field)
-    count, step = len(column), piece_rows(column)
-    pieces = (column.slice(first, first + step).values for first in range(0, max(1, count), step))
-    found = Occurrences.merged([Occurrences.of(analyzer.tokens(texts)) for texts in pieces])
+    count, step = len(column), chunk_rows(column)
+    chunks = (column.slice(first, first + step).values for first in range(0, max(1, count), step))
+    found = Occurrences.merged([Occurrences.of(analyzer.tokens(texts)) for texts in chunks])
     indexed = IndexedValues(count, field.data_type, found.terms, np.arange(count), is_list=True, valid=column.valid)
     trailer = msgspec.structs.replace(trailer_of(index_type, indexed), analyzer=analyzer.version)
     arrays = {"starts": found.starts, "texts": found.texts, "positions": found.positions}

@@ -31,7 +31,7 @@ import numpy as np
 from elanus.base.errors import check
 from elanus.index.contract import BestRows, Bools, Floats, RowMask, Rows
 from elanus.index.scan.faiss_kernels import scan, scan_rows, score_pairs
-from elanus.index.vectors import BLOCK_FLOATS, Vectors, normalised
+from elanus.index.vectors import BLOCK_FLOATS, Vectors, normalize
 from elanus.model.types import Metric
 
 
@@ -52,14 +52,16 @@ def scan_column_rows(query: Floats, vectors: Vectors, rows: Rows, squared_distan
     return out
 
 
-def score_column_pairs(queries: Floats, places: Rows, vectors: Vectors, rows: Rows, squared_distance: bool) -> Floats:
+def score_column_pairs(
+    queries: Floats, positions: Rows, vectors: Vectors, rows: Rows, squared_distance: bool
+) -> Floats:
     """Return the pair scores (m,) of queries[places[i]] with row rows[i], like `faiss_kernels.score_pairs`."""
     if vectors.is_wide:
-        return score_pairs(queries, places, vectors.values, rows, squared_distance)
+        return score_pairs(queries, positions, vectors.values, rows, squared_distance)
     out = np.empty(len(rows), np.float32)
     for start, stop in _spans(len(rows), vectors.dimension):
         block = vectors.take(rows[start:stop])
-        out[start:stop] = score_pairs(queries, places[start:stop], block, np.arange(stop - start), squared_distance)
+        out[start:stop] = score_pairs(queries, positions[start:stop], block, np.arange(stop - start), squared_distance)
     return out
 
 
@@ -127,8 +129,8 @@ def search_rows(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows:
 
 def score_all(vectors: Vectors, query: Floats, metric: Metric, rows: Rows) -> Floats:
     """Return the scores (m,) of one query (dim,) with `rows`."""
-    query = _prepared(query[None, :], metric)[0]
-    return _finished(scan_column_rows(query, vectors, rows, metric is Metric.L2), vectors, rows, metric)
+    query = _prepare(query[None, :], metric)[0]
+    return _to_scores(scan_column_rows(query, vectors, rows, metric is Metric.L2), vectors, rows, metric)
 
 
 def best_of(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
@@ -137,18 +139,18 @@ def best_of(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
     if len(keys) > k:
         chosen = np.flatnonzero(keys >= _bound(keys[:, None], k)[0])
         keys, rows, scores = keys[chosen], rows[chosen], scores[chosen]
-    return _ordered(scores, rows, k, metric)
+    return _sort_scored(scores, rows, k, metric)
 
 
-def _ordered(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
+def _sort_scored(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
     """Sort one query's scored rows into a (1, k) result. Rows from postings may be int32."""
     scores = scores.astype(np.float32, copy=False)
     order = _order(-scores if metric.larger_is_better else scores, rows)[:k]
     if len(order) == k:
         return BestRows(scores[order][None], rows[order][None].astype(np.int64, copy=False))
-    answer = empty_best_rows(1, k, metric)
-    answer.scores[0, : len(order)], answer.rows[0, : len(order)] = scores[order], rows[order]
-    return answer
+    result = empty_best_rows(1, k, metric)
+    result.scores[0, : len(order)], result.rows[0, : len(order)] = scores[order], rows[order]
+    return result
 
 
 def _order(badness: Floats, rows: Rows) -> Rows:
@@ -174,12 +176,12 @@ def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candid
     """Return the top k of each query's candidates (q, any), which must be distinct apart from -1 padding."""
     task = _task(vectors, queries, k, metric, None, None)
     present = np.flatnonzero(candidates >= 0)
-    places, rows = present // max(1, candidates.shape[1]), candidates.reshape(-1)[present]
-    scores = score_column_pairs(task.queries, places, vectors, rows, task.is_distance)
-    scores = _without_nan(_finished(scores, vectors, rows, metric), task)
+    positions, rows = present // max(1, candidates.shape[1]), candidates.reshape(-1)[present]
+    scores = score_column_pairs(task.queries, positions, vectors, rows, task.is_distance)
+    scores = _without_nan(_to_scores(scores, vectors, rows, metric), task)
     if len(queries) == 1:
-        return _ordered(scores, rows, k, metric)
-    return _packed(places, rows, scores, (len(queries), k), metric)
+        return _sort_scored(scores, rows, k, metric)
+    return _pack(positions, rows, scores, (len(queries), k), metric)
 
 
 def pairs_cost_us(vectors: Vectors, count: int) -> float:
@@ -210,11 +212,11 @@ def empty_best_rows(query_count: int, k: int, metric: Metric) -> BestRows:
 def _task(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows | None, keep: Bools | None) -> _Task:
     check(queries.shape[1] == vectors.dimension, "queries and vectors differ in dimension")
     check(keep is None or len(keep) == len(vectors), "the mask and the vectors differ in length")
-    return _Task(vectors, _prepared(queries, metric), k, metric, rows, keep)
+    return _Task(vectors, _prepare(queries, metric), k, metric, rows, keep)
 
 
-def _prepared(queries: Floats, metric: Metric) -> Floats:
-    return normalised(queries) if metric is Metric.COSINE else np.ascontiguousarray(queries, np.float32)
+def _prepare(queries: Floats, metric: Metric) -> Floats:
+    return normalize(queries) if metric is Metric.COSINE else np.ascontiguousarray(queries, np.float32)
 
 
 def _search(task: _Task) -> BestRows:
@@ -222,7 +224,7 @@ def _search(task: _Task) -> BestRows:
     if task.row_count == 0 or query_count == 0:
         return empty_best_rows(query_count, task.k, task.metric)
     if query_count <= FEW_QUERIES:
-        found = [_search_one(task, place) for place in range(query_count)]
+        found = [_search_one(task, position) for position in range(query_count)]
         if query_count == 1:
             return found[0]
         return BestRows(np.concatenate([one.scores for one in found]), np.concatenate([one.rows for one in found]))
@@ -232,23 +234,23 @@ def _search(task: _Task) -> BestRows:
 # --- few queries ----------------------------------------------------------------------------------------------------
 
 
-def _search_one(task: _Task, place: int) -> BestRows:
-    query, vectors = task.queries[place], task.vectors
+def _search_one(task: _Task, position: int) -> BestRows:
+    query, vectors = task.queries[position], task.vectors
     rows = task.rows
     if rows is None and task.keep is None and vectors.is_wide and task.k > MANY_SHARE * len(vectors):
         rows = np.arange(len(vectors))
     if rows is not None:
         scores = scan_column_rows(query, vectors, rows, task.is_distance)
-        return best_of(_without_nan(_finished(scores, vectors, rows, task.metric), task), rows, task.k, task.metric)
-    rows = _rows_near(task, place)
-    scores = score_column_pairs(task.queries, np.full(len(rows), place, np.int64), vectors, rows, task.is_distance)
-    scores = _without_nan(_finished(scores, vectors, rows, task.metric), task)
-    return _ordered(scores, rows, task.k, task.metric)
+        return best_of(_without_nan(_to_scores(scores, vectors, rows, task.metric), task), rows, task.k, task.metric)
+    rows = _rows_near(task, position)
+    scores = score_column_pairs(task.queries, np.full(len(rows), position, np.int64), vectors, rows, task.is_distance)
+    scores = _without_nan(_to_scores(scores, vectors, rows, task.metric), task)
+    return _sort_scored(scores, rows, task.k, task.metric)
 
 
-def _rows_near(task: _Task, place: int) -> Rows:
+def _rows_near(task: _Task, position: int) -> Rows:
     """Return every row that may be in the top k by pair score; usually only a few more than k."""
-    query, vectors = task.queries[place], task.vectors
+    query, vectors = task.queries[position], task.vectors
     keys = scan_column(query, vectors, task.is_distance)
     if task.is_distance:
         np.negative(keys, out=keys)
@@ -295,16 +297,16 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
         if len(best) == task.k:
             bound = best.min(axis=0) - slack
         hits = np.flatnonzero(keys >= bound)
-        at, place = np.divmod(hits, len(queries))
-        taken.append((place, rows[at], keys.reshape(-1)[hits]))
-    place, row, key = (np.concatenate(column) for column in zip(*taken, strict=True))
-    stay = key >= bound[place]
+        at, position = np.divmod(hits, len(queries))
+        taken.append((position, rows[at], keys.reshape(-1)[hits]))
+    position, row, key = (np.concatenate(column) for column in zip(*taken, strict=True))
+    stay = key >= bound[position]
     if task.keep is not None:
         stay &= task.keep[row]
-    place, row = place[stay], row[stay]
-    scores = score_column_pairs(queries, place, task.vectors, row, task.is_distance)
-    scores = _without_nan(_finished(scores, task.vectors, row, task.metric), task)
-    return _packed(place, row, scores, (len(queries), task.k), task.metric)
+    position, row = position[stay], row[stay]
+    scores = score_column_pairs(queries, position, task.vectors, row, task.is_distance)
+    scores = _without_nan(_to_scores(scores, task.vectors, row, task.metric), task)
+    return _pack(position, row, scores, (len(queries), task.k), task.metric)
 
 
 def _key_blocks(task: _Task, transposed: Floats) -> Iterator[tuple[Rows, Floats]]:
@@ -381,7 +383,7 @@ def _bound(keys: Floats, k: int) -> Floats:
     return np.asarray(np.partition(maxima, len(maxima) - k, axis=0)[len(maxima) - k])
 
 
-def _finished(scores: Floats, vectors: Vectors, rows: Rows, metric: Metric) -> Floats:
+def _to_scores(scores: Floats, vectors: Vectors, rows: Rows, metric: Metric) -> Floats:
     """Convert pair kernel results to Milvus's scores."""
     if metric is Metric.COSINE:
         scores *= vectors.inverse_norms_of(rows)
@@ -396,12 +398,12 @@ def _without_nan(scores: Floats, task: _Task) -> Floats:
     return scores
 
 
-def _packed(places: Rows, rows: Rows, scores: Floats, shape: tuple[int, int], metric: Metric) -> BestRows:
+def _pack(positions: Rows, rows: Rows, scores: Floats, shape: tuple[int, int], metric: Metric) -> BestRows:
     """Pack each query's best k scored rows into a padded result of `shape` (q, k)."""
     query_count, k = shape
     badness = -scores if metric.larger_is_better else scores
-    order = np.lexsort((rows, badness, places))
-    counts = np.bincount(places, minlength=query_count)
+    order = np.lexsort((rows, badness, positions))
+    counts = np.bincount(positions, minlength=query_count)
     at = (np.cumsum(counts) - counts)[:, None] + np.arange(k)
     present = np.arange(k) < counts[:, None]
     found = empty_best_rows(query_count, k, metric)

@@ -122,14 +122,14 @@ def scan_rows(query: Floats, vectors: Floats, rows: Rows, squared_distance: bool
     return out
 
 
-def score_pairs(queries: Floats, places: Rows, vectors: Floats, rows: Rows, squared_distance: bool) -> Floats:
+def score_pairs(queries: Floats, positions: Rows, vectors: Floats, rows: Rows, squared_distance: bool) -> Floats:
     """Return the pair scores (m,) of queries[places[i]] with vectors[rows[i]]."""
     faiss = library()
     out = np.empty(len(rows), np.float32)
     kernel = faiss.pairwise_indexed_L2sqr if squared_distance else faiss.pairwise_indexed_inner_product
     pointer = faiss.swig_ptr
     kernel(
-        vectors.shape[1], len(rows), pointer(queries), pointer(places), pointer(vectors), pointer(rows), pointer(out)
+        vectors.shape[1], len(rows), pointer(queries), pointer(positions), pointer(vectors), pointer(rows), pointer(out)
     )
     return out
 

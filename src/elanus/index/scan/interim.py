@@ -1,7 +1,7 @@
 """The interim index of a growing segment: quantized codes for its first rows (the *head*), and a scan of the *tail*.
 
 The planner treats it as an index of all rows, so filters, ranges and scores behave as with any other index. The head is
-a `CoarseCodes`. It needs no training, takes as long to build as a few dozen scans, is cheap to extend over the tail,
+a `TwoBitCodes`. It needs no training, takes as long to build as a few dozen scans, is cheap to extend over the tail,
 and uses one sixteenth of the vectors' memory. It is the same for every index type defined on the field. `two_bit`
 describes its recall.
 """
@@ -17,7 +17,7 @@ import numpy as np
 from elanus.base.errors import check
 from elanus.index.contract import BestRows, Floats, RowMask, SearchParams
 from elanus.index.scan.brute_force import best_among, cost_us, rows_near, search_exact
-from elanus.index.scan.two_bit import TYPICAL_K, CoarseCodes, can_be_coarse
+from elanus.index.scan.two_bit import TYPICAL_K, TwoBitCodes, can_be_coarse
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
@@ -32,7 +32,7 @@ SAMPLED_FACTOR: Final = 2
 """The head is also rebuilt at this multiple of its initial row count, so that it tracks the data distribution."""
 
 
-def build_head(vectors: Vectors, metric: Metric, before: CoarseCodes | None = None) -> CoarseCodes | None:
+def build_head(vectors: Vectors, metric: Metric, before: TwoBitCodes | None = None) -> TwoBitCodes | None:
     """Build or extend a head for these rows; return None if it would not speed up searches.
 
     `before` is the current head, if any. If it cannot be extended, it is returned closed.
@@ -42,28 +42,28 @@ def build_head(vectors: Vectors, metric: Metric, before: CoarseCodes | None = No
     if before is not None and before.metric is metric and _follows_data(before, len(vectors)):
         extended = before.extended(vectors)
         return extended if extended is not None and _is_cheaper_than_scan(extended, vectors) else before.closed()
-    head = CoarseCodes(vectors, metric)
+    head = TwoBitCodes(vectors, metric)
     return head if _is_cheaper_than_scan(head, vectors) else None
 
 
-def _follows_data(head: CoarseCodes, row_count: int) -> bool:
+def _follows_data(head: TwoBitCodes, row_count: int) -> bool:
     """Return whether the head's quantization ranges may still be used for `row_count` rows."""
     return head.takes_more and row_count < SAMPLED_FACTOR * head.sampled_count
 
 
-def _is_cheaper_than_scan(head: CoarseCodes, vectors: Vectors) -> bool:
+def _is_cheaper_than_scan(head: TwoBitCodes, vectors: Vectors) -> bool:
     return head.cost_us(vectors, TYPICAL_K) < cost_us(vectors, len(vectors), 1)
 
 
-def build_codes(vectors: Vectors, metric: Metric) -> CoarseCodes | None:
+def build_codes(vectors: Vectors, metric: Metric) -> TwoBitCodes | None:
     """Build codes for searching rows whose vectors are not resident; None if the codes cannot separate rows."""
     if metric.extension is not None or not can_be_coarse(vectors, metric):
         return None
-    head = CoarseCodes(vectors, metric)
+    head = TwoBitCodes(vectors, metric)
     return head if math.isfinite(head.cost_us(vectors, TYPICAL_K)) else None
 
 
-def is_worth_a_head(vectors: Vectors, head: CoarseCodes | None, metric: Metric) -> bool:
+def is_worth_a_head(vectors: Vectors, head: TwoBitCodes | None, metric: Metric) -> bool:
     """Return whether to replace `head` with one over all these rows. Plug-in metrics get no head."""
     if metric.extension is not None:
         return False
@@ -83,7 +83,7 @@ class InterimIndex:
     index_type = "INTERIM"
     scores_exactly = True
 
-    def __init__(self, head: CoarseCodes, vectors: Vectors) -> None:
+    def __init__(self, head: TwoBitCodes, vectors: Vectors) -> None:
         check(head.row_count <= len(vectors), "the head has more rows than the column")
         self._head = head
         self._vectors = vectors

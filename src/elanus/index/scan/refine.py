@@ -90,8 +90,8 @@ def candidate_count(k: int, params: SearchParams, built: Mapping[str, Setting]) 
     planned, reorder = params.get(CANDIDATES, 0), params.get("reorder_k", 0)
     refine_k = params.get("refine_k", 1.0)
     factor = float(refine_k) if built.get("refine") and isinstance(refine_k, int | float) else 1.0
-    given = [value for value in (planned, reorder) if isinstance(value, int)]
-    return max(k, math.ceil(k * factor), *given)
+    provided = [value for value in (planned, reorder) if isinstance(value, int)]
+    return max(k, math.ceil(k * factor), *provided)
 
 
 def check_product_code(params: Mapping[str, Setting], field: FieldSchema) -> None:
@@ -104,9 +104,9 @@ def check_product_code(params: Mapping[str, Setting], field: FieldSchema) -> Non
         )
 
 
-def code_bits(wanted: Setting, row_count: int) -> int:
+def code_bits(requested: Setting, row_count: int) -> int:
     """Cap the bits per PQ code so that there are never more centroids than rows."""
-    return max(1, min(int(wanted), max(row_count, 2).bit_length() - 1))
+    return max(1, min(int(requested), max(row_count, 2).bit_length() - 1))
 
 
 def training_rows(values: Floats, least: int) -> Floats:

@@ -18,7 +18,7 @@ from elanus.index.compiled.byte_scan import scan_codes
 from elanus.index.contract import BestRows, Bools, Bytes, Floats, RowMask, Rows
 from elanus.index.scan.brute_force import UNIT_ROUNDOFF, best_of, pairs_cost_us, score_all, search_exact
 from elanus.index.scan.faiss_kernels import library
-from elanus.index.vectors import Vectors, normalised
+from elanus.index.vectors import Vectors, normalize
 from elanus.model.types import Metric
 
 CODE_MAX: Final = 255
@@ -33,7 +33,7 @@ LONGEST: Final = 1e16
 """The maximum vector norm, in raw units and in quantization steps. Beyond it, sums might overflow float32."""
 
 
-class ByteCodes(NamedTuple):
+class Sq8Codes(NamedTuple):
     """SQ8 codes: `codes` is read-only uint8 (n, dim), and c represents `low` + c * `step` within half a step.
 
     For COSINE they encode the normalized vectors. `owner` keeps their memory alive.
@@ -45,7 +45,7 @@ class ByteCodes(NamedTuple):
     owner: object
 
     @classmethod
-    def of(cls, storage: Any, owner: object) -> ByteCodes:
+    def of(cls, storage: Any, owner: object) -> Sq8Codes:
         """View the codes of a faiss uniform 8-bit scalar quantizer index."""
         count, dimension = storage.ntotal, storage.d
         codes = library().rev_swig_ptr(storage.codes.data(), count * dimension).reshape(count, dimension)
@@ -71,7 +71,7 @@ class ByteCodes(NamedTuple):
         if metric is Metric.L2:
             return self._near(query, k, keep)
         # Copied, because numba compiles separately for writable and read-only arrays.
-        query = normalised(query[None])[0] if metric is Metric.COSINE else query.copy()
+        query = normalize(query[None])[0] if metric is Metric.COSINE else query.copy()
         products = scan_codes.now(self.codes, query, False)
         if keep is not None:
             products[~keep] = -np.inf
@@ -102,16 +102,16 @@ class ByteCodes(NamedTuple):
 class ByteCoded:
     """The base class of indexes that may have SQ8 codes of all rows."""
 
-    byte_codes: ByteCodes | None = None
+    byte_codes: Sq8Codes | None = None
 
 
-def codes_of(index: object) -> ByteCodes | None:
+def codes_of(index: object) -> Sq8Codes | None:
     """Return the index's SQ8 codes, if any. Without numba return None, as scanning the vectors is then faster."""
     return index.byte_codes if isinstance(index, ByteCoded) and is_compiled() else None
 
 
 def search_coded(
-    codes: ByteCodes, vectors: Vectors, queries: Floats, k: int, metric: Metric, mask: RowMask | None
+    codes: Sq8Codes, vectors: Vectors, queries: Floats, k: int, metric: Metric, mask: RowMask | None
 ) -> BestRows:
     """Search like `brute_force.search_exact`, one query at a time. More than k rows must pass the mask."""
     if not codes.are_bounded(vectors, queries):
@@ -123,7 +123,7 @@ def search_coded(
     return BestRows(np.concatenate([one.scores for one in found]), np.concatenate([one.rows for one in found]))
 
 
-def coded_cost_us(codes: ByteCodes, vectors: Vectors, k: int) -> float:
+def coded_cost_us(codes: Sq8Codes, vectors: Vectors, k: int) -> float:
     """Estimate the microseconds of one query on one core."""
     row_count = len(codes.codes)
     scanned = row_count * (vectors.dimension * SCANNED_CODE_NS + SCANNED_ROW_NS) / 1000

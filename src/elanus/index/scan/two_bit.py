@@ -25,10 +25,10 @@ from elanus.index.contract import BestRows, Bytes, Floats, Rows
 from elanus.index.declaration import FLOAT_METRICS
 from elanus.index.scan import faiss_kernels
 from elanus.index.scan.brute_force import pairs_cost_us, search_exact
-from elanus.index.vectors import SAFE_SQUARE_MAX, SAFE_SQUARE_MIN, Vectors, normalised
+from elanus.index.vectors import SAFE_SQUARE_MAX, SAFE_SQUARE_MIN, Vectors, normalize
 from elanus.model.types import Metric
 
-BORDER: Final = 0.9816
+BOUNDARY: Final = 0.9816
 """The distance of the outer thresholds from the mean, in standard deviations."""
 RANGES: Final = 4
 DIMENSION_MIN: Final = 32
@@ -71,10 +71,10 @@ class Ranges(NamedTuple):
     typical_length: float
 
 
-class CoarseCodes:
+class TwoBitCodes:
     """Two-bit codes of some vectors, for a built-in metric. They hold no reference to the vectors."""
 
-    def __init__(self, vectors: Vectors, metric: Metric, before: CoarseCodes | None = None) -> None:
+    def __init__(self, vectors: Vectors, metric: Metric, before: TwoBitCodes | None = None) -> None:
         """Encode and calibrate, in about 2 µs per 384-dimensional row on one core. Requires `can_be_coarse`.
 
         If these codes continue `before`, they reuse its ranges; otherwise the ranges come from a sample.
@@ -83,14 +83,14 @@ class CoarseCodes:
         self.row_count = len(vectors)
         self._row_count_in_all = self.row_count + (0 if before is None else before.row_count)
         self._padding = -vectors.dimension % BYTE_NUMBERS
-        sample = self._prepared(vectors.take(_spread(vectors, SAMPLE_ROWS)))
+        sample = self._prepare(vectors.take(_spread(vectors, SAMPLE_ROWS)))
         self._ranges: Ranges = _ranges_of(sample) if before is None else before._ranges
         self.sampled_count = self.row_count
         """The row count at the time the ranges were computed."""
         self.takes_more = True
         """Whether the codes may be extended."""
         starts = range(0, len(vectors), BLOCK_ROWS)
-        blocks = (self._prepared(vectors.block(start, start + BLOCK_ROWS)) for start in starts)
+        blocks = (self._prepare(vectors.block(start, start + BLOCK_ROWS)) for start in starts)
         codes = np.concatenate([_codes(block, self._ranges.borders) for block in blocks])
         self.size_bytes = codes.size
         self._scan = _fast_scan(self._ranges.levels, codes, metric)
@@ -100,13 +100,13 @@ class CoarseCodes:
         """The initial candidate count, divided by sqrt(k)."""
         self._calibrate(vectors, sample)
 
-    def extended(self, vectors: Vectors) -> CoarseCodes | None:
+    def extended(self, vectors: Vectors) -> TwoBitCodes | None:
         """Return codes extended to all of `vectors`, or None if they cannot separate the new rows.
 
         Only the new rows are read: they use the existing ranges and are calibrated separately.
         """
         further = Vectors(vectors.values[self.row_count :], vectors.squares[self.row_count :])
-        late = CoarseCodes(further, self.metric, self)
+        late = TwoBitCodes(further, self.metric, self)
         if math.isinf(late.cost_us(further, TYPICAL_K)):
             return None
         whole = copy.copy(self)
@@ -120,7 +120,7 @@ class CoarseCodes:
         whole._first_by_root = max(self._first_by_root, late._first_by_root, by_rows)
         return whole
 
-    def closed(self) -> CoarseCodes:
+    def closed(self) -> TwoBitCodes:
         """Return a copy that must not be extended."""
         same = copy.copy(self)
         same.takes_more = False
@@ -133,18 +133,18 @@ class CoarseCodes:
         """
         if math.isinf(self._slack):
             return None
-        query = self._prepared(query)
+        query = self._prepare(query)
         slack = self._slack * self._length(query)
         limit = self._limit(k)
-        wanted = min(limit, max(2 * k, math.ceil(self._first_by_root * math.sqrt(max(k, TYPICAL_K)))))
+        needed = min(limit, max(2 * k, math.ceil(self._first_by_root * math.sqrt(max(k, TYPICAL_K)))))
         while True:
-            keys, rows = self._search(query, wanted)
+            keys, rows = self._search(query, needed)
             inside = np.count_nonzero(keys[0] <= keys[0, k - 1] + slack)
-            if inside < wanted:
+            if inside < needed:
                 return np.asarray(rows[:, :inside])
-            if wanted == limit:
+            if needed == limit:
                 return None
-            wanted = min(limit, CANDIDATES_STEP * wanted)
+            needed = min(limit, CANDIDATES_STEP * needed)
 
     def cost_us(self, vectors: Vectors, k: int) -> float:
         """Estimate the microseconds of one query on one core; infinite if the codes cannot separate rows."""
@@ -157,9 +157,9 @@ class CoarseCodes:
     def _limit(self, k: int) -> int:
         return min(self.row_count, max(2 * k, CANDIDATES_MIN, int(CANDIDATES_SHARE_MAX * self._row_count_in_all)))
 
-    def _prepared(self, vectors: Floats) -> Floats:
+    def _prepare(self, vectors: Floats) -> Floats:
         """Normalize the vectors for COSINE, and pad them to whole bytes of code."""
-        values = normalised(vectors) if self.metric is Metric.COSINE else np.ascontiguousarray(vectors)
+        values = normalize(vectors) if self.metric is Metric.COSINE else np.ascontiguousarray(vectors)
         return np.pad(values, ((0, 0), (0, self._padding))) if self._padding else values
 
     def _search(self, queries: Floats, count: int) -> BestRows:
@@ -182,7 +182,7 @@ class CoarseCodes:
         if self.metric is not Metric.L2:  # Some queries lack the rows' common offset.
             strangers[::2] -= self._ranges.mean
         queries = np.concatenate((vectors.take(rows), strangers[:, : vectors.dimension]))
-        prepared = self._prepared(queries)
+        prepared = self._prepare(queries)
         truth = search_exact(vectors, queries, k, self.metric).rows
         keys, found = self._search(prepared, self._limit(k))
         lengths = np.array([max(self._length(query), LENGTH_MIN) for query in prepared])
@@ -228,31 +228,31 @@ def _ranges_of(sample: Floats) -> Ranges:
 
 def _borders(sample: Floats) -> Floats:
     """Return the ascending thresholds of each dimension, with shape (3, dim)."""
-    mean, distance = sample.mean(axis=0), BORDER * sample.std(axis=0)
+    mean, distance = sample.mean(axis=0), BOUNDARY * sample.std(axis=0)
     return np.stack((mean - distance, mean, mean + distance))
 
 
-def _places(values: Floats, borders: Floats) -> Bytes:
+def _range_indices(values: Floats, borders: Floats) -> Bytes:
     """Return the range index of each value, with shape (n, dim)."""
-    return np.asarray(sum((values > border).view(np.uint8) for border in borders), np.uint8)
+    return np.asarray(sum((values > boundary).view(np.uint8) for boundary in borders), np.uint8)
 
 
 def _levels(sample: Floats, borders: Floats) -> Floats:
     """Return the value of each range, (4, dim): the mean of the sample values in it."""
-    places = _places(sample, borders)
+    positions = _range_indices(sample, borders)
     levels = np.empty((RANGES, sample.shape[1]), np.float32)
     edges = np.concatenate((borders[:1], borders, borders[-1:]))
-    for place in range(RANGES):
-        inside = places == place
-        middle = (edges[place] + edges[place + 1]) / 2
+    for position in range(RANGES):
+        inside = positions == position
+        middle = (edges[position] + edges[position + 1]) / 2
         counts = inside.sum(axis=0)
-        levels[place] = np.where(counts > 0, (sample * inside).sum(axis=0) / np.maximum(counts, 1), middle)
+        levels[position] = np.where(counts > 0, (sample * inside).sum(axis=0) / np.maximum(counts, 1), middle)
     return levels
 
 
 def _codes(values: Floats, borders: Floats) -> Bytes:
     """Pack four dimensions per byte, the first in the lowest bits, with shape (n, dim / 4)."""
-    words = _places(values, borders).view("<u4")
+    words = _range_indices(values, borders).view("<u4")
     return np.asarray(words | words >> 6 | words >> 12 | words >> 18).astype(np.uint8)
 
 

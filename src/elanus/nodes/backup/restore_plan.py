@@ -14,7 +14,7 @@ from elanus.meta.backup_manifest import CollectionBackupManifest
 from elanus.meta.records import Collection, LoadRecord
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
-from elanus.nodes.protocols.backup import RestoreDraft, RestorePlace
+from elanus.nodes.protocols.backup import RestoreDestination, RestoreDraft
 from elanus.objects.checksums import map_verified, read_verified, write_file
 from elanus.objects.export_locations import ExportLocation
 from elanus.objects.store import Content, ObjectStore
@@ -56,17 +56,22 @@ class CollectionRelocator:
     async def all(self, collections: Sequence[CollectionBackupManifest]) -> tuple[CollectionBackupManifest, ...]:
         """Relocate every collection, including its files."""
         return tuple(
-            [await self._moved(one, place) for one, place in zip(collections, self._draft.places, strict=True)]
+            [
+                await self._relocate(one, destination)
+                for one, destination in zip(collections, self._draft.places, strict=True)
+            ]
         )
 
-    async def _moved(self, one: CollectionBackupManifest, place: RestorePlace) -> CollectionBackupManifest:
+    async def _relocate(
+        self, one: CollectionBackupManifest, destination: RestoreDestination
+    ) -> CollectionBackupManifest:
         old = one.collection
         partition_ids = {partition.partition_id: next(self._ids) for partition in old.partitions}
         index_ids = {index.index_id: next(self._ids) for index in old.indexes}
         collection = msgspec.structs.replace(
             old,
-            collection_id=place.collection_id,
-            vchannels=place.vchannels,
+            collection_id=destination.collection_id,
+            vchannels=destination.vchannels,
             partitions=tuple(
                 msgspec.structs.replace(partition, partition_id=partition_ids[partition.partition_id])
                 for partition in old.partitions
@@ -78,10 +83,10 @@ class CollectionRelocator:
         load = one.load
         if load is not None and load.partition_ids is not None:
             loaded = tuple(partition_ids[number] for number in load.partition_ids if number in partition_ids)
-            load = LoadRecord(collection_id=place.collection_id, partition_ids=loaded, field_ids=load.field_ids)
+            load = LoadRecord(collection_id=destination.collection_id, partition_ids=loaded, field_ids=load.field_ids)
         manifests = [
             await self._shard(collection, vchannel, manifest, partition_ids, index_ids)
-            for vchannel, manifest in zip(place.vchannels, one.manifests, strict=True)
+            for vchannel, manifest in zip(destination.vchannels, one.manifests, strict=True)
         ]
         return msgspec.structs.replace(one, collection=collection, manifests=tuple(manifests), load=load)
 
@@ -98,7 +103,7 @@ class CollectionRelocator:
         segments: dict[int, SegmentEntry] = {}
 
         async def move(number: int, entry: SegmentEntry) -> None:
-            place = SegmentDestination(
+            destination = SegmentDestination(
                 collection.collection_id,
                 vchannel,
                 number,
@@ -106,7 +111,7 @@ class CollectionRelocator:
                 ORIGIN,
                 self._draft.token,
             )
-            moved = await restore_segment(self._runtime, self._copier, entry, origin, place, index_ids)
+            moved = await restore_segment(self._runtime, self._copier, entry, origin, destination, index_ids)
             self.moved_segments += 1
             if moved is not None:
                 segments[number] = moved

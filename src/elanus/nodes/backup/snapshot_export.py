@@ -53,27 +53,27 @@ def split_address(file: str) -> tuple[str, str]:
 class Export:
     """Copies a snapshot's files, then its backup manifest, to an export location. Existing files are skipped."""
 
-    def __init__(self, runtime: Runtime, objects: ObjectStore, place: ExportLocation) -> None:
+    def __init__(self, runtime: Runtime, objects: ObjectStore, location: ExportLocation) -> None:
         self._runtime = runtime
         self._objects = objects
-        self._place = place
+        self._location = location
         self._large = asyncio.Lock()
 
     async def copy(self, point: BackupManifest, key: str, copied: Callable[[], None]) -> None:
         """Run the export, calling `copied` after each file. Raises BadParameterError if other files use its keys."""
         try:
             await run_concurrently([partial(self._bring, file, copied) for file in point.files.values()])
-            await self._place.objects.put(self._place.folder + key, encode_backup_manifest(point))
+            await self._location.objects.put(self._location.directory + key, encode_backup_manifest(point))
         except ObjectExistsError as error:
             raise BadParameterError(f"{error.message}: export to a location that contains nothing else") from error
 
     async def _bring(self, file: FileRef, copied: Callable[[], None]) -> None:
-        target = self._place.at(file)
+        target = self._location.at(file)
         async with self._large if file.size_bytes > LARGE_BYTES else nullcontext():
-            there = await self._place.objects.stat(target.key)
+            there = await self._location.objects.stat(target.key)
             if there is None or there.size_bytes != file.size_bytes:
                 data = await map_verified(self._runtime, self._objects, file)
-                await self._place.objects.put(target.key, data)
+                await self._location.objects.put(target.key, data)
         copied()
 
 
@@ -90,14 +90,14 @@ def as_bad_parameter(file: str) -> Iterator[None]:
         raise BadParameterError(f"{file} is inconsistent: {error!r}") from error
 
 
-async def read_description(place: ExportLocation, key: str) -> BackupManifest:
+async def read_description(location: ExportLocation, key: str) -> BackupManifest:
     """Read the manifest of an export or single-collection backup. Raises BadParameterError if it is invalid."""
-    key = place.folder + key
+    key = location.directory + key
     with as_bad_parameter(key):
-        found = await place.objects.stat(key)
+        found = await location.objects.stat(key)
         if found is not None and found.size_bytes > DESCRIPTION_BYTES_MAX:
             raise BadParameterError(f"{key} has {found.size_bytes} bytes; the limit is {DESCRIPTION_BYTES_MAX}")
-        point = decode_backup_manifest(await place.objects.get(key), key)
+        point = decode_backup_manifest(await location.objects.get(key), key)
     if len(point.collections) != 1:
         raise BadParameterError(f"{key} holds {len(point.collections)} collections; restore it with `elanus restore`")
     if not all(map(is_key, point.files)):

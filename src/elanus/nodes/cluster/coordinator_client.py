@@ -39,11 +39,11 @@ class NotLeadingError(UnavailableError):
 class _LeaderClient:
     """Implements `contracts.Coordinator` by forwarding each call to the leader, with retries."""
 
-    def __init__(self, clock: Clock, meta: MetaStore, transport: Transport, patience_s: float) -> None:
+    def __init__(self, clock: Clock, meta: MetaStore, transport: Transport, retry_timeout_s: float) -> None:
         self._clock = clock
         self._meta = meta
         self._transport = transport
-        self._retry_deadline_s = patience_s
+        self._retry_deadline_s = retry_timeout_s
         self._found: Coordinator | None = None
         for name, method in methods(Coordinator).items():
             setattr(self, name, self._call(name, method.traits))
@@ -62,7 +62,7 @@ class _LeaderClient:
                     if leader_is_older or self._clock.monotonic_s() >= end_s:
                         raise
                 except (ReplyLostError, FencedError) as error:
-                    if not traits.is_repeatable or self._clock.monotonic_s() >= end_s:
+                    if not traits.is_idempotent or self._clock.monotonic_s() >= end_s:
                         raise OutcomeUnknownError(f"{name}: {error.message}") from error
                 if self._found is found:
                     self._found = None
@@ -78,10 +78,10 @@ class _LeaderClient:
 
 
 def active_coordinator(
-    clock: Clock, meta: MetaStore, transport: Transport, patience_s: float = RETRY_DEADLINE_S
+    clock: Clock, meta: MetaStore, transport: Transport, retry_timeout_s: float = RETRY_DEADLINE_S
 ) -> Coordinator:
     """Return a client that follows the active coordinator across failovers."""
-    return cast("Coordinator", _LeaderClient(clock, meta, transport, patience_s))
+    return cast("Coordinator", _LeaderClient(clock, meta, transport, retry_timeout_s))
 
 
 class _SoleCoordinatorClient:
@@ -92,13 +92,13 @@ class _SoleCoordinatorClient:
         self._coordinator = coordinator
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
-        clock, ask = self._clock, getattr(self._coordinator, name)
+        clock, request = self._clock, getattr(self._coordinator, name)
 
         async def call(*positional: Any, **named: Any) -> Any:
             end_s = clock.monotonic_s() + RETRY_DEADLINE_S
             while True:
                 try:
-                    return await ask(*positional, **named)
+                    return await request(*positional, **named)
                 except NotLeadingError:
                     if clock.monotonic_s() >= end_s:
                         raise

@@ -45,15 +45,15 @@ class ChangeNotifier:
     def __init__(self) -> None:
         self._subscribers: list[Callable[[], None]] = []
 
-    def subscribe(self, tell: Callable[[], None]) -> Callable[[], None]:
-        """Call `tell` on every later change. Return a function that unsubscribes."""
-        self._subscribers.append(tell)
-        return lambda: self._subscribers.remove(tell)
+    def subscribe(self, notify: Callable[[], None]) -> Callable[[], None]:
+        """Call `notify` on every later change. Return a function that unsubscribes."""
+        self._subscribers.append(notify)
+        return lambda: self._subscribers.remove(notify)
 
     def notify(self) -> None:
         """Call every subscriber."""
-        for tell in tuple(self._subscribers):
-            tell()
+        for notify in tuple(self._subscribers):
+            notify()
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,9 +82,9 @@ class IdAllocator:
         async with self._lock:
             if self._free.end - self._free.first < count:
                 await self._extend(count)
-            given = Range(self._free.first, self._free.first + count)
-            self._free = Range(given.end, self._free.end)
-            return given
+            granted = Range(self._free.first, self._free.first + count)
+            self._free = Range(granted.end, self._free.end)
+            return granted
 
     async def allocate_handle(self) -> int:
         """Return an id for a job or a pin, which clients send back. It is exact as a JavaScript number."""

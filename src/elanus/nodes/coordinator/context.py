@@ -20,8 +20,8 @@ NOT_ELECTED: Final = coordinator_of_term(0)
 class CoordinatorContext:
     """The context of one coordinator process.
 
-    `places`: the locations allowed for snapshot export and import. `right`: the fencing token in the names of files
-    that it writes as leader; `NOT_ELECTED` until then.
+    `export_locations`: the locations allowed for snapshot export and import. `fencing_token`: the token in the names
+    of files that it writes as leader; `NOT_ELECTED` until then.
     """
 
     node_id: int
@@ -29,15 +29,15 @@ class CoordinatorContext:
     meta: MetaStore
     objects: ObjectStore
     events: Events
-    places: ExportLocations
-    right: FencingToken = NOT_ELECTED
+    export_locations: ExportLocations
+    fencing_token: FencingToken = NOT_ELECTED
     recent_heads: RecentHeads = field(default_factory=RecentHeads)
 
     @property
     def manifests(self) -> Manifests:
         """Reads and commits shard manifests."""
-        return Manifests(self.runtime, self.meta, self.objects, self.right, self.recent_heads)
+        return Manifests(self.runtime, self.meta, self.objects, self.fencing_token, self.recent_heads)
 
     def token(self) -> str:
         """Return a unique file name token for files that this coordinator may commit."""
-        return self.right.token(self.runtime.random.token())
+        return self.fencing_token.token(self.runtime.random.token())

@@ -65,10 +65,10 @@ class Coordinator:
         """The state of this process as the active coordinator. Raises NotLeadingError on a standby."""
         return self._ddl.leader
 
-    async def take_over(self, lead: Leadership) -> None:
+    async def take_over(self, leadership: Leadership) -> None:
         """Become the active coordinator. Reads are served once the catalog is read, DDL once everything has started."""
         async with self._ddl.lock:
-            leader = self._make(lead)
+            leader = self._make(leadership)
             await leader.prepare()
             self._ddl.active = leader
             allotment = RateLimitShares(leader.context.runtime.clock, leader.peers)

@@ -107,7 +107,7 @@ class Leadership:
         """
         context = self.context
         number = (await IdAllocator(context.meta, context.runtime.clock, elected(term)).allocate(1)).first
-        self.context = replace(context, right=coordinator_of_term(number), recent_heads=RecentHeads())
+        self.context = replace(context, fencing_token=coordinator_of_term(number), recent_heads=RecentHeads())
         self.term = term
 
     async def _keep(self) -> None:
@@ -135,7 +135,7 @@ class Leadership:
 class ElectedRole(Protocol):
     """A component that is active only while this coordinator is the leader."""
 
-    async def take_over(self, lead: Leadership) -> None:
+    async def take_over(self, leadership: Leadership) -> None:
         """Start serving calls and managing the cluster."""
         ...
 
@@ -147,25 +147,25 @@ class ElectedRole(Protocol):
 async def run_election_loop(candidate: Candidate, role: ElectedRole, ended: Callable[[str], None]) -> None:
     """Loop forever: win the election, then lead until leadership is lost. `ended` receives the reason each time."""
     while True:
-        lead = Leadership(candidate)
-        await lead.win()
+        leadership = Leadership(candidate)
+        await leadership.win()
         reasons = ["another coordinator may be the leader"]
 
-        async def take_over(lead: Leadership = lead, reasons: list[str] = reasons) -> None:
+        async def take_over(leadership: Leadership = leadership, reasons: list[str] = reasons) -> None:
             try:
-                await role.take_over(lead)
+                await role.take_over(leadership)
             except ElanusError as error:
                 if error.action in (Action.CORRUPTED, Action.UNSUPPORTED):
                     raise
                 reasons.insert(0, error.message)
-                lead.lose()
+                leadership.lose()
 
         try:
-            lead.context.runtime.tasks.spawn(take_over(), name="take over")
-            await lead.wait_lost()
+            leadership.context.runtime.tasks.spawn(take_over(), name="take over")
+            await leadership.wait_lost()
         finally:
             role.step_down()
-            await lead.leave()
+            await leadership.leave()
         ended(reasons[0])
         await candidate.context.runtime.clock.sleep(RETRY_S)
 
@@ -180,19 +180,19 @@ class SoleLeadership:
         self._candidate = candidate
         self._role = role
         self._ended = ended
-        self._lead = Leadership(candidate)
+        self._leadership = Leadership(candidate)
         self._renewal: Job | None = None
 
     async def start(self) -> None:
         """Become the leader and return once everything is served. Startup errors are raised."""
-        await self._lead.win()
-        await self._role.take_over(self._lead)
+        await self._leadership.win()
+        await self._role.take_over(self._leadership)
         self._renewal = self._candidate.context.runtime.tasks.spawn(self._renew(), name="lead")
 
     async def _renew(self) -> None:
-        await self._lead.wait_lost()
+        await self._leadership.wait_lost()
         self._role.step_down()
-        await self._lead.leave()
+        await self._leadership.leave()
         self._ended("reloading the catalog")
         await run_election_loop(replace(self._candidate, has_led=True), self._role, self._ended)
 
@@ -201,4 +201,4 @@ class SoleLeadership:
         if self._renewal is not None:
             self._renewal.cancel()
             await self._renewal.wait()
-        await self._lead.leave()
+        await self._leadership.leave()

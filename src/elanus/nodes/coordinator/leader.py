@@ -89,24 +89,24 @@ class LeaderLimits:
 
 @dataclass(slots=True)
 class _RetryState:
-    """Retry state of a collection that has not converged. `trouble`: last logged error. `waits`: a retry is due."""
+    """Retry state of a collection that has not converged. `failure`: last logged error. `waits`: a retry is due."""
 
     backoff: Backoff
-    trouble: str = ""
+    failure: str = ""
     waits: bool = False
 
 
 class Leader:
     """An elected coordinator's state and loops."""
 
-    def __init__(self, lead: Leadership, peers: Peers, limits: LeaderLimits) -> None:
-        context = lead.context
+    def __init__(self, leadership: Leadership, peers: Peers, limits: LeaderLimits) -> None:
+        context = leadership.context
         self.context = context
         self.peers = peers
         self.counts = limits.counts
-        self.term = lead.term
+        self.term = leadership.term
         self.guard = elected(self.term)
-        self._adopts = limits.adopts or lead.is_renewed
+        self._adopts = limits.adopts or leadership.is_renewed
         self._scans_shards = self._adopts
         """Whether orphaned files are found shard by shard, rather than by one listing at the start."""
         names = tuple(pchannel_name(number) for number in range(limits.pchannel_count))
@@ -115,7 +115,7 @@ class Leader:
         self.oracle = TimestampOracle(context.meta, context.runtime.clock, self.guard)
         self.ids = IdAllocator(context.meta, context.runtime.clock, self.guard)
         self.snapshots = CatalogCheckpoints(context, self.ids, self.guard)
-        self.definitions = DdlLog(context, self.ids, self.snapshots, self.channels, names[0], self.term)
+        self.ddl_lock = DdlLog(context, self.ids, self.snapshots, self.channels, names[0], self.term)
         self.node_groups = GroupReconciler(context, self.catalog, peers, self.guard)
         self.placement = Placement(context, self.catalog, self.channels, peers, self.node_groups, self.term)
         self.collector = Collector(context, self.guard, self.channels.open_term)
@@ -124,16 +124,18 @@ class Leader:
             context, self.catalog, self.placement, self.ids, workers, limits.background
         )
         self.imports = ImportJobRunner(context, self.catalog, self.placement, self.ids, workers, limits.background)
-        self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.definitions, self.term)
+        self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.ddl_lock, self.term)
         self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.invalidate)
-        self.pins = FilePins(context, self.guard, self.collector, self.definitions, self.mark)
+        self.pins = FilePins(context, self.guard, self.collector, self.ddl_lock, self.mark)
         self.quarantine = Quarantine(context, self.catalog, self.guard, self.mark)
         self._scrub = limits.scrub
-        self._wanted: OrderedDict[int, None] = OrderedDict()
+        self._marked: OrderedDict[int, None] = OrderedDict()
         """The queue of collections to reconcile."""
         self._placing: set[int] = set()
         self._unsettled: dict[int, _RetryState] = {}
-        self._placement_loop = Loop(context.runtime, "placement", self._place_wanted, LoopSchedule(), context.events)
+        self._placement_loop = Loop(
+            context.runtime, "placement", self._reconcile_marked, LoopSchedule(), context.events
+        )
         self._listed_s = context.runtime.clock.monotonic_s()
         self._no_dropped_left = False
         self._locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
@@ -216,16 +218,16 @@ class Leader:
     # --- reconciliation ---------------------------------------------------------------------------------------------
     def mark(self, collection_id: int) -> None:
         """Schedule placement and background work for a changed collection."""
-        self._wanted[collection_id] = None
+        self._marked[collection_id] = None
         self._placement_loop.wake()
         self.background.mark(collection_id)
 
     def prioritize(self, collection_id: int) -> None:
         """Move a collection that a client asks for to the head of the queue, which holds all of them after a start."""
         is_starting = self._leave is None
-        if is_starting or collection_id in self._wanted:
-            self._wanted[collection_id] = None
-            self._wanted.move_to_end(collection_id, last=False)
+        if is_starting or collection_id in self._marked:
+            self._marked[collection_id] = None
+            self._marked.move_to_end(collection_id, last=False)
 
     def _mark_all(self) -> None:
         for collection_id in self.catalog.collections:
@@ -273,17 +275,17 @@ class Leader:
                     self.context.recent_heads.moved(key.removeprefix(SHARDS), item.mod_revision)
                     self.mark(stored(ShardPointer, item).record.collection_id)
 
-    async def _place_wanted(self) -> None:
+    async def _reconcile_marked(self) -> None:
         """Reconcile several collections concurrently, so that one waiting for a node blocks no other."""
         while len(self._placing) < PLACEMENTS_MAX:
-            collection_id = next((one for one in self._wanted if one not in self._placing), None)
+            collection_id = next((one for one in self._marked if one not in self._placing), None)
             if collection_id is None:
                 break
-            del self._wanted[collection_id]
+            del self._marked[collection_id]
             self._placing.add(collection_id)
-            self.context.runtime.tasks.spawn(self._place(collection_id), name="placement turn")
+            self.context.runtime.tasks.spawn(self._reconcile_placement(collection_id), name="placement turn")
 
-    async def _place(self, collection_id: int) -> None:
+    async def _reconcile_placement(self, collection_id: int) -> None:
         try:
             await self.reconcile(collection_id)
             self.disk_quotas.mark(collection_id)
@@ -309,7 +311,7 @@ class Leader:
 
     async def reconcile(self, collection_id: int) -> None:
         """Run one placement round for a collection, and schedule another if work remains."""
-        settled, trouble, pause_s = True, "", 0.0
+        settled, failure, pause_s = True, "", 0.0
         async with self._locks.setdefault(collection_id, asyncio.Lock()):
             stored_collection = self.catalog.collections.get(collection_id)
             if stored_collection is None:
@@ -326,10 +328,10 @@ class Leader:
                 if error.action is Action.FENCED:
                     raise
                 self.quarantine.suspect(collection_id, error)
-                settled, trouble, pause_s = False, error.message, 0.0 if error.action in TRANSIENT_ACTIONS else FAULT_S
+                settled, failure, pause_s = False, error.message, 0.0 if error.action in TRANSIENT_ACTIONS else FAULT_S
         if collection_id not in self.catalog.collections:
             self._serving_followers.pop(collection_id, None)
-        self._record_outcome(collection_id, settled, trouble, pause_s)
+        self._record_outcome(collection_id, settled, failure, pause_s)
 
     async def _step(self, collection: Collection, load: LoadRecord | None) -> bool:
         """Reconcile placement and collect garbage. Return whether no work remains."""
@@ -344,23 +346,23 @@ class Leader:
             await self.catalog.refresh_collection(collection.collection_id)
         return settled
 
-    def trouble(self, collection_id: int) -> str:
+    def load_failure(self, collection_id: int) -> str:
         """Return the error of the collection's last placement step; empty if it succeeded."""
         known = self._unsettled.get(collection_id)
-        return "" if known is None else known.trouble
+        return "" if known is None else known.failure
 
-    def _record_outcome(self, collection_id: int, settled: bool, trouble: str, pause_s: float) -> None:
+    def _record_outcome(self, collection_id: int, settled: bool, failure: str, pause_s: float) -> None:
         """Log changes in the collection's error state, and schedule a retry if work remains."""
         if settled and collection_id not in self._unsettled:
             return
         known = self._unsettled.setdefault(
             collection_id, _RetryState(Backoff(self.context.runtime.random, SETTLE_S, SETTLE_S_MAX))
         )
-        if trouble and trouble != known.trouble:
-            self.context.events.warning("placement.failed", collection=collection_id, error=trouble)
-        elif settled and known.trouble:
+        if failure and failure != known.failure:
+            self.context.events.warning("placement.failed", collection=collection_id, error=failure)
+        elif settled and known.failure:
             self.context.events.info("placement.mended", collection=collection_id)
-        known.trouble = trouble
+        known.failure = failure
         if settled:
             del self._unsettled[collection_id]
         elif not known.waits:
@@ -387,7 +389,7 @@ class Leader:
     async def _retry_later(self, collection_id: int, unsettled: _RetryState, pause_s: float) -> None:
         await self.context.runtime.clock.sleep(max(pause_s, unsettled.backoff.next_s()))
         unsettled.waits = False
-        self._wanted[collection_id] = None
+        self._marked[collection_id] = None
         self._placement_loop.wake()
 
     async def invalidate(self, collection_id: int) -> None:

@@ -49,7 +49,7 @@ BUFFER_BYTES_MAX: Final = 512 * MIB
 MEMORY_PARTS: Final = 12
 COPIES: Final = 3.5
 """Memory per byte of segment: the segment being written, the next one's rows, their sorted copy, and sort space."""
-PIECES_BYTES: Final = 128 * MIB
+CHUNKS_BYTES: Final = 128 * MIB
 """Memory that each reader thread needs to read and validate chunks."""
 ShardPartition = tuple[int, int]
 """(shard number, partition id)."""
@@ -72,15 +72,15 @@ class Importer:
         self._memory = memory
         self._buffer_bytes = min(BUFFER_BYTES_MAX, runtime.memory.limit_bytes // MEMORY_PARTS or BUFFER_BYTES_MAX)
         # Together the readers use no more memory than the row buffer.
-        self._readers = max(1, min(threads, READERS_MAX, self._buffer_bytes // PIECES_BYTES))
+        self._readers = max(1, min(threads, READERS_MAX, self._buffer_bytes // CHUNKS_BYTES))
 
     async def survey(self, files: Sequence[str]) -> ImportSurvey:
         """Return the files' size and maximum row count. Raises ImportFailedError if one is missing or malformed."""
-        mapped = await self._mapped(files)
+        mapped = await self._map(files)
         rows = await self._runtime.compute.run_io(row_count_max, mapped)
         return ImportSurvey(sum(map(len, mapped.values())), rows)
 
-    async def _mapped(self, files: Sequence[str]) -> Mapping[str, memoryview]:
+    async def _map(self, files: Sequence[str]) -> Mapping[str, memoryview]:
         found: dict[str, memoryview] = {}
         for name in files:
             key = paths.imported(name)
@@ -99,8 +99,8 @@ class Importer:
     async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
         """Import the task's files and return their segments. Raises ImportFailedError for an invalid row."""
         buffer_bytes = min(task.segment_bytes_max, self._buffer_bytes)
-        async with self._memory.reserve(Consumer.IMPORTS, int(COPIES * buffer_bytes) + self._readers * PIECES_BYTES):
-            files = await self._mapped(task.files)
+        async with self._memory.reserve(Consumer.IMPORTS, int(COPIES * buffer_bytes) + self._readers * CHUNKS_BYTES):
+            files = await self._map(task.files)
             found = await _ImportRun(self._runtime, self._objects, self._services, task).run(
                 files, buffer_bytes, self._readers
             )
@@ -142,18 +142,18 @@ class _ImportRun:
         """Write all rows into segments."""
         options = self._task.options
         form = CsvFormat(options.get("sep", ","), options.get("nullkey", ""))
-        pieces = read_file_chunks(self._task.schema, files, form, threads)
-        await gather_all([self._write_segments(pieces, buffer_bytes), self._write_segments(pieces, buffer_bytes)])
+        chunks = read_file_chunks(self._task.schema, files, form, threads)
+        await gather_all([self._write_segments(chunks, buffer_bytes), self._write_segments(chunks, buffer_bytes)])
         return tuple(self._segments)
 
-    async def _write_segments(self, pieces: Iterator[FileChunk], buffer_bytes: int) -> None:
+    async def _write_segments(self, chunks: Iterator[FileChunk], buffer_bytes: int) -> None:
         """Alternate between filling the buffer and writing a segment until no rows are left."""
         try:
             while True:
                 async with self._filling:
                     if self._has_failed:
                         return
-                    await self._fill(pieces, buffer_bytes)
+                    await self._fill(chunks, buffer_bytes)
                     if not self._waiting:
                         return
                     largest = max(sorted(self._waiting), key=lambda share: self._waiting[share].size_bytes)
@@ -163,34 +163,34 @@ class _ImportRun:
             self._has_failed = True  # stops the other worker too
             raise
 
-    async def _fill(self, pieces: Iterator[FileChunk], buffer_bytes: int) -> None:
+    async def _fill(self, chunks: Iterator[FileChunk], buffer_bytes: int) -> None:
         """Read until `buffer_bytes` are buffered or the input ends."""
         while sum(one.size_bytes for one in self._waiting.values()) < buffer_bytes:
-            batch = await self._runtime.compute.run_background(self._next_batch, pieces)
+            batch = await self._runtime.compute.run_background(self._next_batch, chunks)
             if batch is None:
                 return
             whole = await self._functions.completed(batch)
             await self._runtime.compute.run_background(self._distribute, whole)
 
-    def _next_batch(self, pieces: Iterator[FileChunk]) -> Batch | None:
+    def _next_batch(self, chunks: Iterator[FileChunk]) -> Batch | None:
         """Return the next validated batch, or None at the end."""
-        piece = next(pieces, None)
-        if piece is None:
+        chunk = next(chunks, None)
+        if chunk is None:
             return None
         schema, primary = self._task.schema, self._rules.primary
-        request = InsertRequest(fields=piece.fields, row_count=piece.row_count)
+        request = InsertRequest(fields=chunk.fields, row_count=chunk.row_count)
         try:
-            columns = complete(schema, validate_request_columns(self._rules, request, is_upsert=False), piece.row_count)
+            columns = complete(schema, validate_request_columns(self._rules, request, is_upsert=False), chunk.row_count)
         except ElanusError as error:
             if error.action is not Action.FIX_REQUEST:
                 raise
             names = ", ".join(self._task.files)
-            rows = f"{self._row_count} to {self._row_count + piece.row_count - 1}"
+            rows = f"{self._row_count} to {self._row_count + chunk.row_count - 1}"
             raise ImportFailedError(f"{names}, among rows {rows}: {error.message}") from error
         if primary.field_id not in columns:
-            columns[primary.field_id] = self._draw_keys(piece.row_count)
-        self._row_count += piece.row_count
-        return Batch(piece.row_count, columns)
+            columns[primary.field_id] = self._draw_keys(chunk.row_count)
+        self._row_count += chunk.row_count
+        return Batch(chunk.row_count, columns)
 
     def _draw_keys(self, count: int) -> Column:
         first = self._next_id
@@ -220,13 +220,13 @@ class _ImportRun:
         """Write these rows as a segment, and empty `batches`."""
         shard = self._task.shards[share[0]]
         self._end_id -= 1
-        place = SegmentDestination(
+        destination = SegmentDestination(
             self._task.collection_id, shard.vchannel, self._end_id, share[1], shard.deletes_through, self._task.token
         )
         primary = self._rules.primary.field_id
         data = await self._runtime.compute.run_background(sorted_rows, batches, primary, shard.timestamp)
         batches.clear()  # free the originals after copying
-        entry = await write_segment(self._runtime, self._objects, data, self._task.schema, place)
+        entry = await write_segment(self._runtime, self._objects, data, self._task.schema, destination)
         if kind_of(self._task.files) in ZERO_COPY_KINDS:
             await self._check_written(entry)
         self._segments.append(ImportedSegment(shard.vchannel, entry))

@@ -15,7 +15,7 @@ from elanus.base.runtime.interfaces import Clock
 POLL_S: Final = 1.0
 WAIT_S_MAX: Final = 60.0
 """How long a large task waits for memory that no other task holds, such as growing rows, to be freed."""
-ROOM_VALID_S: Final = 600.0
+FREE_BYTES_TTL_S: Final = 600.0
 """How long the outcome of such a wait holds for later tasks. Otherwise each of a backlog would wait in turn."""
 LARGE_SHARE: Final = 1 / 16
 """A task below this share of the budget is never refused, so that work is not split into ever smaller parts."""
@@ -30,26 +30,26 @@ class TaskMemory:
         self._clock = clock
         self._budget = budget
         self._running = 0
-        self._room_bytes, self._room_seen_s = 0, -inf
+        self._cached_free_bytes, self._free_seen_s = 0, -inf
         """The most memory that was free while the last refused task waited, and when it was refused."""
 
     @asynccontextmanager
     async def reserve(self, consumer: Consumer, size_bytes: int, scratch_bytes: int = 0) -> AsyncIterator[None]:
         """Wait until a task fits, and hold its memory during the block. Raises TooLargeError if a large task cannot
         expect to fit; the coordinator then splits it. `scratch_bytes` is needed on top, however the task is split."""
-        budget, waited_s, room_bytes = self._budget, 0.0, 0
+        budget, waited_s, free_bytes = self._budget, 0.0, 0
         usable_bytes = BACKGROUND_SHARE * budget.limit_bytes
         is_large = size_bytes > LARGE_SHARE * budget.limit_bytes
         size_bytes += min(scratch_bytes, int(SCRATCH_SHARE_MAX * budget.limit_bytes))
         if 0 < usable_bytes < size_bytes:
             raise self._refusal(size_bytes)
-        while not budget.make_room(size_bytes, BACKGROUND_SHARE):
-            now_s, room_bytes = self._clock.monotonic_s(), max(room_bytes, self._free_bytes())
+        while not budget.free_space(size_bytes, BACKGROUND_SHARE):
+            now_s, free_bytes = self._clock.monotonic_s(), max(free_bytes, self._free_bytes())
             if is_large and not self._running:
                 if waited_s >= WAIT_S_MAX:
-                    self._room_bytes, self._room_seen_s = room_bytes, now_s
+                    self._cached_free_bytes, self._free_seen_s = free_bytes, now_s
                     raise self._refusal(size_bytes)
-                if size_bytes > self._room_bytes and now_s < self._room_seen_s + ROOM_VALID_S:
+                if size_bytes > self._cached_free_bytes and now_s < self._free_seen_s + FREE_BYTES_TTL_S:
                     raise self._refusal(size_bytes)
             await self._clock.sleep(POLL_S)
             waited_s += POLL_S

@@ -77,16 +77,16 @@ class DataNode:
         assert field is not None
         resolved = resolve(task.definition.params, field)
         in_place = field.data_type is DataType.FLOAT_VECTOR and builds_in_place(resolved.index_type)
-        wanted = build_bytes(task.entry, field, in_place=in_place)
+        needed_bytes = build_bytes(task.entry, field, in_place=in_place)
         scratch = VECTOR_BUILD_SCRATCH_BYTES if field.data_type.is_vector else 0
-        async with self._slot(build_s(task.entry, field)), self._memory.reserve(Consumer.BUILDS, wanted, scratch):
+        async with self._slot(build_s(task.entry, field)), self._memory.reserve(Consumer.BUILDS, needed_bytes, scratch):
             has_nulls = False
             if field.data_type.is_vector:
                 parts, has_nulls = await self._vector_parts(task, field, resolved, in_place=in_place)
             else:
                 parts = await self._scalar_parts(task, field)
-            folder = paths.folder_of(task.entry.scalars.key)
-            key = paths.index(folder, task.definition.index_id, task.token, resolved.index_type)
+            directory = paths.directory_of(task.entry.scalars.key)
+            key = paths.index(directory, task.definition.index_id, task.token, resolved.index_type)
             ref = await write_file(self._runtime, self._objects, key, list(parts))
             del parts
             await self._runtime.compute.run_io(release_memory)
@@ -107,13 +107,13 @@ class DataNode:
         file = task.entry.vectors[field.field_id]
         vectors: Values | MultiVectors
         if in_place:
-            vectors, given = await self._own_vectors(file)
+            vectors, non_null = await self._own_vectors(file)
         else:
-            vectors, given = await self._stored_vectors(file, field)
-        parts = await self._runtime.compute.run_background(build, resolved, vectors, self._threads, given)
+            vectors, non_null = await self._stored_vectors(file, field)
+        parts = await self._runtime.compute.run_background(build, resolved, vectors, self._threads, non_null)
         if isinstance(vectors, MultiVectors):
-            given = vectors.given
-        return parts, given is not None
+            non_null = vectors.non_null
+        return parts, non_null is not None
 
     async def _own_vectors(self, file: FileRef) -> tuple[OwnVectors, Mask | None]:
         """Read vectors into a private buffer that becomes part of the index. Return them and their validity mask."""
@@ -158,8 +158,8 @@ class DataNode:
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         inputs = [entry for entry in task.manifest.segments if entry.segment_id in task.inputs]
-        wanted = merge_bytes(inputs, len(task.output_ids))
-        async with self._slot(merge_s(inputs)), self._memory.reserve(Consumer.BUILDS, wanted):
+        needed_bytes = merge_bytes(inputs, len(task.output_ids))
+        async with self._slot(merge_s(inputs)), self._memory.reserve(Consumer.BUILDS, needed_bytes):
             parts = [await self._open_input(task, segment_id) for segment_id in task.inputs]
             through = min(part.deletes_through for part in parts)
             merged = await self._runtime.compute.run_background(
@@ -181,14 +181,14 @@ class DataNode:
             shares = await self._runtime.compute.run_background(shares_of, task, merged)
         entries: list[SegmentEntry] = []
         for output_id, share in zip(task.output_ids, shares, strict=False):
-            place = SegmentDestination(
+            destination = SegmentDestination(
                 task.collection_id, task.manifest.vchannel, output_id, partition_id, through, task.token
             )
-            data = await self._runtime.compute.run_background(merged.copied, share.places)
+            data = await self._runtime.compute.run_background(merged.copied, share.positions)
             if task.schema.functions:
                 filled = await SchemaFunctions(task.schema, self._services).refilled(data.batch)
                 data = replace(data, batch=filled)
-            entry = await write_segment(self._runtime, self._objects, data, task.schema, place)
+            entry = await write_segment(self._runtime, self._objects, data, task.schema, destination)
             del data
             entries.append(share.noted(entry, task.clustered_by))
         return tuple(entries)

@@ -31,7 +31,7 @@ class Span(NamedTuple):
 class Share(NamedTuple):
     """The rows of one output segment: their positions (None: all) and the cell range of their vectors."""
 
-    places: Rows | None = None
+    positions: Rows | None = None
     span: Span | None = None
 
     def noted(self, entry: SegmentEntry, clustered_by: int) -> SegmentEntry:
@@ -49,7 +49,7 @@ def shares_of(task: CompactTask, merged: OrderedRows) -> list[Share]:
     key = task.schema.field_by_id(task.clustered_by) or task.schema.primary
     if key.data_type.is_vector:
         return _by_vectors(task, merged, key)
-    return [Share()] if count == 1 else [Share(places) for places in merged.split_by_field(key.field_id, count)]
+    return [Share()] if count == 1 else [Share(positions) for positions in merged.split_by_field(key.field_id, count)]
 
 
 def _by_vectors(task: CompactTask, merged: OrderedRows, key: FieldSchema) -> list[Share]:
@@ -62,9 +62,9 @@ def _by_vectors(task: CompactTask, merged: OrderedRows, key: FieldSchema) -> lis
     numbers = merged.cell_numbers(key.field_id, cells)
     shares = [np.arange(len(numbers))] if count == 1 else split_by_value(numbers, count)
     if task.cells is None:
-        return [Share(places, _common(regions)) for places in shares]
+        return [Share(positions, _common(regions)) for positions in shares]
     spans = [Span(cells.order_id, int(numbers[one].min()), int(numbers[one].max())) for one in shares]
-    return [Share(places, span) for places, span in zip(shares, spans, strict=True)]
+    return [Share(positions, span) for positions, span in zip(shares, spans, strict=True)]
 
 
 def _common(regions: Sequence[Region]) -> Span | None:

@@ -26,7 +26,7 @@ from elanus.model.requests import QueryReply, QueryRequest, SearchReply, SearchR
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.prepared_search.contract import PreparedShardRead, Refusal, ShardSearchPreparer, prepares_reads
 from elanus.nodes.prepared_search.segments import ReadRun, all_hits, is_repeatable
-from elanus.nodes.protocols.contracts import ShardPlace, Streaming
+from elanus.nodes.protocols.contracts import ShardRoute, Streaming
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
@@ -162,18 +162,18 @@ class PreparedReads:
         return all(not shard.followers and prepares_reads(self._nodes.get(shard.node_id)) for shard in entry.shards)
 
     def _prepared(
-        self, entry: CollectionEntry, plan: Any, read: ShardRead, places: Sequence[ShardPlace]
+        self, entry: CollectionEntry, plan: Any, read: ShardRead, routes: Sequence[ShardRoute]
     ) -> _Prepared | None:
         """Return the prepared read, or None if it is not plain or must reserve memory, or a node has gone."""
         if not is_repeatable(read, entry.schema) or working_bytes(entry, read) > SMALL_REQUEST_BYTES:
             return None
         shards: list[_Shard] = []
-        for place in places:
-            node = self._nodes.get(place.node_id)
+        for route in routes:
+            node = self._nodes.get(route.node_id)
             if not prepares_reads(node):
                 return None
             # Expiry prunes no segment here, because the clock may be set back while the plan is cached.
-            shards.append(_Shard(msgspec.structs.replace(read, vchannel=place.vchannel, expire_before=0), node))
+            shards.append(_Shard(msgspec.structs.replace(read, vchannel=route.vchannel, expire_before=0), node))
         return _Prepared(plan, read, shards)
 
 
@@ -192,13 +192,13 @@ async def _planned(shards: Sequence[_Shard], read: ShardRead, argument: Any, fre
             for repeat in repeats:
                 await repeat.confirm()
         run, is_outdated = ReadRun(read, argument, LoopBudget()), False
-        for place, repeat in enumerate(repeats):
+        for position, repeat in enumerate(repeats):
             refusal = repeat.plan(run, level, guarantee_timestamp)
             if refusal is None:
                 continue
             if refusal is Refusal.NOT_AT_ONCE:
                 return None
-            shards[place].repeat, is_outdated = None, True
+            shards[position].repeat, is_outdated = None, True
         if not is_outdated:
             return run
     return None
@@ -207,5 +207,5 @@ async def _planned(shards: Sequence[_Shard], read: ShardRead, argument: Any, fre
 def _needs_only_hits(request: SearchRequest) -> bool:
     """Return whether the reply is built from the nearest rows alone."""
     is_plain = request.highlighter is None and request.function_score is None
-    asks_for_more = request.aggregation or request.chains or is_page_request(request) or is_range_page_request(request)
-    return is_plain and not asks_for_more
+    needs_more = request.aggregation or request.chains or is_page_request(request) or is_range_page_request(request)
+    return is_plain and not needs_more

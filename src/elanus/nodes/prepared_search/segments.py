@@ -165,12 +165,12 @@ class PreparedSegmentSearch(PreparedSegmentRead):
         if filter_.root is not None and not loop_time.covers(masks_us(segments, filter_, execution.masks)):
             return False
         queries, visibility = query_array(run.argument, self._data_type), self._visible(run, timestamp)
-        for place, segment in enumerate(segments):
+        for position, segment in enumerate(segments):
             mask = execution.mask(segment, filter_, visibility, field_id)
             if mask is not None and not mask.count:
                 continue
             # A plan references its mask, so it is cached where it is evicted with the mask.
-            cache, key = (plans, place) if mask is None else (execution.masks.plans_of(mask), self)
+            cache, key = (plans, position) if mask is None else (execution.masks.plans_of(mask), self)
             index, plan = segment.index(field_id), None if cache is None else cache.get(key)
             if plan is None or plan.vector_index is not index:
                 plan = self._first_plan(segment, mask, index, queries)

@@ -82,7 +82,7 @@ class ShardReadPlan:
         if owned is None or shard is None or (view := shard.view) is None or self._is_outdated(shard, view):
             return Refusal.OUTDATED
         timestamp = shard.last_timestamp
-        if guarantee_timestamp > timestamp or (level is _BOUNDED and owned.evidence.is_older(BOUNDED_STALENESS_S)):
+        if guarantee_timestamp > timestamp or (level is _BOUNDED and owned.term_check.is_older(BOUNDED_STALENESS_S)):
             return Refusal.NOT_AT_ONCE
         planned = len(run.parts)
         if self._sealed.repeat is not None:
@@ -141,10 +141,10 @@ def _prepare_sealed(
     """Prepare the read on the one in-process query node that has all these segments, or return None."""
     if read.vector is not None and len(entries) > 1 and any(entry.regions for entry in entries):
         return None  # Pruning depends on the query vector: see `search.vector_pruning`.
-    places = {view.locations[entry.segment_id] for entry in entries}
-    node_id, *others = places.pop()
+    node_sets = {view.locations[entry.segment_id] for entry in entries}
+    node_id, *others = node_sets.pop()
     node = nodes.get(node_id)
-    if places or others or not prepares_reads(node):
+    if node_sets or others or not prepares_reads(node):
         return None
     segment_ids = tuple(entry.segment_id for entry in entries)
     preparer: SegmentSearchPreparer = node

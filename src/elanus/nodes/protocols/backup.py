@@ -1,7 +1,7 @@
 """The backup and restore RPCs. The per-role protocols here are mixed into those in `contracts`.
 
 A backup captures a backup point, reads its files in chunks, and releases it. A restore announces its collections,
-uploads their files, and commits them atomically. Each call keeps its operation alive; one that is idle for `KEPT_S`
+uploads their files, and commits them atomically. Each call keeps its operation alive; one that is idle for `PIN_TTL_S`
 expires, and its uploaded files are deleted.
 
 Every call may be retried after a lost reply.
@@ -17,10 +17,10 @@ from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB
 from elanus.meta.backup_manifest import BackupManifest
 from elanus.model.segment import FileRef
-from elanus.nodes.protocols.call_traits import Effect, call, repeatable
+from elanus.nodes.protocols.call_traits import Effect, call, idempotent
 from elanus.nodes.protocols.health import StoreHealth
 
-KEPT_S: Final = 600.0
+PIN_TTL_S: Final = 600.0
 CHUNK_BYTES_MAX: Final = 32 * MIB
 """Maximum bytes of a file per call."""
 
@@ -39,7 +39,7 @@ class PinnedBackupPoint(msgspec.Struct, frozen=True):
     file: FileRef
 
 
-class PieceRequest(msgspec.Struct, frozen=True, kw_only=True):
+class ChunkRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A byte range of a backup point's manifest or of a file that it references."""
 
     moment_id: int
@@ -63,7 +63,7 @@ class RestoreRequest(msgspec.Struct, frozen=True, kw_only=True):
     id_count: int
 
 
-class RestorePlace(msgspec.Struct, frozen=True):
+class RestoreDestination(msgspec.Struct, frozen=True):
     """The id and channels reserved for a restored collection, which determine its file keys."""
 
     collection_id: int
@@ -77,7 +77,7 @@ class RestoreDraft(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     restore_id: int
-    places: tuple[RestorePlace, ...]
+    places: tuple[RestoreDestination, ...]
     first_id: int
     token: str
 
@@ -109,10 +109,10 @@ class Restoration(msgspec.Struct, frozen=True, kw_only=True):
     moment: BackupManifest
 
 
-class MomentSharing(Protocol):
+class StreamingBackupCalls(Protocol):
     """The streaming node's backup calls."""
 
-    @repeatable
+    @idempotent
     async def pass_timestamp(self, pchannel: str, timestamp: int) -> int:
         """Make the channel assign only higher timestamps from now on.
 
@@ -121,7 +121,7 @@ class MomentSharing(Protocol):
         ...
 
 
-class BackupKeeping(Protocol):
+class CoordinatorBackupCalls(Protocol):
     """The coordinator's backup and restore calls."""
 
     @call(Effect.SAME, lasts=True)
@@ -129,25 +129,25 @@ class BackupKeeping(Protocol):
         """Capture a backup point with every write acknowledged before the call, and none written after it returns."""
         ...
 
-    @repeatable
+    @idempotent
     async def keep_moment(self, moment_id: int) -> None:
         """Renew a backup point's pin. Raises LetGoError if it has expired."""
         ...
 
-    @repeatable
+    @idempotent
     async def end_moment(self, moment_id: int) -> None:
         """Release a backup point."""
         ...
 
-    @repeatable
+    @idempotent
     async def begin_restore(self, request: RestoreRequest) -> RestoreDraft: ...
 
-    @repeatable
+    @idempotent
     async def keep_restore(self, restore_id: int) -> tuple[int, ...]:
         """Renew a restore's pin and return its collection ids. Raises LetGoError if it has expired."""
         ...
 
-    @repeatable
+    @idempotent
     async def end_restore(self, restore_id: int) -> None:
         """Abort a restore. Has no effect on one that has finished."""
         ...
@@ -158,20 +158,20 @@ class BackupKeeping(Protocol):
         ...
 
 
-class Backups(BackupKeeping, StoreHealth, Protocol):
+class Backups(CoordinatorBackupCalls, StoreHealth, Protocol):
     """The complete backup API, as a proxy serves it."""
 
     @call(Effect.NOTHING)
-    async def read_piece(self, request: PieceRequest) -> bytes:
+    async def read_piece(self, request: ChunkRequest) -> bytes:
         """Read up to `CHUNK_BYTES_MAX` bytes, fewer at the end of the file. Raises LetGoError after expiry."""
         ...
 
-    @repeatable
+    @idempotent
     async def write_part(self, request: NewPart) -> str:
         """Upload a part and return its name."""
         ...
 
-    @repeatable
+    @idempotent
     async def write_file(self, request: NewFile) -> None:
         """Store a file durably. Raises LetGoError after expiry, BadParameterError if the bytes do not match `file`."""
         ...

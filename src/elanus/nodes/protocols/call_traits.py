@@ -46,7 +46,7 @@ class Traits:
         return self.effect is Effect.NOTHING
 
     @property
-    def is_repeatable(self) -> bool:
+    def is_idempotent(self) -> bool:
         """Whether the call may be retried after a lost reply."""
         return self.effect in (Effect.NOTHING, Effect.SAME)
 
@@ -66,7 +66,7 @@ def call(effect: Effect, *, lasts: bool = False, spills: bool = False) -> Callab
 
 
 reads: Final = call(Effect.NOTHING)
-repeatable: Final = call(Effect.SAME)
+idempotent: Final = call(Effect.SAME)
 
 
 def traits_of(method: Any) -> Traits:

@@ -80,8 +80,8 @@ def decode_as(data: bytes | memoryview, kind: Any) -> Any:
     return _pair(kind).unpack(msgspec.msgpack.decode(data, ext_hook=_from_extension))
 
 
-def _refuse(value: object, wanted: object) -> InvariantError:
-    return InvariantError(f"{type(value).__name__} cannot cross an RPC boundary as {wanted}: {str(value)[:80]}")
+def _refuse(value: object, expected: object) -> InvariantError:
+    return InvariantError(f"{type(value).__name__} cannot cross an RPC boundary as {expected}: {str(value)[:80]}")
 
 
 # --- arrays ---------------------------------------------------------------------------------------------------------
@@ -186,7 +186,7 @@ def _fields(kind: type, pairs: Sequence[tuple[str, _Pair]], defaults: Sequence[A
     """
     names = tuple(name for name, _ in pairs)
     all_names = frozenset(names)
-    inner = [(place, name, pair) for place, (name, pair) in enumerate(pairs) if not pair.is_leaf]
+    inner = [(position, name, pair) for position, (name, pair) in enumerate(pairs) if not pair.is_leaf]
     unpacked = [(name, pair.unpack) for name, pair in pairs if pair.unpack is not _same]
     values_of = _values_getter(names)
     known: set[tuple[type, ...]] = set()
@@ -206,8 +206,8 @@ def _fields(kind: type, pairs: Sequence[tuple[str, _Pair]], defaults: Sequence[A
 
     def pack_plain(value: Any) -> Any:
         values = check(value)
-        for place, _, pair in inner:
-            pair.pack(values[place])
+        for position, _, pair in inner:
+            pair.pack(values[position])
         return value
 
     def pack(value: Any) -> Any:
@@ -215,9 +215,9 @@ def _fields(kind: type, pairs: Sequence[tuple[str, _Pair]], defaults: Sequence[A
         tree = {
             name: value for name, value, default in zip(names, values, defaults, strict=True) if value is not default
         }
-        for place, name, pair in inner:
+        for position, name, pair in inner:
             if name in tree:
-                tree[name] = pair.pack(values[place])
+                tree[name] = pair.pack(values[position])
         return tree
 
     def unpack(tree: Any) -> Any:
@@ -389,7 +389,7 @@ def decode_error(data: bytes) -> ElanusError:
     """Rebuild an error as the most specific of its classes that this process knows."""
     names, message = msgspec.msgpack.decode(data, type=tuple[list[str], str])
     known = error_classes()
-    return next(known[name] for name in names if name in known).saying(message)
+    return next(known[name] for name in names if name in known).with_message(message)
 
 
 def error_classes() -> dict[str, type[ElanusError]]:

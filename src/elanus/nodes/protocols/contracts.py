@@ -75,9 +75,9 @@ from elanus.model.resource_groups import (
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Cells, IndexFile, Manifest, SegmentEntry
 from elanus.model.ttl import Expiry
-from elanus.model.wal_records import Definition, ShardChange
-from elanus.nodes.protocols.backup import BackupKeeping, MomentSharing
-from elanus.nodes.protocols.call_traits import Effect, call, reads, repeatable
+from elanus.model.wal_records import DdlOperation, ShardChange
+from elanus.nodes.protocols.backup import CoordinatorBackupCalls, StreamingBackupCalls
+from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
 from elanus.nodes.protocols.data_management import ImportJobs, ImportTasks, SchemaChanges, Snapshots
 from elanus.nodes.protocols.explain import Explaining
 from elanus.nodes.protocols.health import ConditionSource, StoreHealth
@@ -90,36 +90,36 @@ __all__ = ["Hits", "QueryResult", "SegmentRead", "ShardChange", "ShardRead", "Ve
 
 
 # --- client-facing calls --------------------------------------------------------------------------------------------
-class Definitions(ImportJobs, SchemaChanges, Snapshots, Protocol):
+class DdlCalls(ImportJobs, SchemaChanges, Snapshots, Protocol):
     """DDL calls on collections, partitions, indexes and so on.
 
     A proxy validates and forwards them to the coordinator.
     """
 
-    @repeatable
+    @idempotent
     async def create_collection(self, request: CreateCollectionRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def drop_collection(self, request: CollectionRequest) -> None: ...
     @reads
     async def list_collections(self, request: ListCollectionsRequest) -> tuple[CollectionReply, ...]: ...
     async def rename_collection(self, request: RenameCollectionRequest) -> None: ...
     async def alter_collection(self, request: AlterPropertiesRequest) -> None: ...
     async def truncate_collection(self, request: CollectionRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def load(self, request: LoadRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def release(self, request: PartitionsRequest) -> None: ...
     @reads
     async def load_state(self, request: PartitionsRequest) -> LoadState: ...
-    @repeatable
+    @idempotent
     async def create_partition(self, request: PartitionRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def drop_partition(self, request: PartitionRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def create_alias(self, request: AliasRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def alter_alias(self, request: AliasRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def drop_alias(self, request: AliasRequest) -> None: ...
     @reads
     async def describe_alias(self, request: AliasRequest) -> AliasReply: ...
@@ -132,19 +132,19 @@ class Definitions(ImportJobs, SchemaChanges, Snapshots, Protocol):
     @reads
     async def stored_sizes(self) -> tuple[StoredSize, ...]: ...
     async def alter_database(self, request: DatabaseRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def create_index(self, request: CreateIndexRequest) -> None: ...
     @reads
     async def describe_index(self, request: IndexRequest) -> tuple[IndexReply, ...]: ...
-    @repeatable
+    @idempotent
     async def drop_index(self, request: IndexRequest) -> None: ...
     @reads
     async def replicas(self, request: CollectionRequest) -> tuple[ReplicaReply, ...]: ...
-    @repeatable
+    @idempotent
     async def create_resource_group(self, request: CreateResourceGroupRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def update_resource_groups(self, request: UpdateResourceGroupsRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def drop_resource_group(self, request: ResourceGroupRequest) -> None: ...
     @reads
     async def describe_resource_group(self, request: ResourceGroupRequest) -> ResourceGroupReply: ...
@@ -152,7 +152,7 @@ class Definitions(ImportJobs, SchemaChanges, Snapshots, Protocol):
     async def list_resource_groups(self) -> tuple[str, ...]: ...
     async def transfer_nodes(self, request: TransferNodesRequest) -> None: ...
     async def transfer_replicas(self, request: TransferReplicasRequest) -> None: ...
-    @repeatable
+    @idempotent
     async def compact(self, request: CompactRequest) -> CompactReply: ...
     @reads
     async def compaction_state(self, compaction_id: int) -> CompactionState: ...
@@ -178,7 +178,7 @@ class Restriction(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Frontend(Definitions, Monitoring, Explaining, Protocol):
+class Frontend(DdlCalls, Monitoring, Explaining, Protocol):
     """The proxy's interface to `wire/`: one method per request type, for both gRPC and REST.
 
     A rejected request raises an `ElanusError`.
@@ -202,9 +202,9 @@ class Frontend(Definitions, Monitoring, Explaining, Protocol):
     @reads
     async def describe_database(self, request: DatabaseRequest) -> DatabaseReply: ...
 
-    @repeatable
+    @idempotent
     async def add_file_resource(self, request: FileResource) -> None: ...
-    @repeatable
+    @idempotent
     async def remove_file_resource(self, request: FileResource) -> None: ...
     @reads
     async def list_file_resources(self) -> tuple[FileResource, ...]: ...
@@ -231,7 +231,7 @@ class Frontend(Definitions, Monitoring, Explaining, Protocol):
     @reads
     async def query(self, request: QueryRequest) -> QueryReply: ...
 
-    @repeatable
+    @idempotent
     async def flush(self, request: FlushRequest) -> tuple[FlushedCollection, ...]: ...
     @reads
     async def flush_state(self, request: FlushStateRequest) -> bool: ...
@@ -246,7 +246,7 @@ class Frontend(Definitions, Monitoring, Explaining, Protocol):
 
 
 # --- coordinator ----------------------------------------------------------------------------------------------------
-class ShardPlace(msgspec.Struct, frozen=True):
+class ShardRoute(msgspec.Struct, frozen=True):
     """A shard's location: `node_id` owns its channel (0: no owner now), and `followers` also serve reads."""
 
     vchannel: str
@@ -269,7 +269,7 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     """Everything a proxy needs to know about a collection, cached until the coordinator invalidates it."""
 
     description: CollectionReply
-    shards: tuple[ShardPlace, ...]
+    shards: tuple[ShardRoute, ...]
     indexes: tuple[IndexDefinition, ...]
     loaded_partition_ids: tuple[int, ...] | None = None
     """None if not loaded. A fully loaded collection includes partitions created later."""
@@ -294,7 +294,7 @@ It exceeds the coordinator's failover time, and bounds how long a revocation may
 """
 
 
-class Coordinator(Definitions, BackupKeeping, StoreHealth, StoreMonitoring, Protocol):
+class Coordinator(DdlCalls, CoordinatorBackupCalls, StoreHealth, StoreMonitoring, Protocol):
     """The coordinator: runs DDL, allocates ids and timestamps, and decides which node serves what.
 
     One is active at a time; standbys reject every call.
@@ -304,9 +304,9 @@ class Coordinator(Definitions, BackupKeeping, StoreHealth, StoreMonitoring, Prot
     async def describe(self, request: CollectionRequest) -> CollectionView: ...
     @reads
     async def segments(self, collection_id: int) -> tuple[SegmentInfo, ...]: ...
-    @repeatable
+    @idempotent
     async def allocate_ids(self, count: int) -> Range: ...
-    @repeatable
+    @idempotent
     async def allocate_timestamps(self) -> Range:
         """Return a window of timestamps, from now to slightly ahead, that a channel owner may assign to records.
 
@@ -322,12 +322,12 @@ class Coordinator(Definitions, BackupKeeping, StoreHealth, StoreMonitoring, Prot
         """
         ...
 
-    @repeatable
+    @idempotent
     async def set_first_password(self, password_hash: str) -> None:
         """Set the password of `root` if this store has no RBAC policy yet."""
         ...
 
-    @repeatable
+    @idempotent
     async def report_failed(self, pchannel: str, term: int) -> None:
         """Report that the owner can no longer append to the channel's WAL, so it is reassigned under a new term."""
         ...
@@ -411,7 +411,7 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     is_sealing: bool = False
 
 
-class Streaming(MomentSharing, ShardReading, ConditionSource, WalUsageSource, Protocol):
+class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSource, Protocol):
     """A streaming node.
 
     It is the only writer of the WALs of the pchannels that it owns. It is also their shards' delegator: reads of a
@@ -423,7 +423,7 @@ class Streaming(MomentSharing, ShardReading, ConditionSource, WalUsageSource, Pr
         """Become the channel's owner in `term`: open the WAL and replay it. Idempotent; lower terms are rejected."""
         ...
 
-    @repeatable
+    @idempotent
     async def resign(self, pchannel: str, term: int) -> None:
         """Stop owning the channel if held at or below `term`."""
         ...
@@ -436,7 +436,7 @@ class Streaming(MomentSharing, ShardReading, ConditionSource, WalUsageSource, Pr
         """
         ...
 
-    @repeatable
+    @idempotent
     async def unfollow(self, pchannel: str, coordinator_term: int) -> None:
         """Stop following the channel. A no-op on the owner."""
         ...
@@ -447,7 +447,7 @@ class Streaming(MomentSharing, ShardReading, ConditionSource, WalUsageSource, Pr
         ...
 
     @call(Effect.SAME, lasts=True)
-    async def log_definition(self, definition: Definition, coordinator_term: int) -> None:
+    async def log_definition(self, definition: DdlOperation, coordinator_term: int) -> None:
         """Log a catalog change, retained until a checkpoint covers it. Raises FencedError like `apply_change`."""
         ...
 
@@ -456,12 +456,12 @@ class Streaming(MomentSharing, ShardReading, ConditionSource, WalUsageSource, Pr
         """Write durably; the rows are readable on return. Never resend after OutcomeUnknownError: it may be applied."""
         ...
 
-    @repeatable
+    @idempotent
     async def flush(self, vchannel: str) -> FlushReply:
         """Start sealing everything applied so far."""
         ...
 
-    @repeatable
+    @idempotent
     async def set_target(self, target: ShardTarget) -> None:
         """Swap the shard's view to this manifest, all of whose segments are loaded where `locations` says."""
         ...
@@ -538,9 +538,9 @@ class Query(SegmentReading, Protocol):
         """Load all the segments. Idempotent; after an error some of them may be loaded."""
         ...
 
-    @repeatable
+    @idempotent
     async def release(self, segment_ids: tuple[int, ...], coordinator_term: int) -> None: ...
-    @repeatable
+    @idempotent
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None: ...
     @call(Effect.NOTHING, lasts=True)
     async def scrub(self, segment_id: int, bytes_per_s: int) -> None:
@@ -605,17 +605,17 @@ WHOLE_LIMIT: Final = 1_000_000
 class ProxyCache(Protocol):
     """Keeps a proxy's caches current. The coordinator waits for all proxies before it acknowledges a change."""
 
-    @repeatable
+    @idempotent
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection from the cache (0: all collections)."""
         ...
 
-    @repeatable
+    @idempotent
     async def take_policy(self, policy: Policy) -> None:
         """Use this policy from now on, unless a newer one is known."""
         ...
 
-    @repeatable
+    @idempotent
     async def allot(self, part: int, grows: bool) -> int:
         """Set this proxy's share of every rate limit to `part`/`WHOLE_LIMIT`, and return the resulting share.
 

@@ -30,7 +30,7 @@ from elanus.model.snapshots import (
     SnapshotRequest,
     SnapshotRestoreReply,
 )
-from elanus.nodes.protocols.call_traits import Effect, call, reads, repeatable
+from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
 
 
 class SchemaChanges(Protocol):
@@ -76,7 +76,7 @@ class Snapshots(Protocol):
         """Create a snapshot that contains every write acknowledged before the call."""
         ...
 
-    @repeatable
+    @idempotent
     async def drop_snapshot(self, request: SnapshotRequest) -> None: ...
 
     @reads
@@ -89,7 +89,7 @@ class Snapshots(Protocol):
         """Pin a snapshot and return the pin id."""
         ...
 
-    @repeatable
+    @idempotent
     async def unpin_snapshot(self, pin_id: int) -> None: ...
 
     @call(Effect.MORE)

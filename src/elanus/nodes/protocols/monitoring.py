@@ -23,7 +23,7 @@ from elanus.model.status import (
     StatusReport,
     StatusWarning,
 )
-from elanus.nodes.protocols.call_traits import reads, repeatable
+from elanus.nodes.protocols.call_traits import idempotent, reads
 
 
 class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,7 +69,7 @@ class ProcessMonitoring(Protocol):
     async def own_slow_queries(self) -> tuple[SlowQuery, ...]: ...
     @reads
     async def own_recall(self) -> tuple[IndexRecall, ...]: ...
-    @repeatable
+    @idempotent
     async def set_own_log_level(self, level: str) -> None: ...
 
 
@@ -90,7 +90,7 @@ class StoreMonitoring(Protocol):
         """Return the recall of each index, from the samples of all proxies."""
         ...
 
-    @repeatable
+    @idempotent
     async def set_log_level(self, level: str) -> None:
         """Set the log level of all running processes. Raises UnavailableError if one of them did not answer."""
         ...
@@ -118,7 +118,7 @@ class Monitoring(Protocol):
 
     @reads
     async def setting_list(self) -> SettingList: ...
-    @repeatable
+    @idempotent
     async def log_level(self, level: str) -> LogLevel:
         """Set the log level of all processes, unless `level` is empty, and return the current one."""
         ...

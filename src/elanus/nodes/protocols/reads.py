@@ -17,7 +17,7 @@ from elanus.model.channel import Position
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.nodes.protocols.call_traits import Effect, call
 
-ReadAnswer: TypeAlias = Hits | QueryResult | ElanusError
+ReadOutcome: TypeAlias = Hits | QueryResult | ElanusError
 
 
 class ShardReads(msgspec.Struct, frozen=True, kw_only=True):
@@ -84,7 +84,7 @@ class ShardReading(Protocol):
     @call(Effect.NOTHING, spills=True)
     async def query(self, read: ShardRead) -> QueryResult: ...
     @call(Effect.NOTHING, spills=True)
-    async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
+    async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
         """Search (if there is a `vector`) or query each shard. Answers are in shard order."""
         ...
 
@@ -97,7 +97,7 @@ class SegmentReading(Protocol):
     @call(Effect.NOTHING, spills=True)
     async def query(self, read: SegmentRead) -> QueryResult: ...
     @call(Effect.NOTHING, spills=True)
-    async def read_segments(self, reads: SegmentReads) -> tuple[ReadAnswer, ...]:
+    async def read_segments(self, reads: SegmentReads) -> tuple[ReadOutcome, ...]:
         """Like `ShardReading.read_shards`, for sealed segments."""
         ...
 
@@ -117,17 +117,17 @@ def run_read(node: _Reading, read: ShardRead | SegmentRead) -> Awaitable[Hits | 
     return node.search(read)
 
 
-async def run_reads_singly(node: _Reading, reads: ShardReads | SegmentReads) -> tuple[ReadAnswer, ...]:
+async def run_reads_singly(node: _Reading, reads: ShardReads | SegmentReads) -> tuple[ReadOutcome, ...]:
     """Run a batch of reads as individual calls."""
-    return await gather_answers(run_read(node, one) for one in reads.each)
+    return await gather_outcomes(run_read(node, one) for one in reads.each)
 
 
-async def gather_answers(calls: Iterable[Awaitable[Hits | QueryResult]]) -> tuple[ReadAnswer, ...]:
+async def gather_outcomes(calls: Iterable[Awaitable[Hits | QueryResult]]) -> tuple[ReadOutcome, ...]:
     """Run the calls concurrently and return each one's result or error."""
-    return tuple(await asyncio.gather(*map(_answer, calls)))
+    return tuple(await asyncio.gather(*map(_outcome, calls)))
 
 
-async def _answer(call: Awaitable[Hits | QueryResult]) -> ReadAnswer:
+async def _outcome(call: Awaitable[Hits | QueryResult]) -> ReadOutcome:
     try:
         return await call
     except InvariantError:

@@ -23,7 +23,7 @@ from elanus.model.reads import Hits, QueryResult
 from elanus.model.segment import FileRef
 from elanus.nodes.protocols.codec import decode, encode, methods
 from elanus.nodes.protocols.contracts import Query, Streaming
-from elanus.nodes.protocols.reads import ReadAnswer, gather_answers
+from elanus.nodes.protocols.reads import ReadOutcome, gather_outcomes
 from elanus.nodes.protocols.transport import Transport
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified, write_file
@@ -48,13 +48,13 @@ class Spills:
 
     async def sent(self, result: R) -> R:
         """Return the result, or a reference to it if it is too large. Raises UnavailableError if spilling fails."""
-        return result if result.nbytes <= self.reply_bytes_max else await self._spilled(result)
+        return result if result.nbytes <= self.reply_bytes_max else await self._spill(result)
 
-    async def all_sent(self, results: tuple[ReadAnswer, ...]) -> tuple[ReadAnswer, ...]:
+    async def all_sent(self, results: tuple[ReadOutcome, ...]) -> tuple[ReadOutcome, ...]:
         """Like `sent`, for results that share one reply. Each result succeeds or fails separately."""
-        return await _each(results, lambda one: one.nbytes * len(results) > self.reply_bytes_max, self._spilled)
+        return await _each(results, lambda one: one.nbytes * len(results) > self.reply_bytes_max, self._spill)
 
-    async def _spilled(self, result: R) -> R:
+    async def _spill(self, result: R) -> R:
         data = await self.runtime.compute.run_io(encode, result)
         expires_ms = self.runtime.clock.now_ms() + int(1000 * self.ttl_s)
         key = paths.spill(expires_ms, self.runtime.random.token())
@@ -74,7 +74,7 @@ class Spills:
         self.runtime.tasks.spawn(self._forget(result.spilled), name="forget spill")
         return await self.runtime.compute.run_io(decode, data, type(result))
 
-    async def all_received(self, results: tuple[ReadAnswer, ...]) -> tuple[ReadAnswer, ...]:
+    async def all_received(self, results: tuple[ReadOutcome, ...]) -> tuple[ReadOutcome, ...]:
         """Like `received`, for results that shared one reply."""
         return await _each(results, lambda one: one.spilled is not None, self.received)
 
@@ -92,14 +92,14 @@ async def collect_expired(runtime: Runtime, objects: ObjectStore) -> None:
 
 
 async def _each(
-    results: tuple[ReadAnswer, ...], which: Callable[[Hits | QueryResult], bool], carry: _Carry
-) -> tuple[ReadAnswer, ...]:
+    results: tuple[ReadOutcome, ...], which: Callable[[Hits | QueryResult], bool], carry: _Carry
+) -> tuple[ReadOutcome, ...]:
     """Return the results, with those selected by `which` replaced by the outcome of `carry`."""
-    chosen = [place for place, one in enumerate(results) if not isinstance(one, ElanusError) and which(one)]
+    chosen = [position for position, one in enumerate(results) if not isinstance(one, ElanusError) and which(one)]
     if not chosen:
         return results
-    carried = dict(zip(chosen, await gather_answers(carry(results[place]) for place in chosen), strict=True))
-    return tuple(carried.get(place, one) for place, one in enumerate(results))
+    carried = dict(zip(chosen, await gather_outcomes(carry(results[position]) for position in chosen), strict=True))
+    return tuple(carried.get(position, one) for position, one in enumerate(results))
 
 
 def _replaced(result: R, spilled: FileRef) -> R:

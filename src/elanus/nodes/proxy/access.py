@@ -28,14 +28,14 @@ class PolicyCache:
         self.coordinator = coordinator
         self._stale_s_max = unheard_s_max
         self._policy = Policy()
-        self._rights = Authorizer(self._policy)
+        self._privileges = Authorizer(self._policy)
         self._refreshed_s = float("-inf")
         """When the last successful refresh was sent; later revocations may be unknown here."""
 
     def take(self, policy: Policy) -> None:
         """Adopt this policy unless a newer one is already known."""
         if policy.version > self._policy.version:
-            self._policy, self._rights = policy, Authorizer(policy)
+            self._policy, self._privileges = policy, Authorizer(policy)
 
     def rights(self) -> Authorizer:
         """Return the current privileges. Raises UnavailableError if the cached policy has expired."""
@@ -44,21 +44,21 @@ class PolicyCache:
                 f"this proxy has not heard from the coordinator for {self._stale_s_max:.0f} s and cannot "
                 "check privileges: try again, or find out why the coordinator does not answer"
             )
-        return self._rights
+        return self._privileges
 
-    async def ask(self, node_id: int) -> None:
+    async def fetch(self, node_id: int) -> None:
         """Refresh the policy from the coordinator. `node_id` is this proxy's id."""
-        asked_s = self._clock.monotonic_s()
+        requested_s = self._clock.monotonic_s()
         newer = await self.coordinator.lend_policy(node_id, self._policy.version)
         if newer is not None:
             self.take(newer)
-        self._refreshed_s = asked_s
+        self._refreshed_s = requested_s
 
     async def refresh_forever(self, node_id: int) -> None:
         """Refresh the policy periodically, forever."""
         while True:
             try:
-                await self.ask(node_id)
+                await self.fetch(node_id)
             except ElanusError as error:
                 if error.action not in TRANSIENT_ACTIONS | {Action.FENCED}:
                     raise

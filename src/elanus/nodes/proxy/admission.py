@@ -118,8 +118,8 @@ def _refusal(quota: Quota, request: CollectionRequest, entry: CollectionEntry) -
         return None
     named = entry.partitions.get(request.partition or DEFAULT_PARTITION)
     # With a partition key, some rows may fit until all partitions are full.
-    has_room = named not in full if named is not None else len(full) < len(entry.partitions)
-    return None if has_room else DiskQuotaError()
+    has_capacity = named not in full if named is not None else len(full) < len(entry.partitions)
+    return None if has_capacity else DiskQuotaError()
 
 
 def is_denied(quota: Quota, denied: Sequence[str]) -> bool:

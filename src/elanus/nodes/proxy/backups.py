@@ -9,9 +9,9 @@ from elanus.model.errors import BadParameterError
 from elanus.model.health import Condition
 from elanus.nodes.protocols.backup import (
     CHUNK_BYTES_MAX,
+    ChunkRequest,
     NewFile,
     NewPart,
-    PieceRequest,
     PinnedBackupPoint,
     Restoration,
     RestoreDraft,
@@ -63,7 +63,7 @@ class StoredFiles:
         return await self._coordinator.check_collection(after_id)
 
     # --- files ------------------------------------------------------------------------------------------------------
-    async def read_piece(self, request: PieceRequest) -> bytes:
+    async def read_piece(self, request: ChunkRequest) -> bytes:
         _check_key(request.key, paths.COLLECTIONS_PREFIX)
         if request.offset < 0 or request.length < 1:
             raise BadParameterError(

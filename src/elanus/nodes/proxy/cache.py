@@ -16,7 +16,7 @@ from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.collection_info import CollectionEntry
-from elanus.nodes.proxy.ddl.names import located
+from elanus.nodes.proxy.ddl.names import resolve_database
 
 COLLECTION_COUNT_MAX: Final = 4096
 TRY_FETCH_S_MAX: Final = 5.0
@@ -47,7 +47,7 @@ class CollectionCache:
     async def fetch(self, request: CollectionRequest) -> CollectionEntry:
         """Fetch a fresh entry from the coordinator and cache it. Waits for a coordinator's failover."""
         generation = self._generation
-        view = await self._coordinator.describe(located(request.about_same(CollectionRequest)))
+        view = await self._coordinator.describe(resolve_database(request.about_same(CollectionRequest)))
         entry = CollectionEntry(view, self._services)
         if generation == self._generation:
             self._keep(key_of(request), entry)

@@ -15,7 +15,7 @@ from elanus.model.errors import CollectionNotLoadedError, PartitionNotLoadedErro
 from elanus.model.index import CastPath, IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY, Expiry, expire_before, ttl_ms
-from elanus.nodes.protocols.contracts import CollectionView, ShardPlace
+from elanus.nodes.protocols.contracts import CollectionView, ShardRoute
 from elanus.rows.rules import RowRules
 
 PLAN_COUNT_MAX: Final = 256
@@ -57,7 +57,7 @@ class CollectionEntry(RowRules):
         self.name = description.name
         self.collection_id = description.collection_id
         self.partitions: Mapping[str, int] = {info.name: info.partition_id for info in description.partitions}
-        self.shards: Sequence[ShardPlace] = view.shards
+        self.shards: Sequence[ShardRoute] = view.shards
         self.indexes: Mapping[int, IndexDefinition] = {index.field_id: index for index in view.indexes}
         self.casts = _casts(view.indexes, self.schema)
         self.is_loaded = view.loaded_partition_ids is not None

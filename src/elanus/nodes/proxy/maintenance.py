@@ -18,7 +18,7 @@ from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.ddl.names import (
     check_collection,
     check_collection_name,
-    located,
+    resolve_database,
 )
 from elanus.nodes.proxy.writes.flush import Flusher
 
@@ -34,7 +34,7 @@ class Maintenance:
     async def flush(self, request: FlushRequest) -> tuple[FlushedCollection, ...]:
         for name in request.collections:
             check_collection_name(name)
-        return await self._flusher.flush(located(request))
+        return await self._flusher.flush(resolve_database(request))
 
     async def flush_state(self, request: FlushStateRequest) -> bool:
         check_collection(request, names_one=False)
@@ -50,14 +50,14 @@ class Maintenance:
 
     async def compact(self, request: CompactRequest) -> CompactReply:
         check_collection(request)
-        return await self._coordinator.compact(located(request))
+        return await self._coordinator.compact(resolve_database(request))
 
     async def compaction_state(self, compaction_id: int) -> CompactionState:
         return await self._coordinator.compaction_state(compaction_id)
 
     async def compaction_tasks(self, request: CollectionRequest) -> CompactionState:
         check_collection(request)
-        return await self._coordinator.compaction_tasks(located(request))
+        return await self._coordinator.compaction_tasks(resolve_database(request))
 
     async def list_segments(self, request: CollectionRequest) -> tuple[SegmentInfo, ...]:
         if not request.collection_id:

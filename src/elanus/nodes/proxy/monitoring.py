@@ -24,7 +24,7 @@ from elanus.model.status import (
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.cache import CollectionCache
-from elanus.nodes.proxy.ddl.names import check_collection, located
+from elanus.nodes.proxy.ddl.names import check_collection, resolve_database
 
 REPORT_S_MAX: Final = 5.0
 """How long a status request waits for the coordinator, which is less than a failover may take."""
@@ -65,21 +65,21 @@ class MonitoringCalls:
 
     async def segment_list(self, request: CollectionRequest) -> SegmentList:
         check_collection(request)
-        return await self._coordinator.segment_list(located(request))
+        return await self._coordinator.segment_list(resolve_database(request))
 
     async def slow_query_list(self, request: CollectionRequest) -> SlowQueryList:
         queries = await self._coordinator.slow_queries()
         if request.collection:
-            wanted = str((await self._cache.get(request)).collection_id)
-            queries = tuple(one for one in queries if one.collection_id == wanted)
+            collection_id = str((await self._cache.get(request)).collection_id)
+            queries = tuple(one for one in queries if one.collection_id == collection_id)
         return SlowQueryList(threshold_s=self.process.slow_query_s, queries=queries)
 
     async def recall_of(self, request: CollectionRequest) -> RecallReport:
         report = await self._coordinator.recall_report()
         if not request.collection:
             return report
-        wanted = str((await self._cache.get(request)).collection_id)
-        return RecallReport(estimates=tuple(one for one in report.estimates if one.collection_id == wanted))
+        collection_id = str((await self._cache.get(request)).collection_id)
+        return RecallReport(estimates=tuple(one for one in report.estimates if one.collection_id == collection_id))
 
     async def setting_list(self) -> SettingList:
         return SettingList(settings=self.process.settings())

@@ -64,7 +64,7 @@ class Proxy(Frontend, ProxyCache):
         runtime: Runtime,
         coordinator: Coordinator,
         streaming_nodes: Mapping[int, Streaming],
-        patience_s: float = RETRY_DEADLINE_S,
+        retry_timeout_s: float = RETRY_DEADLINE_S,
         limits: QuotaLimits = NO_LIMITS,
         services: Services | None = None,
     ) -> None:
@@ -75,7 +75,7 @@ class Proxy(Frontend, ProxyCache):
         self.files: StoredFiles | None = None
         self._cache = cache = CollectionCache(coordinator, services, runtime.tasks)
         self._admission = CallAdmission(runtime.clock, cache, limits)
-        routes = ShardRouter(runtime.clock, cache, streaming_nodes, patience_s)
+        routes = ShardRouter(runtime.clock, cache, streaming_nodes, retry_timeout_s)
         ids, reader = IdSource(coordinator), Reader(runtime, routes)
         self.recall = reader.recall
         flusher = Flusher(runtime.clock, coordinator, routes)

@@ -46,8 +46,8 @@ from elanus.model.errors import (
 )
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import CollectionRequest
-from elanus.nodes.protocols.contracts import ShardPlace, ShardWrite, Streaming, WriteReply
-from elanus.nodes.protocols.reads import ReadAnswer, ShardReads
+from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, Streaming, WriteReply
+from elanus.nodes.protocols.reads import ReadOutcome, ShardReads
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry, UnknownPartitionNameError
@@ -85,39 +85,43 @@ class ShardRouter:
     """Finds the nodes that serve a shard, and retries calls to them when that is safe."""
 
     def __init__(
-        self, clock: Clock, cache: CollectionCache, nodes: Mapping[int, Streaming], patience_s: float = RETRY_DEADLINE_S
+        self,
+        clock: Clock,
+        cache: CollectionCache,
+        nodes: Mapping[int, Streaming],
+        retry_timeout_s: float = RETRY_DEADLINE_S,
     ) -> None:
         self._clock = clock
-        self._retry_deadline_s = patience_s
+        self._retry_deadline_s = retry_timeout_s
         self._cache = cache
         self._nodes = nodes
         self._suspect: dict[int, float] = {}
         self._round_robin = 0
 
-    def node(self, shard: ShardPlace) -> Streaming:
+    def node(self, shard: ShardRoute) -> Streaming:
         """Return the shard's owner. Raises ChannelNotAvailableError if it has none."""
         node = self._nodes.get(shard.node_id)
         if node is None:
             raise ChannelNotAvailableError(shard.vchannel)
         return node
 
-    def readers(self, shards: Sequence[ShardPlace]) -> Sequence[tuple[Streaming, Sequence[int]]]:
+    def readers(self, shards: Sequence[ShardRoute]) -> Sequence[tuple[Streaming, Sequence[int]]]:
         """Choose a node to read each shard from. Return the nodes, each with the indices of its shards.
 
         Reads rotate between the owner and its followers, skipping nodes that failed recently. Raises
         ChannelNotAvailableError if no node serves a shard.
         """
-        places: dict[int, list[int]] = {}
-        for place, shard in enumerate(shards):
-            places.setdefault(self._reader_id(shard), []).append(place)
+        positions: dict[int, list[int]] = {}
+        for position, shard in enumerate(shards):
+            positions.setdefault(self._reader_id(shard), []).append(position)
         has_others = any(shard.followers for shard in shards)
-        return [(self._watched(one) if has_others else self._nodes[one], its) for one, its in places.items()]
+        return [(self._watch(one) if has_others else self._nodes[one], its) for one, its in positions.items()]
 
-    def reader(self, shard: ShardPlace) -> Streaming:
+    def reader(self, shard: ShardRoute) -> Streaming:
         """Choose the node for the next read of one shard."""
         return self.readers((shard,))[0][0]
 
-    def _reader_id(self, shard: ShardPlace) -> int:
+    def _reader_id(self, shard: ShardRoute) -> int:
         there = [one for one in (shard.node_id, *shard.followers) if one in self._nodes]
         if not there:
             raise ChannelNotAvailableError(shard.vchannel)
@@ -128,14 +132,14 @@ class ShardRouter:
         self._round_robin += 1
         return well[self._round_robin % len(well)]
 
-    def _watched(self, node_id: int) -> Streaming:
-        return cast("Streaming", _MonitoredNode(self._nodes[node_id], partial(self._failed, node_id)))
+    def _watch(self, node_id: int) -> Streaming:
+        return cast("Streaming", _MonitoredNode(self._nodes[node_id], partial(self._on_failure, node_id)))
 
     async def shortages(self) -> list[str]:
         """Return the distinct reasons why nodes reject writes now."""
         return sorted(set(await asyncio.gather(*[_shortage(node) for node in self._nodes.values()])) - {""})
 
-    def _failed(self, node_id: int) -> None:
+    def _on_failure(self, node_id: int) -> None:
         self._suspect[node_id] = self._clock.monotonic_s() + SUSPECT_S
 
     def retries(self) -> Retries:
@@ -206,23 +210,23 @@ class ShardRouter:
                 raise write_error([error for _, error in failures], len(writes))
             pending = [index for index, _ in failures]
             try:
-                entry = await self.renewed(request, entry)
+                entry = await self.refresh(request, entry)
             except ElanusError as error:
                 raise write_error([error] * len(pending), len(writes)) from None
 
-    async def renewed(self, request: CollectionRequest, entry: CollectionEntry) -> CollectionEntry:
+    async def refresh(self, request: CollectionRequest, entry: CollectionEntry) -> CollectionEntry:
         """Fetch a fresh entry. Raises CollectionNotFoundError if the name now refers to another collection."""
         fresh = await self._newest(request, entry)
         if fresh.collection_id != entry.collection_id:
             raise CollectionNotFoundError(entry.view.description.database, entry.name)
         return fresh
 
-    async def _send(self, writes: Sequence[tuple[ShardPlace | None, ShardWrite]]) -> Sequence[WriteReply | ElanusError]:
+    async def _send(self, writes: Sequence[tuple[ShardRoute | None, ShardWrite]]) -> Sequence[WriteReply | ElanusError]:
         if len(writes) == 1:
             return [await self._send_one(*writes[0])]
         return await asyncio.gather(*[self._send_one(shard, write) for shard, write in writes])
 
-    async def _send_one(self, shard: ShardPlace | None, write: ShardWrite) -> WriteReply | ElanusError:
+    async def _send_one(self, shard: ShardRoute | None, write: ShardWrite) -> WriteReply | ElanusError:
         try:
             if shard is None:
                 raise ChannelNotAvailableError(write.vchannel)
@@ -244,11 +248,11 @@ class _MonitoredNode:
     async def query(self, read: ShardRead) -> QueryResult:
         return await self._watch(self._node.query(read))
 
-    async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
-        answers = await self._watch(self._node.read_shards(reads))
-        if any(isinstance(one, MOVED) for one in answers):
+    async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
+        responses = await self._watch(self._node.read_shards(reads))
+        if any(isinstance(one, MOVED) for one in responses):
             self._failed()
-        return answers
+        return responses
 
     async def _watch(self, call: Awaitable[T]) -> T:
         try:

@@ -33,7 +33,7 @@ from elanus.base.runtime.offload import HIT_US, LoopBudget, run_or_offload
 from elanus.base.telemetry.profile import Span, record_apart
 from elanus.index.contract import VectorIndex
 from elanus.index.effort import BACKGROUND
-from elanus.index.registry import is_readable, is_scalar, lives_on_disk, load_scalar
+from elanus.index.registry import is_disk_index, is_readable, is_scalar, load_scalar
 from elanus.index.registry import load as load_index
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scan.interim import build_codes
@@ -50,7 +50,7 @@ from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, Sealed
 from elanus.nodes.prepared_search.segments import BoundSegmentRead, ReadRun, prepare_segment_read
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.profiling import segment_read, with_profile
-from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, run_reads_singly
+from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, run_reads_singly
 from elanus.nodes.query.interim_memory import InterimMemory
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
 from elanus.objects.checksums import open_local, verify_file
@@ -220,8 +220,8 @@ class QueryNode:
         segment.index_ids = index_ids
         self._forget_repeats(segment)
         segment.entry = replace(segment.entry, indexes=entry.indexes, vectors=entry.vectors, texts=entry.texts)
-        wanted = {*entry.data_files, *(one.file for one in entry.indexes)}
-        files.drop([file for file in files.all if file.ref not in wanted])
+        needed = {*entry.data_files, *(one.file for one in entry.indexes)}
+        files.drop([file for file in files.all if file.ref not in needed])
 
     def _index_file(self, files: CachedSegmentFiles, index: IndexFile, in_memory: bool) -> CachedFile[Any]:
         """Register an index file.
@@ -229,7 +229,7 @@ class QueryNode:
         `in_memory` copies it into process memory, except the parts read from disk on demand.
         """
         kind, run_io = index.resolved_type, self._runtime.compute.run_io
-        is_on_disk = not is_scalar(kind) and lives_on_disk(kind)
+        is_on_disk = not is_scalar(kind) and is_disk_index(kind)
         in_memory = in_memory and (is_on_disk or self._has_memory(index.file))
 
         async def opened(data: memoryview) -> VectorIndex | ScalarIndex:
@@ -244,8 +244,8 @@ class QueryNode:
 
     def _has_memory(self, file: FileRef | None) -> bool:
         """Return whether the file fits in the budget for files read into memory."""
-        wanted = self._file_cache.copied_bytes + (0 if file is None else file.size_bytes)
-        return not self._process_bytes_max or wanted <= self._process_bytes_max // IN_MEMORY_SHARE
+        needed = self._file_cache.copied_bytes + (0 if file is None else file.size_bytes)
+        return not self._process_bytes_max or needed <= self._process_bytes_max // IN_MEMORY_SHARE
 
     async def _build_interim_indexes(
         self, segment: SealedSegment, files: CachedSegmentFiles, metrics: Mapping[int, str]
@@ -271,7 +271,7 @@ class QueryNode:
     async def _build_interim(self, segment: SealedSegment, field_id: int, metric: Metric) -> None:
         vectors = segment.vectors(field_id)
         memory, scratch = self._runtime.memory, VECTOR_BUILD_SCRATCH_BYTES
-        if segment.interim.wants(field_id, vectors, metric) and not memory.make_room(scratch, BACKGROUND_SHARE):
+        if segment.interim.wants(field_id, vectors, metric) and not memory.free_space(scratch, BACKGROUND_SHARE):
             self._interims.forget_field(segment.entry.segment_id, field_id)  # The segment is scanned instead.
         elif segment.interim.begin(field_id, vectors, metric):
             try:
@@ -385,16 +385,16 @@ class QueryNode:
         if vector.params.get(BACKGROUND) and not self._can_hold_vectors(read):
             raise OverloadedError("measuring recall would evict data from memory or the cache")
         if not self._may_need_fetch(read):
-            return (await self._answers(read, self._execution.search))[0]
+            return (await self._run_reads(read, self._execution.search))[0]
         # A node-level function chain must run once, on the merged hits of all segments.
         before = replace(read.read, vector=replace(vector, node_chain=None))
-        parts = await self._answers(replace(read, read=before), self._execution.search)
+        parts = await self._run_reads(replace(read, read=before), self._execution.search)
         return await run_or_offload(self._runtime.compute, merging_us(parts), merged_on_node, parts, vector)
 
     async def query(self, read: SegmentRead) -> QueryResult:
         if read.read.profiled:
             return await with_profile(self._profile(read), self.query(segment_read(read, profiled=False)))
-        parts = await self._answers(read, self._execution.query)
+        parts = await self._run_reads(read, self._execution.query)
         if len(parts) == 1:
             return parts[0]
         if read.read.count_only:
@@ -404,13 +404,13 @@ class QueryNode:
     def _profile(self, read: SegmentRead) -> Span:
         return record_apart("sealed", self._runtime.clock.monotonic_s, segments=len(read.segment_ids))
 
-    async def read_segments(self, reads: SegmentReads) -> tuple[ReadAnswer, ...]:
+    async def read_segments(self, reads: SegmentReads) -> tuple[ReadOutcome, ...]:
         return await run_reads_singly(self, reads)
 
-    async def _answers(
+    async def _run_reads(
         self,
         read: SegmentRead,
-        answer: Callable[[Sequence[SealedSegment], ShardRead, CollectionSchema, Visibility], Awaitable[R]],
+        respond: Callable[[Sequence[SealedSegment], ShardRead, CollectionSchema, Visibility], Awaitable[R]],
     ) -> Sequence[R]:
         """Return one result for all segments, or one per segment if files may be evicted, so that few are pinned at
         once.
@@ -423,7 +423,7 @@ class QueryNode:
             if files is None:
                 raise SegmentNotFoundError(segment.entry.segment_id)
             try:
-                return await files.read(lambda: answer([segment], read.read, schema, visibility))
+                return await files.read(lambda: respond([segment], read.read, schema, visibility))
             except ObjectNotFoundError as error:
                 # The file is gone from the store: the segment was replaced and released.
                 raise SegmentNotFoundError(segment.entry.segment_id, prefix=error.message) from error
@@ -434,7 +434,7 @@ class QueryNode:
             self._improve_soon()
         if self._may_need_fetch(read):
             return await self._lanes.each(segments, one)
-        found = await answer(segments, read.read, schema, visibility)
+        found = await respond(segments, read.read, schema, visibility)
         for segment in segments:
             self._note_decoded(segment)
         return [found]

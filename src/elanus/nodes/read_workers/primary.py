@@ -46,7 +46,7 @@ from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ProxyCache, Query, SegmentLoad, ShardTarget, Streaming
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.transport import Transport
-from elanus.nodes.read_workers.protocol import Records, Teller
+from elanus.nodes.read_workers.protocol import Records, WorkerMetrics
 from elanus.wal.worker_feed import FeedingLog, StoredRecord
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ class _ReadWorker:
     streaming: Streaming
     query: Query
     proxy: ProxyCache
-    teller: Teller
+    metrics_source: WorkerMetrics
     due: dict[str, None]
     current: str = ""
     pchannels: set[str] = field(default_factory=set)
@@ -101,12 +101,12 @@ class _ReadWorker:
     def serves_otherwise(self, target: ShardTarget) -> bool:
         """Return whether the worker serves different partitions of the shard than `target` specifies."""
         shard = self.shards.get(target.manifest.vchannel)
-        told = None if shard is None else shard.target
-        return told is not None and told.loaded and told.partition_ids != target.partition_ids
+        sent_target = None if shard is None else shard.target
+        return sent_target is not None and sent_target.loaded and sent_target.partition_ids != target.partition_ids
 
 
 class ReadWorkers:
-    """Replicates the primary's serving state, from its single query node, to workers. Implements `protocol.Origin`."""
+    """Replicates the primary's serving state, from its single query node, to workers. Implements `protocol.Primary`."""
 
     def __init__(
         self, runtime: Runtime, events: Events, manifests: Manifests, log: FeedingLog, transport: Transport
@@ -135,7 +135,7 @@ class ReadWorkers:
         ).start()
 
     # --- intercepted coordinator commands ---------------------------------------------------------------------------
-    def border(self, role: object, protocol: type[T]) -> T:
+    def boundary(self, role: object, protocol: type[T]) -> T:
         """Wrap one of the primary's roles so that the coordinator's commands are recorded. See `roles.RoleBoundary`."""
         instead: dict[str, Callable[..., Any]] = {}
         if protocol is Streaming:
@@ -206,10 +206,10 @@ class ReadWorkers:
             worker.turn()
             self._forget(vchannel)
 
-    async def _synchronize(self, worker: _ReadWorker, vchannel: str, wanted: _Shard) -> None:
+    async def _synchronize(self, worker: _ReadWorker, vchannel: str, requested: _Shard) -> None:
         """Bring a worker's shard to the wanted state. Concurrent changes mark the shard as due again."""
         has, pchannel = worker.shards.setdefault(vchannel, _Shard()), pchannel_of(vchannel)
-        target, loads = wanted.target, wanted.loads
+        target, loads = requested.target, requested.loads
         missing = {id(load): load for one, load in loads.items() if has.loads.get(one) is not load}
         for load in missing.values():
             entries = tuple(one for one in load.manifest.segments if loads.get(one.segment_id) is load)
@@ -230,7 +230,7 @@ class ReadWorkers:
         if surplus:
             await worker.query.release(surplus, 0)
             has.loads = {one: load for one, load in has.loads.items() if one in loads}
-        if not loads and not wanted.is_served:
+        if not loads and not requested.is_served:
             worker.shards.pop(vchannel, None)
 
     def _forget(self, vchannel: str) -> None:
@@ -246,9 +246,9 @@ class ReadWorkers:
             if isinstance(step, Snapshot):
                 continue  # A joining worker starts from the current manifests.
             for event in step.events:
-                await self._moved(event.key.removeprefix(SHARDS), event.item)
+                await self._on_manifest(event.key.removeprefix(SHARDS), event.item)
 
-    async def _moved(self, vchannel: str, item: Item | None) -> None:
+    async def _on_manifest(self, vchannel: str, item: Item | None) -> None:
         """Handle a shard's new manifest, or its removal."""
         shard = self._shards.get(vchannel)
         if item is None or decode(ShardPointer, item.value, item.key).dropped:
@@ -280,7 +280,7 @@ class ReadWorkers:
             connect = self._transport.connect
             roles = connect(address, Streaming), connect(address, Query), connect(address, ProxyCache)
             due = dict.fromkeys(self._shards)
-            known = self._read_workers[worker] = _ReadWorker(number, *roles, connect(address, Teller), due)
+            known = self._read_workers[worker] = _ReadWorker(number, *roles, connect(address, WorkerMetrics), due)
             known.job = self._runtime.tasks.spawn(self._keep(worker, known), name=f"mirror {number}")
         await self._until_whole(worker)
         proxies, records, monitors = self._listed()
@@ -303,20 +303,20 @@ class ReadWorkers:
         if worker in self._read_workers:
             self._remove(worker)
 
-    async def until_left(self, patience_s: float) -> None:
-        """Wait until all workers have left, for at most `patience_s`."""
+    async def until_left(self, retry_timeout_s: float) -> None:
+        """Wait until all workers have left, for at most `retry_timeout_s`."""
 
         async def left() -> None:
             while self._read_workers:
                 await next(iter(self._read_workers.values())).turned.wait()
 
         with suppress(TimeoutError):
-            await self._runtime.tasks.timeout(patience_s, left())
+            await self._runtime.tasks.timeout(retry_timeout_s, left())
 
     async def _collect_metrics(self) -> None:
         for name, worker in list(self._read_workers.items()):
             try:
-                worker.metrics = await worker.teller.metrics()
+                worker.metrics = await worker.metrics_source.metrics()
             except (UnavailableError, ReplyLostError) as error:
                 self._drop_worker(name, error.message)
 

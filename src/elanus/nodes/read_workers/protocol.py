@@ -2,7 +2,8 @@
 
 A worker memory-maps the files and holds the growing rows of every loaded collection, so it serves reads by itself. It
 gets WAL records and metadata through this protocol, and forwards writes. The primary also serves `Coordinator` and
-`Streaming`. A worker serves `Teller`, `ProxyCache`, and, to receive the primary's commands, `Streaming` and `Query`.
+`Streaming`. A worker serves `WorkerMetrics`, `ProxyCache`, and, to receive the primary's commands, `Streaming` and
+`Query`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import numpy as np
 
 from elanus.meta.store import Item
 from elanus.model.channel import Position
-from elanus.nodes.protocols.call_traits import Effect, call, reads, repeatable
+from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
 from elanus.wal.worker_feed import StoredRecord
 
 
@@ -25,7 +26,7 @@ class Records(msgspec.Struct, frozen=True):
     data: tuple[np.ndarray | StoredRecord, ...]
 
 
-class Teller(Protocol):
+class WorkerMetrics(Protocol):
     """A worker's interface for reporting its metrics."""
 
     @reads
@@ -34,7 +35,7 @@ class Teller(Protocol):
         ...
 
 
-class Origin(Protocol):
+class Primary(Protocol):
     """The primary's interface to its workers. Each worker (`worker`) has a name that is never reused."""
 
     @call(Effect.SAME, lasts=True)
@@ -42,7 +43,7 @@ class Origin(Protocol):
         """Register the worker at `address`. Once it has loaded all that the primary serves, return its proxy's id."""
         ...
 
-    @repeatable
+    @idempotent
     async def leave(self, worker: str) -> None:
         """Deregister a worker that has stopped serving."""
         ...

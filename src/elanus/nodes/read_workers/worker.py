@@ -20,8 +20,8 @@ from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.nodes.prepared_search.contract import PreparedShardRead
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ShardWrite, Streaming, WriteReply
-from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, run_reads_singly
-from elanus.nodes.read_workers.protocol import Origin
+from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_reads_singly
+from elanus.nodes.read_workers.protocol import Primary
 from elanus.wal.log import Confirm, Extent, LogWriter
 from elanus.wal.worker_feed import StoredRecord
 
@@ -35,14 +35,14 @@ def _refuse(what: str) -> NoReturn:
 class PrimaryMeta:
     """A read-only `meta.store.MetaStore` that reads through the primary."""
 
-    def __init__(self, origin: Origin) -> None:
-        self._origin = origin
+    def __init__(self, origin: Primary) -> None:
+        self._primary = origin
 
     async def get(self, key: str) -> Item | None:
-        return await self._origin.item(key)
+        return await self._primary.item(key)
 
     async def range(self, prefix: str) -> list[Item]:
-        return list(await self._origin.items(prefix))
+        return list(await self._primary.items(prefix))
 
     async def snapshot(self, prefix: str) -> Snapshot:
         _refuse("a snapshot")
@@ -69,9 +69,9 @@ class PrimaryMeta:
 class PrimaryLog:
     """A follow-only `wal.log.SharedLog` that reads through the primary, under the worker's name."""
 
-    def __init__(self, runtime: Runtime, origin: Origin, name: str) -> None:
+    def __init__(self, runtime: Runtime, origin: Primary, name: str) -> None:
         self.runtime = runtime
-        self.origin = origin
+        self.primary = origin
         self.name = name
 
     def follow(self, pchannel: str, after: Position) -> PrimaryFollower:
@@ -94,7 +94,7 @@ class PrimaryFollower:
     """A `wal.log.Follower` of a channel that the primary writes."""
 
     def __init__(self, log: PrimaryLog, pchannel: str, after: Position) -> None:
-        self._runtime, self._origin, self._name = log.runtime, log.origin, log.name
+        self._runtime, self._primary, self._name = log.runtime, log.primary, log.name
         self._pchannel = pchannel
         self._position = after
         self._moved = asyncio.Event()
@@ -104,7 +104,7 @@ class PrimaryFollower:
         return self._position
 
     async def next(self) -> list[tuple[Position, memoryview]]:
-        found = await self._origin.records(self._name, self._pchannel, self._position)
+        found = await self._primary.records(self._name, self._pchannel, self._position)
         data = [await one.read(self._runtime) if isinstance(one, StoredRecord) else one.data for one in found.data]
         self._position = found.positions[-1]
         moved, self._moved = self._moved, asyncio.Event()
@@ -113,7 +113,7 @@ class PrimaryFollower:
 
     async def at_end(self) -> bool:
         """Wait until another task's `next` calls reach the current end. Terminates however fast the WAL grows."""
-        end = await self._origin.log_end(self._name, self._pchannel)
+        end = await self._primary.log_end(self._name, self._pchannel)
         while self._position < end:
             await self._moved.wait()
         return True
@@ -154,7 +154,7 @@ class LocalFirstReads:
     async def query(self, read: ShardRead) -> QueryResult:
         return await self._read(read, self._near.query, self._owner.query)
 
-    async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
+    async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
         """Read each shard separately, locally if possible."""
         return await run_reads_singly(self, reads)
 

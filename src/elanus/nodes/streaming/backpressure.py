@@ -32,9 +32,9 @@ class Backpressure:
     async def wait_for_memory(self) -> None:
         """Return when a write may enter its channel's queue. Raises MemoryFullError if flushes make no room in time."""
         if self._budget.limit_bytes:
-            await self._queue.wait_until(self._make_room)
+            await self._queue.wait_until(self._free_space)
 
-    def _make_room(self) -> bool:
+    def _free_space(self) -> bool:
         # The growing rows are part of the memory in use, so below all these shares there is nothing to check.
         if self._budget.used_share() <= min(RECLAIM_SHARE, GROWING_SHARE_STALL, self._limits.memory_share_max):
             return True

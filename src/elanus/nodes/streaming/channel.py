@@ -69,8 +69,8 @@ from elanus.model.errors import (
 from elanus.model.wal_records import (
     ChangeKind,
     ChangeRecord,
-    Definition,
-    DefinitionRecord,
+    DdlOperation,
+    DdlRecord,
     Record,
     ShardChange,
     WriteRecord,
@@ -90,7 +90,7 @@ if TYPE_CHECKING:
     from elanus.wal.log import Payload
 
 REPORT_RETRY_S: Final = 1.0
-DEFINITIONS_KEPT_MAX: Final = 256
+RETAINED_DDL_RECORDS_MAX: Final = 256
 
 
 @dataclass(slots=True)
@@ -98,7 +98,7 @@ class _Pending:
     """A queued request. Exactly one of `write` and `change` is set."""
 
     write: ShardWrite | None
-    change: ShardChange | Definition | None
+    change: ShardChange | DdlOperation | None
     size_bytes: int
     reply: asyncio.Future[WriteReply]
 
@@ -168,7 +168,7 @@ class Channel:
         self.applied = ORIGIN
         self.usage = GrowingUsage()
         self.log_meter = LogMeter()
-        self._definitions: deque[tuple[int, Position]] = deque()
+        self._ddl_records: deque[tuple[int, Position]] = deque()
         """The number and preceding position of each DDL record that a catalog checkpoint may not cover yet."""
         self._defined = 0
         self._runtime = runtime
@@ -294,12 +294,12 @@ class Channel:
         )
         return await self._submit(write, None, size)
 
-    async def change(self, change: ShardChange | Definition) -> WriteReply:
+    async def change(self, change: ShardChange | DdlOperation) -> WriteReply:
         """Log a DDL change and apply it."""
         return await self._submit(None, change, 0)
 
     async def _submit(
-        self, write: ShardWrite | None, change: ShardChange | Definition | None, size_bytes: int
+        self, write: ShardWrite | None, change: ShardChange | DdlOperation | None, size_bytes: int
     ) -> WriteReply:
         if self._writer is None:
             raise self._closed_by.copy()
@@ -361,7 +361,7 @@ class Channel:
         try:
             size_bytes = sum(pending.size_bytes for pending in batch)
             with isolate_errors(self._runtime.tasks, f"encoding of a batch for {self.pchannel}"):
-                payloads = await run_or_offload(self._runtime.compute, BYTE_US * size_bytes, _encoded, records)
+                payloads = await run_or_offload(self._runtime.compute, BYTE_US * size_bytes, _encode, records)
             first = await writer.append(payloads)
         except ElanusError as error:
             for pending in batch:
@@ -410,7 +410,7 @@ class Channel:
             with isolate_errors(self._runtime.tasks, "admission of a write"):
                 if pending.write is not None:
                     self._check_write(pending.write)
-                elif isinstance(pending.change, Definition):
+                elif isinstance(pending.change, DdlOperation):
                     return self._is_new(pending, pending.change)
                 elif pending.change is not None:
                     return self._check_change(pending, pending.change)
@@ -435,7 +435,7 @@ class Channel:
         if guard is not None and victims is not None and shard.written_since(victims, guard):
             raise WriteConflictError("a row of a partial upsert was written since it was read")
 
-    def _is_new(self, pending: _Pending, definition: Definition) -> bool:
+    def _is_new(self, pending: _Pending, definition: DdlOperation) -> bool:
         """Return whether the DDL record is not yet logged. A retry after a lost reply is acknowledged here."""
         if definition.number <= self._defined:
             settle(pending.reply, WriteReply(self.stamps.last, self.applied))
@@ -457,8 +457,8 @@ class Channel:
 
     def _stamp(self, pending: _Pending) -> Record:
         timestamp = self.stamps.draw()
-        if isinstance(pending.change, Definition):
-            return DefinitionRecord(pending.vchannel, timestamp, pending.change)
+        if isinstance(pending.change, DdlOperation):
+            return DdlRecord(pending.vchannel, timestamp, pending.change)
         if pending.change is not None:
             return ChangeRecord(pending.vchannel, timestamp, pending.change)
         write = pending.write
@@ -494,12 +494,12 @@ class Channel:
         before, self.applied = self.applied, position
         self.log_meter.add(position, size_bytes)
         self.stamps.raise_floor(record.timestamp)
-        if isinstance(record, DefinitionRecord):
-            self._defined = max(self._defined, record.definition.number)
-            self._keep_definition(record.definition.number, before)
+        if isinstance(record, DdlRecord):
+            self._defined = max(self._defined, record.operation.number)
+            self._retain_ddl(record.operation.number, before)
             return
         if isinstance(record, ChangeRecord) and record.change.intent:
-            self._keep_definition(record.change.intent_id, before)
+            self._retain_ddl(record.change.intent_id, before)
         if record.vchannel not in self.deferred:
             self.apply_to_shard(record, position, before)
 
@@ -551,22 +551,22 @@ class Channel:
             )
         self.shards[record.vchannel].enter_quarantine(f"{reason}, or drop the collection")
 
-    def _keep_definition(self, number: int, before: Position) -> None:
-        self._definitions.append((number, before))
-        if len(self._definitions) > DEFINITIONS_KEPT_MAX:  # Merge the two oldest entries.
-            (_, first), (number, _) = self._definitions.popleft(), self._definitions.popleft()
-            self._definitions.appendleft((number, first))
+    def _retain_ddl(self, number: int, before: Position) -> None:
+        self._ddl_records.append((number, before))
+        if len(self._ddl_records) > RETAINED_DDL_RECORDS_MAX:  # Merge the two oldest entries.
+            (_, first), (number, _) = self._ddl_records.popleft(), self._ddl_records.popleft()
+            self._ddl_records.appendleft((number, first))
 
     @property
-    def kept_definitions(self) -> int:
+    def retained_ddl_records(self) -> int:
         """The number of tracked DDL records that a catalog checkpoint may not cover; merged entries count once."""
-        return len(self._definitions)
+        return len(self._ddl_records)
 
-    def definitions_after(self, saved: int) -> Position:
+    def ddl_records_after(self, saved: int) -> Position:
         """Return the position after which the WAL holds DDL that a checkpoint up to number `saved` does not cover."""
-        while self._definitions and self._definitions[0][0] <= saved:
-            self._definitions.popleft()
-        return self._definitions[0][1] if self._definitions else self.applied
+        while self._ddl_records and self._ddl_records[0][0] <= saved:
+            self._ddl_records.popleft()
+        return self._ddl_records[0][1] if self._ddl_records else self.applied
 
     async def pass_timestamp(self, timestamp: int) -> int:
         """Assign only higher timestamps from now on.
@@ -595,5 +595,5 @@ def record_name(record: Record) -> str:
     return f"{record.vchannel}@{record.timestamp}"
 
 
-def _encoded(records: Sequence[Record]) -> list[Payload]:
+def _encode(records: Sequence[Record]) -> list[Payload]:
     return [encode_record(record) for record in records]

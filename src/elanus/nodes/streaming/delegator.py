@@ -80,7 +80,7 @@ _SEGMENTS: Final = METRICS.counter(
     "Sealed segments considered by reads, by whether they were searched or pruned.",
     ("outcome",),
 )
-_ASKED_FOR: Final = _SEGMENTS.of("searched")
+_SEARCHED: Final = _SEGMENTS.of("searched")
 _RULED_OUT: Final = _SEGMENTS.of("ruled_out")
 
 R = TypeVar("R", Hits, QueryResult)
@@ -140,7 +140,7 @@ class Delegator:
         self,
         runtime: Runtime,
         channel: Channel,
-        evidence: TermCheck,
+        term_check: TermCheck,
         nodes: Mapping[int, Query],
         execution: SegmentExecutor,
         interims: InterimBuilds,
@@ -149,7 +149,7 @@ class Delegator:
         self._compute = runtime.compute
         self._tasks = runtime.tasks
         self._channel = channel
-        self._evidence = evidence
+        self._term_check = term_check
         self._nodes = nodes
         self._execution = execution
         self._interims = interims
@@ -159,19 +159,19 @@ class Delegator:
         self.segment_ratio = 0.0
         """See `search.vector_pruning`."""
 
-    async def search(self, read: ShardRead, asking: QueryNodeCaller = UNBATCHED) -> Hits:
+    async def search(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> Hits:
         """Return the shard's best hits."""
         vector = read.vector
         assert vector is not None
-        _, parts = await self._read(read, asking.before(self._search_growing), asking.search)
+        _, parts = await self._read(read, caller.before(self._search_growing), caller.search)
         if len(parts) == 1:
             return parts[0]
         with stage("reduce", parts=len(parts)):
             return await run_or_offload(self._compute, merging_us(parts), merge_searched, parts, vector)
 
-    async def query(self, read: ShardRead, asking: QueryNodeCaller = UNBATCHED) -> QueryResult:
+    async def query(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> QueryResult:
         """Return the shard's matching rows in primary key order, or their count."""
-        shard, parts = await self._read(read, asking.before(self._query_growing), asking.query)
+        shard, parts = await self._read(read, caller.before(self._query_growing), caller.query)
         position = shard.last_position
         if read.count_only:
             total = sum(part.row_count for part in parts)
@@ -212,12 +212,12 @@ class Delegator:
         if read.level is ConsistencyLevel.STRONG:
             await self.confirm_newest()
         elif read.level is ConsistencyLevel.BOUNDED:
-            await self._evidence.verify_within(term, BOUNDED_STALENESS_S)
-        wanted = max(read.guarantee_timestamp, read.at_timestamp)
-        if wanted > shard.last_timestamp:
-            await self._evidence.verify_afresh(term)
+            await self._term_check.verify_within(term, BOUNDED_STALENESS_S)
+        required = max(read.guarantee_timestamp, read.at_timestamp)
+        if required > shard.last_timestamp:
+            await self._term_check.verify_afresh(term)
             if not self._channel.follows:
-                await self._reach(shard, wanted)
+                await self._reach(shard, required)
             elif read.at_timestamp > shard.last_timestamp:
                 # Only the owner can guarantee that no further record gets a timestamp that low.
                 raise ChannelNotAvailableError(read.vchannel)
@@ -235,7 +235,7 @@ class Delegator:
 
     async def confirm_newest(self) -> None:
         """Return once this node has applied every write that was acknowledged or exposed before the call."""
-        await self._evidence.verify_afresh(self._channel.term)
+        await self._term_check.verify_afresh(self._channel.term)
         if self._channel.log_is_shared and not self._channel.follows:
             # A follower may have exposed a record whose append has not returned here yet.
             await self._channel.settle()
@@ -250,7 +250,7 @@ class Delegator:
             await self._channel.stamps.reserve(1)
             if self._channel.stamps.is_granted(timestamp):
                 break
-            if self._channel.stamps.is_far(timestamp) or self._clock.monotonic_s() > deadline_s:
+            if self._channel.stamps.is_far_ahead(timestamp) or self._clock.monotonic_s() > deadline_s:
                 raise ReadTimeoutError(f"timestamp {timestamp} lies ahead of the cluster's time")
             await self._clock.sleep(_POLL_S)
         self._channel.stamps.raise_floor(timestamp)
@@ -302,10 +302,10 @@ class Delegator:
             if read.corpus is not None and (view.is_growing or not _are_whole(view, by_node)):
                 narrowed = await apply_local_idf(pin_read_timestamp(narrowed, timestamp), self.query)
 
-            def ask(chosen: ByNode) -> list[Awaitable[R]]:
+            def call(chosen: ByNode) -> list[Awaitable[R]]:
                 calls: list[Awaitable[R]] = []
                 for node_id, segment_ids in chosen.items():
-                    _ASKED_FOR.inc(len(segment_ids))
+                    _SEARCHED.inc(len(segment_ids))
                     request = SegmentRead(
                         segment_ids=segment_ids,
                         deletes_through=through,
@@ -318,7 +318,7 @@ class Delegator:
                 return calls
 
             look = None if read.vector is None else view.regions.plan_phases(read.vector, by_node, self.segment_ratio)
-            calls = ask(by_node if look is None else look.first)
+            calls = call(by_node if look is None else look.first)
             if readers or not calls:
                 # Last, so that the query nodes work while the growing rows are searched here.
                 calls.append(growing(schema, readers, narrowed, visibility))
@@ -329,7 +329,7 @@ class Delegator:
                     pruned = len(look.others) - sum(map(len, left.values()))
                     note(pruned=pruned)
                 _RULED_OUT.inc(pruned)
-                parts += await asyncio.gather(*ask(left))
+                parts += await asyncio.gather(*call(left))
             return parts
 
     async def _call_query_node(
@@ -404,7 +404,7 @@ class Delegator:
         if unsent is None:
             return
         cost_us = HIT_US * sum(map(len, unsent.parts))
-        deletes = await run_or_offload(self._compute, cost_us, _joined_deletes, unsent)
+        deletes = await run_or_offload(self._compute, cost_us, _concatenate_deletes, unsent)
         await self._node(node_id).apply_deletes(deletes, tuple(view.locations))
         shard_key = (node_id, deletes.vchannel)
         self._sent = {key: at for key, at in self._sent.items() if key[:2] != shard_key}
@@ -452,7 +452,7 @@ class _UnsentDeletes(NamedTuple):
     parts: Sequence[Deletes]
 
 
-def _joined_deletes(unsent: _UnsentDeletes) -> DeleteRange:
+def _concatenate_deletes(unsent: _UnsentDeletes) -> DeleteRange:
     deletes = concatenate_deletes(unsent.parts)
     return DeleteRange(
         vchannel=unsent.vchannel,
@@ -466,7 +466,7 @@ def _joined_deletes(unsent: _UnsentDeletes) -> DeleteRange:
 
 def count_segments(searched: int, ruled_out: int) -> None:
     """Record a read's searched and pruned segments in the metrics."""
-    _ASKED_FOR.inc(searched)
+    _SEARCHED.inc(searched)
     if ruled_out:
         _RULED_OUT.inc(ruled_out)
 

@@ -94,14 +94,14 @@ class Flusher:
             work = self._begin(shard)
             if work is None:
                 return None
-            right = paths.owner_of_term(term)
+            fencing_token = paths.owner_of_term(term)
             with self._storage.runtime.memory.charge(
                 Consumer.GROWING, sum(one.segment.size_bytes for one in work.readers)
             ):
-                entries = await self._write_segments(shard, work, right)
-            delete_file = await self._write_deletes(shard, work, right)
+                entries = await self._write_segments(shard, work, fencing_token)
+            delete_file = await self._write_deletes(shard, work, fencing_token)
             edit = _flush_edit(work, entries, delete_file, term)
-            manifest = await self._commit(shard, guard, edit, right, work.after)
+            manifest = await self._commit(shard, guard, edit, fencing_token, work.after)
             await self._delete_unnamed(entries, delete_file, manifest)
             return manifest
 
@@ -160,11 +160,11 @@ class Flusher:
         )
 
     async def _commit(
-        self, shard: Shard, guard: Compare, edit: Edit, right: FencingToken, after: Position
+        self, shard: Shard, guard: Compare, edit: Edit, fencing_token: FencingToken, after: Position
     ) -> Manifest | None:
         """Commit the edit. `after` is the shard's `flushed_through` when the flush began."""
         storage = self._storage
-        manifests = Manifests(storage.runtime, storage.meta, storage.objects, right, self._recent_heads)
+        manifests = Manifests(storage.runtime, storage.meta, storage.objects, fencing_token, self._recent_heads)
         outcome = await manifests.commit((ShardEdit(shard.vchannel, edit),), (guard,))
         if isinstance(outcome, CommitResult):
             (manifest,) = outcome.manifests
@@ -176,14 +176,18 @@ class Flusher:
             return None
         # An earlier flush by this owner may have committed without it knowing.
         head = await manifests.read(shard.vchannel)
-        if head is not None and head.manifest.term <= right.number and head.manifest.version > shard.manifest.version:
+        if (
+            head is not None
+            and head.manifest.term <= fencing_token.number
+            and head.manifest.version > shard.manifest.version
+        ):
             shard.install(head.manifest)
         if shard.manifest.flushed_through == after:
             raise FencedError(f"{shard.vchannel}: {outcome.reason}")
         return shard.manifest
 
     # --- files ------------------------------------------------------------------------------------------------------
-    async def _write_segments(self, shard: Shard, work: _Work, right: FencingToken) -> tuple[SegmentEntry, ...]:
+    async def _write_segments(self, shard: Shard, work: _Work, fencing_token: FencingToken) -> tuple[SegmentEntry, ...]:
         partition_ids = sorted(
             {partition_id for reader in work.readers for partition_id in reader.segment.row_counts()}
             - shard.dropped_partitions
@@ -195,21 +199,23 @@ class Flusher:
             )
             if data is None:
                 continue
-            place = SegmentDestination(
+            destination = SegmentDestination(
                 shard.manifest.collection_id,
                 shard.vchannel,
                 (await self._coordinator.allocate_ids(1)).first,
                 partition_id,
                 work.through,
-                right.token(self._storage.runtime.random.token()),
+                fencing_token.token(self._storage.runtime.random.token()),
             )
-            entries.append(await write_segment(self._storage.runtime, self._storage.objects, data, work.schema, place))
+            entries.append(
+                await write_segment(self._storage.runtime, self._storage.objects, data, work.schema, destination)
+            )
         return tuple(entries)
 
-    async def _write_deletes(self, shard: Shard, work: _Work, right: FencingToken) -> DeleteFile | None:
+    async def _write_deletes(self, shard: Shard, work: _Work, fencing_token: FencingToken) -> DeleteFile | None:
         if not work.deletes:
             return None
-        token = right.token(self._storage.runtime.random.token())
+        token = fencing_token.token(self._storage.runtime.random.token())
         key = paths.deletes(shard.manifest.collection_id, shard.vchannel, work.through, token)
         count = sum(map(len, work.deletes))
         data = await run_or_offload(self._storage.runtime.compute, HIT_US * count, _delete_file, work.deletes)
@@ -225,7 +231,7 @@ def _flush_edit(work: _Work, entries: tuple[SegmentEntry, ...], delete_file: Del
     def edit(manifest: Manifest) -> Manifest | EditRefusal:
         if manifest.flushed_through != work.after:
             return EditRefusal(f"flushed through {manifest.flushed_through}, this flush began at {work.after}")
-        kept = tuple(entry for entry in entries if entry.partition_id not in manifest.dropped_partitions)
+        retained = tuple(entry for entry in entries if entry.partition_id not in manifest.dropped_partitions)
         deletes = manifest.deletes
         if delete_file is not None and (manifest.segments or manifest.imports):
             deletes = (*deletes, delete_file)
@@ -236,7 +242,7 @@ def _flush_edit(work: _Work, entries: tuple[SegmentEntry, ...], delete_file: Del
             timestamp_max=max(manifest.timestamp_max, work.timestamp),
             readable_from=max(manifest.readable_from, work.last_purged),
             intent_id=max(manifest.intent_id, work.intent_id),
-            segments=manifest.segments + kept,
+            segments=manifest.segments + retained,
             deletes=deletes,
         )
 

@@ -127,17 +127,17 @@ class FlushPolicy:
         if 0 < GROWING_SHARE_FLUSH * limit_bytes < active_bytes:
             self._flush_largest(active_bytes - int(GROWING_SHARE_AFTER_FLUSH * limit_bytes))
 
-    def reclaim(self, wanted_bytes: int) -> int:
+    def reclaim(self, needed_bytes: int) -> int:
         """Flush for the memory budget. Return how much memory the flushes under way will release."""
         active_bytes, frozen_bytes = self._channels.owned_bytes()
         least_bytes = int(RECLAIMED_SHARE_MIN * self._runtime.memory.limit_bytes)
-        if frozen_bytes >= wanted_bytes or active_bytes < least_bytes:
+        if frozen_bytes >= needed_bytes or active_bytes < least_bytes:
             return frozen_bytes
-        return frozen_bytes + self._flush_largest(max(wanted_bytes - frozen_bytes, least_bytes))
+        return frozen_bytes + self._flush_largest(max(needed_bytes - frozen_bytes, least_bytes))
 
-    def _flush_largest(self, wanted_bytes: int) -> int:
-        """Flush the largest shards until they add up to `wanted_bytes`, and return their sum."""
-        chosen = largest_shards(self._timers, wanted_bytes)
+    def _flush_largest(self, needed_bytes: int) -> int:
+        """Flush the largest shards until they add up to `needed_bytes`, and return their sum."""
+        chosen = largest_shards(self._timers, needed_bytes)
         size_bytes = sum(shard.usage.active_bytes for shard in chosen)
         for shard in chosen:
             shard.freeze()  # now, so that these rows are not chosen again while their flush is queued
@@ -145,13 +145,13 @@ class FlushPolicy:
         return size_bytes
 
 
-def largest_shards(shards: Iterable[Shard], wanted_bytes: int) -> list[Shard]:
-    """Return the fewest shards whose flush releases `wanted_bytes`, or all whose flush releases something."""
+def largest_shards(shards: Iterable[Shard], needed_bytes: int) -> list[Shard]:
+    """Return the fewest shards whose flush releases `needed_bytes`, or all whose flush releases something."""
     chosen: list[Shard] = []
     for shard in sorted(shards, key=lambda shard: -shard.usage.active_bytes):
-        if wanted_bytes <= 0 or not shard.usage.active_bytes:
+        if needed_bytes <= 0 or not shard.usage.active_bytes:
             break
         if shard.has_unflushed and not shard.quarantine:
             chosen.append(shard)
-            wanted_bytes -= shard.usage.active_bytes
+            needed_bytes -= shard.usage.active_bytes
     return chosen

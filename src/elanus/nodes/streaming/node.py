@@ -49,7 +49,7 @@ from elanus.model.errors import ChannelNotAvailableError, PartitionNotFoundError
 from elanus.model.health import Condition, ConditionKind
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
-from elanus.model.wal_records import Definition, ShardChange
+from elanus.model.wal_records import DdlOperation, ShardChange
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.prepared_search.contract import PreparedShardRead
 from elanus.nodes.prepared_search.shard import Searchers, prepare_shard_read
@@ -64,9 +64,9 @@ from elanus.nodes.protocols.contracts import (
 )
 from elanus.nodes.protocols.monitoring import WalUsage
 from elanus.nodes.protocols.profiling import shard_read, with_profile
-from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, gather_answers
+from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, gather_outcomes
 from elanus.nodes.streaming.backpressure import Backpressure
-from elanus.nodes.streaming.channel import DEFINITIONS_KEPT_MAX, Channel
+from elanus.nodes.streaming.channel import RETAINED_DDL_RECORDS_MAX, Channel
 from elanus.nodes.streaming.delegator import Delegator, TermCheck
 from elanus.nodes.streaming.dropped_shards import DroppedShards
 from elanus.nodes.streaming.flush import Flusher, Storage
@@ -251,10 +251,10 @@ class StreamingNode:
         runtime = self._storage.runtime
         channel = Channel(runtime, pchannel, self._coordinator, self, log_is_shared=isinstance(self._log, SharedLog))
         channel.skipped_records = self._limits.skipped_records
-        evidence = TermCheck(runtime.clock, lambda: self._current_term(channel))
-        delegator = Delegator(runtime, channel, evidence, self._nodes, self._execution, self._interims)
+        term_check = TermCheck(runtime.clock, lambda: self._current_term(channel))
+        delegator = Delegator(runtime, channel, term_check, self._nodes, self._execution, self._interims)
         delegator.segment_ratio = self._limits.segment_ratio
-        return OpenChannel(channel, delegator, evidence)
+        return OpenChannel(channel, delegator, term_check)
 
     async def _current_term(self, channel: Channel) -> int:
         """Return the highest term in which a write can have been acknowledged.
@@ -370,11 +370,11 @@ class StreamingNode:
         reply = await self._channels.of_shard(change.vchannel).channel.change(change)
         return reply.position
 
-    async def log_definition(self, definition: Definition, coordinator_term: int) -> None:
+    async def log_definition(self, definition: DdlOperation, coordinator_term: int) -> None:
         self._terms.accept(coordinator_term)
         owned = self._channels.of_shard(definition.vchannel)
         await owned.channel.change(definition)
-        if owned.channel.kept_definitions == DEFINITIONS_KEPT_MAX:
+        if owned.channel.retained_ddl_records == RETAINED_DDL_RECORDS_MAX:
             self._truncator.start(owned)
 
     async def write(self, write: ShardWrite) -> WriteReply:
@@ -426,22 +426,22 @@ class StreamingNode:
         await self._prepare_shard(read.vchannel, read.schema_version)
         return await self._channels.of_shard(read.vchannel).delegator.query(read)
 
-    async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
-        asking = BatchingCaller(self._storage.runtime.clock)
-        return await gather_answers(self._read(one, asking) for one in reads.each)
+    async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
+        caller = BatchingCaller(self._storage.runtime.clock)
+        return await gather_outcomes(self._read(one, caller) for one in reads.each)
 
     def _profile(self, read: ShardRead) -> Span:
         now_s = self._storage.runtime.clock.monotonic_s
         return record_apart("shard", now_s, f"streaming node {self.node_id}", shard=read.vchannel)
 
-    async def _read(self, read: ShardRead, asking: QueryNodeCaller) -> Hits | QueryResult:
+    async def _read(self, read: ShardRead, caller: QueryNodeCaller) -> Hits | QueryResult:
         if read.profiled:
-            return await with_profile(self._profile(read), self._read(shard_read(read, profiled=False), asking))
+            return await with_profile(self._profile(read), self._read(shard_read(read, profiled=False), caller))
         await self._prepare_shard(read.vchannel, read.schema_version)
         delegator = self._channels.of_shard(read.vchannel).delegator
         if read.vector is None:
-            return await delegator.query(read, asking)
-        return await delegator.search(read, asking)
+            return await delegator.query(read, caller)
+        return await delegator.search(read, caller)
 
     async def set_target(self, target: ShardTarget) -> None:
         await self._recover(target.manifest.vchannel)

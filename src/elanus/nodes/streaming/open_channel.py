@@ -23,10 +23,10 @@ _GROWING_BYTES: Final[Callable[[OpenChannel], int]] = attrgetter("channel.usage.
 class OpenChannel:
     """One pchannel on this node."""
 
-    def __init__(self, channel: Channel, delegator: Delegator, evidence: TermCheck) -> None:
+    def __init__(self, channel: Channel, delegator: Delegator, term_check: TermCheck) -> None:
         self.channel = channel
         self.delegator = delegator
-        self.evidence = evidence
+        self.term_check = term_check
         self.owner: StoredRecord[Pchannel] | None = None
         self.own_through = 0
         """This node was assigned every term from the channel's to this one."""

@@ -15,7 +15,7 @@ from elanus.base.runtime.interfaces import Clock
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.reads import Hits, QueryResult
 from elanus.nodes.protocols.contracts import Query, SegmentRead
-from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, run_read, run_reads_singly
+from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
 
 P = ParamSpec("P")
@@ -49,7 +49,7 @@ class _Part(NamedTuple):
     """Another shard's read on the same node, and the future for its result."""
 
     read: SegmentRead
-    answer: asyncio.Future[Any]
+    outcome: asyncio.Future[Any]
 
 
 class BatchingCaller(QueryNodeCaller):
@@ -79,22 +79,22 @@ class BatchingCaller(QueryNodeCaller):
         if node in self._waiting:
             part = _Part(read, create_detached_future())
             self._waiting[node].append(part)
-            return cast("Hits | QueryResult", await part.answer)
+            return cast("Hits | QueryResult", await part.outcome)
         others: list[_Part] = []
         self._waiting[node] = others
         try:
-            own, *further = await self._answers(node, read, others)
-            for part, answer in zip(others, further, strict=True):
-                settle(part.answer, answer)
+            own, *further = await self._outcomes(node, read, others)
+            for part, result in zip(others, further, strict=True):
+                settle(part.outcome, result)
         except BaseException as error:
             for part in others:
-                settle(part.answer, error.copy() if isinstance(error, ElanusError) else ReplyLostError("no answer"))
+                settle(part.outcome, error.copy() if isinstance(error, ElanusError) else ReplyLostError("no answer"))
             raise
         if isinstance(own, ElanusError):
             raise own
         return own
 
-    async def _answers(self, node: Query, read: SegmentRead, others: Sequence[_Part]) -> Sequence[ReadAnswer]:
+    async def _outcomes(self, node: Query, read: SegmentRead, others: Sequence[_Part]) -> Sequence[ReadOutcome]:
         """Wait for other parts to join, then return the results of `read` and of `others`."""
         try:
             for _ in range(TURNS):

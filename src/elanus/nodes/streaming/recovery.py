@@ -29,8 +29,8 @@ from elanus.meta.records import COLLECTIONS, LOADS, Collection, CollectionState,
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.model.segment import Manifest
-from elanus.model.wal_records import ChangeKind, ChangeRecord, DefinitionRecord, Record
-from elanus.nodes.crash_journal import CrashJournal, JobCrashedError, Trail
+from elanus.model.wal_records import ChangeKind, ChangeRecord, DdlRecord, Record
+from elanus.nodes.crash_journal import CrashJournal, JobCrashedError, StepJournal
 from elanus.nodes.streaming.channel import Channel, record_name
 from elanus.nodes.streaming.deferred_shard import DeferredShard
 from elanus.nodes.streaming.flush import Storage
@@ -98,13 +98,19 @@ class ChannelRecovery:
         shard.partition_ids.update(partition.partition_id for partition in deferred.collection.partitions)
         shard.expect(deferred.is_loaded and not shard.quarantine)
         channel.stamps.raise_floor(shard.manifest.timestamp_max)
-        with self.crashes.trail() if records else nullcontext(Trail(self.crashes, None)) as trail:
+        with (
+            self.crashes.open_step_journal()
+            if records
+            else nullcontext(StepJournal(self.crashes, None)) as step_journal
+        ):
             # Nothing may raise from here on: the shard would be served, and its WAL truncated, without its records.
             del channel.deferred[vchannel]
             channel.add(shard)
             for record, position, before in records:
-                assert not isinstance(record, DefinitionRecord)
-                _apply_recorded(trail, channel, record, partial(channel.apply_to_shard, record, position, before))
+                assert not isinstance(record, DdlRecord)
+                _apply_recorded(
+                    step_journal, channel, record, partial(channel.apply_to_shard, record, position, before)
+                )
         return shard
 
     async def _read_shard(self, collection: Collection, vchannel: str) -> Shard:
@@ -157,12 +163,14 @@ class ChannelRecovery:
         dropped: set[str] | None = None
         self._replaying.append(channel)
         try:
-            with self.crashes.trail() as trail:
+            with self.crashes.open_step_journal() as step_journal:
                 async for position, data in self._log.read(channel.pchannel, after):
                     if channel.deferred and await self._defer(channel, position, data):
                         continue
                     record = decode_record(data)
-                    _apply_recorded(trail, channel, record, partial(channel.apply, record, position, data.nbytes))
+                    _apply_recorded(
+                        step_journal, channel, record, partial(channel.apply, record, position, data.nbytes)
+                    )
                     if not self._is_over_budget(channel.usage.total_bytes - unreleased_bytes):
                         continue
                     for shard in largest_shards(channel.shards.values(), channel.usage.total_bytes // 2):
@@ -188,7 +196,7 @@ class ChannelRecovery:
                 await self.load_shard(channel, head.vchannel)
                 return False
             deferred.records.append((channel.applied, position, data))
-        elif not isinstance(head, DefinitionRecord):
+        elif not isinstance(head, DdlRecord):
             return False
         channel.apply(head, position, data.nbytes)
         return True
@@ -221,11 +229,11 @@ class ChannelRecovery:
         }
 
 
-def _apply_recorded(trail: Trail, channel: Channel, record: Record, apply: Callable[[], None]) -> None:
+def _apply_recorded(step_journal: StepJournal, channel: Channel, record: Record, apply: Callable[[], None]) -> None:
     """Call `apply`, but first quarantine the record's shard if the record has killed the process before."""
     if record.vchannel in channel.shards and not channel.skips(record):
         try:
-            with trail.step(f"the replay of the WAL record {record_name(record)}"):
+            with step_journal.step(f"the replay of the WAL record {record_name(record)}"):
                 apply()
             return
         except JobCrashedError as error:

@@ -140,9 +140,9 @@ class Shard:
         """Why the state in memory may be wrong. If set, the shard is not read, written or flushed."""
         self.unloaded_reason = ""
         """Why the coordinator serves no view although the collection is loaded."""
-        self._given_up = False
+        self._abandoned = False
         self._turned = asyncio.Event()
-        """Set and replaced whenever `view`, `awaited` or `_given_up` changes."""
+        """Set and replaced whenever `view`, `awaited` or `_abandoned` changes."""
         self._dropped_through = manifest.flushed_through
         """No rows at or below this position are in memory; an owner's replay starts above its first manifest."""
         self._old_views: list[View] = []
@@ -156,8 +156,8 @@ class Shard:
         if record.batch is not None and record.partition_ids is not None:
             rows, partition_ids = record.batch, record.partition_ids
             if self.dropped_partitions:
-                kept = np.flatnonzero(~np.isin(partition_ids, list(self.dropped_partitions)))
-                rows, partition_ids = rows.take(kept), partition_ids[kept]
+                retained = np.flatnonzero(~np.isin(partition_ids, list(self.dropped_partitions)))
+                rows, partition_ids = rows.take(retained), partition_ids[retained]
             if rows.row_count:
                 if not self.active.can_take(rows):
                     self.freeze()
@@ -438,7 +438,7 @@ class Shard:
 
     def mark_released(self) -> None:
         """Mark the shard as released by this node, so that reads waiting for a view go elsewhere."""
-        self._given_up = True
+        self._abandoned = True
         self._notify_waiters()
 
     def _notify_waiters(self) -> None:
@@ -451,7 +451,7 @@ class Shard:
         Raises ChannelNotAvailableError if the shard is released meanwhile.
         """
         while self.view is None and self.awaited:
-            if self._given_up:
+            if self._abandoned:
                 raise ChannelNotAvailableError(self.vchannel)
             await self._turned.wait()
 

@@ -15,7 +15,7 @@ from elanus.base.runtime.interfaces import Clock
 from elanus.model.timestamp import compose
 from elanus.nodes.protocols.contracts import Coordinator, Range
 
-_FAR: Final = compose(24 * 60 * 60 * 1000)
+_FAR_AHEAD: Final = compose(24 * 60 * 60 * 1000)
 """Assumed upper bound on clock skew within a cluster: one day."""
 
 
@@ -42,9 +42,9 @@ class TimestampAllocator:
         """Return whether the oracle is known to have passed `timestamp`."""
         return timestamp < self._window.end
 
-    def is_far(self, timestamp: int) -> bool:
+    def is_far_ahead(self, timestamp: int) -> bool:
         """Return whether `timestamp` is too far in the future to be worth waiting for."""
-        return timestamp > self._soonest(self._clock_timestamp()) + _FAR
+        return timestamp > self._soonest(self._clock_timestamp()) + _FAR_AHEAD
 
     async def reserve(self, count: int) -> None:
         """Ensure that `count` timestamps can be drawn now, renewing the window if it is exhausted."""

@@ -27,9 +27,9 @@ class WalTruncator:
             return
         async with owned.truncating:
             position = replay_position(list(channel.shards.values()), channel.applied)
-            if channel.kept_definitions:
+            if channel.retained_ddl_records:
                 saved = await fetch(meta, SavedDefinition, SAVED_DEFINITION)
-                position = min(position, channel.definitions_after(0 if saved is None else saved.record.number))
+                position = min(position, channel.ddl_records_after(0 if saved is None else saved.record.number))
             record = await fetch_channel(meta, channel.pchannel)
             if record is None or owned.owner is None or position <= record.replay_from.record.position:
                 return

@@ -34,23 +34,23 @@ COUNTING_US: Final = 15.0
 
 
 def count_terms_inline(
-    readers: Sequence[SegmentReader], asked: TermStatisticsRequest, masks: Sequence[RowMask | None]
+    readers: Sequence[SegmentReader], request: TermStatisticsRequest, masks: Sequence[RowMask | None]
 ) -> Sequence[TermStatistics] | None:
     """Return each segment's statistics over its masked rows, or None if that is too slow for the event loop."""
-    columns = [(one.index(asked.field_id), _texts_of(one, asked.field_id)) for one in readers]
+    columns = [(one.index(request.field_id), _texts_of(one, request.field_id)) for one in readers]
     costs = (COUNTING_US + statistics_cost_us(*one, mask) for one, mask in zip(columns, masks, strict=True))
     if sum(costs) > INLINE_US_MAX:
         return None
-    return [term_statistics(*one, asked.terms, mask) for one, mask in zip(columns, masks, strict=True)]
+    return [term_statistics(*one, request.terms, mask) for one, mask in zip(columns, masks, strict=True)]
 
 
 async def count_segment_terms(
-    compute: Compute, reader: SegmentReader, asked: TermStatisticsRequest, mask: RowMask | None
+    compute: Compute, reader: SegmentReader, request: TermStatisticsRequest, mask: RowMask | None
 ) -> TermStatistics:
     """Return one segment's statistics over its masked rows."""
-    texts, index = _texts_of(reader, asked.field_id), reader.index(asked.field_id)
+    texts, index = _texts_of(reader, request.field_id), reader.index(request.field_id)
     cost_us = statistics_cost_us(index, texts, mask)
-    return await run_or_offload(compute, cost_us, term_statistics, index, texts, asked.terms, mask)
+    return await run_or_offload(compute, cost_us, term_statistics, index, texts, request.terms, mask)
 
 
 def _texts_of(reader: SegmentReader, field_id: int) -> SparseVectors:
@@ -60,21 +60,21 @@ def _texts_of(reader: SegmentReader, field_id: int) -> SparseVectors:
     return texts
 
 
-def sum_statistics(parts: Sequence[TermStatistics], asked: TermStatisticsRequest) -> TermStatistics:
+def sum_statistics(parts: Sequence[TermStatistics], request: TermStatisticsRequest) -> TermStatistics:
     """Sum the statistics of several segments or shards."""
     if len(parts) == 1:
         return parts[0]
     return TermStatistics(
         sum(part.row_count for part in parts),
         sum(part.token_count for part in parts),
-        np.asarray(sum((part.holder_counts for part in parts), np.zeros(len(asked.terms), np.int64))),
+        np.asarray(sum((part.holder_counts for part in parts), np.zeros(len(request.terms), np.int64))),
     )
 
 
-def merged_terms(parts: Sequence[QueryResult], asked: TermStatisticsRequest) -> QueryResult:
+def merged_terms(parts: Sequence[QueryResult], request: TermStatisticsRequest) -> QueryResult:
     """Merge one or more statistics results."""
     newest = max(parts, key=lambda part: part.read_timestamp)
-    return msgspec.structs.replace(newest, terms=sum_statistics([part.terms for part in parts if part.terms], asked))
+    return msgspec.structs.replace(newest, terms=sum_statistics([part.terms for part in parts if part.terms], request))
 
 
 def is_bm25_search(read: ShardRead) -> bool:
@@ -99,19 +99,19 @@ def statistics_read(read: ShardRead, corpus: Corpus) -> ShardRead:
     )
 
 
-def apply_idf(read: ShardRead, question: ShardRead, answers: Sequence[QueryResult]) -> ShardRead:
+def apply_idf(read: ShardRead, question: ShardRead, responses: Sequence[QueryResult]) -> ShardRead:
     """Return the search with IDF weights in place of its term counts."""
     assert read.vector is not None
     assert question.terms is not None
-    asked, queries = question.terms, read.vector.queries.copy()
-    whole = sum_statistics([answer.terms for answer in answers if answer.terms], asked)
+    terms, queries = question.terms, read.vector.queries.copy()
+    whole = sum_statistics([statistics.terms for statistics in responses if statistics.terms], terms)
     pairs = queries.reshape(-1, 2)
     counts = np.ascontiguousarray(pairs[:, 1]).view(np.float32)
-    holders = whole.holder_counts
+    document_counts = whole.holder_counts
     if len(queries) > 1:
         # Padding has count 0, so its weight is 0 whichever frequency it picks up here.
-        holders = holders.take(np.searchsorted(asked.terms, pairs[:, 0]), mode="clip")
-    pairs[:, 1] = term_weights(counts, holders, whole.row_count).view(np.uint32)
+        document_counts = document_counts.take(np.searchsorted(terms.terms, pairs[:, 0]), mode="clip")
+    pairs[:, 1] = term_weights(counts, document_counts, whole.row_count).view(np.uint32)
     mean_length = whole.token_count / whole.row_count if whole.token_count else 1.0
     vector = msgspec.structs.replace(
         read.vector, queries=queries, params={**read.vector.params, MEAN_LENGTH: mean_length}
@@ -119,11 +119,13 @@ def apply_idf(read: ShardRead, question: ShardRead, answers: Sequence[QueryResul
     return msgspec.structs.replace(read, vector=vector, corpus=None)
 
 
-async def apply_local_idf(read: ShardRead, ask: Callable[[ShardRead], Awaitable[QueryResult]]) -> ShardRead:
-    """Like `apply_idf`, on a node that has the whole corpus. `ask` runs the statistics read."""
+async def apply_local_idf(
+    read: ShardRead, fetch_statistics: Callable[[ShardRead], Awaitable[QueryResult]]
+) -> ShardRead:
+    """Like `apply_idf`, on a node that has the whole corpus. `fetch_statistics` runs the statistics read."""
     assert read.corpus is not None
     question = statistics_read(read, read.corpus)
-    return apply_idf(read, question, [await ask(question)])
+    return apply_idf(read, question, [await fetch_statistics(question)])
 
 
 def _terms_of(vector: VectorQuery) -> Dimensions:

@@ -57,14 +57,14 @@ def search_postings(segments: Sequence[SegmentPostings], read: ShardRead, params
     assert vector is not None
     terms, field_ids = query_terms(vector.queries[0]), read.output_field_ids
     segments = [one for one in segments if one.mask is None or one.mask.count]
-    asked = [one.postings.lists(*terms) for one in segments]
-    cost_us = sum(one.postings.lists_cost_us(lists, one.mask) for one, lists in zip(segments, asked, strict=True))
+    term_lists = [one.postings.lists(*terms) for one in segments]
+    cost_us = sum(one.postings.lists_cost_us(lists, one.mask) for one, lists in zip(segments, term_lists, strict=True))
     row_bytes = sum(one.reader.value_bytes(field_id) for one in segments for field_id in field_ids)
     cost_us += len(segments) * (SEGMENT_US + HIT_US * vector.k) + BYTE_US * row_bytes * vector.k
     if not segments or cost_us > INLINE_US_MAX:
         return None
     scoring, parts = SparseScoringParams.of(params, segments[0].postings.metric), list[Hits]()
-    for one, lists in zip(segments, asked, strict=True):
+    for one, lists in zip(segments, term_lists, strict=True):
         scores, rows = one.postings.best(lists, vector.k, one.mask, scoring)
         if len(rows) == vector.k:
             scoring = scoring._replace(floor=max(scoring.floor, _below(scores)))

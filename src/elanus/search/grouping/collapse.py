@@ -30,9 +30,9 @@ def collapse_elements(hits: Hits, how: Collapse, *, larger_is_better: bool) -> H
     sign = np.float32(-1 if larger_is_better else 1)
     by_row = np.lexsort((sign * hits.scores, ranks, queries))
     changes = (queries[by_row][1:] != queries[by_row][:-1]) | (ranks[by_row][1:] != ranks[by_row][:-1])
-    places = position_in_run(np.cumsum(np.r_[False, changes]))
-    by_row = by_row[places < (how.top or len(by_row))]
-    starts = np.flatnonzero(places[places < (how.top or len(places))] == 0)
+    positions = position_in_run(np.cumsum(np.r_[False, changes]))
+    by_row = by_row[positions < (how.top or len(by_row))]
+    starts = np.flatnonzero(positions[positions < (how.top or len(positions))] == 0)
     best, scores = by_row[starts], hits.scores[by_row[starts]]
     if how.strategy in (SUM, AVERAGE):
         scores = np.add.reduceat(hits.scores[by_row], starts)

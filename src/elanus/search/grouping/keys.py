@@ -45,8 +45,8 @@ def group_values(reader: SegmentReader, grouping: Grouping, rows: Rows) -> Colum
     if grouping.data_type.is_string:
         column = Column(found.strings, kinds == json_shredding.STRING)
     else:
-        wanted = json_shredding.BOOL if grouping.data_type is DataType.BOOL else json_shredding.INTEGER
-        column = _numbers(found.integers, kinds == wanted, grouping.data_type)
+        value_kind = json_shredding.BOOL if grouping.data_type is DataType.BOOL else json_shredding.INTEGER
+        column = _numbers(found.integers, kinds == value_kind, grouping.data_type)
     if grouping.is_strict_cast and column.valid is not None and not column.valid.all():
         raise RequestError(f"failed to cast json value to {grouping.data_type.label}, wrong json data inner type")
     return column
@@ -134,10 +134,10 @@ def row_groups_us(reader: SegmentReader, grouping: Grouping) -> float:
     return reader.row_count * (HIT_US if cached_groups(reader, grouping) is None else KNOWN_ROW_US)
 
 
-def rows_among(reader: SegmentReader, grouping: Grouping, wanted: Column, mask: RowMask | None) -> RowMask:
-    """Return the rows in `mask` (None: all) whose group key is in `wanted`."""
+def rows_among(reader: SegmentReader, grouping: Grouping, requested: Column, mask: RowMask | None) -> RowMask:
+    """Return the rows in `mask` (None: all) whose group key is in `requested`."""
     groups = row_groups(reader, grouping)
-    keep = is_among(group_values(reader, _lenient(grouping), groups.examples), wanted)[groups.codes]
+    keep = is_among(group_values(reader, _lenient(grouping), groups.examples), requested)[groups.codes]
     return RowMask.of(keep if mask is None else keep & mask.keep)
 
 

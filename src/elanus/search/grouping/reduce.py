@@ -71,31 +71,31 @@ def offsets_within_runs(counts: Rows) -> Rows:
     return np.asarray(np.arange(ends[-1] if len(ends) else 0) - np.repeat(ends - counts, counts))
 
 
-def grouped_rows(kept: Rows, queries: Rows, codes: Codes, limit: int, size: int) -> tuple[Rows, Rows]:
+def grouped_rows(selected: Rows, queries: Rows, codes: Codes, limit: int, size: int) -> tuple[Rows, Rows]:
     """Select at most `size` rows from each of each query's first `limit` groups.
 
-    `kept` must be sorted by (query, cost). Return the rows group by group, and each row's rank in its group.
+    `selected` must be sorted by (query, cost). Return the rows group by group, and each row's rank in its group.
     """
-    owners, groups = queries[kept], codes[kept] + 1  # null is 0
+    owners, groups = queries[selected], codes[selected] + 1  # null is 0
     by_group, counts = group_by_code(owners * (groups.max(initial=0) + 1) + groups)
     member = offsets_within_runs(counts)
-    is_wanted = position_in_run(owners[by_group[member == 0]]) < limit
-    chosen = np.flatnonzero(np.repeat(is_wanted, counts) & (member < size))
-    return kept[by_group[chosen]], member[chosen]
+    is_requested = position_in_run(owners[by_group[member == 0]]) < limit
+    chosen = np.flatnonzero(np.repeat(is_requested, counts) & (member < size))
+    return selected[by_group[chosen]], member[chosen]
 
 
-def is_among(column: Column, wanted: Column) -> Mask:
-    """Return the mask of values that are in `wanted`. Null matches null."""
-    values, real = column.values, wanted.values
-    if wanted.valid is not None:
-        real = wanted.take(np.flatnonzero(wanted.valid)).values
+def is_among(column: Column, requested: Column) -> Mask:
+    """Return the mask of values that are in `requested`. Null matches null."""
+    values, real = column.values, requested.values
+    if requested.valid is not None:
+        real = requested.take(np.flatnonzero(requested.valid)).values
     if isinstance(values, np.ndarray):
         found = np.isin(values, real)
     else:
         found = np.asarray(pc.is_in(values, real).to_numpy(zero_copy_only=False), np.bool_)
     if column.valid is None:
         return found
-    wants_null = wanted.valid is not None and not wanted.valid.all()
+    wants_null = requested.valid is not None and not requested.valid.all()
     return np.where(column.valid, found, wants_null)
 
 
@@ -114,9 +114,9 @@ def merge_groups(parts: Sequence[Hits], query_count: int, vector: VectorQuery, l
     queries = queries_of([part for part in parts if len(part.scores)] or parts[:1], query_count)
     costs = -hits.scores if larger_is_better else hits.scores
     ranks = hit_ranks(key_ranks(hits.keys.values), hits.elements)
-    kept = best_rows(queries, costs, ranks, len(queries))
+    selected = best_rows(queries, costs, ranks, len(queries))
     codes = group_codes(groups_of(hits))
-    rows, _ = grouped_rows(kept, queries, codes, vector.k, vector.grouping.size)
+    rows, _ = grouped_rows(selected, queries, codes, vector.k, vector.grouping.size)
     # Elements are grouped by their row, which only one partial result holds.
     may_miss = vector.grouping.is_strict and vector.grouping.size > 1 and len(parts) > 1 and hits.elements is None
     return msgspec.structs.replace(
@@ -142,8 +142,8 @@ def _may_miss_nearer(
         stop = start + len(part.scores)
         if stop > start:
             firsts = start + np.flatnonzero(group_begins(part))
-            place = position_in_run(queries[firsts])
-            last = firsts[place == limit - 1]
+            position = position_in_run(queries[firsts])
+            last = firsts[position == limit - 1]
             cut_from = np.full(len(part.counts), np.inf)
             cut_from[queries[last]] = costs[last]
             doubtful = rows[costs[rows] >= cut_from[queries[rows]]]

@@ -69,12 +69,12 @@ class _UnfinishedQueries(NamedTuple):
     """The unfinished part of a batch.
 
     `queries` are the batch positions of the queries that still lack groups. `best` are the best hits so far of all
-    queries in the batch, and `place` is each hit's rank in its group.
+    queries in the batch, and `position` is each hit's rank in its group.
     """
 
     queries: Rows
     best: _Candidates
-    place: Rows
+    position: Rows
 
 
 class _Groups(NamedTuple):
@@ -117,15 +117,15 @@ class GroupedSearch:
             k = min(share.k, row_count)
             step = max(1, ENTRIES_MAX // max(k, 1))
             for start in range(0, len(share.queries), step):
-                asked = share._replace(queries=share.queries[start : start + step], k=k)
-                found = await self.nearest(asked.queries, k, rest) if k else None
-                cost_us = HIT_US * k * len(asked.queries)
-                chosen, left = await run_or_offload(self.compute, cost_us, self._choose, asked, found, k == row_count)
+                request = share._replace(queries=share.queries[start : start + step], k=k)
+                found = await self.nearest(request.queries, k, rest) if k else None
+                cost_us = HIT_US * k * len(request.queries)
+                chosen, left = await run_or_offload(self.compute, cost_us, self._choose, request, found, k == row_count)
                 ended.append(chosen)
                 if left is not None:
                     cost_us += self._rows_us
-                    shares += await run_or_offload(self.compute, cost_us, self._next_batches, asked, left)
-        seen = _joined(ended)
+                    shares += await run_or_offload(self.compute, cost_us, self._next_batches, request, left)
+        seen = _concatenate(ended)
         return await run_or_offload(self.compute, HIT_US * len(seen.rows), self._as_hits, read, seen)
 
     def _choose(
@@ -141,10 +141,10 @@ class GroupedSearch:
             if self.reader.may_repeat_keys:
                 found &= is_done[:, None] | (nearest.scores != nearest.scores[:, -1:])
             new = _Candidates(np.nonzero(found)[0], nearest.rows[found], nearest.scores[found])
-            seen = new if is_first else _joined([seen, new])
+            seen = new if is_first else _concatenate([seen, new])
         queries, rows, scores = seen
         # The result of a single search is already sorted if the rows are in key order.
-        kept = np.arange(len(rows)) if is_first and not self.reader.may_repeat_keys else self._best(seen)
+        selected = np.arange(len(rows)) if is_first and not self.reader.may_repeat_keys else self._best(seen)
         known = cached_groups(self.reader, self.grouping)
         if self.grouping.path and self.grouping.is_strict_cast:
             known = None  # A strict cast must inspect each hit's value.
@@ -156,14 +156,14 @@ class GroupedSearch:
             distinct, inverse = np.unique(rows, return_inverse=True)
             codes = group_codes(group_values(self.reader, self.grouping, distinct))[inverse]
         limit, size = self.vector.k, self.grouping.size
-        taken, place = grouped_rows(kept, queries, codes, limit, size)
-        groups = np.bincount(queries[taken[place == 0]], minlength=count)
+        taken, position = grouped_rows(selected, queries, codes, limit, size)
+        groups = np.bincount(queries[taken[position == 0]], minlength=count)
         members = np.bincount(queries[taken], minlength=count)
         is_done |= (members == limit * size) if self.grouping.is_strict else (groups == limit)
         best = _Candidates(queries[taken], rows[taken], scores[taken])
         ended = is_done[best.queries]
         chosen = _Candidates(share.queries[best.queries[ended]], best.rows[ended], best.scores[ended])
-        return chosen, None if is_done.all() else _UnfinishedQueries(np.flatnonzero(~is_done), best, place)
+        return chosen, None if is_done.all() else _UnfinishedQueries(np.flatnonzero(~is_done), best, position)
 
     def _best(self, seen: _Candidates) -> Rows:
         """Return the positions of the hits in result order, with each key once."""
@@ -172,10 +172,10 @@ class GroupedSearch:
 
     def _next_batches(self, share: _QueryBatch, left: _UnfinishedQueries) -> list[_QueryBatch]:
         """Return the next round's batches: the unfinished queries, batched by their set of complete groups."""
-        k, (open_, best, place) = GROWTH * share.k, left
+        k, (open_, best, position) = GROWTH * share.k, left
         codes, sizes, _ = self._groups
-        starts = np.flatnonzero(place == 0)
-        lengths = np.diff(np.r_[starts, len(place)])
+        starts = np.flatnonzero(position == 0)
+        lengths = np.diff(np.r_[starts, len(position)])
         of_group = codes[best.rows[starts]]
         is_whole = lengths >= np.minimum(self.grouping.size, sizes[of_group])
         owners, whole = best.queries[starts][is_whole], of_group[is_whole]
@@ -189,8 +189,8 @@ class GroupedSearch:
             return [share._replace(queries=share.queries[open_], k=k)]
         known = _Candidates(share.queries[best.queries], best.rows, best.scores)
         shares = []
-        for key, places in by_groups.items():
-            left_out, queries = np.frombuffer(key, np.int64), share.queries[places]
+        for key, positions in by_groups.items():
+            left_out, queries = np.frombuffer(key, np.int64), share.queries[positions]
             mine = np.isin(known.queries, queries) & np.isin(codes[known.rows], left_out)
             shares.append(
                 _QueryBatch(
@@ -246,7 +246,7 @@ class GroupedSearch:
         )
 
 
-def _joined(parts: list[_Candidates]) -> _Candidates:
+def _concatenate(parts: list[_Candidates]) -> _Candidates:
     """Concatenate one or more sets of hits."""
     queries, rows, scores = zip(*parts, strict=True)
     return _Candidates(np.concatenate(queries), np.concatenate(rows), np.concatenate(scores))

@@ -72,18 +72,18 @@ def _partial(
         arrays.append(pc.cast(values, pa.float64(), safe=False) if one.function == "avg" and kind == "sum" else values)
         folds.append((f"s{len(folds)}", kind))
     table = pa.Table.from_arrays(arrays, [*names, *(name for name, _ in folds)])
-    return _folded(table, names, folds, read_timestamp)
+    return _fold(table, names, folds, read_timestamp)
 
 
-def merged_groups(parts: Sequence[QueryResult], aggregation: Aggregation) -> QueryResult:
+def merge_aggregates(parts: Sequence[QueryResult], aggregation: Aggregation) -> QueryResult:
     """Merge several partial aggregates."""
     names = _group_names(aggregation)
-    folds = [(f"s{place}", _MERGED[kind]) for place, (_, kind) in enumerate(_states(aggregation))]
+    folds = [(f"s{position}", _MERGED[kind]) for position, (_, kind) in enumerate(_states(aggregation))]
     tables = [
         pa.Table.from_arrays([to_arrow(column) for column in part.groups], [*names, *(name for name, _ in folds)])
         for part in parts
     ]
-    return _folded(pa.concat_tables(tables), names, folds, max(part.read_timestamp for part in parts))
+    return _fold(pa.concat_tables(tables), names, folds, max(part.read_timestamp for part in parts))
 
 
 def finalize_aggregates(found: QueryResult, aggregation: Aggregation) -> tuple[list[Column], list[Column]]:
@@ -94,7 +94,7 @@ def finalize_aggregates(found: QueryResult, aggregation: Aggregation) -> tuple[l
     for one in aggregation.aggregates:
         state = states.pop(0)
         if one.function == "avg":
-            state = _divided(state, states.pop(0))
+            state = _divide(state, states.pop(0))
         elif one.function == "count":
             state = Column(state.values)
         results.append(state)
@@ -102,7 +102,7 @@ def finalize_aggregates(found: QueryResult, aggregation: Aggregation) -> tuple[l
 
 
 def _group_names(aggregation: Aggregation) -> list[str]:
-    return [f"g{place}" for place in range(len(aggregation.group_field_ids))]
+    return [f"g{position}" for position in range(len(aggregation.group_field_ids))]
 
 
 def _states(aggregation: Aggregation) -> list[tuple[Aggregate, str]]:
@@ -114,7 +114,7 @@ def _states(aggregation: Aggregation) -> list[tuple[Aggregate, str]]:
     return states
 
 
-def _folded(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], read_timestamp: int) -> QueryResult:
+def _fold(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], read_timestamp: int) -> QueryResult:
     checked = [name for name, kind in folds if kind == "sum" and table.schema.field(name).type == pa.int64()]
     for name in checked:
         table = table.append_column(f"{name}_float", pc.cast(table.column(name), pa.float64(), safe=False))
@@ -140,7 +140,7 @@ def check_sums(sums: np.ndarray, estimates: np.ndarray) -> None:
         raise BadParameterError("sum overflows Int64; use avg and count, or a narrower filter")
 
 
-def _divided(sums: Column, counts: Column) -> Column:
+def _divide(sums: Column, counts: Column) -> Column:
     valid = np.asarray(counts.values) > 0
     values = np.divide(sums.values, counts.values, out=np.zeros(len(valid), np.float64), where=valid)
     return Column(values, None if valid.all() else valid)

@@ -26,9 +26,9 @@ COUNT_ID: Final = 0
 """Pseudo field id for ordering buckets by their hit count."""
 
 
-def metric_id(place: int) -> int:
+def metric_id(position: int) -> int:
     """Return the pseudo field id for ordering buckets by the metric at this index."""
-    return -1 - place
+    return -1 - position
 
 
 class BoundLevel(NamedTuple):
@@ -94,24 +94,24 @@ class _BucketedRows(NamedTuple):
 
 
 def _build_level(
-    columns: Mapping[int, Column], level: BoundLevel, together: _BucketedRows, parent_count: int
+    columns: Mapping[int, Column], level: BoundLevel, combined: _BucketedRows, parent_count: int
 ) -> tuple[Buckets, Rows, Rows]:
     """Return one level's buckets, the rows in them, and each row's bucket index."""
-    rows, parents, by_bucket, counts = together
+    rows, parents, by_bucket, counts = combined
     starts = np.cumsum(counts) - counts
     firsts = by_bucket[starts]
     owners, examples = parents[firsts], rows[firsts]
     grouped = _BucketHits(rows[by_bucket], starts, counts)
     made = {COUNT_ID: Column(counts)}
-    for place, one in enumerate(level.metrics):
-        made[metric_id(place)] = grouped.metric(one, columns[one.field_id] if one.field_id else None)
+    for position, one in enumerate(level.metrics):
+        made[metric_id(position)] = grouped.metric(one, columns[one.field_id] if one.field_id else None)
     ordering = [
         made[key.field_id] if key.field_id in made else columns[key.field_id].take(examples) for key in level.order
     ]
-    kept = sorted_within(owners, ordering, level.order)
-    kept = kept[position_in_run(owners[kept]) < level.size]
+    selected = sorted_within(owners, ordering, level.order)
+    selected = selected[position_in_run(owners[selected]) < level.size]
     new_numbers = np.full(len(firsts), -1)
-    new_numbers[kept] = np.arange(len(kept))
+    new_numbers[selected] = np.arange(len(selected))
     numbers = np.empty(len(rows), np.int64)
     numbers[by_bucket] = np.repeat(new_numbers, counts)
     stays = np.flatnonzero(numbers >= 0)
@@ -122,11 +122,11 @@ def _build_level(
         shown = sorted_within(numbers, sorts, level.sort)
         shown = shown[position_in_run(numbers[shown]) < level.top]
     buckets = Buckets(
-        per_parent=np.bincount(owners[kept], minlength=parent_count),
-        keys=tuple(columns[field_id].take(examples[kept]) for field_id in level.key_ids),
-        counts=counts[kept],
-        metrics=tuple(made[metric_id(place)].take(kept) for place in range(len(level.metrics))),
-        per_bucket=np.bincount(numbers[shown], minlength=len(kept)),
+        per_parent=np.bincount(owners[selected], minlength=parent_count),
+        keys=tuple(columns[field_id].take(examples[selected]) for field_id in level.key_ids),
+        counts=counts[selected],
+        metrics=tuple(made[metric_id(position)].take(selected) for position in range(len(level.metrics))),
+        per_bucket=np.bincount(numbers[shown], minlength=len(selected)),
         hits=rows[shown],
     )
     return buckets, rows, numbers

@@ -41,16 +41,16 @@ def ordered_hits(hits: Hits, order: Sequence[OrderKey]) -> Hits:
         return hits
     if hits.groups is None:
         owners = () if len(hits.counts) == 1 else (queries_of([hits], len(hits.counts)),)
-        return _arranged(hits, np.lexsort((*_keys([hits.fields[key.field_id] for key in order], order), *owners)))
+        return _reorder(hits, np.lexsort((*_keys([hits.fields[key.field_id] for key in order], order), *owners)))
     queries = queries_of([hits], len(hits.counts))
     firsts = np.flatnonzero(group_begins(hits))
     by_key = sorted_within(queries[firsts], [hits.fields[key.field_id].take(firsts) for key in order], order)
     sizes = np.diff(firsts, append=count)[by_key]
     ends = np.cumsum(sizes)
-    return _arranged(hits, np.arange(count) + np.repeat(firsts[by_key] - (ends - sizes), sizes))
+    return _reorder(hits, np.arange(count) + np.repeat(firsts[by_key] - (ends - sizes), sizes))
 
 
-def _arranged(hits: Hits, rows: Rows) -> Hits:
+def _reorder(hits: Hits, rows: Rows) -> Hits:
     """Reorder all hits by `rows`, which must keep each hit within its query's range."""
     return msgspec.structs.replace(
         hits,
@@ -119,14 +119,14 @@ def _values(ranks: Ranks, valid: Mask | None, key: OrderKey) -> list[Ranks]:
 def _candidates(keys: Sequence[Ranks], limit: int) -> Rows:
     """Return a superset of the first `limit` rows: those that the leading keys do not rule out."""
     among = np.arange(len(keys[0]))
-    wanted = limit
+    requested = limit
     settled: list[Rows] = []
     for key in keys:
-        if wanted <= 0 or len(among) <= wanted:
+        if requested <= 0 or len(among) <= requested:
             break
         values = key[among]
-        worst = np.partition(values, wanted - 1)[wanted - 1]
+        worst = np.partition(values, requested - 1)[requested - 1]
         settled.append(among[values < worst])
-        wanted -= len(settled[-1])
+        requested -= len(settled[-1])
         among = among[values == worst]
     return np.concatenate([*settled, among])

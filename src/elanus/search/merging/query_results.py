@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.search.fulltext.bm25_stats import merged_terms
-from elanus.search.merging.aggregate import merged_groups
+from elanus.search.merging.aggregate import merge_aggregates
 from elanus.search.merging.order_by import ordered_rows
 from elanus.search.merging.reduce import key_ranks, merge_found, taken_rows
 
@@ -16,7 +16,7 @@ def merge_query_results(parts: Sequence[QueryResult], read: ShardRead) -> QueryR
     if read.terms is not None:
         return merged_terms(parts, read.terms)
     if read.aggregation is not None:
-        return merged_groups(parts, read.aggregation)
+        return merge_aggregates(parts, read.aggregation)
     if not read.order:
         return merge_found(parts, read.limit)
     return in_order(merge_found(parts, -1), read)

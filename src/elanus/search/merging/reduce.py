@@ -57,18 +57,18 @@ def merge_hits(parts: Sequence[Hits], query_count: int, limit: int, larger_is_be
     ranks = hit_ranks(key_ranks(keys.values), elements)
     costs = -scores if larger_is_better else scores
     if query_count == 1:
-        kept = _best_of_one(costs, ranks, limit)
-        counts = np.array([len(kept)])
+        selected = _best_of_one(costs, ranks, limit)
+        counts = np.array([len(selected)])
     else:
         queries = queries_of(parts, query_count)
-        kept = best_rows(queries, costs, ranks, limit)
-        counts = np.bincount(queries[kept], minlength=query_count).astype(np.int64)
+        selected = best_rows(queries, costs, ranks, limit)
+        counts = np.bincount(queries[selected], minlength=query_count).astype(np.int64)
     return Hits(
         counts=counts,
-        keys=keys.take(kept),
-        scores=scores[kept],
-        fields=_take_fields([part.fields for part in parts], kept),
-        elements=None if elements is None else elements[kept],
+        keys=keys.take(selected),
+        scores=scores[selected],
+        fields=_take_fields([part.fields for part in parts], selected),
+        elements=None if elements is None else elements[selected],
         read_timestamp=read_timestamp,
         searched_row_count=searched_row_count,
     )
@@ -139,10 +139,10 @@ def position_in_run(sorted_values: npt.NDArray[Any]) -> Rows:
     count = len(sorted_values)
     if count == 0:
         return np.empty(0, np.int64)
-    places = np.arange(count)
+    positions = np.arange(count)
     begins = np.ones(count, np.bool_)
     np.not_equal(sorted_values[1:], sorted_values[:-1], out=begins[1:])
-    return places - np.maximum.accumulate(np.where(begins, places, 0))
+    return positions - np.maximum.accumulate(np.where(begins, positions, 0))
 
 
 def merge_found(parts: Sequence[QueryResult], limit: int) -> QueryResult:
@@ -152,12 +152,12 @@ def merge_found(parts: Sequence[QueryResult], limit: int) -> QueryResult:
     parts = [part for part in parts if part.row_count] or list(parts[:1])
     keys = concatenate([_keys_of(part) for part in parts])
     timestamps = np.concatenate([_timestamps_of(part) for part in parts])
-    kept = newest_rows(key_ranks(keys.values), timestamps, limit)
+    selected = newest_rows(key_ranks(keys.values), timestamps, limit)
     return QueryResult(
-        row_count=len(kept),
-        keys=keys.take(kept),
-        timestamps=timestamps[kept],
-        fields=_take_fields([part.fields for part in parts], kept),
+        row_count=len(selected),
+        keys=keys.take(selected),
+        timestamps=timestamps[selected],
+        fields=_take_fields([part.fields for part in parts], selected),
         read_timestamp=read_timestamp,
         read_position=read_position,
     )

@@ -30,7 +30,7 @@ def apply_boosts(
     reader: SegmentReader,
     boosting: BoostSet,
     filters: Sequence[Filter],
-    chance: Random,
+    rng: Random,
     larger: bool,
 ) -> BestRows:
     """Return the rescored hits, sorted. `filters` are the parsed filters of the boosts."""
@@ -40,7 +40,7 @@ def apply_boosts(
     total = np.zeros(len(distinct), np.float64) if boosting.adds_boosts else np.ones(len(distinct), np.float64)
     touched = np.zeros(len(distinct), np.bool_)
     for boost, filter_ in zip(boosting.boosts, filters, strict=True):
-        passes = evaluate(filter_, reader, distinct, chance) if filter_.root is not None else np.ones_like(touched)
+        passes = evaluate(filter_, reader, distinct, rng) if filter_.root is not None else np.ones_like(touched)
         factors = boost.weight * _fractions(boost, reader, distinct)
         combined = total + factors if boosting.adds_boosts else total * factors
         total = np.where(passes, combined, total)

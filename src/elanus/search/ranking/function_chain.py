@@ -32,7 +32,7 @@ class ChainRun:
         """Apply one step that does not call a model."""
         match step:
             case Map(output, expression):
-                self.write(output, self._computed(expression))
+                self.write(output, self._compute(expression))
             case Sort(name, descending, then):
                 columns, order = [self.column(name)], [OrderKey(0, descending)]
                 if then:
@@ -40,8 +40,8 @@ class ChainRun:
                     order.append(OrderKey(0))
                 self._keep(sorted_within(self._queries, columns, order))
             case Limit(limit, offset):
-                places = position_in_run(self._queries)
-                self._keep(np.flatnonzero((places >= offset) & (places < offset + limit)))
+                positions = position_in_run(self._queries)
+                self._keep(np.flatnonzero((positions >= offset) & (positions < offset + limit)))
 
     def column(self, name: str) -> Column:
         """Return a computed column, the key or a field by name."""
@@ -77,13 +77,13 @@ class ChainRun:
         self._hits = take_hits(self._hits, self._queries, rows)
         self._made = {name: column.take(rows) for name, column in self._made.items()}
 
-    def _computed(self, expression: object) -> Column:
+    def _compute(self, expression: object) -> Column:
         match expression:
             case Combine(inputs, mode, weights):
                 columns = [self.column(name) for name in inputs]
                 masks = [column.valid for column in columns if column.valid is not None]
                 numbers = np.stack([np.asarray(column.values, np.float64) for column in columns])
-                return Column(_combined(numbers, mode, weights), np.logical_and.reduce(masks) if masks else None)
+                return Column(_combine(numbers, mode, weights), np.logical_and.reduce(masks) if masks else None)
             case DecayFactor():
                 column = self.column(expression.input)
                 decay = Decay(
@@ -101,7 +101,7 @@ class ChainRun:
         raise InvariantError(f"unsupported function chain expression: {type(expression).__name__}")
 
 
-def _combined(numbers: Numbers, mode: str, weights: tuple[float, ...]) -> Numbers:
+def _combine(numbers: Numbers, mode: str, weights: tuple[float, ...]) -> Numbers:
     match mode:
         case "sum":
             return np.asarray(numbers.sum(axis=0))

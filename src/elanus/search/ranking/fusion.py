@@ -50,8 +50,8 @@ def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order
     begin = 0
     for number, part in zip(filled, used, strict=True):
         stop = begin + len(part.scores)
-        places = position_in_run(queries[begin:stop]) + 1
-        merged.add(slots[begin:stop], ranker.contributions(number, places, part.scores, metrics))
+        positions = position_in_run(queries[begin:stop]) + 1
+        merged.add(slots[begin:stop], ranker.contributions(number, positions, part.scores, metrics))
         begin = stop
     scores = merged.scores(ranker.merge)
     if ranker.input_field_id:
@@ -115,10 +115,10 @@ class _Rows(NamedTuple):
     costs: Scores
 
 
-def _in_groups(kept: Rows, rows: _Rows, order: GroupOrder) -> Rows:
-    """Return at most `order.size` rows per group, in group order. `kept` must be sorted by (query, cost, key)."""
-    members, place = grouped_rows(kept, rows.queries, rows.codes, len(kept), order.size)
-    starts = np.flatnonzero(place == 0)
+def _in_groups(selected: Rows, rows: _Rows, order: GroupOrder) -> Rows:
+    """Return at most `order.size` rows per group, in group order. `selected` must be sorted by (query, cost, key)."""
+    members, position = grouped_rows(selected, rows.queries, rows.codes, len(selected), order.size)
+    starts = np.flatnonzero(position == 0)
     sizes = np.diff(np.r_[starts, len(members)])
     first = members[starts]
     group_costs = rows.costs[first]
@@ -128,4 +128,4 @@ def _in_groups(kept: Rows, rows: _Rows, order: GroupOrder) -> Rows:
         group_costs = group_costs / sizes.astype(np.float32)
     number = np.empty(len(starts), np.int64)
     number[np.lexsort((rows.ranks[first], -sizes, group_costs, rows.queries[first]))] = np.arange(len(starts))
-    return members[np.lexsort((place, np.repeat(number, sizes)))]
+    return members[np.lexsort((position, np.repeat(number, sizes)))]

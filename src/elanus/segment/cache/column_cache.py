@@ -39,10 +39,10 @@ class DecodedMemory:
         if 0 < self._bytes_max < self.total_bytes:
             self.evict(self.total_bytes - self._bytes_max)
 
-    def evict(self, wanted_bytes: int) -> int:
-        """Free at least `wanted_bytes`, or everything, and return how much that was."""
+    def evict(self, needed_bytes: int) -> int:
+        """Free at least `needed_bytes`, or everything, and return how much that was."""
         freed = 0
-        while self._held and freed < wanted_bytes:
+        while self._held and freed < needed_bytes:
             oldest, held = self._held.popitem(last=False)
             freed += held
             oldest.forget_decoded()

@@ -1,6 +1,6 @@
 """Cache of memory-mapped segment files. On a miss, the file is fetched from the object store and the read is retried.
 
-Search code assumes that every file is resident. If one is not, `CachedFile.get` raises `AwayError`.
+Search code assumes that every file is resident. If one is not, `CachedFile.get` raises `FileNotResidentError`.
 `CachedSegmentFiles.read`, which wraps every read of a segment, then fetches the file and reruns the read. This is safe
 because the files are immutable, and costs nothing when all files are resident.
 
@@ -30,7 +30,7 @@ from elanus.model.segment import FileRef
 from elanus.objects.checksums import map_verified
 from elanus.objects.store import ObjectStore, PinningStore
 from elanus.segment.cache.eviction import Usage, choose_victim
-from elanus.segment.cache.remote_rows import FarRowsError, RemoteRows, VectorChunk, VectorChunkCache
+from elanus.segment.cache.remote_rows import RemoteRows, RowsNotResidentError, VectorChunk, VectorChunkCache
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -41,7 +41,7 @@ PREFETCH_USES_MIN: Final = 2.0
 Opener = Callable[[memoryview], Awaitable[T]]
 
 
-class AwayError(ElanusError):
+class FileNotResidentError(ElanusError):
     """Cache miss: the requested file is not resident. `CachedSegmentFiles.read` handles it."""
 
     code = 2
@@ -84,15 +84,15 @@ class CachedFile(Generic[T]):
         self.coming: asyncio.Future[None] | None = None
         self.value: T | None = None
 
-    def ask(self) -> None:
+    def request(self) -> None:
         """Count a use by a reader that can proceed without the file if it is not resident."""
         self.is_used = True
 
     def get(self) -> T:
-        """Return the opened file. Raises AwayError if it is not resident."""
+        """Return the opened file. Raises FileNotResidentError if it is not resident."""
         value = self.value
         if value is None:
-            raise AwayError(self)
+            raise FileNotResidentError(self)
         self.is_used = True
         return value
 
@@ -154,22 +154,22 @@ class CachedSegmentFiles:
         ObjectNotFoundError or StorageError if a fetch fails.
         """
         missed: tuple[CachedFile[Any], ...] = ()
-        pieces: list[Sequence[VectorChunk]] = []
+        chunks: list[Sequence[VectorChunk]] = []
         while True:
             going = await self.file_cache.bring(self, missed) if missed else self.file_cache.begin(self)
-            far: tuple[RemoteRows, Sequence[int]] | None = None
+            remote: tuple[RemoteRows, Sequence[int]] | None = None
             try:
                 return await work()
-            except FarRowsError as away:
-                far = away.rows, away.numbers
+            except RowsNotResidentError as away:
+                remote = away.rows, away.numbers
                 traceback.clear_frames(away.__traceback__)
-            except AwayError as away:
+            except FileNotResidentError as away:
                 missed = (*(file for file in missed if file is not away.file), away.file)
                 traceback.clear_frames(away.__traceback__)  # the frames may view evicted files
             finally:
                 self.file_cache.end(self, going)
-            if far is not None:
-                pieces.append(await far[0].fetch(far[1]))
+            if remote is not None:
+                chunks.append(await remote[0].fetch(remote[1]))
 
     async def warm(self, files: Sequence[CachedFile[Any]]) -> None:
         """Prefetch the files that fit without evicting others. Raises the same errors as `read`."""
@@ -233,22 +233,22 @@ class FileCache:
 
     # --- fetching ---------------------------------------------------------------------------------------------------
     async def bring(
-        self, files: CachedSegmentFiles, wanted: Sequence[CachedFile[Any]], *, only_if_free: bool = False
+        self, files: CachedSegmentFiles, needed: Sequence[CachedFile[Any]], *, only_if_free: bool = False
     ) -> _ReadAttempt:
         """Fetch and pin the files (with `only_if_free`, those that fit) and register a read of their segment."""
         async with self._admission_lock:
             if only_if_free:
-                wanted = self._fitting(wanted)
+                needed = self._fitting(needed)
             else:
-                await self._make_room(wanted)
-                wanted[-1].miss_count += 1
-            going = _ReadAttempt(wanted)
+                await self._free_space(needed)
+                needed[-1].miss_count += 1
+            going = _ReadAttempt(needed)
             files.works.add(going)
             # Files that were dropped from the segment but that this read needs are evicted again when it ends.
-            files.dropped += [file for file in wanted if file not in files.all and file not in files.dropped]
-            for file in wanted:
+            files.dropped += [file for file in needed if file not in files.all and file not in files.dropped]
+            for file in needed:
                 file.holder_count += 1
-            coming = [self._fetch(file) for file in wanted if file.value is None]
+            coming = [self._fetch(file) for file in needed if file.value is None]
         try:
             for outcome in coming:
                 await asyncio.shield(outcome)
@@ -257,23 +257,23 @@ class FileCache:
             raise
         return going
 
-    def _fitting(self, wanted: Sequence[CachedFile[Any]]) -> Sequence[CachedFile[Any]]:
-        room, found = self.bytes_max - self.resident_bytes, []
-        for file in wanted:
-            if file not in self._near and file.value is None and file.size_bytes <= room:
-                room -= file.size_bytes
+    def _fitting(self, needed: Sequence[CachedFile[Any]]) -> Sequence[CachedFile[Any]]:
+        free, found = self.bytes_max - self.resident_bytes, []
+        for file in needed:
+            if file not in self._near and file.value is None and file.size_bytes <= free:
+                free -= file.size_bytes
                 found.append(file)
         return found
 
-    async def _make_room(self, wanted: Sequence[CachedFile[Any]]) -> None:
+    async def _free_space(self, requested: Sequence[CachedFile[Any]]) -> None:
         while True:
-            needed = sum(file.size_bytes for file in wanted if file not in self._near and file.value is None)
+            needed = sum(file.size_bytes for file in requested if file not in self._near and file.value is None)
             lacking = self.resident_bytes + needed - self.bytes_max
-            others = any(file not in wanted for file in self._near)
-            if not any(map(self._is_leaving, wanted)) and (lacking <= 0 or not others):
+            others = any(file not in requested for file in self._near)
+            if not any(map(self._is_leaving, requested)) and (lacking <= 0 or not others):
                 return
             leaving_bytes = sum(file.size_bytes for file in self._near if self._is_leaving(file))
-            if lacking > leaving_bytes and self._evict_one(wanted):
+            if lacking > leaving_bytes and self._evict_one(requested):
                 continue
             self._changed.clear()
             await self._changed.wait()
@@ -281,11 +281,11 @@ class FileCache:
     def _is_leaving(self, file: CachedFile[Any]) -> bool:
         return file in self._near and file in file.files.leaving
 
-    def _evict_one(self, wanted: Sequence[CachedFile[Any]]) -> bool:
-        """Evict one file that is not in `wanted`. Return False if none is evictable."""
+    def _evict_one(self, needed: Sequence[CachedFile[Any]]) -> bool:
+        """Evict one file that is not in `needed`. Return False if none is evictable."""
 
         def may_leave(file: CachedFile[Any]) -> bool:
-            return self._is_evictable(file) and file not in wanted
+            return self._is_evictable(file) and file not in needed
 
         found = choose_victim(list(self._near), may_leave, self._runtime.clock.monotonic_s())
         if found is not None:
@@ -308,7 +308,7 @@ class FileCache:
     async def _open(self, file: CachedFile[Any], outcome: asyncio.Future[None]) -> None:
         try:
             # Pass any exception on to the waiters: plug-in code opens files, too.
-            (failure,) = await asyncio.gather(self._opened(file), return_exceptions=True)
+            (failure,) = await asyncio.gather(self._on_open(file), return_exceptions=True)
             settle(outcome, failure)
         finally:
             file.coming = None
@@ -318,7 +318,7 @@ class FileCache:
             self._changed.set()
             settle(outcome, OutcomeUnknownError(f"opening {file.ref.key} was interrupted"))
 
-    async def _opened(self, file: CachedFile[Any]) -> None:
+    async def _on_open(self, file: CachedFile[Any]) -> None:
         if self._lender is not None:
             data = await self._lender.lend(file.ref)
             file.is_lent = True
@@ -329,8 +329,8 @@ class FileCache:
     async def prefetch_hottest(self, done_without: Iterable[CachedFile[Any]]) -> bool:
         """Fetch the most requested optional file if it fits or the policy prefers it. Return whether it was fetched."""
         now_s = self._runtime.clock.monotonic_s()
-        away = [file for file in done_without if file.value is None and file not in self._near]
-        wished = max(away, key=lambda file: file.usage.count(now_s), default=None)
+        non_resident = [file for file in done_without if file.value is None and file not in self._near]
+        wished = max(non_resident, key=lambda file: file.usage.count(now_s), default=None)
         if wished is None or wished.usage.count(now_s) < PREFETCH_USES_MIN:
             return False
         if self.resident_bytes + wished.size_bytes > self.bytes_max:

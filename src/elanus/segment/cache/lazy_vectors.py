@@ -41,7 +41,7 @@ class LazyVectorColumn(Column):
         self.__dict__.update(file=file, field=field, row_count=row_count, rows=rows)  # Column is frozen
 
     @property
-    def far(self) -> RemoteRows | None:
+    def remote(self) -> RemoteRows | None:
         """The remote row reader, if the file is not resident and supports range reads."""
         return self.rows.get(self.field.field_id) if self.file.value is None else None
 
@@ -72,13 +72,13 @@ class LazyVectorColumn(Column):
 
     def stored(self, rows: Rows) -> Stored:
         """Return the dense vectors of these rows in their stored type."""
-        far = self.far
-        if far is not None and far.are_few(rows):
-            return far.take(rows)
+        remote = self.remote
+        if remote is not None and remote.are_few(rows):
+            return remote.take(rows)
         return np.asarray(self.values).take(rows, axis=0)
 
     def take(self, rows: Rows) -> Column:
-        if self.far is None:
+        if self.remote is None:
             return super().take(rows)
         return Column(self.stored(rows), None if self.valid is None else self.valid[rows])
 
@@ -112,7 +112,7 @@ class LazyVectors(Vectors):
 
     @property
     def is_wide(self) -> bool:
-        return self._dtype == np.float32 and self.column.far is None
+        return self._dtype == np.float32 and self.column.remote is None
 
     @property
     def widening_ns(self) -> float:

@@ -46,21 +46,21 @@ class VectorChunkCache:
     def __init__(self, bytes_max: int = CHUNK_CACHE_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
         self.nbytes = 0
-        self._pieces: OrderedDict[VectorChunk, None] = OrderedDict()
+        self._chunks: OrderedDict[VectorChunk, None] = OrderedDict()
 
-    def keep(self, pieces: Sequence[VectorChunk]) -> None:
+    def keep(self, chunks: Sequence[VectorChunk]) -> None:
         """Mark the chunks as recently used and evict down to the limit."""
-        for piece in pieces:
-            if piece in self._pieces:
-                self._pieces.move_to_end(piece)
+        for chunk in chunks:
+            if chunk in self._chunks:
+                self._chunks.move_to_end(chunk)
             else:
-                self._pieces[piece] = None
-                self.nbytes += piece.values.nbytes
+                self._chunks[chunk] = None
+                self.nbytes += chunk.values.nbytes
         while self.nbytes > self._bytes_max:
-            self.nbytes -= self._pieces.popitem(last=False)[0].values.nbytes
+            self.nbytes -= self._chunks.popitem(last=False)[0].values.nbytes
 
 
-class FarRowsError(ElanusError):
+class RowsNotResidentError(ElanusError):
     """Cache miss: the requested rows are not in memory. `file_cache.CachedSegmentFiles.read` handles it."""
 
     code = 2
@@ -76,36 +76,36 @@ class RemoteRows:
     """Range reader for one vector file, created from the resident file `data` and its dense column `values`."""
 
     def __init__(
-        self, objects: ObjectStore, kept: VectorChunkCache, file: FileRef, data: memoryview, values: Stored
+        self, objects: ObjectStore, cached: VectorChunkCache, file: FileRef, data: memoryview, values: Stored
     ) -> None:
         self.file = file
         self._objects = objects
-        self._kept = kept
+        self._cache = cached
         self._dtype, self._shape = values.dtype, values.shape
         self._start = values.ctypes.data - np.frombuffer(data, np.uint8).ctypes.data
         self._row_bytes = int(values.dtype.itemsize * values.shape[1])
-        self._piece_rows = max(1, CHUNK_BYTES // self._row_bytes)
-        pieces = (values[start : start + self._piece_rows] for start in range(0, len(values), self._piece_rows))
-        self._checksums = np.fromiter((crc32(piece.data) for piece in pieces), np.uint32)
-        self._pieces: WeakValueDictionary[int, VectorChunk] = WeakValueDictionary()
+        self._chunk_rows = max(1, CHUNK_BYTES // self._row_bytes)
+        chunks = (values[start : start + self._chunk_rows] for start in range(0, len(values), self._chunk_rows))
+        self._checksums = np.fromiter((crc32(chunk.data) for chunk in chunks), np.uint32)
+        self._chunks: WeakValueDictionary[int, VectorChunk] = WeakValueDictionary()
 
     def are_few(self, rows: Rows) -> bool:
         """Return whether range reads of these rows are faster than fetching the file."""
         return bool(len(rows) <= ROWS_SHARE_MAX * self._shape[0])
 
     def take(self, rows: Rows) -> Stored:
-        """Return the vectors of these rows. Thread-safe. Raises FarRowsError if a chunk must be fetched first."""
-        numbers, places = np.unique(rows // self._piece_rows, return_inverse=True)
-        pieces = [self._pieces.get(number) for number in numbers.tolist()]
-        found = [piece for piece in pieces if piece is not None]
-        if len(found) < len(pieces):
-            raise FarRowsError(self, numbers.tolist())
+        """Return the vectors of these rows. Thread-safe. Raises RowsNotResidentError if a chunk is not fetched yet."""
+        numbers, positions = np.unique(rows // self._chunk_rows, return_inverse=True)
+        chunks = [self._chunks.get(number) for number in numbers.tolist()]
+        found = [chunk for chunk in chunks if chunk is not None]
+        if len(found) < len(chunks):
+            raise RowsNotResidentError(self, numbers.tolist())
         out: npt.NDArray[Any] = np.empty((len(rows), self._shape[1]), self._dtype)
-        order = np.argsort(places, kind="stable")
-        bounds = np.searchsorted(places[order], np.arange(len(found) + 1))
-        for piece, first, last in zip(found, bounds[:-1], bounds[1:], strict=True):
+        order = np.argsort(positions, kind="stable")
+        bounds = np.searchsorted(positions[order], np.arange(len(found) + 1))
+        for chunk, first, last in zip(found, bounds[:-1], bounds[1:], strict=True):
             at = order[first:last]
-            out[at] = piece.values[rows[at] % self._piece_rows]
+            out[at] = chunk.values[rows[at] % self._chunk_rows]
         return out
 
     async def fetch(self, numbers: Sequence[int]) -> Sequence[VectorChunk]:
@@ -113,19 +113,19 @@ class RemoteRows:
 
         Raises CorruptedError on a checksum mismatch, and the object store's errors.
         """
-        found = [self._pieces.get(number) for number in numbers]
-        missing = [number for number, piece in zip(numbers, found, strict=True) if piece is None]
+        found = [self._chunks.get(number) for number in numbers]
+        missing = [number for number, chunk in zip(numbers, found, strict=True) if chunk is None]
         fetched = await asyncio.gather(*(self._fetch(number) for number in missing))
-        pieces = [*(piece for piece in found if piece is not None), *fetched]
-        self._kept.keep(pieces)
-        return pieces
+        chunks = [*(chunk for chunk in found if chunk is not None), *fetched]
+        self._cache.keep(chunks)
+        return chunks
 
     async def _fetch(self, number: int) -> VectorChunk:
-        first = number * self._piece_rows
-        count = min(self._piece_rows, self._shape[0] - first)
+        first = number * self._chunk_rows
+        count = min(self._chunk_rows, self._shape[0] - first)
         start = self._start + first * self._row_bytes
         data = await self._objects.get_range(self.file.key, start, count * self._row_bytes)
         if len(data) != count * self._row_bytes or crc32(data) != self._checksums[number]:
             raise CorruptedError(f"{self.file.key} is damaged at byte {start}")
         # A concurrent read may have fetched the chunk meanwhile and hold that instance.
-        return self._pieces.setdefault(number, VectorChunk(np.frombuffer(data, self._dtype).reshape(count, -1)))
+        return self._chunks.setdefault(number, VectorChunk(np.frombuffer(data, self._dtype).reshape(count, -1)))

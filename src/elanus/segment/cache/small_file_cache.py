@@ -23,10 +23,10 @@ CACHED_FILES_MAX: Final = 128
 
 def cache_small_files(decode: Callable[[bytes | memoryview], T]) -> Callable[[bytes | memoryview], T]:
     """Wrap `decode` so that its results for small files are cached. Exceptions are not cached."""
-    kept = lru_cache(maxsize=CACHED_FILES_MAX)(decode)
+    cached = lru_cache(maxsize=CACHED_FILES_MAX)(decode)
 
     def decoded(data: bytes | memoryview) -> T:
-        return kept(_as_bytes(data)) if len(data) <= CACHED_FILE_BYTES_MAX else decode(data)
+        return cached(_as_bytes(data)) if len(data) <= CACHED_FILE_BYTES_MAX else decode(data)
 
     return decoded
 

@@ -138,9 +138,9 @@ def _encode_vectors(column: Column) -> Sequence[memoryview]:
         # Arrow needs one array. Write an uninitialized placeholder, then substitute the real parts for it.
         blank = np.empty((len(column), *column.parts[0].shape[1:]), column.parts[0].dtype)
         file = _encode_single_column("vector", to_arrow(Column(blank)))
-        for place, part in enumerate(file):
+        for position, part in enumerate(file):
             if pa.py_buffer(part).address == blank.ctypes.data:
-                return [*file[:place], *map(_bytes_of, column.parts), *file[place + 1 :]]
+                return [*file[:position], *map(_bytes_of, column.parts), *file[position + 1 :]]
         column = Column(column.values)  # this Arrow version copies what it writes
     return _encode_single_column("vector", to_arrow(column))
 
@@ -204,8 +204,8 @@ class _Scalars:
 
     def read(self, field_ids: Sequence[int]) -> Column:
         """Decode and cache these columns. Return the last one."""
-        wanted = None if len(field_ids) == len(self.names) else [self.names[one] for one in field_ids]
-        table = self.file.read(columns=wanted, use_threads=False)
+        requested = None if len(field_ids) == len(self.names) else [self.names[one] for one in field_ids]
+        table = self.file.read(columns=requested, use_threads=False)
         for field_id in field_ids:
             self.columns[field_id] = column = from_arrow(table.column(self.names[field_id]))
         return column

@@ -29,10 +29,10 @@ class FileHandle(Protocol[T_co]):
         ...
 
     def get(self) -> T_co:
-        """Return the opened file. Raises `file_cache.AwayError` if it is not resident."""
+        """Return the opened file. Raises `file_cache.FileNotResidentError` if it is not resident."""
         ...
 
-    def ask(self) -> None:
+    def request(self) -> None:
         """Count a use by a reader that can proceed without the file if it is not resident."""
         ...
 
@@ -49,7 +49,7 @@ class ResidentFile(Generic[T]):
     def get(self) -> T:
         return self.value
 
-    def ask(self) -> None:
+    def request(self) -> None:
         """Do nothing: uses are counted only for evictable files."""
 
 
@@ -63,7 +63,7 @@ class UnopenedFile:
         """Raise InvariantError: the caller skipped a file that it needs."""
         raise InvariantError("tried to read a segment file that was not opened")
 
-    def ask(self) -> None:
+    def request(self) -> None:
         """Do nothing: there is no file."""
 
 

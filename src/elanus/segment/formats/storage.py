@@ -59,29 +59,31 @@ class SegmentDestination:
 
 
 async def write_segment(
-    runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, place: SegmentDestination
+    runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, destination: SegmentDestination
 ) -> SegmentEntry:
     """Encode the rows off the event loop, store the files, and return the segment's manifest entry."""
-    folder = paths.segment_folder(place.collection_id, place.vchannel, place.segment_id, place.token)
+    directory = paths.segment_directory(
+        destination.collection_id, destination.vchannel, destination.segment_id, destination.token
+    )
     data, schema = _without_virtual(data, schema)
-    data, texts = await _write_text_files(runtime, objects, data, schema, folder)
+    data, texts = await _write_text_files(runtime, objects, data, schema, directory)
     files = await runtime.compute.run_background(encode_segment, data, schema)
     ranges, regions = await runtime.compute.run_background(
         lambda: (value_ranges(data.batch, schema), vector_regions(data.batch, schema))
     )
-    scalars = await write_file(runtime, objects, paths.scalars(folder), memoryview(files.scalars))
+    scalars = await write_file(runtime, objects, paths.scalars(directory), memoryview(files.scalars))
     vectors = {
-        field_id: await write_file(runtime, objects, paths.vector(folder, field_id), parts)
+        field_id: await write_file(runtime, objects, paths.vector(directory, field_id), parts)
         for field_id, parts in files.vectors.items()
     }
     marks = data.timestamps[:0] if data.deleted_at is None else data.deleted_at[data.deleted_at != TIMESTAMP_MAX]
     large_bytes = LARGE_FIELD_SHARE * data.batch.nbytes
     return SegmentEntry(
-        segment_id=place.segment_id,
-        partition_id=place.partition_id,
+        segment_id=destination.segment_id,
+        partition_id=destination.partition_id,
         row_count=data.batch.row_count,
         schema_version=schema.version,
-        deletes_through=place.deletes_through,
+        deletes_through=destination.deletes_through,
         timestamp_min=int(data.timestamps.min()),
         timestamp_max=int(data.timestamps.max()),
         scalars=scalars,
@@ -111,34 +113,34 @@ def _without_virtual(data: SegmentData, schema: CollectionSchema) -> tuple[Segme
 
 
 async def _write_text_files(
-    runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, folder: str
+    runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, directory: str
 ) -> tuple[SegmentData, dict[int, tuple[TextFile, ...]]]:
     """Store TEXT values out of line. Return the rows with locators in their place, and the text files by field."""
     columns, texts = dict(data.batch.columns), dict[int, tuple[TextFile, ...]]()
     for field_id in (field.field_id for field in schema.fields if field.data_type is DataType.TEXT):
         column = columns[field_id]
         arrangement = await runtime.compute.run_background(plan_text_layout, column)
-        columns[field_id], texts[field_id] = arrangement.places, arrangement.files
+        columns[field_id], texts[field_id] = arrangement.positions, arrangement.files
         if len(arrangement.copied):
             if isinstance(column, TextLocatorColumn):
                 column = await _open_text_sources(runtime, objects, column, arrangement.read)
             copies = await runtime.compute.run_background(texts_of, column, arrangement.copied)
-            key = paths.texts(folder, field_id, len(arrangement.files))
+            key = paths.texts(directory, field_id, len(arrangement.files))
             file = await write_file(runtime, objects, key, await runtime.compute.run_background(encode_texts, copies))
             texts[field_id] += (TextFile(file, len(copies), copies.nbytes),)
     return (replace(data, batch=Batch(data.batch.row_count, columns)), texts) if texts else (data, texts)
 
 
 async def _open_text_sources(
-    runtime: Runtime, objects: ObjectStore, column: TextLocatorColumn, wanted: Sequence[int]
+    runtime: Runtime, objects: ObjectStore, column: TextLocatorColumn, requested: Sequence[int]
 ) -> TextLocatorColumn:
-    """Return the column with the `wanted` source files opened, if they were skipped."""
+    """Return the column with the `requested` source files opened, if they were skipped."""
     sources = list(column.sources)
-    for number in wanted:
+    for number in requested:
         file = sources[number].file
         if file is not None and sources[number].opened.value is None:
             sources[number] = await read_texts(runtime, objects, file)
-    return TextLocatorColumn(sources, Column(column.places, column.valid))
+    return TextLocatorColumn(sources, Column(column.positions, column.valid))
 
 
 async def read_texts(runtime: Runtime, objects: ObjectStore, file: TextFile) -> TextSource:
@@ -193,14 +195,14 @@ async def load_segment(
     Vectors of the fields in `in_memory` are copied into process memory when they are fetched. Raises the same errors as
     `CachedSegmentFiles.read`.
     """
-    run_io, far_rows = runtime.compute.run_io, dict[int, RemoteRows]()
+    run_io, remote_rows = runtime.compute.run_io, dict[int, RemoteRows]()
 
     def opened_vectors_of(field_id: int, data: memoryview) -> VectorFile:
         file = entry.vectors[field_id]
         opened = open_vector_file(file, data, is_copied=field_id in in_memory)
         values = opened.column.values
-        if files.file_cache.is_limited and isinstance(values, np.ndarray) and field_id not in far_rows:
-            far_rows[field_id] = RemoteRows(
+        if files.file_cache.is_limited and isinstance(values, np.ndarray) and field_id not in remote_rows:
+            remote_rows[field_id] = RemoteRows(
                 objects, files.file_cache.chunk_cache, file, memoryview(opened.data), values
             )
         return opened
@@ -214,7 +216,7 @@ async def load_segment(
         field_id: files.add(file, partial(run_io, opened_vectors_of, field_id), stays=field_id in in_memory)
         for field_id, file in entry.vectors.items()
     }
-    return await files.read(lambda: run_io(SealedSegment, entry, schema, scalars, vectors, far_rows, texts))
+    return await files.read(lambda: run_io(SealedSegment, entry, schema, scalars, vectors, remote_rows, texts))
 
 
 def open_vector_file(file: FileRef, data: memoryview, *, is_copied: bool = False) -> VectorFile:

@@ -53,21 +53,21 @@ class CompressedTexts:
     def __len__(self) -> int:
         return int(self._bounds[-1])
 
-    def take(self, places: pa.Array) -> pa.Array:
+    def take(self, positions: pa.Array) -> pa.Array:
         """Return the values at these offsets, in the given order."""
-        wanted: npt.NDArray[np.int64] = np.asarray(places).astype(np.int64, copy=False)
-        if not len(wanted):
+        requested: npt.NDArray[np.int64] = np.asarray(positions).astype(np.int64, copy=False)
+        if not len(requested):
             return pa.array([], pa.large_string())
-        pieces = np.searchsorted(self._bounds, wanted, side="right") - 1
-        order = np.argsort(pieces, kind="stable")
-        pieces, inner = pieces[order], (wanted - self._bounds[pieces])[order]
-        groups = [0, *(np.flatnonzero(np.diff(pieces)) + 1).tolist(), len(pieces)]
+        chunks = np.searchsorted(self._bounds, requested, side="right") - 1
+        order = np.argsort(chunks, kind="stable")
+        chunks, inner = chunks[order], (requested - self._bounds[chunks])[order]
+        groups = [0, *(np.flatnonzero(np.diff(chunks)) + 1).tolist(), len(chunks)]
         # Open a reader per call: Arrow does not document its readers as thread-safe.
         options = pa.ipc.IpcReadOptions(use_threads=False)
         with pa.ipc.open_file(pa.py_buffer(self._data), options=options) as reader:
             found = pa.concat_arrays(
                 [
-                    reader.get_batch(int(pieces[start])).column(0).take(pa.array(inner[start:stop]))
+                    reader.get_batch(int(chunks[start])).column(0).take(pa.array(inner[start:stop]))
                     for start, stop in pairwise(groups)
                 ]
             )
@@ -105,31 +105,33 @@ class TextLocatorColumn(Column):
     """
 
     sources: Sequence[TextSource]
-    places: Rows
+    positions: Rows
 
-    def __init__(self, sources: Sequence[TextSource], places: Column) -> None:
-        self.__dict__.update(sources=sources, places=np.asarray(places.values))  # Column is frozen
-        object.__setattr__(self, "valid", places.valid)
+    def __init__(self, sources: Sequence[TextSource], positions: Column) -> None:
+        self.__dict__.update(sources=sources, positions=np.asarray(positions.values))  # Column is frozen
+        object.__setattr__(self, "valid", positions.valid)
 
     def __len__(self) -> int:
-        return len(self.places)
+        return len(self.positions)
 
     @property
     def values(self) -> pa.Array:
         """A copy of all values. Use it only for a few rows."""
-        places = (
-            self.places if self.valid is None else np.where(self.valid, self.places, len(self.sources) << _TEXT_BITS)
+        positions = (
+            self.positions
+            if self.valid is None
+            else np.where(self.valid, self.positions, len(self.sources) << _TEXT_BITS)
         )
-        owners = places >> _TEXT_BITS
+        owners = positions >> _TEXT_BITS
         sources = (*self.sources, _empty())
         parts = [
-            sources[number].opened.get().take(pa.array(places[owners == number] & _TEXT_MASK))
+            sources[number].opened.get().take(pa.array(positions[owners == number] & _TEXT_MASK))
             for number in np.unique(owners).tolist()
         ]
         if len(parts) < 2:
             return parts[0] if parts else pa.array([], pa.large_string())
-        order = np.empty(len(places), np.int64)
-        order[np.argsort(owners, kind="stable")] = np.arange(len(places))
+        order = np.empty(len(positions), np.int64)
+        order[np.argsort(owners, kind="stable")] = np.arange(len(positions))
         return pa.concat_arrays(parts).take(pa.array(order))
 
     @property
@@ -137,31 +139,31 @@ class TextLocatorColumn(Column):
         """Total size of all values in the source files."""
         return sum(0 if one.file is None else one.file.text_bytes for one in self.sources)
 
-    def placed(self, rows: Rows) -> TextLocatorColumn:
+    def select_locators(self, rows: Rows) -> TextLocatorColumn:
         """Select these rows, in the given order, without reading their values."""
         return TextLocatorColumn(
-            self.sources, Column(self.places[rows], None if self.valid is None else self.valid[rows])
+            self.sources, Column(self.positions[rows], None if self.valid is None else self.valid[rows])
         )
 
     def take(self, rows: Rows) -> Column:
         """Read the values of these rows, in the given order."""
-        chosen = self.placed(rows)
+        chosen = self.select_locators(rows)
         return Column(chosen.values, chosen.valid)
 
     def slice(self, start: int, stop: int) -> Column:
         """Return rows [start, stop) without copying values."""
-        return self.placed(np.arange(start, min(stop, len(self))))
+        return self.select_locators(np.arange(start, min(stop, len(self))))
 
 
 def concatenate_texts(columns: Sequence[Column]) -> TextLocatorColumn:
     """Concatenate TEXT columns without reading their values."""
-    placed = [column if isinstance(column, TextLocatorColumn) else _in_memory(column) for column in columns]
-    firsts = np.cumsum([0, *(len(column.sources) for column in placed)])
-    places = [column.places + (first << _TEXT_BITS) for column, first in zip(placed, firsts, strict=False)]
-    valid = [np.ones(len(column), np.bool_) if column.valid is None else column.valid for column in placed]
-    sources = [source for column in placed for source in column.sources]
-    mask = None if all(column.valid is None for column in placed) else np.concatenate(valid)
-    return TextLocatorColumn(sources, Column(np.concatenate(places), mask))
+    locators = [column if isinstance(column, TextLocatorColumn) else _in_memory(column) for column in columns]
+    firsts = np.cumsum([0, *(len(column.sources) for column in locators)])
+    positions = [column.positions + (first << _TEXT_BITS) for column, first in zip(locators, firsts, strict=False)]
+    valid = [np.ones(len(column), np.bool_) if column.valid is None else column.valid for column in locators]
+    sources = [source for column in locators for source in column.sources]
+    mask = None if all(column.valid is None for column in locators) else np.concatenate(valid)
+    return TextLocatorColumn(sources, Column(np.concatenate(positions), mask))
 
 
 def _in_memory(column: Column) -> TextLocatorColumn:
@@ -177,7 +179,7 @@ class TextLayout:
     """
 
     files: tuple[TextFile, ...]
-    places: Column
+    positions: Column
     copied: Rows
     read: tuple[int, ...] = ()
 
@@ -185,22 +187,22 @@ class TextLayout:
 def plan_text_layout(column: Column) -> TextLayout:
     """Decide which text files to reuse and which values to copy."""
     present = np.ones(len(column), np.bool_) if column.valid is None else column.valid
-    places, is_copied = np.zeros(len(column), np.int64), present.copy()
+    positions, is_copied = np.zeros(len(column), np.int64), present.copy()
     files, read = list[TextFile](), list[int]()
     if isinstance(column, TextLocatorColumn):
-        owners = column.places >> _TEXT_BITS
+        owners = column.positions >> _TEXT_BITS
         for number, source in enumerate(column.sources):
             own, file = present & (owners == number), source.file
             count = np.count_nonzero(own)
             if file is not None and count == file.text_count and file.file.size_bytes >= REUSED_FILE_BYTES_MIN:
-                places[own] = (column.places[own] & _TEXT_MASK) | (len(files) << _TEXT_BITS)
+                positions[own] = (column.positions[own] & _TEXT_MASK) | (len(files) << _TEXT_BITS)
                 is_copied &= ~own
                 files.append(file)
             elif count:
                 read.append(number)
     copied = np.flatnonzero(is_copied)
-    places[copied] = np.arange(len(copied)) | (len(files) << _TEXT_BITS)
-    return TextLayout(tuple(files), Column(places, column.valid), copied, tuple(read))
+    positions[copied] = np.arange(len(copied)) | (len(files) << _TEXT_BITS)
+    return TextLayout(tuple(files), Column(positions, column.valid), copied, tuple(read))
 
 
 def texts_of(column: Column, rows: Rows) -> pa.Array:

@@ -50,12 +50,12 @@ class GroundTruth:
     def best(self, k: int, keeps: Bools) -> Rows:
         """Return each query's k best rows under its mask `keeps` (q, n), padded with -1."""
         lines = np.arange(len(keeps) + 1) * keeps.shape[1]
-        kept = np.flatnonzero(keeps.reshape(-1)[(self.ranking + lines[:-1, None]).reshape(-1)])
-        bounds = np.searchsorted(kept, lines)
-        places = bounds[:-1, None] + np.arange(k)
-        present = places < bounds[1:, None]
-        best = np.full(places.shape, -1, np.int64)
-        best[present] = self.ranking.reshape(-1)[kept[places[present]]]
+        passing = np.flatnonzero(keeps.reshape(-1)[(self.ranking + lines[:-1, None]).reshape(-1)])
+        bounds = np.searchsorted(passing, lines)
+        positions = bounds[:-1, None] + np.arange(k)
+        present = positions < bounds[1:, None]
+        best = np.full(positions.shape, -1, np.int64)
+        best[present] = self.ranking.reshape(-1)[passing[positions[present]]]
         return best
 
 
@@ -231,8 +231,8 @@ def reference_scores(vectors: Floats, queries: Floats, metric: Metric) -> np.nda
 def reference_best(scores: np.ndarray, k: int, metric: Metric, keep: Bools | None = None) -> Rows:
     """Return the k best rows (q, k) under the mask `keep`, (n,) or (q, n), padded with -1."""
     badness = -scores if metric.larger_is_better else scores.copy()
-    kept = np.ones(scores.shape[1], np.bool_) if keep is None else keep
-    badness[np.broadcast_to(~kept, badness.shape)] = np.inf
+    passing = np.ones(scores.shape[1], np.bool_) if keep is None else keep
+    badness[np.broadcast_to(~passing, badness.shape)] = np.inf
     order = np.argsort(badness, axis=1, kind="stable")[:, :k]
     short = np.full((len(scores), k), -1, np.int64)
     short[:, : order.shape[1]] = np.where(np.take_along_axis(badness, order, axis=1) < np.inf, order, -1)
@@ -241,17 +241,19 @@ def reference_best(scores: np.ndarray, k: int, metric: Metric, keep: Bools | Non
 
 def recall_by_score(found: BestRows, scores: np.ndarray, truth: Rows, metric: Metric) -> float:
     """Return tie-aware recall: a hit counts if it scores at least as well as the worst true neighbour."""
-    good, wanted = (int(counts.sum()) for counts in _filled_places(found, scores, truth, metric))
-    return 1.0 if wanted == 0 else min(1.0, good / wanted)
+    good, expected = (int(counts.sum()) for counts in _filled_positions(found, scores, truth, metric))
+    return 1.0 if expected == 0 else min(1.0, good / expected)
 
 
 def recalls_by_score(found: BestRows, scores: np.ndarray, truth: Rows, metric: Metric) -> np.ndarray:
     """Like `recall_by_score`, per query."""
-    good, wanted = _filled_places(found, scores, truth, metric)
-    return np.where(wanted == 0, 1.0, np.minimum(1.0, good / np.maximum(wanted, 1)))
+    good, expected = _filled_positions(found, scores, truth, metric)
+    return np.where(expected == 0, 1.0, np.minimum(1.0, good / np.maximum(expected, 1)))
 
 
-def _filled_places(found: BestRows, scores: np.ndarray, truth: Rows, metric: Metric) -> tuple[np.ndarray, np.ndarray]:
+def _filled_positions(
+    found: BestRows, scores: np.ndarray, truth: Rows, metric: Metric
+) -> tuple[np.ndarray, np.ndarray]:
     """Count, per query, the hits at least as good as the worst true neighbour, and the true neighbours."""
     sign = -1.0 if metric.larger_is_better else 1.0
     real = np.take_along_axis(scores, np.maximum(truth, 0), axis=1) * sign

@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 
 from elanus.index.columns.whole_query_scan import ScoredVectors
-from elanus.index.contract import BestRows, Bools, CompleteIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, Bools, ExactIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.planner import NEARLY_ALL, VectorSearch, search_planned
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
@@ -51,22 +51,22 @@ def check_uncorrelated(subject: Subject) -> None:
     """Check filters that are independent of the queries, with single and batched queries."""
     metric, column, queries = subject.metric, subject.column, subject.data.queries
     efforts = [subject.strong, subject.weak]
-    if isinstance(subject.index, CompleteIndex):  # The planner does not compensate for its lossy parameters.
+    if isinstance(subject.index, ExactIndex):  # The planner does not compensate for its lossy parameters.
         queries, efforts = queries[:COMPLETE_QUERIES], [subject.strong]
     truth = subject.data.truth(metric).first(len(queries))
     for share in SHARES:
-        keep = _kept("random", share, truth.ranking[0])
+        keep = _passing("random", share, truth.ranking[0])
         mask = RowMask.of(keep)
         for params in efforts:
-            asked = VectorSearch(queries, K, metric, params)
-            together = search_planned(subject.index, column, asked, mask)
+            request = VectorSearch(queries, K, metric, params)
+            batched = search_planned(subject.index, column, request, mask)
             alone = _joined(
-                [search_planned(subject.index, column, replace(asked, queries=one[None]), mask) for one in queries]
+                [search_planned(subject.index, column, replace(request, queries=one[None]), mask) for one in queries]
             )
             if params and share > NEARLY_ALL:  # Here the search parameters determine the result.
-                assert (together.rows == alone.rows).all(), "many queries in a call find other rows than each alone"
-            for found in (together, alone):
-                recalls = _check_promise(found, np.tile(keep, (len(queries), 1)), truth)
+                assert (batched.rows == alone.rows).all(), "many queries in a call find other rows than each alone"
+            for found in (batched, alone):
+                recalls = _check_guarantee(found, np.tile(keep, (len(queries), 1)), truth)
                 if share <= NEARLY_ALL or (params is subject.strong and subject.is_strong):
                     _check_recall(recalls, f"{share:g} pass")
 
@@ -77,26 +77,26 @@ def check_correlated(subject: Subject) -> None:
     The index gets weak parameters and reports zero cost, so that the planner always uses it.
     """
     index, metric, data = subject.index, subject.metric, subject.data
-    asked = VectorSearch(data.queries[:CORRELATED_QUERIES], K, metric, subject.weak)
-    if isinstance(index, CompleteIndex):
-        asked = replace(asked, queries=data.queries[:COMPLETE_QUERIES], params=subject.strong)
+    request = VectorSearch(data.queries[:CORRELATED_QUERIES], K, metric, subject.weak)
+    if isinstance(index, ExactIndex):
+        request = replace(request, queries=data.queries[:COMPLETE_QUERIES], params=subject.strong)
     else:
         index = FreeIndex(index)
-    truth = data.truth(metric).first(len(asked.queries))
+    truth = data.truth(metric).first(len(request.queries))
     for kind in ("near", "far", "random"):
         recalls = []
         for share in SHARES[:-1]:
-            keeps = np.array([_kept(kind, share, ranking) for ranking in truth.ranking])
+            keeps = np.array([_passing(kind, share, ranking) for ranking in truth.ranking])
             found = [
-                search_planned(index, subject.column, replace(asked, queries=query[None]), RowMask.of(keep))
-                for query, keep in zip(asked.queries, keeps, strict=True)
+                search_planned(index, subject.column, replace(request, queries=query[None]), RowMask.of(keep))
+                for query, keep in zip(request.queries, keeps, strict=True)
             ]
-            recalls.append(_check_promise(_joined(found), keeps, truth))
+            recalls.append(_check_guarantee(_joined(found), keeps, truth))
             _check_recall(recalls[-1], f"{kind} {share:g} pass")
         assert np.mean(recalls) >= RECALL_MIN, f"recall {np.mean(recalls):.3f} over all shares, {kind}"
 
 
-def _check_promise(found: BestRows, keeps: Bools, truth: GroundTruth) -> np.ndarray:
+def _check_guarantee(found: BestRows, keeps: Bools, truth: GroundTruth) -> np.ndarray:
     """Check that each query has min(k, passing) passing rows with correct scores. Return each query's recall."""
     assert_well_formed(found, truth.scores, K, truth.metric)
     present = found.rows >= 0
@@ -115,12 +115,12 @@ def _joined(found: Sequence[BestRows]) -> BestRows:
     return BestRows(*(np.concatenate(column) for column in zip(*found, strict=True)))
 
 
-def kept_rows(kind: str, share: float, scores: np.ndarray, metric: Metric) -> Bools:
-    """Like `_kept`, given the query's scores (n,) instead of its ranking."""
-    return _kept(kind, share, np.argsort(-scores if metric.larger_is_better else scores, kind="stable"))
+def passing_rows(kind: str, share: float, scores: np.ndarray, metric: Metric) -> Bools:
+    """Like `_passing`, given the query's scores (n,) instead of its ranking."""
+    return _passing(kind, share, np.argsort(-scores if metric.larger_is_better else scores, kind="stable"))
 
 
-def _kept(kind: str, share: float, ranking: Rows) -> Bools:
+def _passing(kind: str, share: float, ranking: Rows) -> Bools:
     """Return a mask of `share` of the rows, at least one.
 
     `kind` selects them at "random", "near" the query with this `ranking` (n,), or "far" from it, so that all near rows

@@ -76,8 +76,8 @@ class IndexCase:
         """The index to build: a user-style definition, validated and resolved."""
         dimension = BINARY_DIMENSION if self.data_type is DataType.BINARY_VECTOR else DIMENSION
         field = FieldSchema(100, "v", self.data_type, type_params={"dim": str(dimension)})
-        given = {"index_type": self.index_type, "metric_type": self.metric.value, **self.params}
-        return registry.resolve(registry.validate_definition(given, field), field)
+        provided = {"index_type": self.index_type, "metric_type": self.metric.value, **self.params}
+        return registry.resolve(registry.validate_definition(provided, field), field)
 
     @property
     def data(self) -> Data:
@@ -185,11 +185,11 @@ def check_file(case: IndexCase) -> None:
     assert first.size_bytes == len(built(case))
     one, two = (index.search(queries, K, None, case.strong) for index in (first, second))
     _assert_same_bits(one, two)
-    with tempfile.TemporaryDirectory() as folder:
-        _assert_same_bits(one, _stored(case, folder).search(queries, K, None, case.strong))
-    together = nearest(first, column, VectorSearch(queries, K, case.metric), K, case.strong)
+    with tempfile.TemporaryDirectory() as directory:
+        _assert_same_bits(one, _stored(case, directory).search(queries, K, None, case.strong))
+    batched = nearest(first, column, VectorSearch(queries, K, case.metric), K, case.strong)
     single = [nearest(first, column, VectorSearch(query[None, :], K, case.metric), K, case.strong) for query in queries]
-    assert np.concatenate([found.scores for found in single]).tobytes() == together.scores.tobytes()
+    assert np.concatenate([found.scores for found in single]).tobytes() == batched.scores.tobytes()
     for damaged in (b"", built(case)[:-1], built(case)[:-9] + b"?" * 9):
         try:
             registry.load(memoryview(damaged))
@@ -198,11 +198,11 @@ def check_file(case: IndexCase) -> None:
         raise AssertionError("a damaged file was opened")
 
 
-def _stored(case: IndexCase, folder: str) -> VectorIndex:
+def _stored(case: IndexCase, directory: str) -> VectorIndex:
     """Save the index and open it as a query node does: memory-mapped, and for direct reads if it is disk-based."""
-    path, files = f"{folder}/index", local_files()
+    path, files = f"{directory}/index", local_files()
     Path(path).write_bytes(built(case))
-    local = files.open(path) if registry.lives_on_disk(case.index_type) else None
+    local = files.open(path) if registry.is_disk_index(case.index_type) else None
     return registry.load(files.map(path), local)
 
 
@@ -222,11 +222,11 @@ def check_time(case: IndexCase) -> None:
     if strong < COST_RATIO_MIN * weak:
         return
     initialize_thread(1)
-    asked = [(min(ROWS, index.candidates(K, params)), params) for params in (case.weak, case.strong)]
+    searches = [(min(ROWS, index.candidates(K, params)), params) for params in (case.weak, case.strong)]
     least_s = [math.inf, math.inf]
     for _ in range(TIMED_MAX):
-        for place, (count, params) in enumerate(asked):
-            least_s[place] = min(least_s[place], _thread_time_s(index, queries, count, params))
+        for position, (count, params) in enumerate(searches):
+            least_s[position] = min(least_s[position], _thread_time_s(index, queries, count, params))
         if TIME_RATIO_MIN * least_s[0] <= least_s[1]:
             return
     weak_s, strong_s = least_s

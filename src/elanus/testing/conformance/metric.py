@@ -42,14 +42,14 @@ def check_scores(extension: MetricExtension, reference: Reference) -> None:
     data = data_of(DataType.FLOAT_VECTOR)
     vectors, query = as_float32(data.stored), data.queries[0]
     untouched = vectors.copy(), query.copy()
-    wanted = _reference_scores(vectors, query[None], reference)[0]
+    expected = _reference_scores(vectors, query[None], reference)[0]
     for count in (0, 1, 2, 7, len(vectors)):
         scores = np.asarray(extension.scores(query, vectors[:count]))
         assert scores.shape == (count,), f"scores of {count} vectors have shape {scores.shape}"
-        np.testing.assert_allclose(scores, wanted[:count], rtol=TOLERANCE, atol=TOLERANCE)
+        np.testing.assert_allclose(scores, expected[:count], rtol=TOLERANCE, atol=TOLERANCE)
     alone = np.concatenate([np.asarray(extension.scores(query, vectors[row : row + 1])) for row in range(50)])
-    together = np.asarray(extension.scores(query, vectors))[:50]
-    assert alone.tobytes() == together.tobytes(), "a row's score depends on the block it is in"
+    batched = np.asarray(extension.scores(query, vectors))[:50]
+    assert alone.tobytes() == batched.tobytes(), "a row's score depends on the block it is in"
     assert (vectors == untouched[0]).all(), "vectors were changed"
     assert (query == untouched[1]).all(), "the query was changed"
     wide = np.ones((2, BLOCK_FLOATS), np.float32)

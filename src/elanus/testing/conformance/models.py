@@ -32,32 +32,32 @@ def check_embedding(name: str, dimension: int) -> None:
     """Raise a descriptive AssertionError if the installed embedding model `name` cannot fill a field."""
     worker = ModelWorker(EMBEDDINGS, name)
     for are_queries in (False, True):
-        together = _answer(worker, Task(list(TEXTS), are_queries=are_queries))
-        assert together.shape == (len(TEXTS), dimension), f"{len(TEXTS)} texts give an array of {together.shape}"
-        for place, text in enumerate(TEXTS):
-            alone = _answer(worker, Task([text], are_queries=are_queries))[0]
-            _same(alone, together[place], f"the vector of {text[:40]!r} depends on the texts beside it")
-    assert len(_answer(worker, Task(["text"] * BATCH))) == BATCH
+        batched = _call_worker(worker, Task(list(TEXTS), are_queries=are_queries))
+        assert batched.shape == (len(TEXTS), dimension), f"{len(TEXTS)} texts give an array of {batched.shape}"
+        for position, text in enumerate(TEXTS):
+            alone = _call_worker(worker, Task([text], are_queries=are_queries))[0]
+            _same(alone, batched[position], f"the vector of {text[:40]!r} depends on the texts beside it")
+    assert len(_call_worker(worker, Task(["text"] * BATCH))) == BATCH
 
 
 def check_reranker(name: str) -> None:
     """Raise a descriptive AssertionError if the installed reranking model `name` cannot rank hits."""
     worker = ModelWorker(RERANKERS, name)
     for query in (TEXTS[0], TEXTS[-1]):
-        together = _answer(worker, Task(list(TEXTS), query))
-        assert together.size == len(TEXTS), f"{len(TEXTS)} texts give an array of {together.shape}"
-        for place, text in enumerate(TEXTS):
-            alone = _answer(worker, Task([text], query))
-            _same(alone, together[place : place + 1], f"the score of {text[:40]!r} depends on the texts beside it")
-    question, answer, nothing = TEXTS[:3]
-    scores = _answer(worker, Task([answer, nothing], question))
+        batched = _call_worker(worker, Task(list(TEXTS), query))
+        assert batched.size == len(TEXTS), f"{len(TEXTS)} texts give an array of {batched.shape}"
+        for position, text in enumerate(TEXTS):
+            alone = _call_worker(worker, Task([text], query))
+            _same(alone, batched[position : position + 1], f"the score of {text[:40]!r} depends on the texts beside it")
+    question, outcome, nothing = TEXTS[:3]
+    scores = _call_worker(worker, Task([outcome, nothing], question))
     assert scores[0] > scores[1], "a text that answers the query scores no higher than one that says nothing"
 
 
-def _answer(worker: ModelWorker, task: Task) -> npt.NDArray[Any]:
+def _call_worker(worker: ModelWorker, task: Task) -> npt.NDArray[Any]:
     """Run a task through the same encoding that a server uses."""
-    told = msgspec.msgpack.decode(worker.answer(msgspec.msgpack.encode(task)), type=ArrayReply)
-    values = np.frombuffer(told.data, told.dtype).reshape(told.shape)
+    result = msgspec.msgpack.decode(worker.handle(msgspec.msgpack.encode(task)), type=ArrayReply)
+    values = np.frombuffer(result.data, result.dtype).reshape(result.shape)
     assert np.isfinite(values).all(), "a number is missing, or none"
     return values
 

@@ -98,13 +98,13 @@ async def an_empty_batch_is_refused(harness: LogHarness) -> None:
 async def appends_in_flight_keep_the_order_of_their_calls(harness: LogHarness) -> None:
     writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
     batches = [[f"{number}-{record}".encode() for record in range(number % 3 + 1)] for number in range(60)]
-    answered: list[Position] = []
+    responded: list[Position] = []
 
     async def append(batch: list[bytes]) -> None:
-        answered.append(await writer.append(batch))
+        responded.append(await writer.append(batch))
 
     await asyncio.gather(*map(append, batches))
-    assert answered == [Position(1, sequence, 0) for sequence in range(60)]
+    assert responded == [Position(1, sequence, 0) for sequence in range(60)]
     assert await everything(harness.log) == entries(1, batches)
 
 
@@ -144,16 +144,16 @@ async def appends_in_flight_at_the_fence_tell_the_truth(harness: LogHarness) -> 
     flying = [asyncio.ensure_future(old.append([bytes([number])])) for number in range(20)]
     await asyncio.sleep(0)
     await harness.log.open(PCHANNEL, 2, ORIGIN, confirmed)
-    answers = await asyncio.gather(*flying, return_exceptions=True)
+    outcomes = await asyncio.gather(*flying, return_exceptions=True)
     found = dict(await everything(harness.log))
-    for sequence, answer in enumerate(answers):
+    for sequence, outcome in enumerate(outcomes):
         position = Position(1, sequence, 0)
-        if isinstance(answer, Position):
-            assert answer == position and found.pop(position) == bytes([sequence])
-        elif isinstance(answer, OutcomeUnknownError):
+        if isinstance(outcome, Position):
+            assert outcome == position and found.pop(position) == bytes([sequence])
+        elif isinstance(outcome, OutcomeUnknownError):
             found.pop(position, None)
         else:
-            assert isinstance(answer, FencedError) and position not in found
+            assert isinstance(outcome, FencedError) and position not in found
     assert not found
 
 
@@ -266,13 +266,13 @@ async def truncation_keeps_all_at_and_above(harness: LogHarness) -> None:
         expected += entries(term, batches)
     for before in (Position(1, 4, 1), Position(2, 0, 0), Position(3, 9, 1), Position(4, 3, 0)):
         await harness.log.truncate(PCHANNEL, before)
-        kept = [entry for entry in expected if entry[0] >= before]
+        retained = [entry for entry in expected if entry[0] >= before]
         below = max(entry[0] for entry in expected if entry[0] < before)
-        assert await everything(harness.log, below) == kept
+        assert await everything(harness.log, below) == retained
         await _reads_all_or_says_truncated(harness.log, expected)
     await harness.restart()
     await harness.log.open(PCHANNEL, 5, before, confirmed)
-    assert await everything(harness.log, below) == kept
+    assert await everything(harness.log, below) == retained
     await _reads_all_or_says_truncated(harness.log, expected)
 
 
@@ -422,16 +422,16 @@ class Flight:
 
     async def append_all(self, batches: Sequence[tuple[bytes, ...]]) -> bool:
         """Append the batches concurrently. Return False if the writer failed."""
-        answers = await asyncio.gather(*(self.writer.append(batch) for batch in batches), return_exceptions=True)
+        outcomes = await asyncio.gather(*(self.writer.append(batch) for batch in batches), return_exceptions=True)
         healthy = True
-        for batch, answer in zip(batches, answers, strict=True):
+        for batch, outcome in zip(batches, outcomes, strict=True):
             position = Position(self.writer.term, self.next_sequence, 0)
             self.next_sequence += 1
-            if isinstance(answer, Position):
-                assert answer == position and healthy, "an append was acknowledged out of order"
-                self.reference.appended(answer, batch)
+            if isinstance(outcome, Position):
+                assert outcome == position and healthy, "an append was acknowledged out of order"
+                self.reference.appended(outcome, batch)
                 continue
             healthy = False
-            if not isinstance(answer, ElanusError) or isinstance(answer, OutcomeUnknownError):
+            if not isinstance(outcome, ElanusError) or isinstance(outcome, OutcomeUnknownError):
                 self.reference.uncertain(position, batch)
         return healthy

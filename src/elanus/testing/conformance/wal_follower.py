@@ -76,8 +76,8 @@ async def a_follower_that_gave_up_waiting_misses_nothing(harness: LogHarness) ->
         if not waiting.done():
             waiting.cancel()
         await appending
-        (answer,) = await asyncio.gather(waiting, return_exceptions=True)
-        found += answer if isinstance(answer, list) else []
+        (outcome,) = await asyncio.gather(waiting, return_exceptions=True)
+        found += outcome if isinstance(outcome, list) else []
     while not await follower.at_end():
         found += await _take(follower, 1)
     assert found == entries(1, [[bytes([number])] for number in range(20)])

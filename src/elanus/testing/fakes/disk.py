@@ -55,21 +55,21 @@ class _Content:
     synced: int = 0
     lost: list[tuple[int, int]] = field(default_factory=list)
 
-    def after_power_loss(self, chance: random.Random) -> _Content:
-        kept = self.synced + chance.randint(0, len(self.data) - self.synced)
-        data = bytearray(self.data[:kept])
-        if chance.random() < 0.5:
-            for sector in range(self.synced, kept, SECTOR_BYTES):
-                if chance.random() < 0.3:
-                    stop = min(kept, sector + SECTOR_BYTES)
+    def after_power_loss(self, rng: random.Random) -> _Content:
+        retained = self.synced + rng.randint(0, len(self.data) - self.synced)
+        data = bytearray(self.data[:retained])
+        if rng.random() < 0.5:
+            for sector in range(self.synced, retained, SECTOR_BYTES):
+                if rng.random() < 0.3:
+                    stop = min(retained, sector + SECTOR_BYTES)
                     data[sector:stop] = bytes(stop - sector)
         for start, stop in self.lost:
-            data[start:stop] = bytes(max(0, min(stop, kept) - start))
+            data[start:stop] = bytes(max(0, min(stop, retained) - start))
         return _Content(data, len(data))
 
 
 @dataclass(slots=True, eq=False)
-class _Folder:
+class _Directory:
     """A directory's entries: as currently visible, and as of the last sync."""
 
     seen: dict[str, _Content] = field(default_factory=dict)
@@ -77,21 +77,21 @@ class _Folder:
 
 
 def _split(path: str) -> tuple[str, str]:
-    folder, _, name = path.rstrip("/").rpartition("/")
-    return folder or "/", name
+    directory, _, name = path.rstrip("/").rpartition("/")
+    return directory or "/", name
 
 
 class _AppendFile:
     """An `AppendFile` on the in-memory disk."""
 
-    __slots__ = ("_content", "_dead", "_disk", "_life", "_path")
+    __slots__ = ("_content", "_dead", "_disk", "_incarnation", "_path")
 
     def __init__(self, disk: ForgettingDisk, content: _Content, path: str) -> None:
         self._disk = disk
         self._content = content
         self._path = path
         self._dead = False
-        self._life = disk.life
+        self._incarnation = disk.incarnation
 
     def append(self, data: bytes | memoryview) -> None:
         with self._alive(), self._disk.call("append", self._path):
@@ -118,7 +118,7 @@ class _AppendFile:
 
     @contextmanager
     def _alive(self) -> Iterator[None]:
-        if self._dead or self._life != self._disk.life:
+        if self._dead or self._incarnation != self._disk.incarnation:
             raise StorageError(f"{self._path}: the handle is closed or has failed earlier")
         try:
             yield
@@ -134,16 +134,16 @@ class _ReadFile:
         self._disk = disk
         self._path = path
         self._content = disk.content(path)
-        self.piece_count = 0
+        self.chunk_count = 0
 
-    def read_pieces(self, offsets: Sequence[int], into: Sequence[memoryview]) -> None:
+    def read_chunks(self, offsets: Sequence[int], into: Sequence[memoryview]) -> None:
         for offset, buffer in zip(offsets, into, strict=True):
             self._disk._powered()
             found = self._content.data[offset : offset + len(buffer)]
             if len(found) < len(buffer):
                 raise StorageError(f"{self._path} ends before offset {offset + len(buffer)}")
             buffer[:] = found
-        self.piece_count += len(offsets)
+        self.chunk_count += len(offsets)
 
 
 class ForgettingDisk:
@@ -153,35 +153,35 @@ class ForgettingDisk:
         self.hook = hook
         self.capacity_bytes = capacity_bytes
         self.hard_links = hard_links
-        self.life = 0
+        self.incarnation = 0
         """The number of restarts. Handles from earlier incarnations are invalid."""
         self.points = 0
         """Fault points passed so far."""
         self.synced_points = 0
         """Fault points passed so far in `sync` and `sync_directory`."""
-        self._folders: dict[str, _Folder] = {"/": _Folder()}
+        self._directories: dict[str, _Directory] = {"/": _Directory()}
         self._off = False
 
     def crash(self, seed: int) -> ForgettingDisk:
         """Cut the power, and return the disk as the next process finds it. `seed` decides what survives."""
         self._off = True
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         found = ForgettingDisk(capacity_bytes=self.capacity_bytes, hard_links=self.hard_links)
         survivors: dict[_Content, _Content] = {}
-        for path, folder in sorted(self._folders.items()):
-            names = found._folders[path] = _Folder()
-            for name in sorted(folder.seen.keys() | folder.durable.keys()):
-                content = chance.choice((folder.seen.get(name), folder.durable.get(name)))
+        for path, directory in sorted(self._directories.items()):
+            names = found._directories[path] = _Directory()
+            for name in sorted(directory.seen.keys() | directory.durable.keys()):
+                content = rng.choice((directory.seen.get(name), directory.durable.get(name)))
                 if content is None:
                     continue
                 if content not in survivors:
-                    survivors[content] = content.after_power_loss(chance)
+                    survivors[content] = content.after_power_loss(rng)
                 names.seen[name] = names.durable[name] = survivors[content]
         return found
 
     def restart(self) -> None:
         """Simulate a process crash: unsynced bytes survive, but open handles become invalid."""
-        self.life += 1
+        self.incarnation += 1
         self._off = False
 
     def damage(self, path: str, offset: int, flip: int = 0xFF) -> None:
@@ -196,11 +196,11 @@ class ForgettingDisk:
 
     def create(self, path: str) -> _AppendFile:
         with self.call("create", path):
-            folder, name = self._folder_of(path)
-            if name in folder.seen:
+            directory, name = self._directory_of(path)
+            if name in directory.seen:
                 raise FileExistsError(path)
-            folder.seen[name] = _Content()
-            return _AppendFile(self, folder.seen[name], path)
+            directory.seen[name] = _Content()
+            return _AppendFile(self, directory.seen[name], path)
 
     def read(self, path: str, offset: int = 0, length: int | None = None) -> bytes:
         self._powered()
@@ -219,59 +219,61 @@ class ForgettingDisk:
 
     def exists(self, path: str) -> bool:
         self._powered()
-        folder, name = _split(path)
-        return path in self._folders or (folder in self._folders and name in self._folders[folder].seen)
+        directory, name = _split(path)
+        return path in self._directories or (
+            directory in self._directories and name in self._directories[directory].seen
+        )
 
     def link(self, source: str, target: str) -> None:
         with self.call("link", target):
             if not self.hard_links:
                 raise NoHardLinksError("this disk makes no hard links")
             content = self.content(source)
-            folder, name = self._folder_of(target)
-            if name in folder.seen:
+            directory, name = self._directory_of(target)
+            if name in directory.seen:
                 raise FileExistsError(target)
-            folder.seen[name] = content
+            directory.seen[name] = content
 
     def rename(self, source: str, target: str) -> None:
         with self.call("rename", target):
             content = self.content(source)
-            folder, name = self._folder_of(target)
-            folder.seen[name] = content
-            from_folder, from_name = self._folder_of(source)
-            if (from_folder, from_name) != (folder, name):
-                del from_folder.seen[from_name]
+            directory, name = self._directory_of(target)
+            directory.seen[name] = content
+            from_directory, from_name = self._directory_of(source)
+            if (from_directory, from_name) != (directory, name):
+                del from_directory.seen[from_name]
 
     def remove(self, path: str) -> None:
         with self.call("remove", path):
-            folder, name = _split(path)
-            if folder in self._folders:
-                self._folders[folder].seen.pop(name, None)
+            directory, name = _split(path)
+            if directory in self._directories:
+                self._directories[directory].seen.pop(name, None)
 
     def list(self, path: str) -> list[str]:
         self._powered()
         prefix = path.rstrip("/") + "/"
-        inside = {other[len(prefix) :].split("/")[0] for other in self._folders if other.startswith(prefix)}
-        names = self._folders[path].seen.keys() if path in self._folders else ()
+        inside = {other[len(prefix) :].split("/")[0] for other in self._directories if other.startswith(prefix)}
+        names = self._directories[path].seen.keys() if path in self._directories else ()
         return sorted({*inside, *names} - {""})
 
     def make_directory(self, path: str) -> None:
         with self.call("make_directory", path):
-            while path not in self._folders:
-                self._folders[path] = _Folder()
+            while path not in self._directories:
+                self._directories[path] = _Directory()
                 path = _split(path)[0]
 
     def remove_directory(self, path: str) -> bool:
-        if path not in self._folders or self._folders[path].seen or self.list(path):
+        if path not in self._directories or self._directories[path].seen or self.list(path):
             return False
         with self.call("remove_directory", path):
-            del self._folders[path]
+            del self._directories[path]
         return True
 
     def sync_directory(self, path: str) -> None:
         with self.call("sync_directory", path):
-            if path not in self._folders:
+            if path not in self._directories:
                 raise FileNotFoundError(path)
-            self._folders[path].durable = dict(self._folders[path].seen)
+            self._directories[path].durable = dict(self._directories[path].seen)
 
     @contextmanager
     def locked(self, path: str) -> Iterator[None]:
@@ -282,7 +284,7 @@ class ForgettingDisk:
         self._powered()
         if not self.exists(path):
             raise FileNotFoundError(path)
-        return self._room()
+        return self._free_bytes()
 
     @contextmanager
     def call(self, verb: str, path: str) -> Iterator[None]:
@@ -293,10 +295,10 @@ class ForgettingDisk:
 
     def take(self, content: _Content, data: bytes) -> None:
         """Append as much as fits. Raises DiskFullError if that is not everything."""
-        room = self._room()
-        content.data += data[:room]
-        if room < len(data):
-            raise DiskFullError(f"no room on the disk: {room} of {len(data)} bytes written")
+        free = self._free_bytes()
+        content.data += data[:free]
+        if free < len(data):
+            raise DiskFullError(f"no room on the disk: {free} of {len(data)} bytes written")
 
     def _point(self, phase: str, verb: str, path: str) -> None:
         self._powered()
@@ -314,22 +316,22 @@ class ForgettingDisk:
         if self._off:
             raise PowerCut
 
-    def _folder_of(self, path: str) -> tuple[_Folder, str]:
-        folder, name = _split(path)
-        if folder not in self._folders:
+    def _directory_of(self, path: str) -> tuple[_Directory, str]:
+        directory, name = _split(path)
+        if directory not in self._directories:
             raise FileNotFoundError(path)
-        return self._folders[folder], name
+        return self._directories[directory], name
 
     def content(self, path: str) -> _Content:
         """Return a file's content. Raises FileNotFoundError."""
-        folder, name = self._folder_of(path)
-        if name not in folder.seen:
+        directory, name = self._directory_of(path)
+        if name not in directory.seen:
             raise FileNotFoundError(path)
-        return folder.seen[name]
+        return directory.seen[name]
 
-    def _room(self) -> int:
+    def _free_bytes(self) -> int:
         """Return the free bytes. An unbounded disk skips summing its files."""
         if self.capacity_bytes >= UNBOUNDED:
             return UNBOUNDED
-        contents = {id(one): one for folder in self._folders.values() for one in folder.seen.values()}
+        contents = {id(one): one for directory in self._directories.values() for one in directory.seen.values()}
         return max(0, self.capacity_bytes - sum(len(one.data) for one in contents.values()))

@@ -28,7 +28,7 @@ LATE_DELAYS_MAX: Final = 40
 """Maximum lateness of a message, as a multiple of the usual delay."""
 GIVE_UP_S: Final = 1.0
 """Timeout of a request to an unreachable broker; real clients wait longer."""
-AWAY_POLL_S: Final = 0.05
+OUTAGE_POLL_S: Final = 0.05
 
 
 @dataclass
@@ -83,12 +83,10 @@ class FaultRates:
 class HostileBroker:
     """One process's view of the broker. Implements `wal.mq.client.Broker`."""
 
-    def __init__(
-        self, runtime: Runtime, shared: StoredTopics, trouble: FaultRates, message_bytes_max: int = KIB
-    ) -> None:
+    def __init__(self, runtime: Runtime, shared: StoredTopics, rates: FaultRates, message_bytes_max: int = KIB) -> None:
         self._runtime = runtime
         self._shared = shared
-        self._trouble = trouble
+        self._fault_rates = rates
         self._message_bytes_max = message_bytes_max
         self._topics: dict[str, HostileTopic] = {}
 
@@ -96,7 +94,7 @@ class HostileBroker:
         if pchannel not in self._topics:
             stored = self._shared.setdefault(pchannel, StoredTopic())
             self._topics[pchannel] = HostileTopic(
-                self._runtime, pchannel, stored, self._trouble, self._message_bytes_max
+                self._runtime, pchannel, stored, self._fault_rates, self._message_bytes_max
             )
         return self._topics[pchannel]
 
@@ -105,36 +103,36 @@ class HostileTopic:
     """One process's view of a topic. Implements `wal.mq.client.Topic`."""
 
     def __init__(
-        self, runtime: Runtime, name: str, stored: StoredTopic, trouble: FaultRates, message_bytes_max: int = KIB
+        self, runtime: Runtime, name: str, stored: StoredTopic, rates: FaultRates, message_bytes_max: int = KIB
     ) -> None:
         self.name = name
         self.message_bytes_max = message_bytes_max
         self._runtime = runtime
         self._stored = stored
-        self._trouble = trouble
+        self._fault_rates = rates
         self._waiting: deque[tuple[bytes, asyncio.Future[Offset | None]]] = deque()
         self._sent: deque[bytes] = deque(maxlen=SENT_AGAIN_MAX)
         self._sending = False
 
     def append(self, message: bytes) -> asyncio.Future[Offset | None]:
         assert len(message) <= self.message_bytes_max, f"a message of {len(message)} bytes"
-        answer: asyncio.Future[Offset | None] = asyncio.get_running_loop().create_future()
-        self._waiting.append((message, answer))
+        ack: asyncio.Future[Offset | None] = asyncio.get_running_loop().create_future()
+        self._waiting.append((message, ack))
         if not self._sending:
             self._sending = True
             self._runtime.tasks.spawn(self._send_all(), name=f"send to {self.name}")
-        return answer
+        return ack
 
     async def beginning(self) -> FirstMessage:
         await self._travel()
         return FirstMessage(self._stored.beginning, cut=self._stored.deleted is not None)
 
     def read(self, start: Offset) -> HostileReader:
-        return HostileReader(self._runtime, self.name, self._stored, self._trouble, start)
+        return HostileReader(self._runtime, self.name, self._stored, self._fault_rates, start)
 
     async def truncate(self, before: Offset) -> None:
         await self._travel()
-        if self._strikes("losses", self._trouble.losses):
+        if self._strikes("losses", self._fault_rates.losses):
             raise StorageError(f"{self.name}: the request was lost")
         count = bisect_left(self._stored.offsets, before)
         if count:
@@ -144,93 +142,93 @@ class HostileTopic:
     async def _travel(self) -> None:
         """Simulate network delay. Raises StorageError if the broker stays unreachable."""
         clock = self._runtime.clock
-        await clock.sleep(self._trouble.delay_s * self._runtime.random.uniform())
+        await clock.sleep(self._fault_rates.delay_s * self._runtime.random.uniform())
         gives_up_s = clock.monotonic_s() + GIVE_UP_S
-        while self._trouble.away:
-            self._trouble.struck("away")
+        while self._fault_rates.away:
+            self._fault_rates.struck("away")
             if clock.monotonic_s() >= gives_up_s:
                 raise StorageError(f"{self.name}: the broker does not answer")
-            await clock.sleep(AWAY_POLL_S)
+            await clock.sleep(OUTAGE_POLL_S)
 
     def _strikes(self, what: str, likely: float) -> bool:
         if self._runtime.random.uniform() >= likely:
             return False
-        self._trouble.struck(what)
+        self._fault_rates.struck(what)
         return True
 
     async def _send_all(self) -> None:
         while self._waiting:
             try:
                 await self._travel()
-                is_lost = self._strikes("losses", self._trouble.losses)
+                is_lost = self._strikes("losses", self._fault_rates.losses)
             except StorageError:
                 is_lost = True
-            message, answer = self._waiting.popleft()
+            message, ack = self._waiting.popleft()
             if is_lost:
-                self._lose(message, answer)
+                self._lose(message, ack)
             else:
-                self._runtime.tasks.spawn(self._answer(answer, self._store(message)), name=f"answer of {self.name}")
+                self._runtime.tasks.spawn(self._acknowledge(ack, self._store(message)), name=f"answer of {self.name}")
         self._sending = False
 
     def _store(self, message: bytes) -> Offset | None:
         """Store the message, possibly with duplicates, and return the offset to acknowledge."""
-        chance = self._runtime.random.below(5) if self._strikes("copies", self._trouble.copies) else -1
-        if chance == 0:  # a new run of offsets, as after a broker failover
+        rng = self._runtime.random.below(5) if self._strikes("copies", self._fault_rates.copies) else -1
+        if rng == 0:  # a new run of offsets, as after a broker failover
             self._stored.next = Offset(self._stored.next.run + 1, 0)
-        told: Offset | None = self._stored.store(message)
+        reported: Offset | None = self._stored.store(message)
         self._sent.append(message)
-        if chance in (1, 2):
+        if rng in (1, 2):
             for again in list(self._sent)[-1 - self._runtime.random.below(SENT_AGAIN_MAX) :]:
                 copy = self._stored.store(again)
-            told = copy if chance == 2 else told
-        return None if chance == 3 else told
+            reported = copy if rng == 2 else reported
+        return None if rng == 3 else reported
 
-    def _lose(self, message: bytes, answer: asyncio.Future[Offset | None]) -> None:
-        chance = self._runtime.random.below(3)
-        if chance == 0:
+    def _lose(self, message: bytes, ack: asyncio.Future[Offset | None]) -> None:
+        rng = self._runtime.random.below(3)
+        if rng == 0:
             self._store(message)
-        elif chance == 1:
+        elif rng == 1:
             self._arrive_late(message)
-        self._tell_nothing(answer)
+        self._drop_acknowledgement(ack)
 
     def _arrive_late(self, message: bytes) -> None:
         """Store the message after a delay, even if its sender has exited by then."""
-        delay_s = LATE_DELAYS_MAX * self._trouble.delay_s * self._runtime.random.uniform()
+        delay_s = LATE_DELAYS_MAX * self._fault_rates.delay_s * self._runtime.random.uniform()
         asyncio.get_running_loop().call_later(delay_s, self._stored.store, message, context=contextvars.Context())
 
-    async def _answer(self, answer: asyncio.Future[Offset | None], told: Offset | None) -> None:
+    async def _acknowledge(self, ack: asyncio.Future[Offset | None], reported: Offset | None) -> None:
         try:
             await self._travel()
         except StorageError:
-            self._tell_nothing(answer)
-        if not answer.done():
-            answer.set_result(told)
+            self._drop_acknowledgement(ack)
+        if not ack.done():
+            ack.set_result(reported)
 
-    def _tell_nothing(self, answer: asyncio.Future[Offset | None]) -> None:
-        if not answer.done():
-            answer.set_exception(OutcomeUnknownError(f"{self.name}: no answer came"))
-            answer.exception()
+    def _drop_acknowledgement(self, ack: asyncio.Future[Offset | None]) -> None:
+        if not ack.done():
+            ack.set_exception(OutcomeUnknownError(f"{self.name}: no answer came"))
+            ack.exception()
 
 
 class HostileReader:
     """Implements `wal.mq.client.TopicReader`."""
 
-    def __init__(self, runtime: Runtime, name: str, stored: StoredTopic, trouble: FaultRates, start: Offset) -> None:
+    def __init__(self, runtime: Runtime, name: str, stored: StoredTopic, rates: FaultRates, start: Offset) -> None:
         self._runtime = runtime
         self._name = name
         self._stored = stored
-        self._trouble = trouble
+        self._fault_rates = rates
         self._next = start
 
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
         while True:
-            await self._runtime.clock.sleep(AWAY_POLL_S if self._trouble.away else 0)
-            if self._trouble.away:
+            await self._runtime.clock.sleep(OUTAGE_POLL_S if self._fault_rates.away else 0)
+            if self._fault_rates.away:
                 continue
             if self._stored.deleted is not None and self._next <= self._stored.deleted:
                 raise TruncatedError(f"{self._name}: {self._next} was truncated")
-            place = bisect_left(self._stored.offsets, self._next)
-            some = slice(place, place + 1 + self._runtime.random.below(MESSAGES_READ_MAX))
+            position = bisect_left(self._stored.offsets, self._next)
+            some = slice(position, position + 1 + self._runtime.random.below(MESSAGES_READ_MAX))
             found = list(zip(self._stored.offsets[some], self._stored.messages[some], strict=True))
             if found:
                 last = found[-1][0]

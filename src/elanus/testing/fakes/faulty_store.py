@@ -18,10 +18,10 @@ _Keys = list[str]
 class FaultyObjectStore:
     """One process's `ObjectStore` on a shared `MemoryObjectStore`. `trouble` is the fraction of faulty calls."""
 
-    def __init__(self, runtime: Runtime, shared: MemoryObjectStore, trouble: float, delay_s: float = 0.02) -> None:
+    def __init__(self, runtime: Runtime, shared: MemoryObjectStore, fault_rate: float, delay_s: float = 0.02) -> None:
         self._runtime = runtime
         self._shared = shared
-        self._trouble = trouble
+        self._fault_rates = fault_rate
         self._delay_s = delay_s
         self.stopped = False
         """While True, no call is executed or answered."""
@@ -29,17 +29,17 @@ class FaultyObjectStore:
     async def put(self, key: str, data: Content) -> None:
         content = b"".join(buffers(data))
         await self._travel()
-        chance = self._runtime.random.uniform()
-        if chance < self._trouble / 4:
+        rng = self._runtime.random.uniform()
+        if rng < self._fault_rates / 4:
             raise StorageError("the request was lost")
-        if chance < self._trouble / 2:
+        if rng < self._fault_rates / 2:
             self._later(key, content)
             raise StorageError("the request is late")
-        if chance < self._trouble * 3 / 4:
+        if rng < self._fault_rates * 3 / 4:
             self._later(key, content)
         await self._shared.put(key, content)
         await self._travel()
-        if chance > 1 - self._trouble / 2:
+        if rng > 1 - self._fault_rates / 2:
             raise StorageError("the reply was lost")
 
     def _later(self, key: str, content: bytes) -> None:
@@ -53,23 +53,23 @@ class FaultyObjectStore:
         self._runtime.tasks.spawn(execute(), name=f"late put {key}")
 
     async def get(self, key: str) -> bytes:
-        await self._ask()
+        await self._call()
         return await self._shared.get(key)
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
-        await self._ask()
+        await self._call()
         return await self._shared.get_range(key, offset, length)
 
     async def list(self, prefix: str) -> _Keys:
-        await self._ask()
+        await self._call()
         return await self._shared.list(prefix)
 
     async def delete(self, key: str) -> None:
-        await self._ask()
+        await self._call()
         await self._shared.delete(key)
 
     async def stat(self, key: str) -> ObjectInfo | None:
-        await self._ask()
+        await self._call()
         return await self._shared.stat(key)
 
     async def map(self, key: str) -> memoryview:
@@ -78,9 +78,9 @@ class FaultyObjectStore:
     def local_path(self, key: str) -> str | None:
         return self._shared.local_path(key)
 
-    async def _ask(self) -> None:
+    async def _call(self) -> None:
         await self._travel()
-        if self._runtime.random.uniform() < self._trouble / 8:
+        if self._runtime.random.uniform() < self._fault_rates / 8:
             raise StorageError("the request or its reply was lost")
 
     async def _travel(self) -> None:

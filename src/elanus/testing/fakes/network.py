@@ -87,8 +87,8 @@ class MemoryTransport:
 
         async def encoded(*positional: Any, **named: Any) -> Any:
             there = self._reach(address, protocol)
-            border: Any = there.behind_codec(protocol)
-            return await self._run(there, method, lambda: getattr(border, method.name)(*positional, **named))
+            boundary: Any = there.behind_codec(protocol)
+            return await self._run(there, method, lambda: getattr(boundary, method.name)(*positional, **named))
 
         return encoded if self._codec else direct
 

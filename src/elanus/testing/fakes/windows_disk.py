@@ -39,9 +39,9 @@ _RESERVED: Final = re.compile(r'.*[<>:"\\|?*\x00-\x1f].*|.*[. ]|(con|prn|aux|nul
 
 def as_on_windows(disk: ForgettingDisk, seed: int | str = 0) -> DeferredRemovalFiles:
     """Return the `Files` that a new process has on Windows. `seed` decides what the scanner holds."""
-    chance = random.Random(f"{seed} tombstones")
+    rng = random.Random(f"{seed} tombstones")
     windows = WindowsDisk(disk, seed)
-    return DeferredRemovalFiles(windows, lambda: f"{chance.getrandbits(64):016x}", windows.pause)
+    return DeferredRemovalFiles(windows, lambda: f"{rng.getrandbits(64):016x}", windows.pause)
 
 
 class _Writing:
@@ -70,10 +70,10 @@ class WindowsDisk:
 
     def __init__(self, disk: ForgettingDisk, seed: int | str = 0, scanned_share: float = SCANNED_SHARE) -> None:
         self._disk = disk
-        self._chance = random.Random(f"{seed} scanner")
+        self._rng = random.Random(f"{seed} scanner")
         self._scanned_share = scanned_share
         self._calls = 0
-        self._holders: Counter[object] = Counter()
+        self._open_handles: Counter[object] = Counter()
         """The number of handles and mappings of each file's content, which hard links share."""
         self._scans: dict[object, tuple[int, bool]] = {}
         """The call at which a content's scan ends, and whether it bars reading."""
@@ -113,7 +113,11 @@ class WindowsDisk:
             return path
         ends, bars_reading = self._scans.get(content, (0, False))
         is_scanned = self._calls < ends and (bars_reading or action != "read")
-        if is_scanned or (action == "remove" and self._holders[content]) or (action == "read" and path in self._locked):
+        if (
+            is_scanned
+            or (action == "remove" and self._open_handles[content])
+            or (action == "read" and path in self._locked)
+        ):
             self.refusals += 1
             raise FileBusyError(f"cannot {action} {path}: it is in use")
         return path
@@ -121,12 +125,12 @@ class WindowsDisk:
     def _hold(self, path: str, *, is_scanned_after: bool = False) -> Callable[[], None]:
         """Count a handle or mapping of a file, and return the function that ends it."""
         content = self._disk.content(path)
-        self._holders[content] += 1
-        is_scanned = is_scanned_after and self._chance.random() < self._scanned_share
-        calls, bars_reading = self._chance.randint(1, SCAN_CALLS_MAX), self._chance.random() < EXCLUSIVE_SHARE
+        self._open_handles[content] += 1
+        is_scanned = is_scanned_after and self._rng.random() < self._scanned_share
+        calls, bars_reading = self._rng.randint(1, SCAN_CALLS_MAX), self._rng.random() < EXCLUSIVE_SHARE
 
         def release() -> None:
-            self._holders[content] -= 1
+            self._open_handles[content] -= 1
             if is_scanned:
                 self._scans[content] = (self._calls + calls, bars_reading)
 

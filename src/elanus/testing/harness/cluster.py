@@ -75,8 +75,8 @@ class GatedMeta:
     def __init__(self, store: MetaStore) -> None:
         self._store = store
         self._shut = asyncio.Event()
-        self._answers = asyncio.Event()
-        self._answers.set()
+        self._gate = asyncio.Event()
+        self._gate.set()
         self._loses = False
 
     def shut(self) -> None:
@@ -89,11 +89,11 @@ class GatedMeta:
 
     def withhold(self) -> None:
         """Let transactions commit, but hold back their replies."""
-        self._answers.clear()
+        self._gate.clear()
 
     def answer(self) -> None:
         """Deliver the withheld replies."""
-        self._answers.set()
+        self._gate.set()
 
     def lose(self) -> None:
         """Let the next write commit, but lose its reply."""
@@ -118,7 +118,7 @@ class GatedMeta:
     async def transact(self, compares: Sequence[Compare], operations: Sequence[Operation]) -> TransactionResult:
         self._check()
         result = await self._store.transact(compares, operations)
-        await self._answers.wait()
+        await self._gate.wait()
         if self._loses and operations:
             self._loses = False
             raise OutcomeUnknownError("the answer of the meta store was lost")
@@ -230,10 +230,10 @@ class ClusterWorld:
         self.network.vanish(name)
         await member.tasks.cancel_all()
 
-    async def leave(self, name: str, patience_s: float = 60.0) -> None:
+    async def leave(self, name: str, retry_timeout_s: float = 60.0) -> None:
         """Stop a process as SIGTERM does: it drains and then leaves."""
         member = self.members[name]
-        assert await member.process.drain(patience_s), f"{name} could not hand over all it holds"
+        assert await member.process.drain(retry_timeout_s), f"{name} could not hand over all it holds"
         await member.process.stop()
         await member.tasks.cancel_all()
         del self.members[name]

@@ -4,7 +4,7 @@
     await definer.act()          # runs one operation and records its outcome
     await definer.check()        # AssertionError if the catalog differs from what was acknowledged
 
-The catalog is modeled as one flat dict (`read_definitions`). An unacknowledged call may have been applied, or may be
+The catalog is modeled as one flat dict (`read_catalog`). An unacknowledged call may have been applied, or may be
 applied later. Once another DDL call is acknowledged, the earlier one has either been applied or never will be.
 """
 
@@ -54,7 +54,7 @@ COLLECTIONS_MAX: Final = 4
 INDEX: Final = {"index_type": "FLAT", "metric_type": "L2"}
 
 
-async def read_definitions(proxy: Frontend) -> Catalog:
+async def read_catalog(proxy: Frontend) -> Catalog:
     """Return the whole catalog as a flat dict."""
     found: Catalog = {f"role {one.name}": one.description for one in (await proxy.policy()).roles}
     for name in await proxy.list_resource_groups():
@@ -80,24 +80,24 @@ async def read_definitions(proxy: Frontend) -> Catalog:
 class DdlWorkload:
     """Issues random DDL and compares the catalog with the acknowledged calls."""
 
-    def __init__(self, place: ClientEnvironment, chance: random.Random) -> None:
+    def __init__(self, environment: ClientEnvironment, rng: random.Random) -> None:
         self.known: Catalog = {}
-        self._place = place
-        self._chance = chance
+        self._environment = environment
+        self._rng = rng
         self._number = 0
         self._doubtful: Catalog = {}
         """The values that unacknowledged calls may have given these entries."""
 
     @property
     def _proxy(self) -> Frontend:
-        return self._place.proxy
+        return self._environment.proxy
 
     async def act(self) -> None:
         """Run one DDL operation, or write some rows."""
         if not self.known:
             await self.check()
         if not self._doubtful:
-            step = self._chance.choice(STEPS)(self)
+            step = self._rng.choice(STEPS)(self)
             if step is not None:
                 await self._take(*step)
         elif await self._take(*self.create_role()):
@@ -110,14 +110,14 @@ class DdlWorkload:
         try:
             await call
         except ElanusError:
-            await self._place.sleep(0.1)
+            await self._environment.sleep(0.1)
             return False
         self.known, self._doubtful = _changed(self.known, changes), before
         return True
 
     async def check(self) -> None:
         """Compare the catalog with the model; unacknowledged changes may be present or absent."""
-        found = await read_definitions(self._proxy)
+        found = await read_catalog(self._proxy)
         if self.known:
             possible = _changed(self.known, self._doubtful)
             wrong = {
@@ -136,7 +136,7 @@ class DdlWorkload:
     def _some(self, start: str, end: str = "") -> str | None:
         """Pick a random key with this prefix and suffix, and return the part between them."""
         keys = [key for key in self.known if key.startswith(start) and key.endswith(end)]
-        return self._chance.choice(keys)[len(start) :].removesuffix(end) if keys else None
+        return self._rng.choice(keys)[len(start) :].removesuffix(end) if keys else None
 
     def _collection(self) -> str | None:
         return self._some("", " fields")
@@ -150,7 +150,7 @@ class DdlWorkload:
             return None
         name = self._new("c")
         schema = CollectionSchema(name=name, fields=FIELDS)
-        request = CreateCollectionRequest(schema=schema, shard_count=self._chance.randint(1, 2))
+        request = CreateCollectionRequest(schema=schema, shard_count=self._rng.randint(1, 2))
         fields = [field.name for field in FIELDS]
         changes = {f"{name} fields": fields, f"{name} partition _default": True}
         return self._proxy.create_collection(request), changes
@@ -299,7 +299,7 @@ class DdlWorkload:
         if name is None:
             return None
         self._number += 1
-        return Client(self._place, name).upsert([row(self._number % 20, self._number)]), {}
+        return Client(self._environment, name).upsert([row(self._number % 20, self._number)]), {}
 
     def flush(self) -> Step | None:
         name = self._collection()

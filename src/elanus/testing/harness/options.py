@@ -68,13 +68,15 @@ class Options(StoreOptions, frozen=True, kw_only=True):
 class Parts:
     """Creates the stores and roles of a test server; override a method to inject a fault."""
 
-    async def objects(self, runtime: Runtime, folder: str, on_failure: Callable[[StorageError], None]) -> ObjectStore:
+    async def objects(
+        self, runtime: Runtime, directory: str, on_failure: Callable[[StorageError], None]
+    ) -> ObjectStore:
         """Open the object store."""
-        return await open_posix(runtime, f"{folder}/objects", on_failure)
+        return await open_posix(runtime, f"{directory}/objects", on_failure)
 
-    def log(self, runtime: Runtime, folder: str, options: Options) -> Log:
+    def log(self, runtime: Runtime, directory: str, options: Options) -> Log:
         """Create the log."""
-        return FileLog(runtime, f"{folder}/wal", file_bytes_max=options.log_file_bytes_max)
+        return FileLog(runtime, f"{directory}/wal", file_bytes_max=options.log_file_bytes_max)
 
     def streaming(self, *arguments: Any) -> StreamingNode:
         """Create the streaming node."""

@@ -39,7 +39,7 @@ from elanus.nodes.protocols.contracts import Coordinator, Frontend, Streaming
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.read_workers.primary import ReadWorkers
-from elanus.nodes.read_workers.protocol import Origin
+from elanus.nodes.read_workers.protocol import Primary
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.read_worker import PrimaryStreamingNode
 from elanus.objects.store import ObjectStore
@@ -87,17 +87,17 @@ class VirtualBackend:
         self.disk = disk if disk is not None else ForgettingDisk()
         self.clock = VirtualClock()
         self._state = State()
-        self._lives = 0
+        self._incarnations = 0
 
     def doors(self, on_failure: Callable[[str, BaseException], None]) -> Runtime:
-        self._lives += 1
-        seed = self.seed * 1000 + self._lives
+        self._incarnations += 1
+        seed = self.seed * 1000 + self._incarnations
         self.disk.make_directory(self.folder)
         return Runtime(self.clock, SeededRandom(seed), LoopTasks(on_failure), InlineCompute(seed), self.disk)
 
     async def meta(self, runtime: Runtime) -> LocalMetaStore:
-        kept = [item for item in self._state.items.values() if item.lease == NO_LEASE]
-        self._state = State(kept, self._state.revision + 1)
+        retained = [item for item in self._state.items.values() if item.lease == NO_LEASE]
+        self._state = State(retained, self._state.revision + 1)
         return LocalMetaStore(runtime, self._state, None)
 
     def ended(self, runtime: Runtime) -> None:
@@ -111,8 +111,8 @@ class VirtualBackend:
 class RealBackend:
     """A real directory with SQLite, the system clock and threads."""
 
-    def __init__(self, folder: str) -> None:
-        self.folder = folder
+    def __init__(self, directory: str) -> None:
+        self.folder = directory
 
     def doors(self, on_failure: Callable[[str, BaseException], None]) -> RealRuntime:
         return real_runtime(on_failure, cores=2)
@@ -162,7 +162,7 @@ class World:
     origin: str = ""
     _process: Process | None = None
     _starting: Runtime | None = None
-    _lead: SoleLeadership | None = None
+    _leadership: SoleLeadership | None = None
 
     @property
     def process(self) -> Process:
@@ -191,50 +191,55 @@ class World:
         runtime = self._starting = self.backend.doors(self._on_failure)
         meta = await self.backend.meta(runtime)
         roles = self.parts(await self._context(runtime, meta))
-        given = roles.context
-        objects, log = RecordingObjects(given.objects, self.object_history), RecordingLog(given.log, self.log_history)
-        roles.context = replace(given, objects=objects, log=log)
-        border: RoleBoundary = through_codec if self.options.codec else no_boundary
-        mirrors = None if self.transport is None else self._read_workers(self.transport, roles)
-        made = roles.together(NODE_ID, self.options.query_nodes, border if mirrors is None else mirrors.border)
-        proxy = border(made.proxy, Frontend)
-        self._process = Process(
-            runtime, meta, objects, log, given.events, proxy, made.streaming, made.query, made.data, made.coordinator
+        context = roles.context
+        objects, log = (
+            RecordingObjects(context.objects, self.object_history),
+            RecordingLog(context.log, self.log_history),
         )
-        self._lead = await roles.elect_sole_coordinator(NODE_ID, made.coordinator)
-        if mirrors is not None and self.transport is not None:
-            mirrors.start(made.coordinator.leader.peers, controls_access=False)
-            offered = {Origin: mirrors, Coordinator: made.known_coordinator, Streaming: made.streaming}
+        roles.context = replace(context, objects=objects, log=log)
+        boundary: RoleBoundary = through_codec if self.options.codec else no_boundary
+        read_workers = None if self.transport is None else self._read_workers(self.transport, roles)
+        made = roles.build_all(
+            NODE_ID, self.options.query_nodes, boundary if read_workers is None else read_workers.boundary
+        )
+        proxy = boundary(made.proxy, Frontend)
+        self._process = Process(
+            runtime, meta, objects, log, context.events, proxy, made.streaming, made.query, made.data, made.coordinator
+        )
+        self._leadership = await roles.elect_sole_coordinator(NODE_ID, made.coordinator)
+        if read_workers is not None and self.transport is not None:
+            read_workers.start(made.coordinator.leader.peers, controls_access=False)
+            offered = {Primary: read_workers, Coordinator: made.known_coordinator, Streaming: made.streaming}
             self.origin = await self.transport.serve(cast("dict[type, object]", offered))
 
     @staticmethod
     def _read_workers(transport: Transport, roles: Roles) -> ReadWorkers:
-        given = roles.context
-        log = FeedingLog(given.log)
-        roles.context = replace(given, log=log)
+        context = roles.context
+        log = FeedingLog(context.log)
+        roles.context = replace(context, log=log)
         roles.streaming_kind = PrimaryStreamingNode
         return ReadWorkers(
-            given.runtime, given.events, Manifests(given.runtime, given.meta, given.objects), log, transport
+            context.runtime, context.events, Manifests(context.runtime, context.meta, context.objects), log, transport
         )
 
     async def _context(self, runtime: Runtime, meta: LocalMetaStore) -> ProcessContext:
-        folder, on_failure = self.backend.folder, partial(self._on_failure, "object store")
+        directory, on_failure = self.backend.folder, partial(self._on_failure, "object store")
         stores = self.parts if isinstance(self.parts, Parts) else Parts()
         return ProcessContext(
             runtime,
             meta,
-            await stores.objects(runtime, folder, on_failure),
-            stores.log(runtime, folder, self.options),
+            await stores.objects(runtime, directory, on_failure),
+            stores.log(runtime, directory, self.options),
             Events(runtime.clock.now_ms, level=Level.ERROR, sink=discard),
             self.options.settings(),
-            partial(runtime.files.free_bytes, folder),
+            partial(runtime.files.free_bytes, directory),
         )
 
     async def stop(self) -> None:
         """Stop the process as SIGTERM does, without flushing."""
         process, self._process = self.process, None
-        if self._lead is not None and not self.failures:
-            await self._lead.leave()
+        if self._leadership is not None and not self.failures:
+            await self._leadership.leave()
         await process.streaming.close()
         await self._end(process.runtime)
         await process.meta.close()

@@ -32,7 +32,7 @@ _SEEDS_APART: Final = 16
 """Runs per forked process. The first run pays for copy-on-write, and the garbage of all runs must fit in memory."""
 
 
-def _say(lines: Iterable[str]) -> None:
+def _print_line(lines: Iterable[str]) -> None:
     sys.stdout.writelines(f"{line}\n" for line in lines)
     sys.stdout.flush()
 
@@ -48,8 +48,8 @@ def replay(seed: int, shape: str, *, messages: bool) -> int:
     """Run one seed and print its timeline."""
     outcome = play(plan_of(seed, shape))
     if outcome.trace is not None:
-        _say(outcome.trace.lines(messages=messages))
-    _say(_verdict(outcome))
+        _print_line(outcome.trace.lines(messages=messages))
+    _print_line(_verdict(outcome))
     return _FAILED if outcome.failure else 0
 
 
@@ -72,16 +72,16 @@ def hunt(first: int, runs_max: int | None, shape: str) -> int:
         outcome = play(plan_of(seed, shape))
         tally.add(outcome, time.process_time() - begun_s)
         if outcome.failure:
-            _say([*_verdict(outcome), f"shrinking {kind_of(outcome.failure)} …"])
+            _print_line([*_verdict(outcome), f"shrinking {kind_of(outcome.failure)} …"])
             small = Shrinker(play).shrink(outcome)
             if small.trace is not None:
-                _say(small.trace.lines(messages=False))
-            _say([*_verdict(small), "", regression_test(small)])
+                _print_line(small.trace.lines(messages=False))
+            _print_line([*_verdict(small), "", regression_test(small)])
             return _FAILED
         if tally.runs % _REPORT_EVERY == 0:
-            _say(tally.lines()[:1])
+            _print_line(tally.lines()[:1])
         seed += 1
-    _say(tally.lines())
+    _print_line(tally.lines())
     return 0
 
 
@@ -98,11 +98,11 @@ def batch(seeds: Iterable[int], counted_max: int, shape: str, cpu_s: float, repo
     left = iter(seeds)
     while tally.counted < counted_max and tally.cpu_s < cpu_s:
         some = tuple(islice(left, min(_SEEDS_APART, counted_max - tally.counted)))
-        given, used_s = run_forked(partial(_tally_of, some, shape))
-        one: Tally = pickle.loads(given)
+        output, used_s = run_forked(partial(_tally_of, some, shape))
+        one: Tally = pickle.loads(output)
         tally.merge(one, used_s)
-        _say(f"seed {failed}: {why}" for failed, why in one.failures)
-    _say(tally.lines())
+        _print_line(f"seed {failed}: {why}" for failed, why in one.failures)
+    _print_line(tally.lines())
     if report:
         with open(report, "wb") as file:
             file.write(tally.encoded())
@@ -138,12 +138,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     some.add_argument("--cpu", type=float, default=600.0, help="CPU time limit in seconds")
     some.add_argument("--report", default="", help="write the totals to this file as JSON")
-    asked = parser.parse_args(arguments)
-    if asked.command == "replay":
-        return replay(asked.seed, asked.shape, messages=asked.messages)
-    if asked.command == "batch":
-        return batch(count(asked.first, asked.step), asked.count, asked.shape, asked.cpu, asked.report)
-    return hunt(asked.first, asked.count, asked.shape)
+    args = parser.parse_args(arguments)
+    if args.command == "replay":
+        return replay(args.seed, args.shape, messages=args.messages)
+    if args.command == "batch":
+        return batch(count(args.first, args.step), args.count, args.shape, args.cpu, args.report)
+    return hunt(args.first, args.count, args.shape)
 
 
 if __name__ == "__main__":

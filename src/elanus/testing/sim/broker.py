@@ -24,7 +24,7 @@ class SimBroker:
         self._topics: StoredTopics = {}
         self._troubles: dict[str, FaultRates] = {}
 
-    def trouble(self, host: Host) -> FaultRates:
+    def inject_faults(self, host: Host) -> FaultRates:
         """Return the host's mutable fault rates."""
 
         def struck(what: str) -> None:
@@ -34,10 +34,10 @@ class SimBroker:
 
     def log(self, host: Host, runtime: Runtime) -> BrokerLog:
         """Create the log for the host's process."""
-        return BrokerLog(runtime, HostileBroker(runtime, self._topics, self.trouble(host), MESSAGE_BYTES_MAX))
+        return BrokerLog(runtime, HostileBroker(runtime, self._topics, self.inject_faults(host), MESSAGE_BYTES_MAX))
 
     def calm(self) -> None:
         """Clear the faults of all hosts."""
-        for trouble in self._troubles.values():
-            trouble.copies = trouble.losses = 0.0
-            trouble.away = False
+        for failure in self._troubles.values():
+            failure.copies = failure.losses = 0.0
+            failure.away = False

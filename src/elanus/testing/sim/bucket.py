@@ -22,7 +22,7 @@ from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.store import Content, ObjectExistsError, ObjectInfo, ObjectNotFoundError, buffers
 from elanus.testing.history import ObjectHistory
 from elanus.testing.sim.hosts import Host
-from elanus.testing.sim.loop import current_life, nap
+from elanus.testing.sim.loop import current_incarnation, nap
 from elanus.testing.sim.trace import Trace
 
 ATTEMPTS_MAX: Final = 3
@@ -30,7 +30,7 @@ GET_S: Final = (0.0005, 0.002)
 PUT_S: Final = (0.002, 0.008)
 LATE_S_MAX: Final = 4.0
 LIST_LAG_S: Final = 2.0
-_CHANGES_KEPT_MAX: Final = 4096
+_RETAINED_CHANGES_MAX: Final = 4096
 
 
 class BucketFaults:
@@ -56,13 +56,13 @@ class BucketFaults:
 class Bucket:
     """The stored objects, and a log of recent additions and removals."""
 
-    def __init__(self, chance: random.Random, trace: Trace, history: ObjectHistory) -> None:
+    def __init__(self, rng: random.Random, trace: Trace, history: ObjectHistory) -> None:
         self.store = MemoryObjectStore()
         self.history = history
-        self.chance = chance
+        self.rng = rng
         self.trace = trace
         self._loop = asyncio.get_running_loop()
-        self._changes: deque[tuple[float, str, bool]] = deque(maxlen=_CHANGES_KEPT_MAX)
+        self._changes: deque[tuple[float, str, bool]] = deque(maxlen=_RETAINED_CHANGES_MAX)
         self._contents: dict[str, bytes] = {}
         self.damaged: dict[str, str] = {}
         """The objects that clients now find `flipped`, `truncated` or `missing`."""
@@ -95,8 +95,8 @@ class Bucket:
             await self.store.delete(key)
             del self._contents[key]
             self._changes.append((self._loop.time(), key, False))
-            for tell in self.seen_deletes:
-                tell(key, by)
+            for notify in self.seen_deletes:
+                notify(key, by)
 
     def stored_keys(self) -> list[str]:
         """Return all keys, bypassing latency and faults."""
@@ -119,7 +119,7 @@ class Bucket:
     def put_later(self, key: str, content: bytes) -> None:
         """Apply a put after a random delay, when its client has stopped waiting."""
         nobody = contextvars.Context()
-        self._loop.call_later(self.chance.random() * LATE_S_MAX, self._land, key, content, context=nobody)
+        self._loop.call_later(self.rng.random() * LATE_S_MAX, self._land, key, content, context=nobody)
 
     def _land(self, key: str, content: bytes) -> None:
         self.trace.note("bucket", "late put", key)
@@ -165,11 +165,11 @@ class BucketClient:
         return True
 
     async def get(self, key: str) -> bytes:
-        await self._ask(key)
+        await self._call(key)
         return self._as_damaged(key, await self._bucket.store.get(key))
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
-        await self._ask(key)
+        await self._call(key)
         if key in self._bucket.damaged:
             return self._as_damaged(key, await self._bucket.store.get(key))[offset : offset + length]
         return await self._bucket.store.get_range(key, offset, length)
@@ -186,17 +186,17 @@ class BucketClient:
         )
 
     async def list(self, prefix: str) -> list[str]:
-        await self._ask(prefix)
+        await self._call(prefix)
         stale = self._strikes("object_stale", self._faults.stale_list, prefix)
         return await self._bucket.list(prefix, LIST_LAG_S if stale else 0.0)
 
     async def delete(self, key: str) -> None:
-        await self._ask(key)
+        await self._call(key)
         await self._bucket.delete(key, self._host.name)
         self._bucket.trace.note(self._host.name, "delete", key)
 
     async def stat(self, key: str) -> ObjectInfo | None:
-        await self._ask(key)
+        await self._call(key)
         return await self._bucket.store.stat(key)
 
     async def map(self, key: str) -> memoryview:
@@ -205,7 +205,7 @@ class BucketClient:
     def local_path(self, key: str) -> str | None:
         return None
 
-    async def _ask(self, key: str) -> None:
+    async def _call(self, key: str) -> None:
         """Simulate a round trip, retrying a few times on 503."""
         for _ in range(ATTEMPTS_MAX):
             await self._travel(GET_S)
@@ -214,14 +214,14 @@ class BucketClient:
         raise StorageError(f"{key}: no answer from the bucket")
 
     async def _travel(self, between_s: tuple[float, float]) -> None:
-        chance, least = self._bucket.chance, between_s[0]
-        await nap(least + chance.random() * (between_s[1] - least + self._faults.slow_s))
-        life = current_life()
-        if life is not None:
-            life.check()
+        rng, least = self._bucket.rng, between_s[0]
+        await nap(least + rng.random() * (between_s[1] - least + self._faults.slow_s))
+        incarnation = current_incarnation()
+        if incarnation is not None:
+            incarnation.check()
 
     def _strikes(self, fault: str, likely: float, key: str) -> bool:
-        if likely and self._bucket.chance.random() < likely:
+        if likely and self._bucket.rng.random() < likely:
             self._bucket.trace.strike(fault, self._host.role, self._host.name, key)
             return True
         return False

@@ -85,7 +85,7 @@ class Cluster:
         self.bucket.seen_deletes.append(onlooker.deleted)
         self._make = make
         self._is_stopped = False
-        self._chance = random.Random(f"{plan.seed} shape")
+        self._rng = random.Random(f"{plan.seed} shape")
         self._settings = Settings(
             log=LogSettings(pchannel_count=plan.pchannel_count, eager_shards_max=plan.eager_shards_max),
             segment=SegmentSettings(
@@ -152,15 +152,15 @@ class Cluster:
         """Kill the host's process and schedule its restart."""
         self.processes.pop(host.name, None)
         host.end(power_seed=power_seed)
-        self.network.later(self._chance.random() * DOWN_S_MAX, lambda: self._begin(host))
+        self.network.later(self._rng.random() * DOWN_S_MAX, lambda: self._begin(host))
 
     def install(self, install: Install) -> None:
         """Restart a host with another release, as SIGTERM does. A process that is still starting is killed."""
         host, process = self.hosts[install.host], self.processes.get(install.host)
         self._releases[host.name] = install.release
         self.trace.note(host.name, "installs", f"release {install.release}")
-        if host.life is not None and process is not None:
-            host.life.start(self._leave(host, process), "leave")
+        if host.incarnation is not None and process is not None:
+            host.incarnation.start(self._leave(host, process), "leave")
         elif host.is_up:
             self.crash(host)
 
@@ -183,7 +183,7 @@ class Cluster:
         """Start the invariant checks and return their tasks."""
         inspector = Inspector(self)
         checks = check_all(cast("World", inspector), comes_to_rest=comes_to_rest)
-        return [inspector.life.start(checks, "check")]
+        return [inspector.incarnation.start(checks, "check")]
 
     def owner(self, pchannel: str) -> tuple[StreamingNode, Log]:
         """Return the channel's owner according to the meta store, and its log.
@@ -216,10 +216,10 @@ class Cluster:
         names = [name for name, process in self.processes.items() if process.streaming is not None]
         if len(names) < 2:
             return False
-        host = self.hosts[self._chance.choice(names)]
-        life = host.life
-        assert life is not None
-        life.start(self._leave(host, self.processes[host.name]), "leave")
+        host = self.hosts[self._rng.choice(names)]
+        incarnation = host.incarnation
+        assert incarnation is not None
+        incarnation.start(self._leave(host, self.processes[host.name]), "leave")
         return True
 
     async def _leave(self, host: Host, process: ClusterProcess) -> None:
@@ -246,7 +246,7 @@ class Inspector:
 
     def __init__(self, cluster: Cluster) -> None:
         host = Host("inspector", "client", 0, cluster.trace)
-        self.life = host.begin()
+        self.incarnation = host.begin()
         self.log_history = cluster.log_history
         self.runtime = host.runtime(lambda _, task, error: cluster.broken.append(error))
         self.meta = MetaClient(cluster.meta_server, host, self.runtime)

@@ -14,7 +14,7 @@ from elanus.base.errors import ElanusError
 from elanus.model.requests import Comparison, MissingRow, WriteCondition
 from elanus.testing.client import Row
 from elanus.testing.sim.linearizability import Write
-from elanus.testing.sim.workload import PARTITIONS, THINK_S_MAX, Load, NoAnswer, Record, Site, Worker, register
+from elanus.testing.sim.workload import PARTITIONS, THINK_S_MAX, Load, Record, Site, UnknownOutcome, Worker, register
 
 KEYS: Final = (500, 501, 502)
 """Keys that no other workload uses."""
@@ -27,22 +27,22 @@ FIELDS: Final = ("value", "other")
 class ConflictWorker(Worker):
     """One contending client."""
 
-    def __init__(self, site: Site, load: Load, record: Record, chance: random.Random, versions: Iterator[int]) -> None:
-        super().__init__(site, load, record, chance, 0)
+    def __init__(self, site: Site, load: Load, record: Record, rng: random.Random, versions: Iterator[int]) -> None:
+        super().__init__(site, load, record, rng, 0)
         self._versions = versions
 
     async def run(self) -> None:
         """Run `OPERATIONS` random operations."""
         for _ in range(OPERATIONS):
-            kind = self._chance.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]
+            kind = self._rng.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]
             try:
                 await getattr(self, f"do_{kind}")()
-            except (ElanusError, NoAnswer):
-                await self._site.sleep(self._chance.random() * 0.1)
-            await self._site.sleep(self._chance.random() * THINK_S_MAX)
+            except (ElanusError, UnknownOutcome):
+                await self._site.sleep(self._rng.random() * 0.1)
+            await self._site.sleep(self._rng.random() * THINK_S_MAX)
 
     def _keys(self) -> list[int]:
-        return sorted(self._chance.sample(KEYS, self._chance.randint(1, 2)))
+        return sorted(self._rng.sample(KEYS, self._rng.randint(1, 2)))
 
     def _some_keys(self) -> list[int]:
         return list(KEYS)
@@ -57,29 +57,31 @@ class ConflictWorker(Worker):
     async def do_raise(self) -> None:
         """Write the rows whose stored version is older; the reply says which were written."""
         rows = [self._row(key) for key in self._keys()]
-        missing = self._chance.choice((MissingRow.INSERT, MissingRow.INSERT, MissingRow.SKIP))
-        await self._site.sleep(self._chance.random() * LATE_S_MAX)
+        missing = self._rng.choice((MissingRow.INSERT, MissingRow.INSERT, MissingRow.SKIP))
+        await self._site.sleep(self._rng.random() * LATE_S_MAX)
         begun, name = self._history.tick(), self._site.name
         writes = [
-            (place, Write(name, register(PARTITIONS[0], row["id"], one), row[one], begun, missing=missing))
-            for place, row in enumerate(rows)
+            (position, Write(name, register(PARTITIONS[0], row["id"], one), row[one], begun, missing=missing))
+            for position, row in enumerate(rows)
             for one in FIELDS
         ]
         for _, write in writes:
             self._history.wrote(write)
         condition = WriteCondition("value", Comparison.GREATER, missing)
-        said = {row["id"]: row["value"] for row in rows}
+        reported = {row["id"]: row["value"] for row in rows}
         try:
-            reply = await self._call("raise", self._client.upsert(rows, condition=condition), f"{said} {missing.name}")
+            reply = await self._call(
+                "raise", self._client.upsert(rows, condition=condition), f"{reported} {missing.name}"
+            )
         except ElanusError:
             for _, write in writes:
                 self._history.withdraw(write)
             raise
         assert reply.written is not None
         written, ended = set(reply.written.tolist()), self._history.tick()
-        self._site.trace.note(name, "wrote", [rows[place]["id"] for place in sorted(written)])
-        for place, write in writes:
+        self._site.trace.note(name, "wrote", [rows[position]["id"] for position in sorted(written)])
+        for position, write in writes:
             write.ended, write.ended_s = ended, self._site.now_s()
-            if place not in written:
+            if position not in written:
                 self._history.skip(write)
         self._session = max(self._session, reply.timestamp)

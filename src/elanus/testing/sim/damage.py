@@ -48,9 +48,9 @@ class InjectedApplyError(ElanusError):
 class Saboteur:
     """Injects these faults into a cluster."""
 
-    def __init__(self, cluster: Cluster, chance: random.Random) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
-        self._chance = chance
+        self._rng = rng
         self._operate()
 
     def damage_files(self, share: float) -> Callable[[], None]:
@@ -59,9 +59,9 @@ class Saboteur:
         keys = [key for key in bucket.stored_keys() if paths.collection_of(key)]
         first_id = min(map(paths.collection_of, keys), default=0)
         chosen = {
-            key: self._chance.choice(("flipped", "truncated", "missing"))
+            key: self._rng.choice(("flipped", "truncated", "missing"))
             for key in keys
-            if paths.collection_of(key) == first_id and self._chance.random() < share
+            if paths.collection_of(key) == first_id and self._rng.random() < share
         }
         bucket.damaged.update(chosen)
 
@@ -76,7 +76,7 @@ class Saboteur:
         shards = [shard for shard in self._shards(host.name) if shard.schema.name == MAIN]
         if not shards:
             return None
-        shard = self._chance.choice(shards)
+        shard = self._rng.choice(shards)
 
         def apply(record: WriteRecord, position: Position) -> None:
             Shard.apply(shard, replace(record, batch=None), position)

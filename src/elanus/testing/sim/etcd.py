@@ -42,9 +42,9 @@ from elanus.meta.store import (
     Put,
     WatchBatch,
 )
-from elanus.testing.history import BrokenPromise
+from elanus.testing.history import GuaranteeViolation
 from elanus.testing.sim.hosts import Host
-from elanus.testing.sim.loop import current_life, nap
+from elanus.testing.sim.loop import current_incarnation, nap
 from elanus.testing.sim.trace import Trace
 
 OPTIONS: Final = Options(endpoints=("etcd:2379",), prefix="", user="elanus", password="elanus")
@@ -127,12 +127,12 @@ class MetaFaults:
 class MetaServer:
     """The state and leases of the simulated etcd."""
 
-    def __init__(self, chance: random.Random, trace: Trace, found: Callable[[BrokenPromise], None]) -> None:
+    def __init__(self, rng: random.Random, trace: Trace, found: Callable[[GuaranteeViolation], None]) -> None:
         """`found` is called whenever a client reports something untrue."""
         self.found = found
         self.state = State()
         self._encoded: dict[str, tuple[Item, bytes]] = {}
-        self.chance = chance
+        self.rng = rng
         self.trace = trace
         self.has_quorum = True
         self._loop = asyncio.get_running_loop()
@@ -170,14 +170,14 @@ class MetaServer:
             self.state.apply(change)
             events = tuple(event for event in change.events if not event.key.startswith(HIDDEN))
             if events:
-                self._tell(WatchBatch(change.revision, events), by)
+                self._notify(WatchBatch(change.revision, events), by)
         return self.state.revision
 
-    def _tell(self, change: WatchBatch, by: str) -> None:
+    def _notify(self, change: WatchBatch, by: str) -> None:
         keys = [event.key for event in change.events]
         self.trace.note("meta", "revision", f"{change.revision} {','.join(keys)}")
-        for tell in self.seen:
-            tell(change, by)
+        for notify in self.seen:
+            notify(change, by)
         self._wake(keys)
 
     def alone(self, likely: float) -> IsolatedMember:
@@ -247,7 +247,7 @@ class EtcdChannel:
         self.server = server
         self._host = host
         self._faults = server.faults(host.name)
-        self._by = "" if host.life is None else host.life.name
+        self._by = "" if host.incarnation is None else host.incarnation.name
 
     # --- gRPC channel interface -------------------------------------------------------------------------------------
     def get_state(self) -> grpc.ChannelConnectivity:
@@ -259,14 +259,14 @@ class EtcdChannel:
 
     def unary_unary(self, path: str) -> Callable[..., Coroutine[Any, Any, bytes]]:
         """Return a callable for a unary call."""
-        return partial(self._answer, path)
+        return partial(self._respond, path)
 
     def stream_stream(self, path: str) -> Callable[..., EtcdStream]:
         """Return a callable for a streaming call."""
         return partial(EtcdStream, self, path)
 
     # --- unary calls ------------------------------------------------------------------------------------------------
-    async def _answer(self, path: str, request: bytes, timeout: float, metadata: Metadata = ()) -> bytes:
+    async def _respond(self, path: str, request: bytes, timeout: float, metadata: Metadata = ()) -> bytes:
         self.check()
         if path == wire.AUTHENTICATE:
             return chunk(2, self._token().encode())
@@ -290,9 +290,9 @@ class EtcdChannel:
 
     def check(self) -> None:
         """Raise `Crashed` if the calling process is dead."""
-        life = current_life()
-        if life is not None:
-            life.check()
+        incarnation = current_incarnation()
+        if incarnation is not None:
+            incarnation.check()
 
     def _token(self) -> str:
         return f"{self._host.name}.{self._faults.restarts}"
@@ -303,7 +303,7 @@ class EtcdChannel:
 
     def misses(self) -> bool:
         """Decide whether changes were compacted before a watch received them."""
-        if not self._faults.watch_gap or self.server.chance.random() >= self._faults.watch_gap:
+        if not self._faults.watch_gap or self.server.rng.random() >= self._faults.watch_gap:
             return False
         self.strike("watch_gap")
         return True
@@ -318,7 +318,7 @@ class EtcdChannel:
     def _alone(self) -> IsolatedMember | None:
         """Return the partitioned member if this call is routed to it."""
         alone = self._faults.alone
-        return None if alone is None or self.server.chance.random() >= alone.likely else alone
+        return None if alone is None or self.server.rng.random() >= alone.likely else alone
 
     async def majority(self, timeout: float) -> None:
         """Time out if this call is routed to the partitioned member."""
@@ -352,13 +352,13 @@ class EtcdChannel:
         alone = self._alone()
         if alone is not None:
             return await self._transact_alone(message, alone, timeout)
-        chance, full = self.server.chance, self._faults.full
-        if not full or not any(2 in fields(one) for one in contents(message, 2)) or chance.random() >= full:
+        rng, full = self.server.rng, self._faults.full
+        if not full or not any(2 in fields(one) for one in contents(message, 2)) or rng.random() >= full:
             return self._execute(message)
         self.strike("meta_full")
-        if chance.random() < 0.6:
+        if rng.random() < 0.6:
             self._execute(message)
-            if chance.random() < 0.3:
+            if rng.random() < 0.3:
                 raise etcd_error(grpc.StatusCode.UNAVAILABLE, "request timed out")
         raise etcd_error(grpc.StatusCode.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
 
@@ -403,8 +403,8 @@ def _header(revision: int) -> bytes:
 def _holds(message: Fields, items: Mapping[str, Item]) -> bool:
     for one in contents(message, 1):
         compare = fields(one)
-        field, place = _TARGETS[number(compare, 2)]
-        operand = content(compare, place) if field is Field.VALUE else number(compare, place)
+        field, position = _TARGETS[number(compare, 2)]
+        operand = content(compare, position) if field is Field.VALUE else number(compare, position)
         name = _name(content(compare, 3))
         if not Compare(name, field, operand).holds(items.get(name)):
             return False

@@ -84,7 +84,7 @@ class Machines(Protocol):
 
 
 def draw(
-    chance: random.Random, kinds: Mapping[str, Sequence[str]], count: int, lasts_s: float, seldom: Sequence[str] = ()
+    rng: random.Random, kinds: Mapping[str, Sequence[str]], count: int, lasts_s: float, seldom: Sequence[str] = ()
 ) -> tuple[Fault, ...]:
     """Generate one crash for every host that can crash, plus `count` random faults from `kinds` (host to kinds).
 
@@ -92,29 +92,29 @@ def draw(
     them. One of them gets such a fault for the whole run, at maximum strength.
     """
     hosts = sorted(kinds)
-    crashes = [_one(chance, "crash", host, lasts_s) for host in hosts if "crash" in kinds[host]]
+    crashes = [_one(rng, "crash", host, lasts_s) for host in hosts if "crash" in kinds[host]]
     offered = sorted({(host, kind) for host in hosts for kind in kinds[host]})
-    others = [_one(chance, kind, host, lasts_s) for host, kind in (chance.choice(offered) for _ in range(count))]
+    others = [_one(rng, kind, host, lasts_s) for host, kind in (rng.choice(offered) for _ in range(count))]
     lasting = [(host, kind) for host, kind in offered if host in seldom and kind in (*NETWORK, *OBJECTS)]
-    for host, kind in [chance.choice(lasting)] if lasting else []:
+    for host, kind in [rng.choice(lasting)] if lasting else []:
         others.append(Fault(kind, host, 0.0, lasts_s, STRENGTH_MAX))
     return tuple(sorted([*crashes, *others], key=lambda fault: fault.at_s))
 
 
-def _one(chance: random.Random, kind: str, host: str, lasts_s: float) -> Fault:
-    for_s = 0.2 + chance.random() * 1.5
-    if kind == "pause" and chance.random() < 0.3:
+def _one(rng: random.Random, kind: str, host: str, lasts_s: float) -> Fault:
+    for_s = 0.2 + rng.random() * 1.5
+    if kind == "pause" and rng.random() < 0.3:
         for_s = LONG_PAUSE_S
-    strength = STRENGTH_MIN + (STRENGTH_MAX - STRENGTH_MIN) * chance.random()
-    return Fault(kind, host, round(chance.random() * lasts_s, 3), round(for_s, 3), round(strength, 3))
+    strength = STRENGTH_MIN + (STRENGTH_MAX - STRENGTH_MIN) * rng.random()
+    return Fault(kind, host, round(rng.random() * lasts_s, 3), round(for_s, 3), round(strength, 3))
 
 
 class Injector:
     """Executes a fault plan until `heal` is called."""
 
-    def __init__(self, machines: Machines, chance: random.Random) -> None:
+    def __init__(self, machines: Machines, rng: random.Random) -> None:
         self._machines = machines
-        self._chance = chance
+        self._rng = rng
         self._healed = False
         self._saboteur: Saboteur | None = None
 
@@ -146,7 +146,7 @@ class Injector:
         if fault.kind in DISK:
             return _set(host.disk_faults, fault.kind.removeprefix("disk_"), fault.strength)
         if fault.kind in CONTAINED:
-            saboteur = self._saboteur = self._saboteur or Saboteur(cast("Cluster", self._machines), self._chance)
+            saboteur = self._saboteur = self._saboteur or Saboteur(cast("Cluster", self._machines), self._rng)
             return saboteur.damage_files(fault.strength) if fault.kind == "damage" else saboteur.fail_next_write(host)
         return self._process(fault, host)
 
@@ -166,7 +166,7 @@ class Injector:
         if fault.kind == "partition":
             links = [*out, *back]
         else:
-            links = out if self._chance.random() < 0.5 else back
+            links = out if self._rng.random() < 0.5 else back
 
         def mend() -> None:
             for link in links:
@@ -188,11 +188,11 @@ class Injector:
         if broker is None:
             return None
         if fault.kind == "broker_copies":
-            return _set(broker.trouble(host), "copies", fault.strength)
+            return _set(broker.inject_faults(host), "copies", fault.strength)
         if fault.kind == "broker_losses":  # each loss ends an owner's term
-            return _set(broker.trouble(host), "losses", fault.strength / 4)
-        whom = [host] if self._chance.random() < 0.5 else [*self._machines.hosts.values()]
-        undo = [_set(broker.trouble(one), "away", True, False) for one in whom]
+            return _set(broker.inject_faults(host), "losses", fault.strength / 4)
+        whom = [host] if self._rng.random() < 0.5 else [*self._machines.hosts.values()]
+        undo = [_set(broker.inject_faults(one), "away", True, False) for one in whom]
 
         def end() -> None:
             for one in undo:
@@ -230,31 +230,31 @@ class Injector:
 
     def _process(self, fault: Fault, host: Host) -> Callable[[], None] | None:
         machines = self._machines
-        life = host.life
+        incarnation = host.incarnation
         if fault.kind == "clock_step":
-            step_ms = int((2 * self._chance.random() - 1) * CLOCK_STEP_MS_MAX * fault.strength)
+            step_ms = int((2 * self._rng.random() - 1) * CLOCK_STEP_MS_MAX * fault.strength)
             host.clock.skew_ms += step_ms
             machines.trace.strike("clock_step", host.role, host.name, f"{step_ms} ms")
             return None
-        if life is None:
+        if incarnation is None:
             return None
         if fault.kind == "pause":
             machines.trace.strike("pause", host.role, host.name, f"{fault.for_s} s")
-            life.pause()
+            incarnation.pause()
             machines.network.paused(host)
-            return life.resume
+            return incarnation.resume
         # Kill the process at an arbitrary await, or when the fault ends if it stays idle.
-        power_seed = self._chance.getrandbits(32) if fault.kind == "power_cut" else None
+        power_seed = self._rng.getrandbits(32) if fault.kind == "power_cut" else None
         kind = fault.kind
 
         def struck() -> None:
-            if host.life is life:
+            if host.incarnation is incarnation:
                 machines.trace.strike(kind, host.role, host.name)
                 machines.crash(host, power_seed=power_seed)
 
-        life.on_death.append(struck)
-        life.light_fuse(self._chance.randint(0, FUSE_CALLBACKS_MAX))
-        return lambda: None if self._healed else life.kill()
+        incarnation.on_death.append(struck)
+        incarnation.light_fuse(self._rng.randint(0, FUSE_CALLBACKS_MAX))
+        return lambda: None if self._healed else incarnation.kill()
 
     def heal(self) -> None:
         """End every fault. Hosts that are down restart by themselves."""
@@ -263,8 +263,8 @@ class Injector:
         machines.network.calm()
         for host in machines.hosts.values():
             host.disk_faults.calm()
-            if host.life is not None:
-                host.life.resume()
+            if host.incarnation is not None:
+                host.incarnation.resume()
         if machines.bucket is not None:
             machines.bucket.calm()
         if machines.broker is not None:
@@ -273,7 +273,7 @@ class Injector:
             machines.meta_server.calm()
 
 
-def _set(place: object, name: str, value: object, rest: object = 0.0) -> Callable[[], None]:
+def _set(target: object, name: str, value: object, rest: object = 0.0) -> Callable[[], None]:
     """Set an attribute and return a function that resets it to `rest`."""
-    setattr(place, name, value)
-    return lambda: setattr(place, name, rest)
+    setattr(target, name, value)
+    return lambda: setattr(target, name, rest)

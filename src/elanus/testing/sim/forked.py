@@ -41,11 +41,11 @@ def run_forked(work: Callable[[], bytes]) -> tuple[bytes, float]:
         _work_and_end(work, writing)
     os.close(writing)
     with open(reading, "rb") as pipe:
-        given = pipe.read()
+        output = pipe.read()
     _, status, used = os.wait4(child, 0)
     if code := os.waitstatus_to_exitcode(status):
         raise RuntimeError(f"the forked worker process ended with status {code}")
-    return given, time.process_time() - begun_s + used.ru_utime + used.ru_stime
+    return output, time.process_time() - begun_s + used.ru_utime + used.ru_stime
 
 
 def _work_and_end(work: Callable[[], bytes], writing: int) -> NoReturn:

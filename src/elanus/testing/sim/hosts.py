@@ -12,7 +12,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import LoopTasks
 from elanus.testing.fakes.disk import ForgettingDisk, Point
 from elanus.testing.fakes.virtual_time import EPOCH_MS, SeededRandom
-from elanus.testing.sim.loop import Life, current_life, nap
+from elanus.testing.sim.loop import Incarnation, current_incarnation, nap
 from elanus.testing.sim.trace import Trace
 
 T = TypeVar("T")
@@ -42,13 +42,13 @@ class SimClock:
 class SimCompute:
     """A `runtime.Compute` without threads: computations yield to the loop and disk calls take time, both at random."""
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
 
     async def run(self, function: Callable[..., T], *arguments: Any) -> T:
         await asyncio.sleep(0)
         result = function(*arguments)
-        if self._chance.random() < 0.5:
+        if self._rng.random() < 0.5:
             await asyncio.sleep(0)
         return result
 
@@ -56,18 +56,18 @@ class SimCompute:
     run_aside = run
 
     async def run_io(self, function: Callable[..., T], *arguments: Any) -> T:
-        await nap(self._chance.random() * _DISK_S_MAX)
+        await nap(self._rng.random() * _DISK_S_MAX)
         result = function(*arguments)
-        await nap(self._chance.random() * _SYNC_S_MAX)
+        await nap(self._rng.random() * _SYNC_S_MAX)
         return result
 
 
 class DiskFaults:
     """A host's disk hook, which fails calls with the current probabilities."""
 
-    def __init__(self, host: Host, chance: random.Random, trace: Trace) -> None:
+    def __init__(self, host: Host, rng: random.Random, trace: Trace) -> None:
         self._host = host
-        self._chance = chance
+        self._rng = rng
         self._trace = trace
         self.calm()
 
@@ -78,9 +78,9 @@ class DiskFaults:
         self.sync_error = 0.0
 
     def __call__(self, point: Point) -> None:
-        life = current_life()
-        if life is not None:
-            life.check()
+        incarnation = current_incarnation()
+        if incarnation is not None:
+            incarnation.check()
         if point.phase != "before":
             return
         if point.verb == "append":
@@ -92,7 +92,7 @@ class DiskFaults:
             self._perhaps("sync_error", self.sync_error, point, StorageError)
 
     def _perhaps(self, fault: str, likely: float, point: Point, kind: type[DiskFullError | StorageError]) -> None:
-        if likely and self._chance.random() < likely:
+        if likely and self._rng.random() < likely:
             self._trace.strike(fault, self._host.role, self._host.name, point.path)
             raise kind(f"{fault} at {point.path}")
 
@@ -104,8 +104,8 @@ class Host:
         self.name = name
         self.role = role
         self.clock = SimClock(asyncio.get_running_loop())
-        self.life: Life | None = None
-        self.lives = 0
+        self.incarnation: Incarnation | None = None
+        self.incarnations = 0
         self._seed = seed
         self._trace = trace
         self.disk_faults = DiskFaults(self, random.Random(f"{seed} disk of {name}"), trace)
@@ -114,37 +114,35 @@ class Host:
     @property
     def is_up(self) -> bool:
         """Whether a process exists on this host, even if paused."""
-        return self.life is not None
+        return self.incarnation is not None
 
     def _install(self, disk: ForgettingDisk) -> None:
         self.disk = disk
         disk.hook = self.disk_faults
 
-    def begin(self) -> Life:
+    def begin(self) -> Incarnation:
         """Start a new process, which inherits only the disk from its predecessor."""
-        assert self.life is None, f"{self.name} is running"
-        self.lives += 1
-        self.life = Life(f"{self.name}.{self.lives}")
-        self._trace.note(self.name, "start", self.life.name)
-        return self.life
+        assert self.incarnation is None, f"{self.name} is running"
+        self.incarnations += 1
+        self.incarnation = Incarnation(f"{self.name}.{self.incarnations}")
+        self._trace.note(self.name, "start", self.incarnation.name)
+        return self.incarnation
 
     def runtime(self, on_exit: OnExit) -> Runtime:
         """Create the runtime of the current process. `on_exit` is called when a task fails."""
-        chance = random.Random(f"{self._seed} {self.name} {self.lives}")
+        rng = random.Random(f"{self._seed} {self.name} {self.incarnations}")
 
         def failed(task: str, error: BaseException) -> None:
             on_exit(self, task, error)
 
-        return Runtime(
-            self.clock, SeededRandom(chance.getrandbits(64)), LoopTasks(failed), SimCompute(chance), self.disk
-        )
+        return Runtime(self.clock, SeededRandom(rng.getrandbits(64)), LoopTasks(failed), SimCompute(rng), self.disk)
 
     def end(self, *, power_seed: int | None = None) -> None:
         """Kill the process. With `power_seed`, also cut the power, so that unsynced writes may be lost."""
-        if self.life is None:
+        if self.incarnation is None:
             return
-        life, self.life = self.life, None
-        life.kill()
+        incarnation, self.incarnation = self.incarnation, None
+        incarnation.kill()
         if power_seed is None:
             self.disk.restart()
         else:

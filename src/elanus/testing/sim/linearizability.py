@@ -27,13 +27,13 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from elanus.model.requests import MissingRow
-from elanus.testing.history import BrokenPromise
+from elanus.testing.history import GuaranteeViolation
 
 FOREVER: Final = 1 << 62
 STATES_MAX: Final = 200_000
 
 
-class Inconsistent(BrokenPromise):
+class Inconsistent(GuaranteeViolation):
     """No order of the writes explains what a client read."""
 
 
@@ -138,7 +138,7 @@ def check(history: ClientHistory, bounded_s: float) -> None:
     for key, register in sorted(history.registers.items()):
         for read in register.reads:
             if not register.possible(read.value, read.ended, _promised(register, read, bounded_s)):
-                raise Inconsistent(f"T1: {_told(read)}: {read.level} read, but {_why(register, read)}")
+                raise Inconsistent(f"T1: {_describe(read)}: {read.level} read, but {_why(register, read)}")
         strong = [read for read in register.reads if read.level == "STRONG"]
         if not is_linearizable(register.writes, strong, register.skipped):
             story = _story(register.writes, strong, register.skipped)
@@ -158,7 +158,7 @@ def _promised(register: Register, read: Read, bounded_s: float) -> list[Write]:
     return []
 
 
-def _told(read: Read) -> str:
+def _describe(read: Read) -> str:
     return f"key {read.key}: {read.client} read {read.value} at {read.begun}..{read.ended}"
 
 

@@ -1,13 +1,13 @@
 """A virtual-time event loop that runs many simulated processes.
 
-Every callback carries the context in which it was scheduled, and the context identifies its `Life` (one incarnation of
-one process). One loop can therefore run all processes and still stop one of them: callbacks of a paused process are
-parked until it resumes, and those of a dead process are dropped. A process with a fuse dies after a given number of its
-callbacks, that is, at an arbitrary await.
+Every callback carries the context in which it was scheduled, and the context identifies its `Incarnation` (one
+incarnation of one process). One loop can therefore run all processes and still stop one of them: callbacks of a paused
+process are parked until it resumes, and those of a dead process are dropped. A process with a fuse dies after a given
+number of its callbacks, that is, at an arbitrary await.
 
 A kill closes the process's coroutines in creation order. Python still runs their `finally` blocks, but these have no
 effect: the process is marked dead before the first one is closed, so anything they schedule is dropped, and every
-runtime or storage call checks `Life.check` first.
+runtime or storage call checks `Incarnation.check` first.
 
 Time stands still while any callback is ready, and then jumps to the next timer. Nothing here depends on hash order,
 object addresses or the wall clock.
@@ -124,14 +124,14 @@ def nap(seconds: float) -> Awaitable[None]:
     return Nap(loop, seconds)
 
 
-class Life:
+class Incarnation:
     """One incarnation of a simulated process."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.state = State.RUNNING
         self.context = contextvars.copy_context()
-        self.context.run(_LIFE.set, self)
+        self.context.run(_INCARNATION.set, self)
         self.on_death: list[Callable[[], None]] = []
         self._fuse = 0
         self._parked: list[Handle] = []
@@ -187,8 +187,8 @@ class Life:
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             _close(task, self.context)
-        for tell in self.on_death:
-            tell()
+        for notify in self.on_death:
+            notify()
         self.on_death = []
 
     def takes(self, handle: Handle) -> bool:
@@ -222,12 +222,12 @@ def _end(coroutine: Any) -> None:
     coroutine.close()
 
 
-_LIFE: Final[contextvars.ContextVar[Life | None]] = contextvars.ContextVar("life", default=None)
+_INCARNATION: Final[contextvars.ContextVar[Incarnation | None]] = contextvars.ContextVar("life", default=None)
 
 
-def current_life() -> Life | None:
+def current_incarnation() -> Incarnation | None:
     """Return the process whose code is running, or None outside all processes."""
-    return _LIFE.get()
+    return _INCARNATION.get()
 
 
 class _Reporting:
@@ -266,9 +266,9 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def create_task(self, coroutine: Any, *, name: str | None = None, context: Any = None) -> asyncio.Task[Any]:  # type: ignore[override]
         task: asyncio.Task[Any] = asyncio.Task(coroutine, loop=self, name=name, context=context)
-        life = _LIFE.get() if context is None else context.get(_LIFE)
-        if life is not None:
-            life.adopt(task)
+        incarnation = _INCARNATION.get() if context is None else context.get(_INCARNATION)
+        if incarnation is not None:
+            incarnation.adopt(task)
         return task
 
     def put_back(self, handles: list[Handle]) -> None:
@@ -330,8 +330,12 @@ class SimLoop(asyncio.BaseEventLoop):
                     if handle.is_cancelled:
                         continue
                     context = handle.context
-                    life = context.get(_LIFE)
-                    if life is None or not life.state or (life.state is not State.DEAD and life.takes(handle)):
+                    incarnation = context.get(_INCARNATION)
+                    if (
+                        incarnation is None
+                        or not incarnation.state
+                        or (incarnation.state is not State.DEAD and incarnation.takes(handle))
+                    ):
                         self.steps += 1
                         context.run(handle.callback, *handle.arguments)
 
@@ -347,6 +351,10 @@ class SimLoop(asyncio.BaseEventLoop):
         The generator is just dropped if the process is dead, or if it is in the middle of a step. Only a kill leaves it
         there, and it may be finalized much later.
         """
-        life = _LIFE.get()
-        if not self.is_closed() and not agen.ag_running and (life is None or life.state is not State.DEAD):
+        incarnation = _INCARNATION.get()
+        if (
+            not self.is_closed()
+            and not agen.ag_running
+            and (incarnation is None or incarnation.state is not State.DEAD)
+        ):
             self.create_task(agen.aclose())

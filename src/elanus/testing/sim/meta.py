@@ -27,10 +27,10 @@ from elanus.meta.store import (
     WatchBatch,
     validate,
 )
-from elanus.testing.history import BrokenPromise
+from elanus.testing.history import GuaranteeViolation
 from elanus.testing.sim.etcd import CALL, NOBODY, OPTIONS, Call, EtcdChannel, MetaServer
 from elanus.testing.sim.hosts import Host
-from elanus.testing.sim.loop import current_life, nap
+from elanus.testing.sim.loop import current_incarnation, nap
 
 if TYPE_CHECKING:
     import grpc
@@ -53,7 +53,7 @@ class MetaClient:
         self._server = server
         self._host = host
         self._faults = server.faults(host.name)
-        self._by = "" if host.life is None else host.life.name
+        self._by = "" if host.incarnation is None else host.incarnation.name
         self._closed = False
         self.store = EtcdMetaStore(runtime, OPTIONS, lambda *_: cast("grpc.aio.Channel", EtcdChannel(server, host)))
 
@@ -62,10 +62,10 @@ class MetaClient:
         if self._closed:
             raise UnavailableError("the meta store is closed")
         least, most = TRAVEL_S
-        await nap(least + self._server.chance.random() * (most - least))
-        life = current_life()
-        if life is not None:
-            life.check()
+        await nap(least + self._server.rng.random() * (most - least))
+        incarnation = current_incarnation()
+        if incarnation is not None:
+            incarnation.check()
 
     async def _reach(self) -> None:
         """Simulate the trip to the store. Raises `UnavailableError` if it is unreachable."""
@@ -73,14 +73,14 @@ class MetaClient:
         fault = self._server.silence(self._faults)
         if fault:
             self._strike(fault)
-            await nap(self._server.chance.random() * CLIENT_TIMEOUT_S)
+            await nap(self._server.rng.random() * CLIENT_TIMEOUT_S)
             raise UnavailableError("the meta store does not answer")
 
     def _strike(self, fault: str, detail: object = "") -> None:
         self._server.trace.strike(fault, self._host.role, self._host.name, detail)
 
     def _strikes(self, fault: str, likely: float) -> bool:
-        if likely and self._server.chance.random() < likely:
+        if likely and self._server.rng.random() < likely:
             self._strike(fault)
             return True
         return False
@@ -92,7 +92,7 @@ class MetaClient:
         revision, before = state.revision, _changed_at(state.items.get(key))
         found = await self.store.get(key)
         if _changed_at(found) != before and (found.mod_revision if found else state.revision) <= revision:
-            self._server.found(BrokenPromise(f"the meta store answered {key} as it was before {revision}"))
+            self._server.found(GuaranteeViolation(f"the meta store answered {key} as it was before {revision}"))
         return found
 
     async def range(self, prefix: str) -> list[Item]:
@@ -103,7 +103,7 @@ class MetaClient:
         revision = self._server.state.revision
         taken = await self.store.snapshot(prefix)
         if taken.revision < revision:
-            self._server.found(BrokenPromise(f"the meta store answered {prefix} as it was before {revision}"))
+            self._server.found(GuaranteeViolation(f"the meta store answered {prefix} as it was before {revision}"))
         return taken
 
     async def transact(self, compares: Sequence[Compare], operations: Sequence[Operation]) -> TransactionResult:
@@ -113,20 +113,20 @@ class MetaClient:
         if not operations:
             return await self._confirm(compares)
         if self._strikes("meta_late", faults.late):
-            delay_s = server.chance.random() * LATE_S_MAX
+            delay_s = server.rng.random() * LATE_S_MAX
             asyncio.get_running_loop().call_later(
                 delay_s, self._land, tuple(compares), tuple(operations), context=NOBODY.copy()
             )
             raise OutcomeUnknownError("a meta transaction got no answer")
-        result = await self._told(compares, operations)
+        result = await self._report(compares, operations)
         await self._travel()
         if server.silence(faults) or self._strikes("meta_lost", faults.lost_reply):
-            await nap(server.chance.random() * CLIENT_TIMEOUT_S)
-            if server.silence(faults) or server.chance.random() < LOST:
+            await nap(server.rng.random() * CLIENT_TIMEOUT_S)
+            if server.silence(faults) or server.rng.random() < LOST:
                 raise OutcomeUnknownError("the answer to a meta transaction was lost")
         return result
 
-    async def _told(self, compares: Sequence[Compare], operations: Sequence[Operation]) -> TransactionResult:
+    async def _report(self, compares: Sequence[Compare], operations: Sequence[Operation]) -> TransactionResult:
         """Run a transaction through the production client and verify the outcome it reports."""
         call = Call()
         CALL.set(call)
@@ -141,12 +141,12 @@ class MetaClient:
         self._compare(call, operations, (int(result.succeeded),))
         return result
 
-    def _compare(self, call: Call, operations: Sequence[Operation], told: Sequence[int]) -> None:
+    def _compare(self, call: Call, operations: Sequence[Operation], reported: Sequence[int]) -> None:
         """Check that the number of times the transaction was applied is one that the reported outcome allows."""
-        if call.times_done not in told:
-            words = f"told to be done {' or '.join(map(str, told))} times, and was {call.times_done} times"
+        if call.times_done not in reported:
+            words = f"told to be done {' or '.join(map(str, reported))} times, and was {call.times_done} times"
             keys = ",".join(operation.key for operation in operations)
-            self._server.found(BrokenPromise(f"a transaction of the meta store is {words}: {keys}"))
+            self._server.found(GuaranteeViolation(f"a transaction of the meta store is {words}: {keys}"))
 
     async def _confirm(self, compares: Sequence[Compare]) -> TransactionResult:
         state = self._server.state
@@ -154,7 +154,7 @@ class MetaClient:
         result = await self.store.transact(compares, ())
         if result.succeeded not in (held, state.holds(compares)):
             keys = ",".join(compare.key for compare in compares)
-            self._server.found(BrokenPromise(f"the meta store confirmed what was no longer so: {keys}"))
+            self._server.found(GuaranteeViolation(f"the meta store confirmed what was no longer so: {keys}"))
         return result
 
     def _land(self, compares: Sequence[Compare], operations: Sequence[Operation]) -> None:

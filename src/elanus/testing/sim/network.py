@@ -23,7 +23,7 @@ from elanus.base.errors import ElanusError, InvariantError, ReplyLostError, Unav
 from elanus.nodes.protocols.call_traits import Effect
 from elanus.nodes.protocols.codec import RoleCall, decode_error, encode_error, methods
 from elanus.testing.sim.hosts import Host
-from elanus.testing.sim.loop import Life, State, current_life
+from elanus.testing.sim.loop import Incarnation, State, current_incarnation
 from elanus.testing.sim.trace import Trace
 
 T = TypeVar("T")
@@ -52,9 +52,9 @@ class NetworkFaults:
 class _Endpoint:
     """The methods that a process serves at an address."""
 
-    def __init__(self, host: Host, life: Life, offered: Mapping[type, object]) -> None:
+    def __init__(self, host: Host, incarnation: Incarnation, offered: Mapping[type, object]) -> None:
         self.host = host
-        self.life = life
+        self.incarnation = incarnation
         self.calls: dict[str, tuple[RoleCall, Any]] = {}
         for protocol, role in offered.items():
             for name, method in methods(protocol).items():
@@ -64,12 +64,12 @@ class _Endpoint:
 class _Call:
     """A call in flight, with its caller and server."""
 
-    __slots__ = ("answer", "caller", "life", "server", "serving")
+    __slots__ = ("caller", "incarnation", "response", "server", "serving")
 
-    def __init__(self, caller: Host, life: Life, answer: asyncio.Future[tuple[bool, bytes]]) -> None:
+    def __init__(self, caller: Host, incarnation: Incarnation, response: asyncio.Future[tuple[bool, bytes]]) -> None:
         self.caller = caller
-        self.life = life
-        self.answer = answer
+        self.incarnation = incarnation
+        self.response = response
         self.server: _Endpoint | None = None
         self.serving: asyncio.Task[None] | None = None
 
@@ -80,16 +80,16 @@ class _Call:
 
     def fail(self, error: ElanusError) -> None:
         """Fail the call with this error."""
-        if not self.answer.done():
-            self.answer.set_exception(error)
+        if not self.response.done():
+            self.response.set_exception(error)
 
 
 class Network:
     """The network between all hosts."""
 
-    def __init__(self, chance: random.Random, trace: Trace) -> None:
+    def __init__(self, rng: random.Random, trace: Trace) -> None:
         self._loop = asyncio.get_running_loop()
-        self._chance = chance
+        self._rng = rng
         self._trace = trace
         self._endpoints: dict[str, _Endpoint] = {}
         self._calls: dict[int, _Call] = {}
@@ -111,22 +111,26 @@ class Network:
 
     def serve(self, host: Host, offered: Mapping[type, object], address: str) -> None:
         """Serve these roles at an address until the process ends."""
-        life = host.life
-        assert life is not None
-        endpoint = self._endpoints[address] = _Endpoint(host, life, offered)
-        life.on_death.append(partial(self._gone, address, endpoint))
+        incarnation = host.incarnation
+        assert incarnation is not None
+        endpoint = self._endpoints[address] = _Endpoint(host, incarnation, offered)
+        incarnation.on_death.append(partial(self._gone, address, endpoint))
 
     def _gone(self, address: str, endpoint: _Endpoint) -> None:
         if self._endpoints.get(address) is endpoint:
             del self._endpoints[address]
         for call in [one for one in self._calls.values() if one.server is endpoint]:
-            self._break(call, self._chance.random() * 0.01, "the connection was lost")
+            self._break(call, self._rng.random() * 0.01, "the connection was lost")
 
     async def withdraw(self, host: Host) -> None:
         """Stop listening, and wait up to `GRACE_S` for the process's running calls."""
-        for address in [one for one, endpoint in self._endpoints.items() if endpoint.life is host.life]:
+        for address in [one for one, endpoint in self._endpoints.items() if endpoint.incarnation is host.incarnation]:
             del self._endpoints[address]
-        served = [call for call in self._calls.values() if call.server is not None and call.server.life is host.life]
+        served = [
+            call
+            for call in self._calls.values()
+            if call.server is not None and call.server.incarnation is host.incarnation
+        ]
         if under_way := [call.serving for call in served if call.serving is not None]:
             await asyncio.wait(under_way, timeout=GRACE_S)
 
@@ -136,16 +140,16 @@ class Network:
             self._break_if_silent(call, host)
 
     def _break_if_silent(self, call: _Call, host: Host) -> None:
-        life = host.life
+        incarnation = host.incarnation
 
         def give_up() -> None:
-            if life is not None and life.state is State.PAUSED:
+            if incarnation is not None and incarnation.state is State.PAUSED:
                 call.fail(ReplyLostError(f"{host.name} does not answer"))
 
-        self._loop.call_later(SILENCE_S, give_up, context=call.life.context)
+        self._loop.call_later(SILENCE_S, give_up, context=call.incarnation.context)
 
     def _break(self, call: _Call, after_s: float, why: str) -> None:
-        self._loop.call_later(after_s, call.fail, ReplyLostError(why), context=call.life.context)
+        self._loop.call_later(after_s, call.fail, ReplyLostError(why), context=call.incarnation.context)
 
     def calm(self) -> None:
         """Clear all network faults."""
@@ -156,27 +160,27 @@ class Network:
     # --- calls ------------------------------------------------------------------------------------------------------
     async def call(self, caller: Host, address: str, name: str, request: bytes) -> tuple[bool, bytes]:
         """Send a request and return whether it succeeded, with the encoded result or error."""
-        life = current_life()
-        assert life is not None
-        life.check()
+        incarnation = current_incarnation()
+        assert incarnation is not None
+        incarnation.check()
         number = self._next_call = self._next_call + 1
-        call = _Call(caller, life, self._loop.create_future())
+        call = _Call(caller, incarnation, self._loop.create_future())
         self._calls[number] = call
         try:
             endpoint = self._endpoints.get(address)
             if endpoint is None:
                 self._refuse(call, f"no process is listening at {address}")
-            elif (caller.name, endpoint.host.name) in self.cuts and self._chance.random() < 0.3:
+            elif (caller.name, endpoint.host.name) in self.cuts and self._rng.random() < 0.3:
                 self._strike(self.cuts[caller.name, endpoint.host.name], caller, endpoint.host)
                 self._loop.call_later(
-                    CONNECT_S, call.fail, UnavailableError(f"no route to {address}"), context=life.context
+                    CONNECT_S, call.fail, UnavailableError(f"no route to {address}"), context=incarnation.context
                 )
             else:
                 call.server = endpoint
                 self._request(call, number, name, request, address)
-            return await call.answer
+            return await call.response
         except asyncio.CancelledError:
-            if life.state is not State.DEAD:
+            if incarnation.state is not State.DEAD:
                 self._abandon(call, name)
             raise
         finally:
@@ -186,10 +190,10 @@ class Network:
         """Propagate a caller's cancellation to the server, for read-only calls and client calls."""
         server = call.server
         if server is not None and (server.calls[name][0].traits.reads or name.startswith("Frontend.")):
-            self._loop.call_later(LATENCY_S_MAX, call.cancel, context=server.life.context)
+            self._loop.call_later(LATENCY_S_MAX, call.cancel, context=server.incarnation.context)
 
     def _refuse(self, call: _Call, why: str) -> None:
-        self._loop.call_later(LATENCY_S_MAX, call.fail, UnavailableError(why), context=call.life.context)
+        self._loop.call_later(LATENCY_S_MAX, call.fail, UnavailableError(why), context=call.incarnation.context)
 
     def _request(self, call: _Call, number: int, name: str, request: bytes, address: str) -> None:
         endpoint = call.server
@@ -198,16 +202,16 @@ class Network:
         self._trace.note(source.name, "send", f"{target.name} {name} #{number} {zlib.crc32(request):08x}")
         delay_s = self._passage(source, target)
         if delay_s is None:
-            self._break(call, SILENCE_S * self._chance.random(), f"the connection to {address} was lost")
+            self._break(call, SILENCE_S * self._rng.random(), f"the connection to {address} was lost")
             return
         deliver = partial(self._deliver, call, number, name, request, endpoint)
-        self._loop.call_later(delay_s, deliver, context=endpoint.life.context)
-        if endpoint.life.state is State.PAUSED:
+        self._loop.call_later(delay_s, deliver, context=endpoint.incarnation.context)
+        if endpoint.incarnation.state is State.PAUSED:
             self._break_if_silent(call, target)
         for host in (source, target):
             if self._likely(host, "double") and endpoint.calls[name][0].traits.effect is not Effect.MORE:
                 self._strike("duplicate", source, target)
-                self._loop.call_later(delay_s * (1 + self._chance.random()), deliver, context=endpoint.life.context)
+                self._loop.call_later(delay_s * (1 + self._rng.random()), deliver, context=endpoint.incarnation.context)
 
     def _deliver(self, call: _Call, number: int, name: str, request: bytes, endpoint: _Endpoint) -> None:
         self._trace.note(endpoint.host.name, "receive", f"{call.caller.name} {name} #{number}")
@@ -226,25 +230,25 @@ class Network:
                 self.failed.append(error)
         except Exception as error:
             # No call may fail this way, unless its process is dead.
-            if endpoint.life.state is not State.DEAD:
+            if endpoint.incarnation.state is not State.DEAD:
                 self.failed.append(error)
                 self._break(call, LATENCY_S_MAX, f"{name} failed")
             raise
-        if current_life() is not endpoint.life:
+        if current_incarnation() is not endpoint.incarnation:
             return
         source, target = endpoint.host, call.caller
         self._trace.note(source.name, "send", f"{target.name} {name} #{number} {zlib.crc32(reply):08x}")
         delay_s = self._passage(source, target)
         if delay_s is None:
-            self._break(call, SILENCE_S * self._chance.random(), f"the reply of {name} was lost")
+            self._break(call, SILENCE_S * self._rng.random(), f"the reply of {name} was lost")
             return
         call.server = None  # A message in flight arrives even if its sender dies.
-        self._loop.call_later(delay_s, self._answer, call, (good, reply), context=call.life.context)
+        self._loop.call_later(delay_s, self._respond, call, (good, reply), context=call.incarnation.context)
 
     @staticmethod
-    def _answer(call: _Call, reply: tuple[bool, bytes]) -> None:
-        if not call.answer.done():
-            call.answer.set_result(reply)
+    def _respond(call: _Call, reply: tuple[bool, bytes]) -> None:
+        if not call.response.done():
+            call.response.set_result(reply)
 
     # --- message faults ---------------------------------------------------------------------------------------------
     def _passage(self, source: Host, target: Host) -> float | None:
@@ -253,19 +257,19 @@ class Network:
         if link in self.cuts:
             self._strike(self.cuts[link], source, target)
             return None
-        delay_s = LATENCY_S_MIN + self._chance.random() * (LATENCY_S_MAX - LATENCY_S_MIN)
+        delay_s = LATENCY_S_MIN + self._rng.random() * (LATENCY_S_MAX - LATENCY_S_MIN)
         for host in (source, target):
             weather = self._weather.get(host.name)
             if weather is None:
                 continue
-            if weather.loss and self._chance.random() < weather.loss:
+            if weather.loss and self._rng.random() < weather.loss:
                 self._strike("loss", source, target)
                 return None
             if weather.slow_s:
                 self._strike("delay", source, target)
-                delay_s += self._chance.random() * weather.slow_s
-            if weather.reorder and self._chance.random() < weather.reorder:
-                delay_s += 0.02 * self._chance.random()
+                delay_s += self._rng.random() * weather.slow_s
+            if weather.reorder and self._rng.random() < weather.reorder:
+                delay_s += 0.02 * self._rng.random()
         due_s = self._loop.time() + delay_s
         if due_s < self._due.get(link, 0.0):
             self._strike("reorder", source, target)
@@ -275,7 +279,7 @@ class Network:
     def _likely(self, host: Host, kind: str) -> bool:
         weather = self._weather.get(host.name)
         likely = getattr(weather, kind) if weather is not None else 0.0
-        return bool(likely) and self._chance.random() < likely
+        return bool(likely) and self._rng.random() < likely
 
     def _strike(self, fault: str, source: Host, target: Host) -> None:
         self._trace.strike(fault, source.role, source.name, target.name)
@@ -294,7 +298,7 @@ class SimTransport:
     async def serve(self, offered: Mapping[type, object]) -> str:
         """Serve roles to other processes and return the address, which differs for each incarnation."""
         self._served += 1
-        address = f"{self._host.name}:{self._host.lives}.{self._served}"
+        address = f"{self._host.name}:{self._host.incarnations}.{self._served}"
         self._network.serve(self._host, offered, address)
         return address
 

@@ -39,7 +39,7 @@ from elanus.model.channel import pchannel_of
 from elanus.model.segment import Manifest
 from elanus.nodes.coordinator.jobs.garbage_collector import files_of
 from elanus.objects import paths
-from elanus.testing.history import BrokenPromise
+from elanus.testing.history import GuaranteeViolation
 from elanus.testing.sim.bucket import Bucket
 
 NOBODY: Final = ""
@@ -51,11 +51,11 @@ OPERATOR: Final = "operator"
 class OnlineChecker:
     """Checks T8, T9 and U1 on every change, and calls `found` for each violation."""
 
-    def __init__(self, items: Mapping[str, Item], bucket: Bucket, found: Callable[[BrokenPromise], None]) -> None:
+    def __init__(self, items: Mapping[str, Item], bucket: Bucket, found: Callable[[GuaranteeViolation], None]) -> None:
         self._items = items
         self._bucket = bucket
         self._found = found
-        self._lives: dict[int, str] = {}
+        self._incarnations: dict[int, str] = {}
         self._files: dict[str, set[str]] = {}
         """The objects that each manifest references, including the manifest itself."""
         self._named: dict[str, set[str]] = {}
@@ -69,12 +69,14 @@ class OnlineChecker:
             if key.startswith(NODES):
                 if item is not None:
                     record = decode(NodeRecord, item.value, key)
-                    self._lives[record.node_id] = life_at(record.address)
+                    self._incarnations[record.node_id] = incarnation_at(record.address)
             elif key == PROTOCOL_VERSION:
                 if item is not None:
                     self._check_version(decode(ProtocolVersion, item.value, key).value)
             elif by != NOBODY and key not in (ELECTION, NODE_ID_BOUND) and by not in self._entitled(key, by):
-                self._found(BrokenPromise(f"T8: {by}, which was deposed, changed {key} at revision {change.revision}"))
+                self._found(
+                    GuaranteeViolation(f"T8: {by}, which was deposed, changed {key} at revision {change.revision}")
+                )
             if key.startswith(SHARDS) and item is None:
                 self._named.pop(key.removeprefix(SHARDS), None)
             elif key.startswith(SHARDS) and item is not None:
@@ -83,7 +85,7 @@ class OnlineChecker:
     def _check_version(self, version: int) -> None:
         for key, item in self._items.items():
             if key.startswith(NODES) and decode(NodeRecord, item.value, key).protocol_version < version:
-                self._found(BrokenPromise(f"U1: {key} is registered, and cannot read protocol version {version}"))
+                self._found(GuaranteeViolation(f"U1: {key} is registered, and cannot read protocol version {version}"))
 
     def _entitled(self, key: str, by: str) -> list[str]:
         """Return the process incarnations that may change the key now."""
@@ -98,14 +100,14 @@ class OnlineChecker:
 
     def _leader(self) -> str:
         item = self._items.get(ELECTION)
-        return "nobody" if item is None else self._life(decode(Election, item.value, ELECTION).node_id)
+        return "nobody" if item is None else self._incarnation(decode(Election, item.value, ELECTION).node_id)
 
     def _owner(self, pchannel: str) -> str:
         item = self._items.get(owner_key(pchannel))
-        return "nobody" if item is None else self._life(decode(Pchannel, item.value, item.key).owner)
+        return "nobody" if item is None else self._incarnation(decode(Pchannel, item.value, item.key).owner)
 
-    def _life(self, node_id: int) -> str:
-        return self._lives.get(node_id, f"node {node_id}")
+    def _incarnation(self, node_id: int) -> str:
+        return self._incarnations.get(node_id, f"node {node_id}")
 
     # --- the bucket -------------------------------------------------------------------------------------------------
     def _committed(self, pointer: ShardPointer) -> None:
@@ -115,7 +117,9 @@ class OnlineChecker:
         named = self._objects_of(pointer.file.key)
         gone = sorted(one for one in named if self._bucket.look(one) is None)
         if gone:
-            self._found(BrokenPromise(f"T9: {pointer.vchannel} v{pointer.version} names {gone[:2]}, which are gone"))
+            self._found(
+                GuaranteeViolation(f"T9: {pointer.vchannel} v{pointer.version} names {gone[:2]}, which are gone")
+            )
         before = set() if pointer.previous is None else self._objects_of(pointer.previous.key)
         self._named[pointer.vchannel] = named | before
 
@@ -130,13 +134,13 @@ class OnlineChecker:
         """Check the deletion of an object."""
         vchannel = paths.shard_of(key)
         if vchannel is not None and key in self._named.get(vchannel, ()):
-            self._found(BrokenPromise(f"T9: {by} deleted {key}, which a manifest names"))
+            self._found(GuaranteeViolation(f"T9: {by} deleted {key}, which a manifest names"))
 
 
 _REPLAY_ENDING: Final = replay_key("").rpartition("/")[2]
 
 
-def life_at(address: str) -> str:
+def incarnation_at(address: str) -> str:
     """Return the process incarnation that listens at a simulated address (see `SimTransport.serve`)."""
     name, _, served = address.partition(":")
     return f"{name}.{served.partition('.')[0]}"

@@ -94,22 +94,22 @@ _COSTLY: Final = ("flush", "compact", "balance")
 """Operations that each cause dozens of messages in a cluster."""
 
 
-def _load(chance: random.Random, emphases: Sequence[str]) -> Load:
+def _load(rng: random.Random, emphases: Sequence[str]) -> Load:
     """Pick a workload emphasis: some bugs need many flushes, and others need contention on one key."""
-    return Load(hot_keys=chance.choice((3, 6, 10)), emphasis=chance.choice(emphases))
+    return Load(hot_keys=rng.choice((3, 6, 10)), emphasis=rng.choice(emphases))
 
 
 def plan_standalone(seed: int) -> Plan:
     """Plan a run of one process with all roles, a disk that loses unsynced writes, and remote clients."""
-    chance = random.Random(f"{seed} plan")
+    rng = random.Random(f"{seed} plan")
     return Plan(
         seed=seed,
-        load=_load(chance, (*_CHEAP, *_COSTLY)),
-        faults=draw(chance, STANDALONE_KINDS, FAULT_COUNT, LASTS_S),
-        pchannel_count=chance.randint(1, 2),
-        shard_count=chance.randint(1, 2),
-        growing_bytes_max=chance.choice((1500, 3000, 6000)),
-        growing_idle_s=chance.choice((0.5, 1.0, 3.0)),
+        load=_load(rng, (*_CHEAP, *_COSTLY)),
+        faults=draw(rng, STANDALONE_KINDS, FAULT_COUNT, LASTS_S),
+        pchannel_count=rng.randint(1, 2),
+        shard_count=rng.randint(1, 2),
+        growing_bytes_max=rng.choice((1500, 3000, 6000)),
+        growing_idle_s=rng.choice((0.5, 1.0, 3.0)),
     )
 
 
@@ -130,26 +130,24 @@ def plan_cluster(seed: int) -> Plan:
     Expensive choices (more shards, replicas or segments, and costly operations) are rare, so that more seeds run in the
     same time.
     """
-    chance = random.Random(f"{seed} plan")
+    rng = random.Random(f"{seed} plan")
     plan = Plan(
         seed=seed,
         shape="cluster",
-        load=msgspec.structs.replace(
-            _load(chance, (*_CHEAP, *_CHEAP, *_COSTLY)), replicas=chance.choice((1, 1, 1, 1, 2))
-        ),
-        faults=draw(chance, CLUSTER_KINDS, FAULT_COUNT, LASTS_S, CLUSTER_SELDOM),
+        load=msgspec.structs.replace(_load(rng, (*_CHEAP, *_CHEAP, *_COSTLY)), replicas=rng.choice((1, 1, 1, 1, 2))),
+        faults=draw(rng, CLUSTER_KINDS, FAULT_COUNT, LASTS_S, CLUSTER_SELDOM),
         pchannel_count=2,
-        shard_count=chance.choice((1, 1, 1, 1, 1, 2)),
-        growing_bytes_max=chance.choice((2000, 4000, 8000, 16_000)),
-        growing_idle_s=chance.choice((1.0, 3.0, 5.0)),
-        deleted_ratio_min=chance.choice((0.2, 0.5, 1.0)),
+        shard_count=rng.choice((1, 1, 1, 1, 1, 2)),
+        growing_bytes_max=rng.choice((2000, 4000, 8000, 16_000)),
+        growing_idle_s=rng.choice((1.0, 3.0, 5.0)),
+        deleted_ratio_min=rng.choice((0.2, 0.5, 1.0)),
     )
-    return on_broker(plan, chance) if seed % BROKER_EVERY == 0 else plan
+    return on_broker(plan, rng) if seed % BROKER_EVERY == 0 else plan
 
 
-def on_broker(plan: Plan, chance: random.Random) -> Plan:
+def on_broker(plan: Plan, rng: random.Random) -> Plan:
     """Return the plan with its log on a message broker, plus broker faults for the channel owners."""
-    more = draw(chance, BROKER_KINDS, BROKER_FAULT_COUNT, LASTS_S)
+    more = draw(rng, BROKER_KINDS, BROKER_FAULT_COUNT, LASTS_S)
     faults = tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at_s))
     return msgspec.structs.replace(plan, log_on_broker=True, faults=faults)
 
@@ -175,9 +173,9 @@ def plan_upgraded(seed: int) -> Plan:
 
     At the end, one host is rolled back for a while, which is sometimes too late.
     """
-    chance = random.Random(f"{seed} upgrade")
-    installs = [Install(chance.uniform(0.5, LASTS_S / 2), host, 1) for host in CLUSTER_MACHINES]
-    host, at_s = chance.choice(installs).host, chance.uniform(LASTS_S / 2, LASTS_S - ROLLBACK_S)
+    rng = random.Random(f"{seed} upgrade")
+    installs = [Install(rng.uniform(0.5, LASTS_S / 2), host, 1) for host in CLUSTER_MACHINES]
+    host, at_s = rng.choice(installs).host, rng.uniform(LASTS_S / 2, LASTS_S - ROLLBACK_S)
     installs += [Install(at_s, host, 0), Install(at_s + ROLLBACK_S, host, 1)]
     return msgspec.structs.replace(plan_cluster(seed), installs=tuple(installs))
 

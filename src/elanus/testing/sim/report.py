@@ -106,7 +106,7 @@ def missed_requirements(outcome: Outcome, shape: str) -> list[str]:
     channel moves that its deployment requires.
     """
     struck, done = outcome.struck, outcome.score.acknowledged
-    wanted = {
+    expected = {
         "operations": sum(outcome.score.calls.values()) >= 300,
         "faults": sum(struck.values()) >= 20,
         "kinds of faults": len({fault for (fault, _), count in struck.items() if count}) >= 5,
@@ -117,4 +117,4 @@ def missed_requirements(outcome: Outcome, shape: str) -> list[str]:
     crashes = {
         f"a crash of {role}": struck["crash", role] + struck["power_cut", role] > 0 for role in SHAPES[shape].roles
     }
-    return [name for name, there in (wanted | crashes).items() if not there]
+    return [name for name, there in (expected | crashes).items() if not there]

@@ -17,7 +17,7 @@ from elanus.access.policy import Role, User
 from elanus.access.restore import PolicyChange
 from elanus.base.errors import ElanusError
 from elanus.nodes.protocols.contracts import POLICY_TTL_S
-from elanus.testing.history import BrokenPromise
+from elanus.testing.history import GuaranteeViolation
 from elanus.testing.sim.run import MakeShape, Outcome
 from elanus.testing.sim.scenario import VirtualCluster, simulate
 
@@ -29,7 +29,7 @@ WATCHED_S: Final = 3.0
 LOOK_S: Final = 0.05
 
 _GRANT: Final = ChangeWideGrant(role="reader", privilege="Query", collection="books")
-_GIVEN: Final = (
+_GRANTED: Final = (
     CreateUser(user=User(name="ada", password_hash="x")),
     CreateRole(role=Role(name="reader")),
     _GRANT,
@@ -47,16 +47,16 @@ def play_revocation(seed: int, make: MakeShape | None = None) -> Outcome:
     return simulate(partial(_revoke, random.Random(f"{seed} revocation")), seed=seed, make=make, controls_access=True)
 
 
-async def _revoke(chance: random.Random, cluster: VirtualCluster) -> None:
-    for change in _GIVEN:
+async def _revoke(rng: random.Random, cluster: VirtualCluster) -> None:
+    for change in _GRANTED:
         await cluster.proxy.change_policy(change)
     while len(_allowing(cluster)) < 2:
         await cluster.sleep(LOOK_S)
-    await cluster.sleep(chance.choice((0.0, POLICY_TTL_S, POLICY_TTL_S)))  # A new leader waits for all proxies.
-    for _ in range(chance.randint(2, FAULTS_MAX)):
-        cluster.inject(chance.choice(KINDS), chance.choice(VICTIMS), chance.choice((3.0, 40.0, 40.0)), chance.random())
-        await cluster.sleep(chance.choice((0.0, 0.5, 3.0)))
-    way = chance.choice(_WAYS)
+    await cluster.sleep(rng.choice((0.0, POLICY_TTL_S, POLICY_TTL_S)))  # A new leader waits for all proxies.
+    for _ in range(rng.randint(2, FAULTS_MAX)):
+        cluster.inject(rng.choice(KINDS), rng.choice(VICTIMS), rng.choice((3.0, 40.0, 40.0)), rng.random())
+        await cluster.sleep(rng.choice((0.0, 0.5, 3.0)))
+    way = rng.choice(_WAYS)
     while True:
         try:
             await cluster.proxy.change_policy(way)
@@ -66,7 +66,9 @@ async def _revoke(chance: random.Random, cluster: VirtualCluster) -> None:
     end_s = cluster.now_s() + WATCHED_S
     while cluster.now_s() < end_s:
         if late := _allowing(cluster):
-            raise BrokenPromise(f"A1: {type(way).__name__} was answered, and {', '.join(late)} still let the user in")
+            raise GuaranteeViolation(
+                f"A1: {type(way).__name__} was answered, and {', '.join(late)} still let the user in"
+            )
         await cluster.sleep(LOOK_S)
 
 

@@ -32,7 +32,7 @@ from elanus.nodes.protocols.contracts import Frontend
 from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S
 from elanus.testing.client import Client
 from elanus.testing.fakes.virtual_time import Deadlock
-from elanus.testing.history import BrokenPromise
+from elanus.testing.history import GuaranteeViolation
 from elanus.testing.sim.cluster import Cluster
 from elanus.testing.sim.conflict_workload import ConflictWorker
 from elanus.testing.sim.faults import Injector, Machines
@@ -43,7 +43,7 @@ from elanus.testing.sim.network import Network, SimTransport
 from elanus.testing.sim.plan import LASTS_S, Plan
 from elanus.testing.sim.standalone import Standalone
 from elanus.testing.sim.trace import Trace
-from elanus.testing.sim.workload import FIELDS, MAIN, PARTITIONS, DdlClient, NoAnswer, Record, Score, Worker
+from elanus.testing.sim.workload import FIELDS, MAIN, PARTITIONS, DdlClient, Record, Score, UnknownOutcome, Worker
 
 LASTS_S_MAX: Final = 120.0
 REST_S: Final = 1.0
@@ -72,7 +72,7 @@ class Outcome:
         return "" if self.trace is None else self.trace.digest()
 
 
-class Died(BrokenPromise):
+class Died(GuaranteeViolation):
     """A process failed with an error that no injected fault explains."""
 
 
@@ -114,14 +114,14 @@ class ClientSite:
         self.name = name
         self._run = run
         self.host = Host(name, "client", run.plan.seed, run.trace)
-        self.life = self.host.begin()
-        self._chance = random.Random(f"{run.plan.seed} way of {name}")
+        self.incarnation = self.host.begin()
+        self._rng = random.Random(f"{run.plan.seed} way of {name}")
         self._transport = SimTransport(run.network, self.host)
         self._known: dict[str, Frontend] = {}
 
     @property
     def proxy(self) -> Frontend:
-        return self._connect(self._chance.choice(self._run.shape.addresses()))
+        return self._connect(self._rng.choice(self._run.shape.addresses()))
 
     def proxies(self) -> list[Frontend]:
         """Return stubs for all proxies, whether or not they are up."""
@@ -161,25 +161,25 @@ class Run:
         plan = self.plan
         self.shape.start()
         first = ClientSite(self, "client-0")
-        await self.until([first.life.start(self._set_up(first), "set up")])
+        await self.until([first.incarnation.start(self._set_up(first), "set up")])
         self.injector.begin(plan.faults)
         working = []
         for number in range(1, plan.load.clients + 1):
             site = ClientSite(self, f"client-{number}")
             worker = Worker(site, plan.load, self.record, random.Random(f"{plan.seed} client {number}"), number)
-            working.append(site.life.start(worker.run(), site.name))
+            working.append(site.incarnation.start(worker.run(), site.name))
         site = ClientSite(self, "definer")
         definer = DdlClient(site, self.score, random.Random(f"{plan.seed} definer"))
-        working.append(site.life.start(definer.run(plan.load.collections), site.name))
+        working.append(site.incarnation.start(definer.run(plan.load.collections), site.name))
         versions = itertools.count(1)
         for number in range(1, plan.load.rivals + 1):
             site = ClientSite(self, f"rival-{number}")
             rival = ConflictWorker(site, plan.load, self.record, random.Random(f"{plan.seed} rival {number}"), versions)
-            working.append(site.life.start(rival.run(), site.name))
+            working.append(site.incarnation.start(rival.run(), site.name))
         await asyncio.wait(working, timeout=LASTS_S)
         self.injector.heal()
         await self.until(working)
-        await self.until([first.life.start(self._wind_up(first), "wind up")])
+        await self.until([first.incarnation.start(self._wind_up(first), "wind up")])
 
     async def _set_up(self, site: ClientSite) -> None:
         """Create the collection that all clients share."""
@@ -255,7 +255,7 @@ class Run:
     def _unbroken(self) -> None:
         """Raise if a process failed with an unexpected error."""
         for error in (*self.shape.broken, *self.network.failed):
-            if isinstance(error, BrokenPromise):
+            if isinstance(error, GuaranteeViolation):
                 raise error
             raise Died(f"{type(error).__name__}: {error}") from error
 
@@ -265,7 +265,7 @@ async def _insist(site: ClientSite, call: Any) -> None:
         try:
             await call()
             return
-        except NoAnswer:
+        except UnknownOutcome:
             continue
         except ElanusError as error:
             site.trace.note(site.name, "refused", f"{type(error).__name__}: {error.message}")
@@ -299,9 +299,9 @@ def _indexing(plan: Plan, make: MakeRoles) -> MakeRoles:
         roles = make(context)
         made_leader = roles.leader
 
-        def leader(lead: Leadership, peers: Peers, limits: LeaderLimits) -> Leader:
+        def leader(leadership: Leadership, peers: Peers, limits: LeaderLimits) -> Leader:
             background = msgspec.structs.replace(limits.background, index_rows_min=INDEXED_ROWS_MIN)
-            return made_leader(lead, peers, replace(limits, background=background))
+            return made_leader(leadership, peers, replace(limits, background=background))
 
         roles.leader = leader  # type: ignore[method-assign]
         return roles
@@ -326,7 +326,7 @@ def play_steps(plan: Plan, steps: Steps, make: MakeShape | None = None, lasts_s_
     """Run `steps` on a new deployment.
 
     Garbage collection is off meanwhile, so that memory usage cannot affect timing. An `AssertionError` that is not a
-    `BrokenPromise` propagates.
+    `GuaranteeViolation` propagates.
     """
     one_thread()
     collects = gc.isenabled()
@@ -376,7 +376,7 @@ def _settle(loop: SimLoop, main: Coroutine[Any, Any, None], outcome: Outcome) ->
         loop.run_until_complete(task)
     except Deadlock as error:
         outcome.failure = f"stuck: {error}"
-    except BrokenPromise as error:
+    except GuaranteeViolation as error:
         outcome.failure = f"{error}"
     except ElanusError as error:
         outcome.failure = f"{type(error).__name__}: {error.message}"

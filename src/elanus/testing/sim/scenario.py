@@ -97,13 +97,13 @@ class VirtualCluster:
         If `dies_after` is set, the command is killed after that many callbacks.
         """
         shape, host = self.shape, self._operator
-        life = host.begin()
+        incarnation = host.begin()
         runtime = host.runtime(lambda _, task, error: shape.broken.append(error))
         coroutine = work(runtime, MetaClient(shape.meta_server, host, runtime), BucketClient(shape.bucket, host))
-        task = life.start(coroutine, "command")
+        task = incarnation.start(coroutine, "command")
         if dies_after:
-            life.light_fuse(dies_after)
-        while not task.done() and life.state is not State.DEAD:
+            incarnation.light_fuse(dies_after)
+        while not task.done() and incarnation.state is not State.DEAD:
             await self.sleep(OPERATE_POLL_S)
         host.end()
         if not task.done():
@@ -122,15 +122,15 @@ class VirtualCluster:
     def pause(self, name: str) -> None:
         """Pause the process as SIGSTOP does."""
         host = self._host(name)
-        if host.life is not None:
-            host.life.pause()
+        if host.incarnation is not None:
+            host.incarnation.pause()
             self._run.network.paused(host)
 
     def resume(self, name: str) -> None:
         """Resume a paused process."""
-        life = self._host(name).life
-        if life is not None:
-            life.resume()
+        incarnation = self._host(name).incarnation
+        if incarnation is not None:
+            incarnation.resume()
 
     def cut(self, one: str, other: str) -> None:
         """Block all messages between two hosts until `mend` is called."""
@@ -174,7 +174,7 @@ def simulate(
             await _ready(site)
             await scenario(VirtualCluster(run, site))
 
-        await run.until([site.life.start(take(), "scenario")])
+        await run.until([site.incarnation.start(take(), "scenario")])
         run.injector.heal()
         await run.rest()
         await run.check()

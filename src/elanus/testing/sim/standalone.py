@@ -20,7 +20,7 @@ from elanus.base.runtime.deferred_removal import keep_removing
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events, Level, discard
 from elanus.nodes.protocols.contracts import Frontend
-from elanus.nodes.read_workers.protocol import Origin
+from elanus.nodes.read_workers.protocol import Primary
 from elanus.nodes.read_workers.worker import PrimaryLog, PrimaryMeta
 from elanus.objects.posix import open_posix
 from elanus.testing.fakes.windows_disk import as_on_windows
@@ -72,11 +72,11 @@ class Standalone:
         self.log_history = LogHistory()
         self.object_history = ObjectHistory()
         self.host = Host("server", "standalone", plan.seed, trace)
-        mirrors = [f"mirror-{number}" for number in range(1, plan.mirrors + 1)]
-        self.hosts = {"server": self.host, **{name: Host(name, "mirror", plan.seed, trace) for name in mirrors}}
+        read_workers = [f"mirror-{number}" for number in range(1, plan.mirrors + 1)]
+        self.hosts = {"server": self.host, **{name: Host(name, "mirror", plan.seed, trace) for name in read_workers}}
         self.broken: list[BaseException] = []
         self.exits = 0
-        self._chance = random.Random(f"{plan.seed} shape")
+        self._rng = random.Random(f"{plan.seed} shape")
         self._backend = _HostBackend(self.host, plan.on_windows)
         self._options = Options(
             pchannel_count=plan.pchannel_count,
@@ -98,9 +98,9 @@ class Standalone:
     # --- lifecycle --------------------------------------------------------------------------------------------------
     def start(self) -> None:
         """Start the server's process, which serves once it has recovered."""
-        life = self.host.begin()
+        incarnation = self.host.begin()
         self.world = self._new_world()
-        life.start(self._run(), "server")
+        incarnation.start(self._run(), "server")
 
     async def _run(self) -> None:
         world, host = self.world, self.host
@@ -135,7 +135,7 @@ class Standalone:
 
         name = runtime.random.token()
 
-        def make(origin: Origin) -> Roles:
+        def make(origin: Primary) -> Roles:
             events = Events(runtime.clock.now_ms, level=Level.ERROR, sink=discard)
             meta, log = PrimaryMeta(origin), PrimaryLog(runtime, origin, name)
             return self._parts(
@@ -167,13 +167,13 @@ class Standalone:
         """Kill the host's process and schedule its restart."""
         if host.role == "mirror":
             host.end()
-            self.network.later(self._chance.random() * DOWN_S_MAX, partial(self._start_read_worker, host))
+            self.network.later(self._rng.random() * DOWN_S_MAX, partial(self._start_read_worker, host))
             return
         for worker in self._read_workers:
             worker.end()
         host.end(power_seed=power_seed)
         self._backend.disk = host.disk
-        self.network.later(self._chance.random() * DOWN_S_MAX, self._restart)
+        self.network.later(self._rng.random() * DOWN_S_MAX, self._restart)
 
     def _restart(self) -> None:
         if not self.host.is_up:
@@ -185,10 +185,10 @@ class Standalone:
 
     def checking(self, *, comes_to_rest: bool = True) -> list[asyncio.Task[Any]]:
         """Start the invariant checks and return their tasks."""
-        life = self.host.life
-        if life is None:
+        incarnation = self.host.incarnation
+        if incarnation is None:
             raise UnavailableError("the server is down")
-        return [life.start(check_all(self.world, comes_to_rest=comes_to_rest), "check")]
+        return [incarnation.start(check_all(self.world, comes_to_rest=comes_to_rest), "check")]
 
     # --- for clients ------------------------------------------------------------------------------------------------
     def addresses(self) -> list[str]:

@@ -25,7 +25,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.testing.client import ID, VALUE, VECTOR, Client, Row
-from elanus.testing.history import BrokenPromise
+from elanus.testing.history import GuaranteeViolation
 from elanus.testing.sim.linearizability import ClientHistory, Read, Write
 from elanus.testing.sim.trace import Trace
 
@@ -111,11 +111,11 @@ class Record(NamedTuple):
     score: Score
 
 
-class WrongAnswer(BrokenPromise):
+class WrongResult(GuaranteeViolation):
     """A response that no state of the data can explain."""
 
 
-class NoAnswer(Exception):
+class UnknownOutcome(Exception):
     """The call may or may not have taken effect."""
 
 
@@ -127,11 +127,11 @@ def register(partition: str, key: int, field_name: str) -> int:
 class Worker:
     """One client."""
 
-    def __init__(self, site: Site, load: Load, record: Record, chance: random.Random, number: int) -> None:
+    def __init__(self, site: Site, load: Load, record: Record, rng: random.Random, number: int) -> None:
         self._site = site
         self._load = load
         self._history, self._score = record.history, record.score
-        self._chance = chance
+        self._rng = rng
         self._client = Client(site, MAIN, FIELDS)
         self._own = number * KEYS_OF_CLIENT
         self._inserted = 0
@@ -141,32 +141,32 @@ class Worker:
         self._values = number << 20
 
     # --- calls ------------------------------------------------------------------------------------------------------
-    async def _call(self, kind: str, call: Awaitable[R], said: object) -> R:
+    async def _call(self, kind: str, call: Awaitable[R], reported: object) -> R:
         """Await a call.
 
-        Raises `ElanusError` if it was rejected without effect, or `NoAnswer` if the outcome is unknown.
+        Raises `ElanusError` if it was rejected without effect, or `UnknownOutcome` if the outcome is unknown.
         """
         trace, name = self._site.trace, self._site.name
         self._score.calls[kind] += 1
-        trace.note(name, kind, said)
+        trace.note(name, kind, reported)
         try:
             async with asyncio.timeout(CALL_S):
-                answer = await call
+                response = await call
         except TimeoutError:
             self._score.unknown += 1
             trace.note(name, "no answer", kind)
-            raise NoAnswer from None
+            raise UnknownOutcome from None
         except ElanusError as error:
             trace.note(name, "refused", f"{kind}: {type(error).__name__}: {error.message}")
             if error.action is Action.CORRUPTED:
-                raise WrongAnswer(f"{kind}: {type(error).__name__}: {error.message}") from error
+                raise WrongResult(f"{kind}: {type(error).__name__}: {error.message}") from error
             if error.action is Action.UNKNOWN:
                 self._score.unknown += 1
-                raise NoAnswer from None
+                raise UnknownOutcome from None
             self._score.refused += 1
             raise
         self._score.acknowledged[kind] += 1
-        return answer
+        return response
 
     async def run(self) -> None:
         """Run the workload's number of random operations."""
@@ -174,12 +174,12 @@ class Worker:
         if more:
             weights[more] *= EMPHASIS_OF.get(more, EMPHASIS)
         for _ in range(self._load.operations):
-            kind = self._chance.choices(list(weights), list(weights.values()))[0]
+            kind = self._rng.choices(list(weights), list(weights.values()))[0]
             try:
                 await getattr(self, f"do_{kind}")()
-            except (ElanusError, NoAnswer):
-                await self._site.sleep(self._chance.random() * 0.1)
-            await self._site.sleep(self._chance.random() * THINK_S_MAX)
+            except (ElanusError, UnknownOutcome):
+                await self._site.sleep(self._rng.random() * 0.1)
+            await self._site.sleep(self._rng.random() * THINK_S_MAX)
 
     # --- writes -----------------------------------------------------------------------------------------------------
     def _row(self, key: int) -> Row:
@@ -188,11 +188,11 @@ class Worker:
         return {"id": key, "vector": vector, "value": self._values, "other": self._values + 1}
 
     def _partition(self) -> str:
-        return PARTITIONS[self._chance.random() < 0.2]
+        return PARTITIONS[self._rng.random() < 0.2]
 
     def _keys(self) -> list[int]:
         pool = [*range(self._load.hot_keys), *self._mine[: self._load.hot_keys]]
-        return sorted(self._chance.sample(pool, min(len(pool), self._chance.randint(1, 3))))
+        return sorted(self._rng.sample(pool, min(len(pool), self._rng.randint(1, 3))))
 
     async def _write(self, kind: str, partition: str, rows: Sequence[Row], call: Awaitable[Any]) -> None:
         """Run a call that sets these fields of these keys, and record it in the history."""
@@ -205,9 +205,9 @@ class Worker:
         ]
         for write in writes:
             self._history.wrote(write)
-        said = {row["id"]: row.get("value", row.get("other")) for row in rows}
+        reported = {row["id"]: row.get("value", row.get("other")) for row in rows}
         try:
-            reply = await self._call(kind, call, f"{partition} {said}")
+            reply = await self._call(kind, call, f"{partition} {reported}")
         except ElanusError:
             for write in writes:
                 self._history.withdraw(write)
@@ -223,7 +223,7 @@ class Worker:
 
     async def do_insert(self) -> None:
         first = self._own + self._inserted
-        self._inserted += self._chance.randint(1, 4)
+        self._inserted += self._rng.randint(1, 4)
         rows = [self._row(key) for key in range(first, self._own + self._inserted)]
         await self._write("insert", PARTITIONS[0], rows, self._client.insert(rows))
         self._mine += [row["id"] for row in rows]
@@ -235,14 +235,14 @@ class Worker:
 
     async def do_patch(self) -> None:
         """Set one field of one key; rejected if the key does not exist."""
-        row = self._row(self._chance.choice(self._keys()))
-        one = {"id": row["id"], (kept := self._chance.choice(_SET_FIELDS)): row[kept]}
+        row = self._row(self._rng.choice(self._keys()))
+        one = {"id": row["id"], (retained := self._rng.choice(_SET_FIELDS)): row[retained]}
         call = self._client.upsert([one], partial_update=True, partition=PARTITIONS[0])
         await self._write("patch", PARTITIONS[0], [one], call)
 
     # --- reads ------------------------------------------------------------------------------------------------------
     def _level(self) -> tuple[str, Consistency]:
-        name = self._chance.choice(LEVELS)
+        name = self._rng.choice(LEVELS)
         token = self._session if name == "SESSION" else 0
         return name, Consistency(level=ConsistencyLevel[name], guarantee_timestamp=token)
 
@@ -254,7 +254,7 @@ class Worker:
     ) -> None:
         rows = {row["id"]: row for row in found}
         if len(rows) != len(found) or not rows.keys() <= set(keys):
-            raise WrongAnswer(f"T4: asked for {list(keys)}, found {found}")
+            raise WrongResult(f"T4: asked for {list(keys)}, found {found}")
         ended = self._history.tick()
         for key in keys:
             for name in _SET_FIELDS:
@@ -295,7 +295,7 @@ class Worker:
         registers = [register(partition, key, "value") for key in keys]
         least, most = self._history.bounds(registers, begun, self._history.tick())
         if not least <= count <= most:
-            raise WrongAnswer(f"T4: counted {count} of {keys} in {partition}, possible are {least} to {most}")
+            raise WrongResult(f"T4: counted {count} of {keys} in {partition}, possible are {least} to {most}")
         return count
 
     async def read_all(self) -> None:
@@ -320,7 +320,7 @@ class Worker:
             if count == len(found):
                 return
             await self._site.sleep(1.0)
-        raise WrongAnswer(f"T4: {len(found)} of {len(keys)} keys are in {partition}, but {count} are counted")
+        raise WrongResult(f"T4: {len(found)} of {len(keys)} keys are in {partition}, but {count} are counted")
 
     # --- maintenance ------------------------------------------------------------------------------------------------
     async def do_flush(self) -> None:
@@ -331,12 +331,12 @@ class Worker:
 
     async def do_reload(self) -> None:
         await self._call("release", self._client.release(), "")
-        await self._site.sleep(self._chance.random() * 0.2)
+        await self._site.sleep(self._rng.random() * 0.2)
         while True:
             try:
                 await self._call("load", self._client.load(replicas=self._load.replicas), "")
                 return
-            except (ElanusError, NoAnswer):
+            except (ElanusError, UnknownOutcome):
                 await self._site.sleep(0.2)
 
     async def do_balance(self) -> None:
@@ -351,10 +351,10 @@ class DdlClient:
     could undo are not checked.
     """
 
-    def __init__(self, site: Site, score: Score, chance: random.Random) -> None:
+    def __init__(self, site: Site, score: Score, rng: random.Random) -> None:
         self._site = site
         self._score = score
-        self._chance = chance
+        self._rng = rng
         self._name = ""
         self._unknown: set[str] = set()
 
@@ -375,10 +375,10 @@ class DdlClient:
                 if not isinstance(error, ElanusError) or error.action is Action.UNKNOWN:
                     self._unknown.add(kind)
                 elif error.action is Action.FIX_REQUEST and self._unknown & LATE:
-                    raise NoAnswer from None
+                    raise UnknownOutcome from None
                 elif error.action in (Action.CORRUPTED, Action.FIX_REQUEST):
-                    raise WrongAnswer(f"{kind} {self._name}: {type(error).__name__}: {error.message}") from error
-                await self._site.sleep(0.1 + self._chance.random() * 0.3)
+                    raise WrongResult(f"{kind} {self._name}: {type(error).__name__}: {error.message}") from error
+                await self._site.sleep(0.1 + self._rng.random() * 0.3)
 
     async def run(self, turns: int) -> None:
         """Create, fill, read and drop `turns` collections."""
@@ -386,14 +386,14 @@ class DdlClient:
             self._name, self._unknown = f"scratch{turn}", set()
             try:
                 await self._turn(turn)
-            except NoAnswer:
+            except UnknownOutcome:
                 self._site.trace.note(self._site.name, "gives up", self._name)
-            await self._site.sleep(self._chance.random() * 0.3)
+            await self._site.sleep(self._rng.random() * 0.3)
 
     async def _turn(self, turn: int) -> None:
         client = Client(self._site, self._name, FIELDS)
-        await self._surely("create", partial(client.create, shard_count=1 + self._chance.randint(0, 1)))
-        keys = list(range(turn * 10, turn * 10 + self._chance.randint(1, 5)))
+        await self._surely("create", partial(client.create, shard_count=1 + self._rng.randint(0, 1)))
+        keys = list(range(turn * 10, turn * 10 + self._rng.randint(1, 5)))
         rows = [{"id": key, "vector": [1.0, float(key)], "value": turn, "other": 0} for key in keys]
         await self._surely("upsert", partial(client.upsert, rows))
         await self._compare(client, keys)
@@ -415,19 +415,19 @@ class DdlClient:
     async def _compare(self, client: Client, keys: list[int]) -> None:
         found: list[int] = []
 
-        async def ask() -> None:
+        async def call() -> None:
             found[:] = await client.ids()
 
-        await self._surely("query", ask)
+        await self._surely("query", call)
         if found != keys:
-            raise WrongAnswer(f"T1: {self._name} holds {found} instead of {keys}")
+            raise WrongResult(f"T1: {self._name} holds {found} instead of {keys}")
 
     async def _gone(self) -> None:
         listed: list[str] = []
 
-        async def ask() -> None:
+        async def call() -> None:
             listed[:] = [one.name for one in await self._site.proxy.list_collections(ListCollectionsRequest())]
 
-        await self._surely("list", ask)
+        await self._surely("list", call)
         if self._name in listed:
-            raise WrongAnswer(f"T8: {self._name} was dropped and is listed")
+            raise WrongResult(f"T8: {self._name} was dropped and is listed")

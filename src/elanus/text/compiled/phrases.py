@@ -36,28 +36,28 @@ class PhraseQuery(NamedTuple):
 
     begins: Ints64
     ends: Ints64
-    places: Ints64
+    positions: Ints64
     slop: int
 
 
-def texts_with_phrase_numpy(stands: PhraseOccurrences, asked: PhraseQuery, text_count: int) -> Uints8:
+def texts_with_phrase_numpy(stands: PhraseOccurrences, query: PhraseQuery, text_count: int) -> Uints8:
     """NumPy fallback of `texts_with_phrase`.
 
     A key is a shifted position within its text's own range of `width` numbers. Term by term, it narrows the intervals
     of keys at which a matching window can start, so each term's occurrences are read once.
     """
-    last, slop = int(asked.places.max()), asked.slop
+    last, slop = int(query.positions.max()), query.slop
     width = int(np.iinfo(stands.positions.dtype).max) + last + slop + 1
     mask = np.zeros(text_count, np.uint8)
     starts: _Intervals | None = None
-    for begin, end, place in zip(asked.begins.tolist(), asked.ends.tolist(), asked.places.tolist(), strict=True):
+    for begin, end, position in zip(query.begins.tolist(), query.ends.tolist(), query.positions.tolist(), strict=True):
         texts, positions = stands.texts[begin:end], stands.positions[begin:end]
         if starts is not None:
             chosen = _inside(texts, distinct(starts.highs // width).astype(texts.dtype), text_count)
             texts, positions = texts[chosen], positions[chosen]
         if not len(texts):
             return mask
-        own = _window_starts(texts.astype(np.int64) * width + positions + (last - place), slop)
+        own = _window_starts(texts.astype(np.int64) * width + positions + (last - position), slop)
         starts = own if starts is None else _intersection(starts, own)
     assert starts is not None
     mask[starts.highs // width] = 1
@@ -120,20 +120,20 @@ def _text_from(texts: Uints32, begin: int, end: int, text: int) -> int:
 
 
 @part
-def _within_slop(positions: Uints16, begins: Ints64, ends: Ints64, asked: PhraseQuery) -> bool:
+def _within_slop(positions: Uints16, begins: Ints64, ends: Ints64, query: PhraseQuery) -> bool:
     """Return whether the occurrences [begins, ends) in one text contain a match within the slop.
 
     Positions ascend, so after a mismatch only the leftmost occurrence needs to advance. Modifies `begins`.
     """
     while True:
-        first, left = 0, np.int64(positions[begins[0]]) - asked.places[0]
+        first, left = 0, np.int64(positions[begins[0]]) - query.positions[0]
         right = left
         for term in range(1, len(begins)):
-            moved = np.int64(positions[begins[term]]) - asked.places[term]
+            moved = np.int64(positions[begins[term]]) - query.positions[term]
             if moved < left:
                 first, left = term, moved
             right = max(right, moved)
-        if right - left <= asked.slop:
+        if right - left <= query.slop:
             return True
         begins[first] += 1
         if begins[first] == ends[first]:
@@ -141,30 +141,30 @@ def _within_slop(positions: Uints16, begins: Ints64, ends: Ints64, asked: Phrase
 
 
 @part
-def _shared_places(texts: Uints32, asked: PhraseQuery, mask: Uints8) -> Ints64:
+def _shared_positions(texts: Uints32, query: PhraseQuery, mask: Uints8) -> Ints64:
     """Mark the first term's texts with 1, or 2 if they have the second term too; return where it starts in those.
 
     There is no searching, so no memory access depends on another.
     """
-    for text in texts[asked.begins[0] : asked.ends[0]]:
+    for text in texts[query.begins[0] : query.ends[0]]:
         mask[text] = 1
-    places, count = np.empty(asked.ends[0] - asked.begins[0], np.int64), 0
-    for at in range(asked.begins[1], asked.ends[1]):
+    positions, count = np.empty(query.ends[0] - query.begins[0], np.int64), 0
+    for at in range(query.begins[1], query.ends[1]):
         if mask[texts[at]] == 1:
             mask[texts[at]] = 2
-            places[count] = at
+            positions[count] = at
             count += 1
-    return places
+    return positions
 
 
 @kernel(texts_with_phrase_numpy)
-def texts_with_phrase(stands: PhraseOccurrences, asked: PhraseQuery, text_count: int) -> Uints8:
+def texts_with_phrase(stands: PhraseOccurrences, query: PhraseQuery, text_count: int) -> Uints8:
     """Return 1 for each matching text and 0 otherwise, iterating over the texts of the rarest term."""
     mask = np.zeros(text_count, np.uint8)
-    texts, stops, term_count = stands.texts, asked.ends, len(asked.begins)
-    begins, ends = asked.begins.copy(), asked.begins.copy()
+    texts, stops, term_count = stands.texts, query.ends, len(query.begins)
+    begins, ends = query.begins.copy(), query.begins.copy()
     scans = stops[1] - begins[1] <= SCANNED * (stops[0] - begins[0])
-    places, shared = _shared_places(texts, asked, mask) if scans else begins, 0
+    positions, shared = _shared_positions(texts, query, mask) if scans else begins, 0
     while ends[0] < stops[0]:
         text = texts[ends[0]]
         if scans:
@@ -173,7 +173,7 @@ def texts_with_phrase(stands: PhraseOccurrences, asked: PhraseQuery, text_count:
             if not is_shared:
                 ends[0] += 1
                 continue
-            ends[1] = places[shared]
+            ends[1] = positions[shared]
             shared += 1
         met = 0
         while met < term_count:
@@ -186,5 +186,5 @@ def texts_with_phrase(stands: PhraseOccurrences, asked: PhraseQuery, text_count:
                 break
             met += 1
         if met == term_count:
-            mask[text] = _within_slop(stands.positions, begins, ends, asked)
+            mask[text] = _within_slop(stands.positions, begins, ends, query)
     return mask

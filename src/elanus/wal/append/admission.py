@@ -37,10 +37,10 @@ class PendingBatch:
     """A queued batch and the future that its caller awaits."""
 
     batch: LogBatch
-    answer: asyncio.Future[None]
+    ack: asyncio.Future[None]
 
     def settle(self, error: ElanusError | None) -> None:
-        settle(self.answer, error)
+        settle(self.ack, error)
 
 
 class Admission:

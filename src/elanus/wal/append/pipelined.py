@@ -72,7 +72,7 @@ class AppendWindow:
         """Append a batch and return its sequence number once it is durable. Raises like `LogWriter.append`."""
         waiting = self._waiting.admit(records)
         self._launch()
-        await waiting.answer
+        await waiting.ack
         return waiting.batch.sequence
 
     def end(self, reason: ElanusError) -> None:

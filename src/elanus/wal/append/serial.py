@@ -53,7 +53,7 @@ class AppendQueue:
         waiting = self._waiting.admit(records)
         if self._job is None:
             self._job = self._tasks.spawn(self._drain(), name=self._name)
-        await waiting.answer
+        await waiting.ack
         return waiting.batch.sequence
 
     def end(self, reason: ElanusError) -> None:

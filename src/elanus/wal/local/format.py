@@ -45,7 +45,7 @@ _CHECKED_FROM: Final = 8
 """Offset at which the checksummed bytes of a frame header start, and offset of the checksum in a file header."""
 _FILE_CHECKED_FROM: Final = 12
 _ALIGNMENT: Final = 8
-_PLACE: Final = 4
+_OFFSET: Final = 4
 """Index of `place` among the fields after the header's checksum."""
 
 
@@ -77,7 +77,7 @@ class Predecessor(NamedTuple):
 
     term: int
     first_sequence: int
-    kept_bytes: int
+    retained_bytes: int
 
     @property
     def name(self) -> FileName:
@@ -105,7 +105,7 @@ class Frame(NamedTuple):
     record_count: int
     term: int
     sequence: int
-    place: int
+    offset: int
     synced_through: int
     body_bytes: int
     end: int
@@ -113,7 +113,7 @@ class Frame(NamedTuple):
 
     @property
     def body_from(self) -> int:
-        return self.place + FRAME_HEADER_BYTES
+        return self.offset + FRAME_HEADER_BYTES
 
     @property
     def last(self) -> Position:
@@ -169,7 +169,7 @@ def table_bytes(record_count: int) -> int:
 
 
 def encode_batch(
-    records: Sequence[Payload], batch: tuple[int, int], place: int, synced_through: int, seed: int
+    records: Sequence[Payload], batch: tuple[int, int], offset: int, synced_through: int, seed: int
 ) -> tuple[Frame, list[bytes | memoryview]]:
     """Return the frame of `batch` (term, sequence) and the buffers to write, without copying the records.
 
@@ -182,52 +182,52 @@ def encode_batch(
     for view in views:
         crc = crc32(view, crc)
     body_bytes = len(table) + sum(lengths)
-    end = place + _aligned(FRAME_HEADER_BYTES + body_bytes)
-    frame = Frame(crc, len(lengths), *batch, place, synced_through, body_bytes, end)
+    end = offset + _aligned(FRAME_HEADER_BYTES + body_bytes)
+    frame = Frame(crc, len(lengths), *batch, offset, synced_through, body_bytes, end)
     return frame, [_frame_header(frame, seed) + table, *views, _padding(frame)]
 
 
-def encode_copy(frame: Frame, data: memoryview, place: int, seed: int) -> tuple[Frame, list[bytes | memoryview]]:
-    """Re-encode a verified frame for offset `place` of another file, keeping its position and clearing its mark."""
-    moved = frame._replace(place=place, synced_through=0, end=place + frame.end - frame.place)
+def encode_copy(frame: Frame, data: memoryview, offset: int, seed: int) -> tuple[Frame, list[bytes | memoryview]]:
+    """Re-encode a verified frame for offset `offset` of another file, keeping its position and clearing its mark."""
+    moved = frame._replace(offset=offset, synced_through=0, end=offset + frame.end - frame.offset)
     body = data[frame.body_from : frame.body_from + frame.body_bytes]
     return moved, [_frame_header(moved, seed), body, _padding(moved)]
 
 
-def decode_frame_header(data: bytes | memoryview, place: int, seed: int) -> Frame | None:
-    """Decode the frame header at `place` without checking the body. Return None if it is incomplete or invalid."""
-    body_from = place + FRAME_HEADER_BYTES
+def decode_frame_header(data: bytes | memoryview, offset: int, seed: int) -> Frame | None:
+    """Decode the frame header at `offset` without checking the body. Return None if it is incomplete or invalid."""
+    body_from = offset + FRAME_HEADER_BYTES
     if body_from > len(data):
         return None
-    magic, crc, *rest = _FRAME.unpack_from(data, place)
-    if magic != FRAME_MAGIC or crc != crc32(data[place + _CHECKED_FROM : body_from], seed):
+    magic, crc, *rest = _FRAME.unpack_from(data, offset)
+    if magic != FRAME_MAGIC or crc != crc32(data[offset + _CHECKED_FROM : body_from], seed):
         return None
-    if rest[_PLACE] != place or rest[-1] > LOG_FRAME_BYTES_MAX:
+    if rest[_OFFSET] != offset or rest[-1] > LOG_FRAME_BYTES_MAX:
         return None
-    return Frame._make((*rest, place + _aligned(FRAME_HEADER_BYTES + rest[-1])))
+    return Frame._make((*rest, offset + _aligned(FRAME_HEADER_BYTES + rest[-1])))
 
 
-def decode_frame(data: memoryview, place: int, seed: int, *, verify: bool = True) -> Frame | None:
-    """Decode the frame at `place`, checking its body if `verify`. Return None if it is incomplete or damaged."""
-    frame = decode_frame_header(data, place, seed)
+def decode_frame(data: memoryview, offset: int, seed: int, *, verify: bool = True) -> Frame | None:
+    """Decode the frame at `offset`, checking its body if `verify`. Return None if it is incomplete or damaged."""
+    frame = decode_frame_header(data, offset, seed)
     if frame is None or frame.end > len(data):
         return None
-    body_from = place + FRAME_HEADER_BYTES
+    body_from = offset + FRAME_HEADER_BYTES
     if verify and crc32(data[body_from : body_from + frame.body_bytes]) != frame.body_crc:
         return None
     return frame
 
 
-def frames(data: memoryview, place: int, seed: int, *, verify: bool = True) -> Iterator[Frame]:
-    """Yield the valid frames from `place` on, stopping at the first invalid one."""
-    while (frame := decode_frame(data, place, seed, verify=verify)) is not None:
+def frames(data: memoryview, offset: int, seed: int, *, verify: bool = True) -> Iterator[Frame]:
+    """Yield the valid frames from `offset` on, stopping at the first invalid one."""
+    while (frame := decode_frame(data, offset, seed, verify=verify)) is not None:
         yield frame
-        place = frame.end
+        offset = frame.end
 
 
-def frame_headers_after(data: bytes | memoryview, place: int, seed: int) -> Iterator[Frame]:
-    """Scan for valid frame headers at any offset from `place` on, including those after a damaged frame."""
-    for found in _FRAME_START.finditer(data, place):
+def frame_headers_after(data: bytes | memoryview, offset: int, seed: int) -> Iterator[Frame]:
+    """Scan for valid frame headers at any offset from `offset` on, including those after a damaged frame."""
+    for found in _FRAME_START.finditer(data, offset):
         frame = decode_frame_header(data, found.start(), seed)
         if frame is not None:
             yield frame

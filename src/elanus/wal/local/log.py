@@ -65,7 +65,7 @@ class FileWriter:
         self._guard = guard
         self._closed: list[ChainFile] = []
         self._active = tail.active
-        self._placed: dict[int, StoredAt] = {}
+        self._locations: dict[int, StoredAt] = {}
         self._queue = AppendQueue(runtime.tasks, f"log-append-{term}", self._write)
 
     @property
@@ -93,7 +93,7 @@ class FileWriter:
         return Position(self._term, await self._queue.put(records), 0)
 
     def stored_at(self, position: Position) -> StoredAt | None:
-        return self._placed.get(position.sequence)
+        return self._locations.get(position.sequence)
 
     async def fence(self, term: int) -> None:
         """Reject further writes and wait until no disk I/O is in flight."""
@@ -118,7 +118,7 @@ class FileWriter:
         self._closed += self._tail.take_closed()
         self._active = self._tail.active
         # Retain the previous run's locations for callers that have not read them yet.
-        self._placed = dict([*self._placed.items(), *self._tail.take_placed()][-LOCATIONS_MAX:])
+        self._locations = dict([*self._locations.items(), *self._tail.take_locations()][-LOCATIONS_MAX:])
         return outcome
 
 
@@ -151,14 +151,14 @@ class FileLog:
     def __init__(
         self,
         runtime: Runtime,
-        folder: str,
+        directory: str,
         *,
         guard: Callable[[], None] = _always,
         events: Events = QUIET,
         file_bytes_max: int = LOG_FILE_BYTES_MAX,
     ) -> None:
         self._runtime = runtime
-        self._folder = folder
+        self._directory = directory
         self._guard = guard
         self._events = events
         self._file_bytes_max = file_bytes_max
@@ -172,13 +172,13 @@ class FileLog:
         if channel.writer is not None:
             await channel.writer.fence(term)
             channel.still(term)
-        run_io, files, folder = self._runtime.compute.run_io, self._runtime.files, f"{self._folder}/{pchannel}"
+        run_io, files, directory = self._runtime.compute.run_io, self._runtime.files, f"{self._directory}/{pchannel}"
         self._guard()
-        await run_io(files.make_directory, folder)
+        await run_io(files.make_directory, directory)
         recovery = await run_io(channel.reader.recover, term, replay_from)
         channel.still(term)
         self._log_recovery(pchannel, term, recovery.report)
-        tail = ChainWriter(files, folder, pchannel, term, self._file_bytes_max)
+        tail = ChainWriter(files, directory, pchannel, term, self._file_bytes_max)
         try:
             await run_io(tail.begin, recovery)
             await confirm()
@@ -205,12 +205,12 @@ class FileLog:
                 continue
             data = await self._runtime.compute.run_io(self._load, channel.reader, file)
             seed = file.name.seed(pchannel)
-            place = FILE_HEADER_BYTES
-            while place < file.kept_bytes:
-                step = await self._runtime.compute.run_io(_records, data, place, seed, file not in verified)
-                place, records = step
-                if not records and place < file.kept_bytes:
-                    raise CorruptedError(f"{channel.reader.path(file.name)}: damaged at offset {place}")
+            offset = FILE_HEADER_BYTES
+            while offset < file.retained_bytes:
+                step = await self._runtime.compute.run_io(_records, data, offset, seed, file not in verified)
+                offset, records = step
+                if not records and offset < file.retained_bytes:
+                    raise CorruptedError(f"{channel.reader.path(file.name)}: damaged at offset {offset}")
                 for entry in records if file.before >= after else [one for one in records if one[0] > after]:
                     yield entry
 
@@ -236,13 +236,13 @@ class FileLog:
     def _channel(self, pchannel: str) -> _Channel:
         channel = self._channels.get(pchannel)
         if channel is None:
-            reader = ChainReader(self._runtime.files, f"{self._folder}/{pchannel}", pchannel)
+            reader = ChainReader(self._runtime.files, f"{self._directory}/{pchannel}", pchannel)
             channel = self._channels[pchannel] = _Channel(reader)
         return channel
 
     def _load(self, reader: ChainReader, file: ChainFile) -> memoryview:
         try:
-            return self._runtime.files.map(reader.path(file.name))[: file.kept_bytes]
+            return self._runtime.files.map(reader.path(file.name))[: file.retained_bytes]
         except FileNotFoundError:
             raise TruncatedError(f"{reader.path(file.name)}: truncated during the read") from None
 
@@ -250,7 +250,7 @@ class FileLog:
         """Remove files oldest first, so that an interruption leaves no gap."""
         for name in sorted(names):
             self._runtime.files.remove(reader.path(name))
-        self._runtime.files.sync_directory(f"{self._folder}/{reader.pchannel}")
+        self._runtime.files.sync_directory(f"{self._directory}/{reader.pchannel}")
 
     def _log_recovery(self, pchannel: str, term: int, report: OpenReport) -> None:
         if report.cut_bytes:
@@ -266,12 +266,12 @@ class FileLog:
             self._events.info("wal.abandoned_files", pchannel=pchannel, term=term, files=report.abandoned)
 
 
-def _records(data: memoryview, place: int, seed: int, verify: bool) -> tuple[int, list[tuple[Position, memoryview]]]:
-    """Decode the next frames from `place`. Return the offset after them and their records."""
+def _records(data: memoryview, offset: int, seed: int, verify: bool) -> tuple[int, list[tuple[Position, memoryview]]]:
+    """Decode the next frames from `offset`. Return the offset after them and their records."""
     found: list[tuple[Position, memoryview]] = []
-    for count, frame in enumerate(frames(data, place, seed, verify=verify), 1):
+    for count, frame in enumerate(frames(data, offset, seed, verify=verify), 1):
         found.extend(records_of(frame, data))
-        place = frame.end
+        offset = frame.end
         if count == READ_FRAMES_PER_STEP:
             break
-    return place, found
+    return offset, found

@@ -52,7 +52,7 @@ class ChainFile:
     last."""
 
     name: FileName
-    kept_bytes: int
+    retained_bytes: int
     before: Position
     last: Position
 
@@ -103,17 +103,17 @@ class _ScannedFile:
 class ChainReader:
     """Reads the WAL files of one pchannel. Blocking: call it on an I/O thread."""
 
-    def __init__(self, files: Files, folder: str, pchannel: str) -> None:
+    def __init__(self, files: Files, directory: str, pchannel: str) -> None:
         self._files = files
-        self._folder = folder
+        self._directory = directory
         self.pchannel = pchannel
 
     def path(self, name: FileName) -> str:
-        return f"{self._folder}/{name}"
+        return f"{self._directory}/{name}"
 
     def names(self) -> list[FileName]:
         """Return the WAL files in the directory, oldest first."""
-        parsed = (FileName.parse(name) for name in self._files.list(self._folder))
+        parsed = (FileName.parse(name) for name in self._files.list(self._directory))
         return sorted(name for name in parsed if name is not None)
 
     def recover(self, term: int, replay_from: Position) -> Recovery:
@@ -124,7 +124,9 @@ class ChainReader:
         head, abandoned = self._head(names)
         if head is None:
             if replay_from > ORIGIN:
-                raise CorruptedError(f"{self._folder}: no usable log file, but records from {replay_from} are needed")
+                raise CorruptedError(
+                    f"{self._directory}: no usable log file, but records from {replay_from} are needed"
+                )
             report = OpenReport(abandoned=tuple(map(str, abandoned)))
             return Recovery(surplus=tuple(names), report=report)
         return self._from_head(head, abandoned, names, replay_from)
@@ -141,10 +143,10 @@ class ChainReader:
                 return loaded, abandoned
             if loaded is not None and loaded.header.link is not None:
                 link = loaded.header.link
-                proven[link.name] = max(proven.get(link.name, 0), link.kept_bytes)
+                proven[link.name] = max(proven.get(link.name, 0), link.retained_bytes)
             if any(frame.term == name.term for frame in frame_headers_after(data, 0, name.seed(self.pchannel))):
-                place = 0 if loaded is None else loaded.sound_bytes
-                raise CorruptedError(f"{self.path(name)}: damaged at offset {place}, before records that were served")
+                offset = 0 if loaded is None else loaded.sound_bytes
+                raise CorruptedError(f"{self.path(name)}: damaged at offset {offset}, before records that were served")
             abandoned.append(name)
         return None, abandoned
 
@@ -154,7 +156,7 @@ class ChainReader:
         name, mark, tail, last = head.header.name, head.mark, head.tail, head.marked_last
         link = Predecessor(*name, mark) if mark else head.header.link
         if replay_from > max(Position(head.last.term, head.last.sequence + 1), Position(name.term, 0)):
-            raise CorruptedError(f"{self._folder}: ends at {head.last}, but is to be replayed from {replay_from}")
+            raise CorruptedError(f"{self._directory}: ends at {head.last}, but is to be replayed from {replay_from}")
         older, older_bytes = self._verify_chain(head.header, replay_from)
         files = (*older, ChainFile(name, mark, head.header.last, last)) if mark else older
         used = {file.name for file in files}
@@ -163,7 +165,7 @@ class ChainReader:
             files=len(files),
             bytes_read=older_bytes + len(head.data),
             copied_frames=len(tail),
-            copied_bytes=sum(frame.end - frame.place for frame in tail),
+            copied_bytes=sum(frame.end - frame.offset for frame in tail),
             cut_file=self.path(name) if cut else "",
             cut_offset=head.sound_bytes if cut else 0,
             cut_bytes=cut,
@@ -177,8 +179,8 @@ class ChainReader:
         found: list[ChainFile] = []
         total = 0
         while header.link is not None and header.last >= replay_from:
-            name, kept_bytes = header.link.name, header.link.kept_bytes
-            loaded = self._load_kept(name, kept_bytes)
+            name, kept_bytes = header.link.name, header.link.retained_bytes
+            loaded = self._load_retained(name, kept_bytes)
             if loaded.last != header.last:
                 raise CorruptedError(f"{self.path(name)}: ends at {loaded.last}, its successor says {header.last}")
             found.append(ChainFile(name, kept_bytes, loaded.header.last, loaded.last))
@@ -186,7 +188,7 @@ class ChainReader:
             header = loaded.header
         return tuple(reversed(found)), total
 
-    def _load_kept(self, name: FileName, kept_bytes: int) -> _ScannedFile:
+    def _load_retained(self, name: FileName, kept_bytes: int) -> _ScannedFile:
         path = self.path(name)
         try:
             data = self._files.map(path)[:kept_bytes]
@@ -194,8 +196,8 @@ class ChainReader:
             raise CorruptedError(f"{path}: missing, but its records are needed") from None
         loaded = self._load(name, data)
         if loaded is None or loaded.sound_bytes != kept_bytes:
-            place = 0 if loaded is None else loaded.sound_bytes
-            raise CorruptedError(f"{path}: damaged at offset {place}, below {kept_bytes} which was synced")
+            offset = 0 if loaded is None else loaded.sound_bytes
+            raise CorruptedError(f"{path}: damaged at offset {offset}, below {kept_bytes} which was synced")
         return loaded
 
     def _load(self, name: FileName, data: memoryview) -> _ScannedFile | None:
@@ -226,12 +228,12 @@ class ChainReader:
         later = frame_headers_after(loaded.data, loaded.sound_bytes, name.seed(self.pchannel))
         mark = max((frame.synced_through for frame in later), default=0)
         if max(mark, proven) > loaded.sound_bytes:
-            place, synced = loaded.sound_bytes, max(mark, proven)
-            raise CorruptedError(f"{self.path(name)}: damaged at offset {place}, below {synced} which was synced")
+            offset, synced = loaded.sound_bytes, max(mark, proven)
+            raise CorruptedError(f"{self.path(name)}: damaged at offset {offset}, below {synced} which was synced")
 
     def _check_order(self, name: FileName, last: Position | Frame, frame: Frame) -> None:
         if not follows(last, frame):
             raise CorruptedError(
-                f"{self.path(name)}: at offset {frame.place} batch {frame.term}.{frame.sequence} follows"
+                f"{self.path(name)}: at offset {frame.offset} batch {frame.term}.{frame.sequence} follows"
                 f" {last.term}.{last.sequence}"
             )

@@ -105,7 +105,7 @@ class ChannelFiles:
             data, seed = self._files.read(self.path(name)), name.seed(self.pchannel)
             for frame in frame_headers_after(data, 0, seed):
                 is_needed = frame.record_count and (frame.term, frame.sequence) >= replay_from[:2]
-                if is_needed and decode_frame(memoryview(data), frame.place, seed) is not None:
+                if is_needed and decode_frame(memoryview(data), frame.offset, seed) is not None:
                     batches[frame.term, frame.sequence] = [record for _, record in records_of(frame, memoryview(data))]
         last_of_term = dict(sorted(batches))
         gaps = (
@@ -125,13 +125,13 @@ class ChannelFiles:
         filler = [memoryview(encode_record(WriteRecord(control_channel(self.pchannel), 0, 0)))]
         batches = sorted({*salvage.batches, *salvage.gaps})
         parts: list[bytes | memoryview] = []
-        place = FILE_HEADER_BYTES
+        offset = FILE_HEADER_BYTES
         for batch in batches:
-            frame, pieces = encode_batch(salvage.batches.get(batch, filler), batch, place, 0, name.seed(self.pchannel))
-            parts += filter(None, pieces)
-            place = frame.end
+            frame, chunks = encode_batch(salvage.batches.get(batch, filler), batch, offset, 0, name.seed(self.pchannel))
+            parts += filter(None, chunks)
+            offset = frame.end
         before = Position(batches[0][0], batches[0][1] - 1, 0) if batches and batches[0][1] else ORIGIN
-        header = FileHeader(name, None, before, place - FILE_HEADER_BYTES)
+        header = FileHeader(name, None, before, offset - FILE_HEADER_BYTES)
         self._files.make_directory(self.directory)
         file = self._files.create(self.path(name))
         try:

@@ -37,22 +37,22 @@ _COPY_PARTS_MAX: Final = 1020
 class ChainWriter:
     """Writes the files of one term: the active file, and those that it has rolled over."""
 
-    def __init__(self, files: Files, folder: str, pchannel: str, term: int, file_bytes_max: int) -> None:
+    def __init__(self, files: Files, directory: str, pchannel: str, term: int, file_bytes_max: int) -> None:
         self._files = files
-        self._folder = folder
+        self._directory = directory
         self._pchannel = pchannel
         self._term = term
         self._file_bytes_max = file_bytes_max
         self._file: AppendFile | None = None
         self._header = FileHeader(FileName(term, 0), None, ORIGIN, 0)
         self._seed = 0
-        self._place = 0
+        self._offset = 0
         self._synced = 0
         self._last = ORIGIN
         self._writing = False
         """Whether a batch is being written, or was when an error occurred."""
         self._closed: list[ChainFile] = []
-        self._placed: list[tuple[int, StoredAt]] = []
+        self._locations: list[tuple[int, StoredAt]] = []
 
     @property
     def active(self) -> ChainFile:
@@ -64,21 +64,21 @@ class ChainWriter:
         closed, self._closed = self._closed, []
         return closed
 
-    def take_placed(self) -> list[tuple[int, StoredAt]]:
+    def take_locations(self) -> list[tuple[int, StoredAt]]:
         """Return the sequence number and first record's location of each large batch written since the last call."""
-        placed, self._placed = self._placed, []
-        return placed
+        locations, self._locations = self._locations, []
+        return locations
 
     def begin(self, recovery: Recovery) -> None:
         """Write and sync the term's first file, with the unsynced tail of the old chain."""
         seed = FileName(self._term, 0).seed(self._pchannel)
-        place = FILE_HEADER_BYTES
+        offset = FILE_HEADER_BYTES
         copies: list[tuple[Frame, list[bytes | memoryview]]] = []
         for frame in recovery.tail:
-            copies.append(encode_copy(frame, recovery.tail_data, place, seed))
-            place = copies[-1][0].end
-        header = FileHeader(FileName(self._term, 0), recovery.link, recovery.last, place - FILE_HEADER_BYTES)
-        parts = [part for _, pieces in copies for part in pieces if part]
+            copies.append(encode_copy(frame, recovery.tail_data, offset, seed))
+            offset = copies[-1][0].end
+        header = FileHeader(FileName(self._term, 0), recovery.link, recovery.last, offset - FILE_HEADER_BYTES)
+        parts = [part for _, chunks in copies for part in chunks if part]
         self._start(header, parts)
         self._last = recovery.end
 
@@ -113,7 +113,7 @@ class ChainWriter:
         try:
             if mark and self._synced > self._header.own_from:
                 _, parts = encode_batch(
-                    [], (self._term, self._last.sequence + 1), self._place, self._synced, self._seed
+                    [], (self._term, self._last.sequence + 1), self._offset, self._synced, self._seed
                 )
                 file.gather(parts)
                 file.sync()
@@ -123,57 +123,57 @@ class ChainWriter:
     def discard(self) -> None:
         """Close and delete a file that never served."""
         self.close(mark=False)
-        self._files.remove(f"{self._folder}/{self._header.name}")
+        self._files.remove(f"{self._directory}/{self._header.name}")
 
     def _open_file(self) -> AppendFile:
         if self._file is None:
-            raise StorageError(f"{self._folder}/{self._header.name}: the file is closed")
+            raise StorageError(f"{self._directory}/{self._header.name}: the file is closed")
         return self._file
 
     def _start(self, header: FileHeader, parts: list[bytes | memoryview]) -> None:
-        path = f"{self._folder}/{header.name}"
+        path = f"{self._directory}/{header.name}"
         self._file = file = self._files.create(path)
         if self._synced:
             self._closed.append(self.active)
         self._header = header
-        self._place = self._synced = 0  # until the file is complete; it is not read if that fails
+        self._offset = self._synced = 0  # until the file is complete; it is not read if that fails
         file.append(encode_file_header(header, self._pchannel))
         for start in range(0, len(parts), _COPY_PARTS_MAX):
             file.gather(parts[start : start + _COPY_PARTS_MAX])
         file.sync()
-        self._files.sync_directory(self._folder)
+        self._files.sync_directory(self._directory)
         self._seed = header.name.seed(self._pchannel)
-        self._place = self._synced = header.own_from
+        self._offset = self._synced = header.own_from
 
     def _check_free_space(self, batches: Sequence[LogBatch]) -> None:
         """Raise DiskFullError before writing if the batches do not fit, so that the outcome is usually certain."""
         needed = sum(batch.size for batch in batches) + FILE_HEADER_BYTES
-        free = self._files.free_bytes(self._folder)
+        free = self._files.free_bytes(self._directory)
         if free < needed:
-            raise DiskFullError(f"{self._folder}: {free} bytes free, {needed} needed")
+            raise DiskFullError(f"{self._directory}: {free} bytes free, {needed} needed")
 
     def _is_full(self, batch: LogBatch) -> bool:
-        return self._place > self._header.own_from and self._place + batch.size > self._file_bytes_max
+        return self._offset > self._header.own_from and self._offset + batch.size > self._file_bytes_max
 
     def _roll(self, first_sequence: int) -> None:
-        link = Predecessor(*self._header.name, self._place)
+        link = Predecessor(*self._header.name, self._offset)
         self._open_file().close()
         self._file = None
         self._start(FileHeader(FileName(self._term, first_sequence), link, self._last, 0), [])
 
     def _write_one(self, batch: LogBatch) -> None:
         numbered = (self._term, batch.sequence)
-        frame, parts = encode_batch(batch.records, numbered, self._place, self._synced, self._seed)
+        frame, parts = encode_batch(batch.records, numbered, self._offset, self._synced, self._seed)
         self._writing = True
         self._open_file().gather(parts)
         self._writing = False
-        self._place = frame.end
+        self._offset = frame.end
         if batch.size >= BY_REFERENCE_BYTES_MIN:
             records_from = frame.body_from + table_bytes(frame.record_count)
-            self._placed.append((batch.sequence, StoredAt(f"{self._folder}/{self._header.name}", records_from)))
+            self._locations.append((batch.sequence, StoredAt(f"{self._directory}/{self._header.name}", records_from)))
 
     def _sync(self, batches: Sequence[LogBatch]) -> None:
         if batches:
             self._open_file().sync()
-            self._synced = self._place
+            self._synced = self._offset
             self._last = Position(self._term, batches[-1].sequence, len(batches[-1].records) - 1)

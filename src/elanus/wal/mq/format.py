@@ -58,14 +58,14 @@ def encode_entry(
     pchannel: str, first: Claim, first_sequence: int, batches: Sequence[Sequence[Payload]], message_bytes_max: int
 ) -> list[bytes]:
     """Encode these batches as the messages of one entry, numbered from `first.number`."""
-    seed, place = crc32(pchannel.encode()), 0
-    pieces: list[bytes | memoryview] = []
+    seed, byte_offset = crc32(pchannel.encode()), 0
+    chunks: list[bytes | memoryview] = []
     for offset, records in enumerate(batches):
-        frame, some = encode_batch(records, (first.term, first_sequence + offset), place, 0, seed)
-        pieces += some
-        place = frame.end
-    bodies = list(_cut(pieces, message_bytes_max - HEADER_BYTES))
-    check(len(bodies) <= PARTS_MAX, f"{place} bytes in messages of {message_bytes_max}")
+        frame, some = encode_batch(records, (first.term, first_sequence + offset), byte_offset, 0, seed)
+        chunks += some
+        byte_offset = frame.end
+    bodies = list(_cut(chunks, message_bytes_max - HEADER_BYTES))
+    check(len(bodies) <= PARTS_MAX, f"{byte_offset} bytes in messages of {message_bytes_max}")
     return [
         b"".join((_header(first._replace(number=first.number + part), first_sequence, part, len(bodies)), *body))
         for part, body in enumerate(bodies)
@@ -77,18 +77,18 @@ def _header(claim: Claim, first_sequence: int, part: int, part_count: int) -> by
     return _HEADER.pack(MAGIC, FORMAT_VERSION, kind, part, part_count, 0, term, number, token, first_sequence)
 
 
-def _cut(pieces: Sequence[bytes | memoryview], size: int) -> Iterator[list[memoryview]]:
+def _cut(chunks: Sequence[bytes | memoryview], size: int) -> Iterator[list[memoryview]]:
     """Regroup the buffers into groups of `size` bytes; the last may be smaller."""
     group: list[memoryview] = []
-    room = size
-    for piece in pieces:
-        view = memoryview(piece)
+    free = size
+    for chunk in chunks:
+        view = memoryview(chunk)
         while len(view):
-            group.append(view[:room])
-            view, room = view[room:], room - len(group[-1])
-            if not room:
+            group.append(view[:free])
+            view, free = view[free:], free - len(group[-1])
+            if not free:
                 yield group
-                group, room = [], size
+                group, free = [], size
     if group:
         yield group
 
@@ -113,12 +113,12 @@ def decode_entry(
     """Return the records and positions of the entry starting at `first` (term, sequence). Raises CorruptedError."""
     data = bodies[0] if len(bodies) == 1 else memoryview(b"".join(bodies))
     found: list[tuple[Position, memoryview]] = []
-    place, (term, sequence) = 0, first
+    offset, (term, sequence) = 0, first
     for frame in frames(data, 0, crc32(pchannel.encode())):
         if (frame.term, frame.sequence) != (term, sequence):
             break
         found.extend(records_of(frame, data))
-        place, sequence = frame.end, sequence + 1
-    if place != len(data) or not found:
+        offset, sequence = frame.end, sequence + 1
+    if offset != len(data) or not found:
         raise CorruptedError(f"{name}: batch {term}.{sequence} is damaged")
     return found

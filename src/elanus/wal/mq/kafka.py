@@ -185,7 +185,7 @@ class KafkaBroker:
             raise UnsafeTopicError(f"{name}: has {len(partitions)} partitions; the log needs a topic of one")
         admin = self.library.admin
         resource = admin.ConfigResource(admin.ConfigResource.Type.TOPIC, name)
-        found = await self.answer(self.admin.describe_configs([resource])[resource])
+        found = await self.await_result(self.admin.describe_configs([resource])[resource])
         settings = {key: entry.value for key, entry in found.items()}
         if wrong := unsafe_settings(len(partitions[0].replicas), settings):
             raise UnsafeTopicError(f"{name}: may lose acknowledged writes. Give the topic {'; '.join(wrong)}")
@@ -193,20 +193,22 @@ class KafkaBroker:
 
     async def _partitions(self, name: str) -> Any:
         """Return the topic's partitions, with a request that does not auto-create it."""
-        return (await self.answer(self.admin.describe_topics(self.library.TopicCollection([name]))[name])).partitions
+        return (
+            await self.await_result(self.admin.describe_topics(self.library.TopicCollection([name]))[name])
+        ).partitions
 
     async def _create(self, name: str) -> None:
-        replicas, settings = new_topic(len((await self.answer(self.admin.describe_cluster())).nodes))
-        wanted = self.library.admin.NewTopic(name, 1, replicas, config=settings)
+        replicas, settings = new_topic(len((await self.await_result(self.admin.describe_cluster())).nodes))
+        requested = self.library.admin.NewTopic(name, 1, replicas, config=settings)
         try:
-            await self.answer(self.admin.create_topics([wanted])[name])
+            await self.await_result(self.admin.create_topics([requested])[name])
         except KafkaError as error:
             if error.name == "TOPIC_ALREADY_EXISTS":
                 return
-            told = ", ".join(f"{key}={value}" for key, value in settings.items())
+            settings_text = ", ".join(f"{key}={value}" for key, value in settings.items())
             raise StorageError(
                 f"{name}: the topic could not be created ({error.message}). Create it with one partition, "
-                f"a replication factor of {replicas}, and {told}"
+                f"a replication factor of {replicas}, and {settings_text}"
             ) from None
 
     async def _new_partitions(self, name: str) -> Any:
@@ -221,7 +223,7 @@ class KafkaBroker:
         raise StorageError(f"{name}: the topic was created but is not visible yet")
 
     # --- admin responses --------------------------------------------------------------------------------------------
-    async def answer(self, future: Any) -> Any:
+    async def await_result(self, future: Any) -> Any:
         """Await a future of the admin client. Raises KafkaError, or StorageError on a timeout."""
         try:
             return await self.runtime.tasks.timeout(self._call_within_s, _result(future))
@@ -313,22 +315,22 @@ class _Sender:
 
     def send(self, topic: str, message: bytes) -> asyncio.Future[Offset | None]:
         loop = asyncio.get_running_loop()
-        answer: asyncio.Future[Offset | None] = loop.create_future()
+        ack: asyncio.Future[Offset | None] = loop.create_future()
 
         def delivered(error: Any, sent: Any) -> None:  # runs on the polling thread
-            loop.call_soon_threadsafe(self._settle, answer, error, sent.offset())
+            loop.call_soon_threadsafe(self._settle, ack, error, sent.offset())
 
         try:
             self._producer.produce(topic, message, partition=0, on_delivery=delivered)
         except (self._broker.library.KafkaException, BufferError) as error:
             self.ended = self.ended or (not isinstance(error, BufferError) and _is_fatal(error.args[0]))
-            answer.set_exception(StorageError(f"{topic}: {error}"))
-            return answer
-        self._in_flight.add(answer)
+            ack.set_exception(StorageError(f"{topic}: {error}"))
+            return ack
+        self._in_flight.add(ack)
         if not self._polling:
             self._polling = True
             self._broker.runtime.tasks.spawn(self._poll(), name="kafka answers")
-        return answer
+        return ack
 
     async def _poll(self) -> None:
         try:
@@ -339,20 +341,20 @@ class _Sender:
                     await self._broker.runtime.clock.sleep(_POLLING_S)
                 except self._broker.library.KafkaException as error:  # how the library reports a fatal error
                     self.ended = True
-                    for answer in tuple(self._in_flight):
-                        self._settle(answer, error.args[0], -1)
+                    for ack in tuple(self._in_flight):
+                        self._settle(ack, error.args[0], -1)
         finally:
             self._polling = False
 
-    def _settle(self, answer: asyncio.Future[Offset | None], error: Any, offset: int) -> None:
-        self._in_flight.discard(answer)
+    def _settle(self, ack: asyncio.Future[Offset | None], error: Any, offset: int) -> None:
+        self._in_flight.discard(ack)
         self.ended = self.ended or (error is not None and _is_fatal(error))
-        if answer.done():
+        if ack.done():
             return
         if error is not None:
-            answer.set_exception(OutcomeUnknownError(self._broker.error(error).message))
+            ack.set_exception(OutcomeUnknownError(self._broker.error(error).message))
         else:
-            answer.set_result(Offset(0, offset) if offset >= 0 else None)
+            ack.set_result(Offset(0, offset) if offset >= 0 else None)
 
 
 class KafkaTopic:
@@ -369,8 +371,8 @@ class KafkaTopic:
     async def beginning(self) -> FirstMessage:
         admin = self._broker.library.admin
         partition = self._partition()
-        asked = self._broker.admin.list_offsets({partition: admin.OffsetSpec.earliest()})
-        offset = (await self._broker.answer(asked[partition])).offset
+        request = self._broker.admin.list_offsets({partition: admin.OffsetSpec.earliest()})
+        offset = (await self._broker.await_result(request[partition])).offset
         return FirstMessage(Offset(0, offset), cut=offset > 0)
 
     def read(self, start: Offset) -> KafkaReader:
@@ -378,7 +380,7 @@ class KafkaTopic:
 
     async def truncate(self, before: Offset) -> None:
         partition = self._partition(before.number)
-        await self._broker.answer(self._broker.admin.delete_records([partition])[partition])
+        await self._broker.await_result(self._broker.admin.delete_records([partition])[partition])
 
     def _partition(self, *offset: int) -> Any:
         return self._broker.library.TopicPartition(self.name, 0, *offset)

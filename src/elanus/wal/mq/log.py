@@ -75,15 +75,15 @@ class OffsetIndex:
 
     def at_or_below(self, position: Position) -> Offset | None:
         """Return the offset of the last indexed entry that starts at or before `position`."""
-        place = bisect_right(self._positions, position)
-        return self._offsets[place - 1] if place else None
+        index = bisect_right(self._positions, position)
+        return self._offsets[index - 1] if index else None
 
     def cut(self, before: Position) -> Offset | None:
         """Return the offset of the last indexed entry that starts before `before`, and drop all earlier entries."""
-        place = bisect_left(self._positions, before) - 1
-        if place <= 0:
+        index = bisect_left(self._positions, before) - 1
+        if index <= 0:
             return None
-        del self._positions[:place], self._offsets[:place]
+        del self._positions[:index], self._offsets[:index]
         return self._offsets[0]
 
 
@@ -94,7 +94,7 @@ class _OpenState:
     topic: Topic
     beginning: FirstMessage
     landmarks: OffsetIndex = field(default_factory=OffsetIndex)
-    kept: list[Entry] = field(default_factory=list)
+    buffered: list[Entry] = field(default_factory=list)
     """The first consecutive entries with records after `replay_from`, cached for the replay."""
     replay_from: Position = ORIGIN
     first: Position | None = None
@@ -105,8 +105,8 @@ class _OpenState:
     """Whether that term was opened in this log, even if it has no record."""
     messages: int = 0
     bytes_read: int = 0
-    kept_bytes_max: int = REPLAY_CACHE_BYTES_MAX
-    _kept_bytes: int = 0
+    buffered_bytes_max: int = REPLAY_CACHE_BYTES_MAX
+    _buffered_bytes: int = 0
 
     def saw(self, entry: Entry) -> None:
         """Record an accepted entry. Raises CorruptedError if it is out of order."""
@@ -118,10 +118,10 @@ class _OpenState:
             self.last_of_term = entry
         self.landmarks.add(entry.first, entry.offset)
         if entry.first <= self.replay_from:
-            self.kept, self._kept_bytes = [], 0
-        self._kept_bytes += entry.size
-        if self._kept_bytes <= self.kept_bytes_max:
-            self.kept.append(entry)
+            self.buffered, self._buffered_bytes = [], 0
+        self._buffered_bytes += entry.size
+        if self._buffered_bytes <= self.buffered_bytes_max:
+            self.buffered.append(entry)
 
 
 class BrokerLog:
@@ -166,7 +166,7 @@ class BrokerLog:
         """
         for _ in range(OPEN_ATTEMPTS_MAX):
             opened = _OpenState(topic, await topic.beginning(), replay_from=replay_from)
-            opened.kept_bytes_max = self._runtime.memory.buffer_bytes(REPLAY_CACHE_BYTES_MAX)
+            opened.buffered_bytes_max = self._runtime.memory.buffer_bytes(REPLAY_CACHE_BYTES_MAX)
             try:
                 return opened, await self._count(own, opened)
             except TruncatedError:
@@ -200,10 +200,10 @@ class BrokerLog:
     async def read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:
         writer, opened = self._of(pchannel)
         end, last = writer.end, writer.last
-        kept, opened.kept = opened.kept, []
+        buffered, opened.buffered = opened.buffered, []
         if after < opened.replay_from:
-            kept = []
-        for entry in kept:
+            buffered = []
+        for entry in buffered:
             for record in await records_of(self._runtime, pchannel, opened.topic, entry):
                 if after < record[0] <= end:
                     yield record
@@ -244,9 +244,9 @@ def _check_whole(opened: _OpenState, last: Position | None) -> None:
     """
     name, first, replay_from = opened.topic.name, opened.first, opened.replay_from
     if opened.beginning.cut and (first is None or first > replay_from):
-        kept = "nothing is" if first is None else f"only records from {first} on are"
+        retained = "nothing is" if first is None else f"only records from {first} on are"
         raise CorruptedError(
-            f"{name}: {kept} kept, but {replay_from} is needed: the topic lost messages, or the meta store is older"
+            f"{name}: {retained} kept, but {replay_from} is needed: the topic lost messages, or the meta store is older"
         )
     next_one = Position(replay_from.term, 0 if last is None else last.sequence + 1)
     if not opened.knows_term or replay_from > next_one:

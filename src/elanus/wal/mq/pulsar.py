@@ -100,14 +100,14 @@ class PulsarTopic:
         """Messages that wait for a producer."""
 
     def append(self, message: bytes) -> asyncio.Future[Offset | None]:
-        answer: asyncio.Future[Offset | None] = asyncio.get_running_loop().create_future()
-        self._unsent.append((message, answer))
+        ack: asyncio.Future[Offset | None] = asyncio.get_running_loop().create_future()
+        self._unsent.append((message, ack))
         if self._producer is not None:
             self._send_all()
         elif not self._connecting:
             self._connecting = True
             self._runtime.tasks.spawn(self._connect(), name=f"connect {self.name}")
-        return answer
+        return ack
 
     async def beginning(self) -> FirstMessage:
         return await self._admin.beginning(self._path)
@@ -118,9 +118,9 @@ class PulsarTopic:
     async def truncate(self, before: Offset) -> None:
         await self._admin.truncate(self._path, before)
 
-    async def check_kept(self, start: Offset) -> None:
+    async def check_retained(self, start: Offset) -> None:
         """Raise TruncatedError if messages from `start` on may have been deleted."""
-        first = await self._admin.first_kept(self._path)
+        first = await self._admin.first_retained(self._path)
         if start < first:
             raise TruncatedError(f"{self.name}: messages from {start} to {first} were deleted")
 
@@ -169,29 +169,29 @@ class PulsarTopic:
         if self._producer is not None and oldest is self._oldest():
             old, self._producer = self._producer, _Producer(unused)
             unused = old.handle
-            for answer, message in old.in_flight.items():
-                self._send(self._producer, message, answer)
+            for ack, message in old.in_flight.items():
+                self._send(self._producer, message, ack)
             old.in_flight.clear()
         self._close(unused)
 
     def _close(self, handle: Any) -> None:
         self._runtime.tasks.spawn(self._client.end(handle, self.name), name=f"disconnect {self.name}")
 
-    def _send(self, producer: _Producer, message: bytes, answer: asyncio.Future[Offset | None]) -> None:
-        loop = answer.get_loop()
+    def _send(self, producer: _Producer, message: bytes, ack: asyncio.Future[Offset | None]) -> None:
+        loop = ack.get_loop()
 
-        def answered(result: Any, found: Any) -> None:  # on a library thread: an exception would abort
+        def responded(result: Any, found: Any) -> None:  # on a library thread: an exception would abort
             with suppress(RuntimeError):  # the loop has closed
-                loop.call_soon_threadsafe(self._answered, producer, answer, result, found)
+                loop.call_soon_threadsafe(self._on_ack, producer, ack, result, found)
 
-        producer.in_flight[answer] = message
-        producer.handle.send_async(message, answered)
+        producer.in_flight[ack] = message
+        producer.handle.send_async(message, responded)
 
-    def _answered(self, producer: _Producer, answer: asyncio.Future[Offset | None], result: Any, found: Any) -> None:
-        if producer.in_flight.pop(answer, None) is None:
+    def _on_ack(self, producer: _Producer, ack: asyncio.Future[Offset | None], result: Any, found: Any) -> None:
+        if producer.in_flight.pop(ack, None) is None:
             return  # the message was sent again, and that producer's result counts
         error = self._client.error(result, self.name)
-        _settle(answer, error or _offset(found))
+        _settle(ack, error or _offset(found))
         if error is not None and self._producer is producer:
             self._producer = None
             self._close(producer.handle)
@@ -219,7 +219,7 @@ class PulsarReader:
             # Yield even if messages are available: a replay must not block the event loop.
             await self._runtime.clock.sleep(pause_s)
             if self._beyond is not None:
-                await self._topic.check_kept(self._next)
+                await self._topic.check_retained(self._next)
                 self._next = self._beyond[0]
             found = self._take()
             if found:
@@ -363,10 +363,10 @@ def _offset(found: Any) -> Offset | None:
     return None if found.entry_id() < 0 else Offset(found.ledger_id(), found.entry_id())
 
 
-def _settle(answer: asyncio.Future[Offset | None], outcome: Offset | ElanusError | None) -> None:
-    if answer.done():
+def _settle(ack: asyncio.Future[Offset | None], outcome: Offset | ElanusError | None) -> None:
+    if ack.done():
         return
     if isinstance(outcome, ElanusError):
-        answer.set_exception(outcome)
+        ack.set_exception(outcome)
     else:
-        answer.set_result(outcome)
+        ack.set_result(outcome)

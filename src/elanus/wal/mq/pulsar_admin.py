@@ -79,11 +79,11 @@ class PulsarAdmin:
 
     async def beginning(self, topic: str) -> FirstMessage:
         """Return the topic's start. The offset may be the end of a ledger and not a message."""
-        offset = await self.first_kept(topic)
+        offset = await self.first_retained(topic)
         properties = await self._call("GET", f"persistent/{topic}/subscription/{SUBSCRIPTION}/properties")
         return FirstMessage(offset, cut=offset.number > 0 or bool(properties.body))
 
-    async def first_kept(self, topic: str) -> Offset:
+    async def first_retained(self, topic: str) -> Offset:
         """Return the offset from which no message has been deleted."""
         stats = await self._stats(topic) or {}
         cursor = stats.get("cursors", {}).get(SUBSCRIPTION)
@@ -94,7 +94,7 @@ class PulsarAdmin:
 
     async def truncate(self, topic: str, before: Offset) -> None:
         """Release the messages before `before`. Pulsar deletes whole ledgers, asynchronously."""
-        if before <= await self.first_kept(topic):
+        if before <= await self.first_retained(topic):
             return
         cursor = f"persistent/{topic}/subscription/{SUBSCRIPTION}"
         # Set the flag first: a moved cursor alone can look like that of a new topic.
@@ -136,11 +136,11 @@ class PulsarAdmin:
 
     def _exchange(self, request: Request) -> _Reply:
         try:
-            with self._opener.open(request, timeout=_REQUEST_S) as answer:
-                return _Reply(answer.status, _decoded(answer.read()))
+            with self._opener.open(request, timeout=_REQUEST_S) as response:
+                return _Reply(response.status, _decode(response.read()))
         except HTTPError as error:
             with error:
-                return _Reply(error.code, _decoded(error.read()) or error.reason)
+                return _Reply(error.code, _decode(error.read()) or error.reason)
 
     def _identity(self) -> dict[str, str]:
         location = self._location
@@ -191,7 +191,7 @@ def _trust(location: PulsarLocation) -> ssl.SSLContext:
     return context
 
 
-def _decoded(text: bytes) -> Any:
+def _decode(text: bytes) -> Any:
     """Decode a JSON response body. Return None for anything else, such as an HTML error page."""
     try:
         return msgspec.json.decode(text) if text else None

@@ -23,11 +23,11 @@ async def append_control_message(topic: Topic, kind: Kind, term: int = 0, token:
     """Append an OPEN or MARK. Return its offset, or a later one if the broker reports none. Raises StorageError."""
     for _ in range(MARKS_MAX):
         try:
-            told = await topic.append(encode_control_message(kind, term, token))
+            reported = await topic.append(encode_control_message(kind, term, token))
         except OutcomeUnknownError as error:
             raise StorageError(error.message) from None
-        if told is not None:
-            return told
+        if reported is not None:
+            return reported
         kind, term, token = Kind.MARK, 0, 0
     raise StorageError(f"{topic.name}: the broker does not report message offsets")
 

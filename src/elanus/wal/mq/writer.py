@@ -43,15 +43,15 @@ class Ownership:
         self._counted: dict[int, Offset] = {}
         """Offsets of our accepted messages that have not been asked for yet, by message number."""
 
-    async def accepted_offset(self, claim: Claim, told: Offset | None) -> Offset | None:
-        """Return the offset at which our message was accepted, given the offset `told` that the broker reported.
+    async def accepted_offset(self, claim: Claim, reported: Offset | None) -> Offset | None:
+        """Return the offset at which our message was accepted, given the offset `reported` that the broker reported.
 
         Return None if it was not accepted up to there. Call this in message number order. Raises StorageError or
         OutcomeUnknownError.
         """
         if claim.number not in self._counted:
-            offset = told or await append_control_message(self._topic, Kind.MARK)
-            if offset == told and offset.follows(self.last):
+            offset = reported or await append_control_message(self._topic, Kind.MARK)
+            if offset == reported and offset.follows(self.last):
                 self._take(offset, claim)
             elif offset > self.last:
                 await self._runtime.tasks.timeout(GAP_WITHIN_S, self._read_gap(offset))
@@ -136,11 +136,11 @@ class BrokerWriter:
             first = Claim(Kind.DATA, self.term, self._next_number, self._ownership.standing.opener)
             messages = await self._encode(first, batches)
             self._next_number += len(messages)
-            answers = [self._topic.append(message) for message in messages]
+            acks = [self._topic.append(message) for message in messages]
         async with self._verifying:
-            told = await asyncio.gather(*answers)
+            reported = await asyncio.gather(*acks)
             offsets = []
-            for part, offset in enumerate(told):
+            for part, offset in enumerate(reported):
                 offsets.append(await self._where_counted(first._replace(number=first.number + part), offset))
             self._stored(Position(self.term, batches[0].sequence), offsets[0])
 
@@ -151,9 +151,9 @@ class BrokerWriter:
             return encode_entry(*arguments)
         return await self._runtime.compute.run_io(encode_entry, *arguments)
 
-    async def _where_counted(self, claim: Claim, told: Offset | None) -> Offset:
+    async def _where_counted(self, claim: Claim, reported: Offset | None) -> Offset:
         try:
-            offset = await self._ownership.accepted_offset(claim, told)
+            offset = await self._ownership.accepted_offset(claim, reported)
         except (TimeoutError, TruncatedError) as error:
             raise OutcomeUnknownError(f"{self._topic.name} cannot be read: {error}") from None
         if offset is not None:

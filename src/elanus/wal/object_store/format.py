@@ -70,14 +70,14 @@ class Slot:
     def records(self) -> list[tuple[Position, memoryview]]:
         """Verify and return all records with their positions. Raises CorruptedError."""
         found: list[tuple[Position, memoryview]] = []
-        place, sequence = HEADER_BYTES, self.key.sequence
+        offset, sequence = HEADER_BYTES, self.key.sequence
         for frame in frames(self.data, HEADER_BYTES, self.seed):
             if (frame.term, frame.sequence) != (self.key.term, sequence):
                 break
             found.extend(records_of(frame, self.data))
-            place, sequence = frame.end, sequence + 1
-        if place != len(self.data) or sequence != self.key.sequence + self.batch_count:
-            raise CorruptedError(f"{self.name}: a batch is damaged at offset {place}")
+            offset, sequence = frame.end, sequence + 1
+        if offset != len(self.data) or sequence != self.key.sequence + self.batch_count:
+            raise CorruptedError(f"{self.name}: a batch is damaged at offset {offset}")
         return found
 
 
@@ -85,11 +85,11 @@ def encode_data(pchannel: str, key: Key, writer: str, batches: Sequence[Sequence
     """Encode a data slot as a list of buffers, without copying the records."""
     seed = FileName(*key).seed(pchannel)
     parts: list[bytes | memoryview] = [_header(seed, _DATA, len(batches), (key, 0), writer)]
-    place = HEADER_BYTES
+    offset = HEADER_BYTES
     for number, records in enumerate(batches):
-        frame, pieces = encode_batch(records, (key.term, key.sequence + number), place, 0, seed)
-        parts += pieces
-        place = frame.end
+        frame, chunks = encode_batch(records, (key.term, key.sequence + number), offset, 0, seed)
+        parts += chunks
+        offset = frame.end
     return parts
 
 

@@ -136,9 +136,9 @@ class _OpenState:
     bound: Key = ROOT
     slots_read: int = 0
     bytes_read: int = 0
-    kept: dict[Key, Slot] = field(default_factory=dict)
-    kept_bytes: int = 0
-    kept_bytes_max: int = REPLAY_CACHE_BYTES_MAX
+    buffered: dict[Key, Slot] = field(default_factory=dict)
+    buffered_bytes: int = 0
+    buffered_bytes_max: int = REPLAY_CACHE_BYTES_MAX
 
     @property
     def report(self) -> OpenReport:
@@ -150,9 +150,9 @@ class _OpenState:
         self.bytes_read += len(slot.data)
         if slot.is_fence:
             return
-        if self.kept_bytes + len(slot.data) <= self.kept_bytes_max and slot.next > Key(*replay_from[:2]):
-            self.kept[slot.key] = slot
-            self.kept_bytes += len(slot.data)
+        if self.buffered_bytes + len(slot.data) <= self.buffered_bytes_max and slot.next > Key(*replay_from[:2]):
+            self.buffered[slot.key] = slot
+            self.buffered_bytes += len(slot.data)
 
 
 class ObjectFollower:
@@ -228,7 +228,7 @@ class ObjectLog:
         try:
             start = await self._start(slots, replay_from)
             opened = _OpenState(term, self._runtime.random.token(), replay_from, start)
-            opened.kept_bytes_max = self._runtime.memory.buffer_bytes(REPLAY_CACHE_BYTES_MAX)
+            opened.buffered_bytes_max = self._runtime.memory.buffer_bytes(REPLAY_CACHE_BYTES_MAX)
             await self._walk_and_claim(slots, SlotCursor(slots, start), opened, replay_from)
         except CorruptedError:
             await confirm()  # a newer owner may have truncated the log meanwhile
@@ -247,23 +247,23 @@ class ObjectLog:
 
         Raises CorruptedError if the log and the meta store are out of sync.
         """
-        wanted = Key(replay_from.term, replay_from.sequence)
+        target = Key(replay_from.term, replay_from.sequence)
         mark = await slots.truncated()
-        if mark > wanted:
+        if mark > target:
             raise CorruptedError(
                 f"{slots.pchannel}: records below {mark} are gone, {replay_from} is needed: the meta store is older"
             )
-        if wanted == ROOT:
+        if target == ROOT:
             # List before reading the root: no other slot is stored before the root is.
             others = await slots.all_keys()
             if others and await slots.get(ROOT) is None:
                 raise CorruptedError(f"{slots.pchannel}: {slots.name(ROOT)} is missing, and {others[0]} is not")
             return ROOT
-        if wanted.sequence == 0:
-            if not await slots.was_opened(wanted.term):
-                raise CorruptedError(f"{slots.pchannel}: term {wanted.term}, from which to replay, was never opened")
-            return wanted
-        below = [key for key in await slots.keys(wanted.term) if key < wanted]
+        if target.sequence == 0:
+            if not await slots.was_opened(target.term):
+                raise CorruptedError(f"{slots.pchannel}: term {target.term}, from which to replay, was never opened")
+            return target
+        below = [key for key in await slots.keys(target.term) if key < target]
         if not below:
             raise CorruptedError(f"{slots.pchannel}: the slot below {replay_from}, from which to replay, is missing")
         return below[-1]
@@ -332,11 +332,11 @@ class ObjectLog:
         if writer is None:
             raise StorageError(f"{pchannel}: the log must be opened before it is read")
         slots, end, bound = self._slots(pchannel), writer.end, writer.bound
-        kept = self._opened.pop(pchannel).kept if pchannel in self._opened else {}
+        buffered = self._opened.pop(pchannel).buffered if pchannel in self._opened else {}
         walk = SlotCursor(slots, await slots.beginning(after))
         try:
             while walk.key < bound:
-                slot = kept.pop(walk.key, None)
+                slot = buffered.pop(walk.key, None)
                 if slot is None:
                     slot = await walk.next()
                 else:
@@ -389,8 +389,8 @@ def deletable(below: Sequence[Key], fences: Set[Key]) -> list[Key]:
     for fence in sorted(fences, reverse=True):
         ends[fence.term] = fence
     data = [key for key in below if key not in fences]
-    kept = max((key for key in data if key.term not in ends or key < ends[key.term]), default=None)
-    return [key for key in data if key != kept]
+    retained = max((key for key in data if key.term not in ends or key < ends[key.term]), default=None)
+    return [key for key in data if key != retained]
 
 
 def _ahead_of(key: Key) -> Key:

@@ -88,8 +88,8 @@ class Slots:
             raise TruncatedError(f"{self.pchannel}: records above {after} were truncated; those from {mark} are kept")
         if key.sequence == 0 and key.term and await self.was_opened(key.term):
             return key
-        kept = [one for one in await self.keys(mark.term) if one < mark]
-        return kept[-1] if kept else mark
+        retained = [one for one in await self.keys(mark.term) if one < mark]
+        return retained[-1] if retained else mark
 
     async def missing(self, key: Key) -> ElanusError:
         """Return the error for a slot that must have been stored but is absent."""
@@ -98,10 +98,10 @@ class Slots:
             return TruncatedError(f"{self.pchannel}: records below {mark} were truncated")
         return CorruptedError(f"{self.name(key)} is missing")
 
-    async def _leads_over(self, key: Key, wanted: Key) -> bool:
-        """Return whether the slot at `key` holds the batch `wanted` or directly precedes it."""
+    async def _leads_over(self, key: Key, target: Key) -> bool:
+        """Return whether the slot at `key` holds the batch `target` or directly precedes it."""
         slot = await self.get(key)
-        return slot is not None and (slot.is_fence or slot.next >= wanted)
+        return slot is not None and (slot.is_fence or slot.next >= target)
 
 
 class SlotCursor:

@@ -86,28 +86,28 @@ class Authenticator:
         self._clock = runtime.clock
         self._secret = runtime.random.token().encode()
         """Random key for the digests under which credentials are cached."""
-        self._right: dict[bytes, tuple[str, str]] = {}
+        self._verified: dict[bytes, tuple[str, str]] = {}
         """Verified (user, password hash) by digest of the authorization header."""
         self._wrong: dict[bytes, str] = {}
         """For the digest of a rejected header, the password hash that it failed to match."""
         self._lock = asyncio.Lock()
         self._waiting: Counter[tuple[Source, bytes]] = Counter()
 
-    async def user_of(self, caller: Caller, rights: Authorizer) -> str:
+    async def user_of(self, caller: Caller, privileges: Authorizer) -> str:
         """Return the authenticated user's name.
 
         Raises NotAuthenticatedError for wrong credentials, and OverloadedError if too many verifications are queued.
         """
         digest = blake2b(caller.authorization.encode(), key=self._secret).digest()
-        user, password_hash = self._right.get(digest, ("", ""))
-        if password_hash and hash_of(user, rights) == password_hash:
+        user, password_hash = self._verified.get(digest, ("", ""))
+        if password_hash and hash_of(user, privileges) == password_hash:
             return user
         credential = credential_of(caller.authorization)
-        password_hash = hash_of(credential.user, rights)
+        password_hash = hash_of(credential.user, privileges)
         if self._wrong.get(digest) != password_hash:
             source = (credential.user if password_hash else "", caller.address.rpartition(":")[0])
             await self._check((source, digest), credential, password_hash)
-        if self._right.get(digest) != (credential.user, password_hash):
+        if self._verified.get(digest) != (credential.user, password_hash):
             raise NotAuthenticatedError("auth check failure, please check username and password are correct")
         return credential.user
 
@@ -121,13 +121,13 @@ class Authenticator:
         self._waiting[key] += 1
         try:
             async with self._lock:
-                if self._wrong.get(digest) == password_hash or self._right.get(digest) == (
+                if self._wrong.get(digest) == password_hash or self._verified.get(digest) == (
                     credential.user,
                     password_hash,
                 ):
                     return
                 if await self._compute.run_aside(matches, credential.password, password_hash or NO_HASH):
-                    _remember(self._right, digest, (credential.user, password_hash))
+                    _remember(self._verified, digest, (credential.user, password_hash))
                 else:
                     _remember(self._wrong, digest, password_hash)
                     await self._clock.sleep(FAILURE_DELAY_S)
@@ -137,9 +137,9 @@ class Authenticator:
                 del self._waiting[key]
 
 
-def hash_of(user: str, rights: Authorizer) -> str:
+def hash_of(user: str, privileges: Authorizer) -> str:
     """Return the user's password hash, or "" for an unknown user."""
-    known = rights.user(user)
+    known = privileges.user(user)
     return "" if known is None else known.password_hash
 
 

@@ -72,9 +72,9 @@ class AccessGate:
 
     async def identify(self, caller: Caller) -> str:
         while True:
-            rights = self._known.rights()
-            user = await self._logins.user_of(caller, rights)
-            if rights is self._known.rights():  # The password was not changed while it was checked.
+            privileges = self._known.rights()
+            user = await self._logins.user_of(caller, privileges)
+            if privileges is self._known.rights():  # The password was not changed while it was checked.
                 return user
 
     async def check(self, user: str, call: Call, request: Any) -> Any:
@@ -82,10 +82,10 @@ class AccessGate:
         need = _ADDING if isinstance(request, AddFieldRequest) else call.need
         if not need.privilege or (need.is_open_otherwise and not _names_collection(request)):
             return request
-        rights = self._known.rights()
-        if rights.allows(user, need.privilege, ANY, ANY):
+        privileges = self._known.rights()
+        if privileges.allows(user, need.privilege, ANY, ANY):
             return request
-        if isinstance(request, GrantFilter) and rights.has_role(user, request.role):
+        if isinstance(request, GrantFilter) and privileges.has_role(user, request.role):
             return request  # Every user may see the grants of their own roles.
         if isinstance(request, ImportJobsRequest | RestoreJobsRequest) and request.job_id is not None:
             if not await self._owns_job(user, need.privilege, request):
@@ -96,12 +96,12 @@ class AccessGate:
             # Decided in the default database: all privileges on another one give no say over users or databases.
             await self._authorize(user, need.privilege, Subject(DEFAULT_DATABASE, ANY))
             return request
-        return await self._checked(user, need, request)
+        return await self._check_each(user, need, request)
 
-    async def _checked(self, user: str, need: RequiredPrivilege, request: Any) -> Any:
+    async def _check_each(self, user: str, need: RequiredPrivilege, request: Any) -> Any:
         """Check a request, or each request in a tuple, and return it with the ids that its names resolved to."""
         if isinstance(request, tuple):
-            return tuple([await self._checked(user, need, part) for part in request])
+            return tuple([await self._check_each(user, need, part) for part in request])
         if isinstance(request, Request):
             subjects = subjects_of(need, request)
             ids = [await self._authorize(user, need.privilege, subject) for subject in subjects]

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB
-from elanus.base.process.subprocess_rpc import CompanionError, CompanionProcess
+from elanus.base.process.subprocess_rpc import CompanionError, RpcSubprocess
 from elanus.model.errors import RequestError, UnsupportedError
 from elanus.model.requests import Consistency, QueryReply, QueryRequest
 from elanus.model.types import ConsistencyLevel
@@ -36,13 +36,13 @@ class JobFailedError(ElanusError):
 class Job:
     """A job in its worker process."""
 
-    def __init__(self, worker: CompanionProcess) -> None:
+    def __init__(self, worker: RpcSubprocess) -> None:
         self._worker = worker
 
     async def call(self, method: str, *arguments: Any) -> Any:
         """Return the method's result as plain values. Raises RequestError if the job refuses its input."""
         try:
-            data = await self._worker.ask(msgspec.msgpack.encode(WorkerRequest(method, list(arguments))))
+            data = await self._worker.call(msgspec.msgpack.encode(WorkerRequest(method, list(arguments))))
         except CompanionError as error:
             raise JobFailedError(f"{error.message}; a job has limited memory and time, so try less data") from error
         reply = msgspec.msgpack.decode(data, type=WorkerReply)

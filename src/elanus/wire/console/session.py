@@ -38,8 +38,8 @@ async def describe_session(caller: RestCaller, body: SessionBody) -> Any:
     async def unrestricted(*_: Any) -> Session:
         return Session(user="", privileges=sorted(PRIVILEGES))
 
-    def granted(rights: Authorizer, user: str, session: Session) -> Session:
-        names = [name for name in session.privileges if rights.allows(user, name, *scopes[PRIVILEGES[name].level])]
+    def granted(privileges: Authorizer, user: str, session: Session) -> Session:
+        names = [name for name in session.privileges if privileges.allows(user, name, *scopes[PRIVILEGES[name].level])]
         return Session(user=user, privileges=names)
 
     return await caller.make(internal_call("DescribeSession", ANYBODY, unrestricted, seen=granted), None)

@@ -29,16 +29,16 @@ async def vector_map(caller: RestCaller, body: MapBody) -> msgspec.Raw:
         "Query", msgspec.structs.replace(query, output_fields=("count(*)",), consistency=strong)
     )
     total = int(counted.fields[0].column.values[0])
-    wanted = body.limit + _SURPLUS * body.limit**0.5
+    sample_size = body.limit + _SURPLUS * body.limit**0.5
     query = msgspec.structs.replace(query, output_fields=tuple(dict.fromkeys((key, source.name))))
     async with started(caller, "the map", "map_job") as job:
         await job.call("begin", source.name, await _metric_of(caller, body))
         sampled = 0
-        async with aclosing(pages(caller, query, key, wanted / max(total, 1))) as found:
+        async with aclosing(pages(caller, query, key, sample_size / max(total, 1))) as found:
             async for page in found:
                 await job.add_page(page)
                 sampled += row_count(page)
-                if sampled > 2 * wanted:  # Many rows were inserted since they were counted.
+                if sampled > 2 * sample_size:  # Many rows were inserted since they were counted.
                     break
         return msgspec.Raw(await job.call("finish", body.limit, total, caller.takes_int64))
 

@@ -51,7 +51,7 @@ _FIELDS_DATA: Final = 5
 _PLACEHOLDERS, _PLACEHOLDER_TYPE, _PLACEHOLDER_VALUES = 1, 2, 3
 PARSED_WRITE_BYTES_MAX: Final = 128 * 1024
 """Up to this size, protobuf parses a write of a few rows faster than Python walks it."""
-WALKED_BYTES_MIN: Final = 16 * 1024
+SCANNED_BYTES_MIN: Final = 16 * 1024
 """Size of a placeholder group from which reading it directly is faster than protobuf, which copies each query."""
 
 
@@ -70,7 +70,7 @@ def _insert(request_name: str, data: bytes, database: str) -> InsertRequest:
     if message is not None:
         fields = map(decode_parsed, message.fields_data)
     else:
-        message, fields = _walked_write(request_name, data)
+        message, fields = _scan_write(request_name, data)
     is_upsert = request_name == "UpsertRequest"
     return InsertRequest(
         database=message.db_name or database,
@@ -95,11 +95,11 @@ def _short_write(request_name: str, data: bytes) -> Any:
     return message if message.num_rows <= FEW_ROWS and message.ByteSize() == len(data) else None
 
 
-def _walked_write(request_name: str, data: bytes) -> tuple[Any, Iterator[tuple[IncomingField, ...]]]:
+def _scan_write(request_name: str, data: bytes) -> tuple[Any, Iterator[tuple[IncomingField, ...]]]:
     """Return a write's message without its columns, and the columns, which are read in place."""
     try:
         found = reader.entries(data, 0, len(data))
-    except reader.UnusualError:
+    except reader.NonCanonicalError:
         data = parse(request_name, data).SerializeToString()
         found = _entries(data)
     columns = [entry for entry in found if entry.number == _FIELDS_DATA and entry.wire_type == reader.DELIMITED]
@@ -126,7 +126,7 @@ def _condition(message: Any) -> WriteCondition:
 def _entries(data: bytes) -> list[reader.Entry]:
     try:
         return reader.entries(data, 0, len(data))
-    except reader.UnusualError as unusual:
+    except reader.NonCanonicalError as unusual:
         raise RequestError(f"the request cannot be read: {unusual}") from unusual
 
 
@@ -311,7 +311,7 @@ def _document(value: bytes) -> Any:
 
 
 # --- query vectors --------------------------------------------------------------------------------------------------
-def placeholders(group: bytes, walked_bytes_min: int = WALKED_BYTES_MIN) -> tuple[npt.NDArray[Any], DataType]:
+def placeholders(group: bytes, walked_bytes_min: int = SCANNED_BYTES_MIN) -> tuple[npt.NDArray[Any], DataType]:
     """Return the queries of a serialized `PlaceholderGroup` and their type.
 
     Dense vectors have shape (n, width) in the type's storage dtype. Sparse rows (bytes) and texts (str) are object
@@ -325,7 +325,7 @@ def placeholders(group: bytes, walked_bytes_min: int = WALKED_BYTES_MIN) -> tupl
         placeholder = message.placeholders[0]
         if placeholder.type not in _DENSE_TYPES:
             return _objects(placeholder)
-        kind, raw = placeholder.type, _joined(list(placeholder.values))
+        kind, raw = placeholder.type, _concatenate(list(placeholder.values))
     data_type = data_type_of(kind)
     if raw.shape[1] % np.dtype(NUMPY_DTYPES[data_type]).itemsize:
         raise RequestError(f"a query of {raw.shape[1]} bytes is not a valid {data_type.label}")
@@ -369,7 +369,7 @@ def _uniform(group: bytes) -> tuple[int, npt.NDArray[np.uint8]] | None:
     try:
         outer = reader.payload(group, 0, len(group))
         head = reader.first(group, *outer, _PLACEHOLDER_VALUES)
-    except reader.UnusualError:
+    except reader.NonCanonicalError:
         return None
     kinds = [entry.value for entry in head if entry.number == _PLACEHOLDER_TYPE and entry.wire_type == reader.VARINT]
     if not head:
@@ -387,7 +387,7 @@ def _uniform(group: bytes) -> tuple[int, npt.NDArray[np.uint8]] | None:
     return kinds[0], table[:, width:].copy()
 
 
-def _joined(values: list[bytes]) -> npt.NDArray[np.uint8]:
+def _concatenate(values: list[bytes]) -> npt.NDArray[np.uint8]:
     if not values:
         return np.empty((0, 0), np.uint8)
     if len(set(map(len, values))) != 1:
@@ -397,7 +397,7 @@ def _joined(values: list[bytes]) -> npt.NDArray[np.uint8]:
 
 def _objects(placeholder: Any) -> tuple[npt.NDArray[Any], DataType]:
     if placeholder.type == DataType.VARCHAR:
-        values: list[Any] = list(map(_decoded, placeholder.values))
+        values: list[Any] = list(map(_decode, placeholder.values))
     elif placeholder.type in _VECTOR_LISTS:
         return _embedding_lists(list(placeholder.values), _VECTOR_LISTS[placeholder.type]), DataType.ARRAY_OF_VECTOR
     elif placeholder.type == DataType.SPARSE_FLOAT_VECTOR:
@@ -415,7 +415,7 @@ def _embedding_lists(lists: list[bytes], vector_type: DataType) -> npt.NDArray[A
     return pack_vector_array_queries(lists, vector_type)
 
 
-def _decoded(value: bytes) -> str:
+def _decode(value: bytes) -> str:
     try:
         return value.decode()
     except UnicodeDecodeError:

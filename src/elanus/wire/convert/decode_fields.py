@@ -160,7 +160,7 @@ def _struct_in(data: bytes, start: int, stop: int) -> Any:
     try:
         found = walk.once(data, start, stop)
         is_struct = _STRUCTS in found or _number(found.get(_TYPE)) == DataType.ARRAY_OF_STRUCT
-    except walk.UnusualError:
+    except walk.NonCanonicalError:
         is_struct = True
     if not is_struct:
         return None
@@ -172,13 +172,13 @@ def decode_field(data: bytes, start: int, stop: int) -> IncomingField:
     """Decode the `FieldData` message in data[start:stop]."""
     try:
         return _decode(data, start, stop)
-    except walk.UnusualError:
+    except walk.NonCanonicalError:
         canonical = parse("FieldData", data[start:stop])
         canonical.DiscardUnknownFields()
         serialized = canonical.SerializeToString()
         try:
             return _decode(serialized, 0, len(serialized))
-        except walk.UnusualError as unusual:
+        except walk.NonCanonicalError as unusual:
             raise RequestError(f"field data cannot be read: {unusual}") from unusual
 
 
@@ -195,9 +195,9 @@ def _decode(data: bytes, start: int, stop: int) -> IncomingField:
     name = _string(data, found.get(_NAME))
     data_type = data_type_of(_number(found.get(_TYPE)))
     if not found.keys() <= _FIELDS:
-        raise walk.UnusualError("a field that is not read")
+        raise walk.NonCanonicalError("a field that is not read")
     if sum(kind in found for kind in (_SCALARS, _VECTORS, _STRUCTS)) > 1:
-        raise walk.UnusualError("two kinds of data")
+        raise walk.NonCanonicalError("two kinds of data")
     if _STRUCTS in found:
         _expect_delimited(found[_STRUCTS])
         raise UnsupportedError(f"struct array field {name}")
@@ -235,20 +235,20 @@ def _string(data: bytes, entry: walk.Entry | None) -> str:
     try:
         return data[entry.value : entry.stop].decode()
     except UnicodeDecodeError:
-        raise walk.UnusualError("a string is not UTF-8") from None
+        raise walk.NonCanonicalError("a string is not UTF-8") from None
 
 
 def _number(entry: walk.Entry | None) -> int:
     if entry is None:
         return 0
     if entry.wire_type != walk.VARINT:
-        raise walk.UnusualError(f"field {entry.number} has wire type {entry.wire_type}")
+        raise walk.NonCanonicalError(f"field {entry.number} has wire type {entry.wire_type}")
     return entry.value
 
 
 def _expect_delimited(entry: walk.Entry) -> None:
     if entry.wire_type != walk.DELIMITED:
-        raise walk.UnusualError(f"field {entry.number} has wire type {entry.wire_type}")
+        raise walk.NonCanonicalError(f"field {entry.number} has wire type {entry.wire_type}")
 
 
 def _flags(data: bytes, entry: walk.Entry | None) -> npt.NDArray[np.bool_] | None:
@@ -274,7 +274,7 @@ def _members(
     members = walk.once(data, payload.value, payload.stop)
     beside = members.pop(flags, None)
     if members and max(members) > last:
-        raise walk.UnusualError("a member that is not read")
+        raise walk.NonCanonicalError("a member that is not read")
     return members, beside
 
 
@@ -285,7 +285,7 @@ def _scalars(data: bytes, members: Mapping[int, walk.Entry], name: str, data_typ
     if not known:
         return _empty(data_type), DataType.NONE
     if len(known) > 1:
-        raise walk.UnusualError("two kinds of scalar data")
+        raise walk.NonCanonicalError("two kinds of scalar data")
     _expect_delimited(known[0])
     _, _, _, start, stop = known[0]
     if data_type is DataType.ARRAY and known[0].number == _ARRAY:
@@ -378,8 +378,8 @@ def _arrays(message: Any, name: str) -> tuple[Values, DataType]:
     elements = _elements(chain.from_iterable(lists), int(lengths.sum()), element_type)
     flags = list(map(_OWN_FLAGS, rows))
     if any(flags):
-        lengths, places = _with_nulls(lengths, flags, name)
-        elements = elements.take(pa.array(places, mask=places < 0))
+        lengths, positions = _with_nulls(lengths, flags, name)
+        elements = elements.take(pa.array(positions, mask=positions < 0))
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(lengths)))
     kind = arrow_type(DataType.ARRAY, element_type)
     return pa.LargeListArray.from_arrays(pa.array(offsets), elements, type=kind), element_type
@@ -393,12 +393,14 @@ def _with_nulls(
     `lengths` are the element counts of the rows' payloads, which may or may not omit the nulls. A row without flags has
     no nulls.
     """
-    told = np.fromiter(map(len, flags), np.int64, len(flags))
-    counts = np.where(told > 0, told, lengths)
+    flag_counts = np.fromiter(map(len, flags), np.int64, len(flags))
+    counts = np.where(flag_counts > 0, flag_counts, lengths)
     starts = np.cumsum(counts) - counts
-    is_given = np.ones(int(counts.sum()), np.bool_)
-    is_given[repeat_in_chunks(told > 0, counts)] = np.fromiter(chain.from_iterable(flags), np.bool_, int(told.sum()))
-    before = np.concatenate((np.zeros(1, np.int64), np.cumsum(is_given)))
+    is_non_null = np.ones(int(counts.sum()), np.bool_)
+    is_non_null[repeat_in_chunks(flag_counts > 0, counts)] = np.fromiter(
+        chain.from_iterable(flags), np.bool_, int(flag_counts.sum())
+    )
+    before = np.concatenate((np.zeros(1, np.int64), np.cumsum(is_non_null)))
     sent = before[starts + counts] - before[starts]
     is_whole = lengths == counts
     if not (is_whole | (lengths == sent)).all():
@@ -406,12 +408,12 @@ def _with_nulls(
         raise BadParameterError(
             f"row {row} of field {name} has {lengths[row]} elements, and its valid_data says {sent[row]}"
         )
-    own = np.arange(len(is_given)) - repeat_in_chunks(starts, counts)
+    own = np.arange(len(is_non_null)) - repeat_in_chunks(starts, counts)
     rank = before[:-1] - repeat_in_chunks(before[starts], counts)
-    places = repeat_in_chunks(np.cumsum(lengths) - lengths, counts) + np.where(
+    positions = repeat_in_chunks(np.cumsum(lengths) - lengths, counts) + np.where(
         repeat_in_chunks(is_whole, counts), own, rank
     )
-    return counts, np.where(is_given, places, -1)
+    return counts, np.where(is_non_null, positions, -1)
 
 
 def _elements(elements: chain[Any], count: int, element_type: DataType) -> pa.Array:
@@ -430,7 +432,7 @@ def _vectors(data: bytes, members: Mapping[int, walk.Entry], name: str, data_typ
     if not known:
         return _no_vectors(data_type, dimension), dimension
     if len(known) > 1:
-        raise walk.UnusualError("two kinds of vector data")
+        raise walk.NonCanonicalError("two kinds of vector data")
     member, _, _, start, stop = known[0]
     _expect_delimited(known[0])
     if data_type is DataType.SPARSE_FLOAT_VECTOR and member == _SPARSE:
@@ -470,12 +472,12 @@ def _vector_lists(data: bytes, entry: walk.Entry, name: str, dimension: int) -> 
         width = dimension or max(row.dim for row in rows)
         if not 0 < width <= DIMENSION_MAX or (lengths % width).any():
             raise BadParameterError(f"the vectors of field {name} are not of dimension {width}")
-        counts, places = _with_nulls(lengths // width, flags, name)
-        if len(places) * width * dtype.itemsize > FILLED_BYTES_MAX:
+        counts, positions = _with_nulls(lengths // width, flags, name)
+        if len(positions) * width * dtype.itemsize > FILLED_BYTES_MAX:
             raise BadParameterError(f"field({name}) is too large when its nulls are filled in")
-        lengths, sent, is_given = counts * width, values.reshape(-1, width), places >= 0
-        values = null_vectors(kind, len(places), width)
-        values[is_given] = sent[places[is_given]]
+        lengths, sent, is_non_null = counts * width, values.reshape(-1, width), positions >= 0
+        values = null_vectors(kind, len(positions), width)
+        values[is_non_null] = sent[positions[is_non_null]]
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(lengths)))
     buffers = [None, pa.py_buffer(offsets * dtype.itemsize), pa.py_buffer(values)]
     return pa.Array.from_buffers(pa.large_binary(), len(lists), buffers), kind if values.size else DataType.NONE
@@ -531,8 +533,8 @@ def _full_length(values: Values, valid: npt.NDArray[np.bool_] | None, name: str)
 def spread(values: pa.Array, valid: npt.NDArray[np.bool_]) -> pa.Array:
     """Expand an Arrow column of strings, bytes or lists with an empty value wherever `valid` is False."""
     offsets = np.frombuffer(values.buffers()[1], np.int64, len(values) + 1, values.offset * 8) if len(values) else None
-    kept = np.concatenate(([0], np.cumsum(valid)))
-    full = pa.array(np.zeros(len(valid) + 1, np.int64) if offsets is None else offsets[kept])
+    retained = np.concatenate(([0], np.cumsum(valid)))
+    full = pa.array(np.zeros(len(valid) + 1, np.int64) if offsets is None else offsets[retained])
     if pa.types.is_large_list(values.type):
         return pa.LargeListArray.from_arrays(full, values.values, type=values.type)
     return pa.Array.from_buffers(values.type, len(valid), [None, full.buffers()[1], values.buffers()[2]])

@@ -48,7 +48,7 @@ _HARDWARE: Final = {
 }
 
 
-def _serialized(message: Any) -> bytes:
+def _serialize(message: Any) -> bytes:
     """Serialize the message with an explicit success status."""
     message.status.SetInParent()
     data: bytes = message.SerializeToString()
@@ -66,14 +66,14 @@ def status_only() -> bytes:
 
 
 def bool_response(value: bool) -> bytes:
-    return _serialized(messages().BoolResponse(value=value))
+    return _serialize(messages().BoolResponse(value=value))
 
 
 def statistics(response_name: str, row_count: int) -> bytes:
     """Encode a GetCollectionStatistics or GetPartitionStatistics response."""
     message = getattr(messages(), response_name)()
     set_pairs(message.stats, {"row_count": str(row_count)})
-    return _serialized(message)
+    return _serialize(message)
 
 
 # --- collections ----------------------------------------------------------------------------------------------------
@@ -99,7 +99,7 @@ def _fill_description(message: Any, reply: CollectionReply) -> Any:
 
 
 def description(reply: CollectionReply) -> bytes:
-    return _serialized(_fill_description(messages().DescribeCollectionResponse(), reply))
+    return _serialize(_fill_description(messages().DescribeCollectionResponse(), reply))
 
 
 def descriptions(replies: Sequence[CollectionReply | Any]) -> bytes:
@@ -111,7 +111,7 @@ def descriptions(replies: Sequence[CollectionReply | Any]) -> bytes:
             _fill_description(target, reply)
         else:
             target.status.CopyFrom(reply)
-    return _serialized(message)
+    return _serialize(message)
 
 
 def collections(replies: Sequence[CollectionReply], only_loaded: bool) -> bytes:
@@ -126,15 +126,15 @@ def collections(replies: Sequence[CollectionReply], only_loaded: bool) -> bytes:
     if only_loaded:
         message.inMemory_percentages.extend(max(reply.loaded_percentage, 0) for reply in replies)
         message.query_service_available.extend(reply.loaded_percentage == 100 for reply in replies)
-    return _serialized(message)
+    return _serialize(message)
 
 
 def loading_progress(percentage: int) -> bytes:
-    return _serialized(messages().GetLoadingProgressResponse(progress=percentage, refresh_progress=percentage))
+    return _serialize(messages().GetLoadingProgressResponse(progress=percentage, refresh_progress=percentage))
 
 
 def load_state(state: int) -> bytes:
-    return _serialized(messages().GetLoadStateResponse(state=state))
+    return _serialize(messages().GetLoadStateResponse(state=state))
 
 
 # --- partitions, aliases, databases ---------------------------------------------------------------------------------
@@ -148,17 +148,17 @@ def partitions(replies: Sequence[PartitionReply], only_loaded: bool) -> bytes:
     )
     if only_loaded:
         message.inMemory_percentages.extend(reply.loaded_percentage for reply in shown)
-    return _serialized(message)
+    return _serialize(message)
 
 
 def alias(reply: AliasReply) -> bytes:
-    return _serialized(
+    return _serialize(
         messages().DescribeAliasResponse(db_name=reply.database, alias=reply.alias, collection=reply.collection)
     )
 
 
 def aliases(database: str, collection: str, replies: Sequence[AliasReply]) -> bytes:
-    return _serialized(
+    return _serialize(
         messages().ListAliasesResponse(
             db_name=database, collection_name=collection, aliases=[reply.alias for reply in replies]
         )
@@ -166,7 +166,7 @@ def aliases(database: str, collection: str, replies: Sequence[AliasReply]) -> by
 
 
 def databases(replies: Sequence[DatabaseReply]) -> bytes:
-    return _serialized(
+    return _serialize(
         messages().ListDatabasesResponse(
             db_names=[reply.name for reply in replies],
             created_timestamp=[reply.created_timestamp for reply in replies],
@@ -180,7 +180,7 @@ def database(reply: DatabaseReply) -> bytes:
         db_name=reply.name, dbID=reply.database_id, created_timestamp=reply.created_timestamp
     )
     set_pairs(message.properties, reply.properties)
-    return _serialized(message)
+    return _serialize(message)
 
 
 # --- indexes --------------------------------------------------------------------------------------------------------
@@ -199,17 +199,17 @@ def indexes(response_name: str, replies: Sequence[IndexReply]) -> bytes:
             index_state_fail_reason=reply.fail_reason,
         )
         set_pairs(target.params, reply.params)
-    return _serialized(message)
+    return _serialize(message)
 
 
 def index_state(replies: Sequence[IndexReply]) -> bytes:
     first = replies[0]
-    return _serialized(messages().GetIndexStateResponse(state=first.state, fail_reason=first.fail_reason))
+    return _serialize(messages().GetIndexStateResponse(state=first.state, fail_reason=first.fail_reason))
 
 
 def index_progress(replies: Sequence[IndexReply]) -> bytes:
     first = replies[0]
-    return _serialized(
+    return _serialize(
         messages().GetIndexBuildProgressResponse(indexed_rows=first.indexed_rows, total_rows=first.total_rows)
     )
 
@@ -222,11 +222,11 @@ def flushed(database: str, replies: Iterable[FlushedCollection]) -> bytes:
         message.flush_coll_segIDs[reply.collection].SetInParent()
         message.coll_seal_times[reply.collection] = reply.sealed_at_s
         message.coll_flush_ts[reply.collection] = reply.timestamp
-    return _serialized(message)
+    return _serialize(message)
 
 
 def flush_state(is_flushed: bool) -> bytes:
-    return _serialized(messages().GetFlushStateResponse(flushed=is_flushed))
+    return _serialize(messages().GetFlushStateResponse(flushed=is_flushed))
 
 
 def flushed_all(replies: Sequence[tuple[str, Sequence[FlushedCollection]]]) -> bytes:
@@ -240,24 +240,24 @@ def flushed_all(replies: Sequence[tuple[str, Sequence[FlushedCollection]]]) -> b
             )
             target.segment_ids.data.extend(flush.segment_ids)
             message.flush_all_ts = max(message.flush_all_ts, flush.timestamp)
-    return _serialized(message)
+    return _serialize(message)
 
 
 def flush_all_state(states: Sequence[tuple[str, dict[str, bool]]]) -> bytes:
     message = messages().GetFlushAllStateResponse(flushed=all(all(state.values()) for _, state in states))
     for database_name, state in states:
         message.flush_states.add(db_name=database_name).collection_flush_states.update(state)
-    return _serialized(message)
+    return _serialize(message)
 
 
 def compaction(reply: CompactReply) -> bytes:
-    return _serialized(
+    return _serialize(
         messages().ManualCompactionResponse(compactionID=reply.compaction_id, compactionPlanCount=reply.plan_count)
     )
 
 
 def compaction_state(reply: CompactionState) -> bytes:
-    return _serialized(
+    return _serialize(
         messages().GetCompactionStateResponse(
             state=reply.state,
             executingPlanNo=reply.executing,
@@ -271,7 +271,7 @@ def compaction_plans(reply: CompactionState) -> bytes:
     message = messages().GetCompactionPlansResponse(state=reply.state)
     for sources, target in reply.merges:
         message.mergeInfos.add(sources=sources, target=target)
-    return _serialized(message)
+    return _serialize(message)
 
 
 def persistent_segments(replies: Iterable[SegmentInfo]) -> bytes:
@@ -288,7 +288,7 @@ def persistent_segments(replies: Iterable[SegmentInfo]) -> bytes:
                 level=SEGMENT_LEVEL,
                 is_sorted=True,
             )
-    return _serialized(message)
+    return _serialize(message)
 
 
 def loaded_segments(replies: Iterable[SegmentInfo]) -> bytes:
@@ -308,7 +308,7 @@ def loaded_segments(replies: Iterable[SegmentInfo]) -> bytes:
             level=SEGMENT_LEVEL,
             is_sorted=reply.state is not SegmentStatus.GROWING,
         )
-    return _serialized(message)
+    return _serialize(message)
 
 
 # --- system ---------------------------------------------------------------------------------------------------------
@@ -316,15 +316,15 @@ def connected(identifier: int) -> bytes:
     message = messages().ConnectResponse(identifier=identifier)
     message.server_info.build_tags = SERVER_VERSION
     message.server_info.deploy_mode = _DEPLOY_MODE
-    return _serialized(message)
+    return _serialize(message)
 
 
 def version() -> bytes:
-    return _serialized(messages().GetVersionResponse(version=SERVER_VERSION))
+    return _serialize(messages().GetVersionResponse(version=SERVER_VERSION))
 
 
 def health(reasons: Sequence[str], restrictions: Sequence[Restriction] = ()) -> bytes:
-    return _serialized(
+    return _serialize(
         messages().CheckHealthResponse(
             isHealthy=not reasons,
             reasons=[*reasons, *(one.reason for one in restrictions)],
@@ -338,13 +338,13 @@ def component_states() -> bytes:
     message.state.nodeID = 1
     message.state.role = "proxy"
     message.state.state_code = _HEALTHY
-    return _serialized(message)
+    return _serialize(message)
 
 
 def metrics(sizes: Sequence[StoredSize] | None) -> bytes:
     """Encode a GetMetrics response in Milvus's JSON format: quota metrics, or system info if `sizes` is None."""
     document = _system_info() if sizes is None else _quota_metrics(sizes)
-    return _serialized(messages().GetMetricsResponse(response=json.dumps(document)))
+    return _serialize(messages().GetMetricsResponse(response=json.dumps(document)))
 
 
 def _system_info() -> dict[str, Any]:
@@ -388,4 +388,4 @@ def _quota_metrics(sizes: Sequence[StoredSize]) -> dict[str, Any]:
 
 
 def timestamp(value: int) -> bytes:
-    return _serialized(messages().AllocTimestampResponse(timestamp=value))
+    return _serialize(messages().AllocTimestampResponse(timestamp=value))

@@ -50,14 +50,14 @@ _Parts: TypeAlias = list[writer.RowPart]
 def encode_buckets(levels: Sequence[BucketsReply]) -> list[writer.Part]:
     """Return the encoded `agg_buckets` and `agg_topks` fields."""
     below: list[writer.ByteRows] = []
-    for place, level in reversed(list(enumerate(levels))):
+    for position, level in reversed(list(enumerate(levels))):
         parts = [part for one in level.keys for part in _named(one, _KEY, _KEY_MEMBERS)]
         parts += _numbers(_COUNT, level.counts)
         parts += [part for one in level.metrics for part in _metric(one)]
         if len(level.scores):
             parts.append(_merge_rows(writer.concatenate_row_parts(_hits(level), len(level.scores)), level.per_bucket))
         buckets = writer.concatenate_row_parts(
-            _message(_BELOW if place else _BUCKETS, parts + below), len(level.counts)
+            _message(_BELOW if position else _BUCKETS, parts + below), len(level.counts)
         )
         below = [_merge_rows(buckets, level.per_parent)]
     if not below:

@@ -116,12 +116,12 @@ def encode_keys(keys: Column) -> bytes:
     return writer.header(member, len(content)) + content if content else b""
 
 
-def encode_element_indices(number: int, places: Column) -> bytes:
+def encode_element_indices(number: int, positions: Column) -> bytes:
     """Encode lists of element offsets as the repeated `ElementIndices` field `number`."""
-    if isinstance(places.values, np.ndarray):
+    if isinstance(positions.values, np.ndarray):
         raise InvariantError("element offsets are not lists")
-    offsets = np.asarray(places.values.offsets)
-    flat = np.asarray(places.values.values)[offsets[0] : offsets[-1]]
+    offsets = np.asarray(positions.values.offsets)
+    flat = np.asarray(positions.values.values)[offsets[0] : offsets[-1]]
     content, lengths = writer.packed_varint_rows(flat)
     rows = writer.group_lengths(lengths, offsets - offsets[0])
     for field in (1, 1, number):
@@ -175,16 +175,16 @@ def _iso_texts(values: npt.NDArray[Any]) -> pa.Array:
 def _arrays(values: pa.Array, element_type: DataType, omits_nulls: bool) -> bytes:
     """Encode an `ArrayArray`: one `ScalarField` per row, with validity flags if any element is null."""
     found = values.flatten()
-    elements, is_given = fill_null_elements(found), non_null_mask(found)
-    if len(values) < _ARRAYS_VECTORISED_FROM and is_given is None:
+    elements, is_non_null = fill_null_elements(found), non_null_mask(found)
+    if len(values) < _ARRAYS_VECTORISED_FROM and is_non_null is None:
         name = ELEMENT_MEMBERS[element_type]
         rows = [{name: {"data": row}} for row in values.to_pylist()]
         serialized: bytes = messages().ArrayArray(data=rows, element_type=int(element_type)).SerializeToString()
         return serialized
     offsets = np.frombuffer(values.buffers()[1], np.int64, len(values) + 1, values.offset * 8)
     offsets = ends = offsets - offsets[0]
-    if is_given is not None and omits_nulls:
-        elements, ends = found.drop_null(), np.concatenate((np.zeros(1, np.int64), np.cumsum(is_given)))[offsets]
+    if is_non_null is not None and omits_nulls:
+        elements, ends = found.drop_null(), np.concatenate((np.zeros(1, np.int64), np.cumsum(is_non_null)))[offsets]
     if element_type.is_string:
         content, lengths = writer.delimited(1, *row_bytes(elements))
         row_lengths = writer.group_lengths(lengths, ends)
@@ -192,8 +192,8 @@ def _arrays(values: pa.Array, element_type: DataType, omits_nulls: bool) -> byte
         content, lengths = _packed_elements(elements, element_type)
         content, row_lengths = writer.delimited(1, writer.group_lengths(lengths, ends), content)
     content, row_lengths = writer.delimited(_SCALAR_MEMBERS[element_type], row_lengths, content)
-    if is_given is not None:
-        flags = writer.delimited(_SCALAR_FLAGS, np.diff(offsets), is_given.view(np.uint8))
+    if is_non_null is not None:
+        flags = writer.delimited(_SCALAR_FLAGS, np.diff(offsets), is_non_null.view(np.uint8))
         content, row_lengths = writer.concatenate_row_parts([(content, row_lengths), flags], len(values))
     content, _ = writer.delimited(1, row_lengths, content)
     return content.tobytes() + writer.integer(2, int(element_type))
@@ -221,14 +221,14 @@ def _vector_lists(field: FieldSchema, values: pa.Array) -> bytes:
     lengths, data = row_bytes(values)
     width = vector_bytes(field)
     vectors = element_vectors(field, data)
-    is_given = non_null_vector_mask(vectors)
+    is_non_null = non_null_vector_mask(vectors)
     flags: writer.ByteRows | None = None
-    if is_given is not None:
+    if is_non_null is not None:
         counts = lengths // width
-        flags = writer.delimited(_VECTOR_FLAGS, counts, is_given.view(np.uint8))
+        flags = writer.delimited(_VECTOR_FLAGS, counts, is_non_null.view(np.uint8))
         ends = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
-        lengths = writer.group_lengths(width * is_given.astype(np.int64), ends)
-        data = vectors[is_given].reshape(-1).view(np.uint8)
+        lengths = writer.group_lengths(width * is_non_null.astype(np.int64), ends)
+        data = vectors[is_non_null].reshape(-1).view(np.uint8)
     if field.vector_type is DataType.FLOAT_VECTOR:
         data, lengths = writer.delimited(1, lengths, data)
     content, lengths = writer.delimited(_BYTE_VECTOR_MEMBERS.get(field.vector_type, _FLOAT_VECTOR), lengths, data)

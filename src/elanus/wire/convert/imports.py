@@ -44,22 +44,22 @@ def jobs(data: bytes, database: str) -> ImportJobsRequest:
 
 
 def import_response(job_id: int) -> bytes:
-    return _serialized(messages().ImportResponse(tasks=[job_id]))
+    return _serialize(messages().ImportResponse(tasks=[job_id]))
 
 
 def state(replies: Sequence[ImportJobReply]) -> bytes:
     (reply,) = replies
-    return _serialized(_filled(messages().GetImportStateResponse(), reply))
+    return _serialize(_fill(messages().GetImportStateResponse(), reply))
 
 
 def states(replies: Sequence[ImportJobReply]) -> bytes:
     message = messages().ListImportTasksResponse()
     for reply in replies:
-        _filled(message.tasks.add(), reply).status.SetInParent()
-    return _serialized(message)
+        _fill(message.tasks.add(), reply).status.SetInParent()
+    return _serialize(message)
 
 
-def _filled(message: Any, reply: ImportJobReply) -> Any:
+def _fill(message: Any, reply: ImportJobReply) -> Any:
     message.state = STATES[reply.state]
     message.row_count = reply.row_count
     message.id = reply.job_id
@@ -76,7 +76,7 @@ def _filled(message: Any, reply: ImportJobReply) -> Any:
     return message
 
 
-def _serialized(message: Any) -> bytes:
+def _serialize(message: Any) -> bytes:
     message.status.SetInParent()
     data: bytes = message.SerializeToString()
     return data

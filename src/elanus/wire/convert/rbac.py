@@ -102,7 +102,7 @@ def user_role(data: bytes, database: str) -> GiveRole | TakeRole:
 
 
 def user_names(policy: Policy) -> bytes:
-    return _serialized(messages().ListCredUsersResponse(usernames=sorted(one.name for one in policy.users)))
+    return _serialize(messages().ListCredUsersResponse(usernames=sorted(one.name for one in policy.users)))
 
 
 def users(request: UserRequest, policy: Policy) -> bytes:
@@ -112,19 +112,19 @@ def users(request: UserRequest, policy: Policy) -> bytes:
         if request.user in ("", one.name):
             result = message.results.add(user={"name": one.name}, description=one.description)
             result.roles.extend(_roles(one.roles) if request.with_roles else ())
-    return _serialized(message)
+    return _serialize(message)
 
 
 def roles(request: tuple[str, bool], policy: Policy) -> bytes:
     """Encode a SelectRole response. It has no results for an unknown role."""
-    wanted, with_users = request
+    requested, with_users = request
     message = messages().SelectRoleResponse()
     for one in sorted(policy.roles, key=lambda one: one.name):
-        if wanted in ("", one.name):
+        if requested in ("", one.name):
             result = message.results.add(role={"name": one.name, "description": one.description})
-            holders = [user.name for user in policy.users if one.name in user.roles] if with_users else []
-            result.users.extend(messages().UserEntity(name=name) for name in sorted(holders))
-    return _serialized(message)
+            members = [user.name for user in policy.users if one.name in user.roles] if with_users else []
+            result.users.extend(messages().UserEntity(name=name) for name in sorted(members))
+    return _serialize(message)
 
 
 def _roles(names: Sequence[str]) -> list[Any]:
@@ -197,7 +197,7 @@ def grants(found: Sequence[Grant]) -> bytes:
     message = messages().SelectGrantResponse()
     for grant in found:
         _fill_grant(message.entities.add(), grant)
-    return _serialized(message)
+    return _serialize(message)
 
 
 # --- groups ---------------------------------------------------------------------------------------------------------
@@ -230,7 +230,7 @@ def groups(policy: Policy) -> bytes:
         _fill_group(message.privilege_groups.add(), group.name, group.privileges)
     for name in _LISTED_GROUPS:
         _fill_group(message.privilege_groups.add(), name, sorted(GROUPS[name]))
-    return _serialized(message)
+    return _serialize(message)
 
 
 # --- backups --------------------------------------------------------------------------------------------------------
@@ -239,13 +239,13 @@ def backup(policy: Policy) -> bytes:
     meta = message.RBAC_meta
     for one in policy.users:
         meta.users.add(user=one.name, password=one.password_hash, roles=_roles(one.roles))
-    for kept in policy.roles:
-        meta.roles.add(name=kept.name, description=kept.description)
+    for retained in policy.roles:
+        meta.roles.add(name=retained.name, description=retained.description)
     for grant in policy.grants:
         _fill_grant(meta.grants.add(), grant)
     for group in policy.groups:
         _fill_group(meta.privilege_groups.add(), group.name, group.privileges)
-    return _serialized(message)
+    return _serialize(message)
 
 
 def restore(data: bytes, database: str) -> RestorePolicy:
@@ -253,7 +253,7 @@ def restore(data: bytes, database: str) -> RestorePolicy:
     unusable = next((one.user for one in meta.users if not is_hash(one.password)), None)
     if unusable is not None:
         raise BadParameterError(f"the backup has no bcrypt hash of the password of user {unusable}")
-    kept = Policy(
+    retained = Policy(
         users=tuple(
             User(name=one.user, password_hash=one.password, roles=tuple(role.name for role in one.roles))
             for one in meta.users
@@ -265,7 +265,7 @@ def restore(data: bytes, database: str) -> RestorePolicy:
             for one in meta.privilege_groups
         ),
     )
-    return RestorePolicy(backup=kept)
+    return RestorePolicy(backup=retained)
 
 
 # --- responses ------------------------------------------------------------------------------------------------------
@@ -280,7 +280,7 @@ def refused(number: int, error_code: int, request: Any, error: ElanusError) -> b
     return in_response(number, status)
 
 
-def _serialized(message: Any) -> bytes:
+def _serialize(message: Any) -> bytes:
     message.status.SetInParent()
     data: bytes = message.SerializeToString()
     return data

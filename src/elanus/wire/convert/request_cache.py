@@ -119,6 +119,6 @@ def _vector_start(group: bytes) -> int:
     try:
         start, stop = reader.field_bounds(group, 0, len(group), _PLACEHOLDER)
         start, stop = reader.field_bounds(group, start, stop, _VALUE)
-    except reader.UnusualError:
+    except reader.NonCanonicalError:
         return 0
     return start if start < stop == len(group) else 0

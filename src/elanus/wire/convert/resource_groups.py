@@ -75,7 +75,7 @@ def _config(message: Any) -> ResourceGroupConfig:
 
 # --- replies --------------------------------------------------------------------------------------------------------
 def names(found: Sequence[str]) -> bytes:
-    return _serialized(messages().ListResourceGroupsResponse(resource_groups=found))
+    return _serialize(messages().ListResourceGroupsResponse(resource_groups=found))
 
 
 def description(reply: ResourceGroupReply) -> bytes:
@@ -97,7 +97,7 @@ def description(reply: ResourceGroupReply) -> bytes:
         set_pairs(group.config.node_filter.node_labels, config.node_labels)
     for node in reply.nodes:
         group.nodes.add(node_id=node.node_id, address=node.address, hostname=_host_of(node.address))
-    return _serialized(message)
+    return _serialize(message)
 
 
 def _host_of(address: str) -> str:
@@ -118,10 +118,10 @@ def replicas(replies: Sequence[ReplicaReply]) -> bytes:
         )
         for shard in reply.shards:
             replica.shard_replicas.add(leaderID=shard.node_id, dm_channel_name=shard.vchannel, node_ids=reply.node_ids)
-    return _serialized(message)
+    return _serialize(message)
 
 
-def _serialized(message: Any) -> bytes:
+def _serialize(message: Any) -> bytes:
     """Serialize the message with an explicit success status."""
     message.status.SetInParent()
     data: bytes = message.SerializeToString()

@@ -67,7 +67,7 @@ class Analysis:
         if self.tokens:
             return self.tokens
         pairs = zip(self.texts, self.analyzers, strict=True)
-        return (analyzer.tokens([_decoded(text, row)]) for row, (text, analyzer) in enumerate(pairs))
+        return (analyzer.tokens([_decode(text, row)]) for row, (text, analyzer) in enumerate(pairs))
 
     @property
     def size_bytes(self) -> int:
@@ -89,33 +89,33 @@ def request(data: bytes, database: str) -> AnalyzeRequest:
     )
 
 
-async def analysis(frontend: Frontend, asked: AnalyzeRequest) -> Analysis:
+async def analysis(frontend: Frontend, request: AnalyzeRequest) -> Analysis:
     """Validate the request and resolve its analyzers."""
-    found = Analysis(asked.texts, ())
+    found = Analysis(request.texts, ())
     if found.size_bytes > ANALYZED_BYTES_MAX:
         raise BadParameterError(
             f"run analyzer takes {ANALYZED_BYTES_MAX} bytes of texts at most, got {found.size_bytes}"
         )
-    if not asked.texts:
+    if not request.texts:
         return found
-    if not asked.collection:
-        analyzer = make_analyzer(await frontend.resolve_analyzer(asked.parameters))
-        return await Analysis(asked.texts, (analyzer,) * len(asked.texts)).awaited()
-    if asked.parameters:
+    if not request.collection:
+        analyzer = make_analyzer(await frontend.resolve_analyzer(request.parameters))
+        return await Analysis(request.texts, (analyzer,) * len(request.texts)).awaited()
+    if request.parameters:
         raise RequestError("run analyzer can't use analyzer params and (collection,field) in same time")
-    if not asked.field:
+    if not request.field:
         raise RequestError("must set field name when collection name was set")
-    description = await frontend.describe_collection(asked)
-    await loading_progress(frontend, asked.about_same(PartitionsRequest))
-    field = description.schema.field(asked.field)
+    description = await frontend.describe_collection(request)
+    await loading_progress(frontend, request.about_same(PartitionsRequest))
+    field = description.schema.field(request.field)
     if field is None:
-        raise FieldNotFoundError(asked.field)
-    return await Analysis(asked.texts, _analyzers(field, asked)).awaited()
+        raise FieldNotFoundError(request.field)
+    return await Analysis(request.texts, _analyzers(field, request)).awaited()
 
 
-def _analyzers(field: FieldSchema, asked: AnalyzeRequest) -> tuple[Analyzer, ...]:
+def _analyzers(field: FieldSchema, request: AnalyzeRequest) -> tuple[Analyzer, ...]:
     """Return the field's analyzer for each text."""
-    text_count, name_count = len(asked.texts), len(asked.names)
+    text_count, name_count = len(request.texts), len(request.names)
     if not is_analyzed(field):
         raise RequestError(
             f"analyzer runner for field {field.field_id} not exist, now only support run analyzer by field if field "
@@ -131,11 +131,11 @@ def _analyzers(field: FieldSchema, asked: AnalyzeRequest) -> tuple[Analyzer, ...
             "only support set one analyzer name for all text or set analyzer name for each text, "
             f"but now analzer name num: {name_count}, text num: {text_count}"
         )
-    names = asked.names if name_count == text_count else asked.names * text_count
+    names = request.names if name_count == text_count else request.names * text_count
     return tuple(analyzers.analyzer(name) for name in names)
 
 
-def results(asked: AnalyzeRequest, found: Analysis) -> bytes:
+def results(request: AnalyzeRequest, found: Analysis) -> bytes:
     """Tokenize the texts and encode the response."""
     response = messages().RunAnalyzerResponse()
     response.status.SetInParent()
@@ -145,27 +145,27 @@ def results(asked: AnalyzeRequest, found: Analysis) -> bytes:
         size_bytes += _TOKEN_BYTES * len(tokens) + int(term_bytes.sum())
         if size_bytes > RESPONSE_BYTES_MAX:
             raise TextError(f"the tokens would exceed {RESPONSE_BYTES_MAX // MIB} MiB: analyze fewer or shorter texts")
-        _add(response.results.add(), tokens, asked)
+        _add(response.results.add(), tokens, request)
     data: bytes = response.SerializeToString()
     return data
 
 
-def _add(result: Any, tokens: Tokens, asked: AnalyzeRequest) -> None:
+def _add(result: Any, tokens: Tokens, request: AnalyzeRequest) -> None:
     terms = tokens.terms.to_pylist()
-    hashes = (hash_keys(tokens.terms).astype("u8") % 0xFFFFFFFF).tolist() if asked.with_hash and terms else []
+    hashes = (hash_keys(tokens.terms).astype("u8") % 0xFFFFFFFF).tolist() if request.with_hash and terms else []
     columns = (tokens.starts, tokens.ends, tokens.positions, tokens.position_lengths)
     for number, start, end, position, length in zip(
         tokens.term_numbers.tolist(), *(column.tolist() for column in columns), strict=True
     ):
         token = result.tokens.add(token=terms[number])
-        if asked.with_hash:
+        if request.with_hash:
             token.hash = hashes[number]
-        if asked.with_detail:
+        if request.with_detail:
             token.start_offset, token.end_offset = start, end
             token.position, token.position_length = position, length
 
 
-def _decoded(text: bytes, row: int) -> str:
+def _decode(text: bytes, row: int) -> str:
     try:
         return text.decode()
     except UnicodeDecodeError:

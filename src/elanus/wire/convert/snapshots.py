@@ -131,11 +131,11 @@ def names(replies: Sequence[SnapshotReply]) -> bytes:
             create_ts=reply.created_ms,
             create_utc_ts=reply.created_ms,
         )
-    return _serialized(message)
+    return _serialize(message)
 
 
 def description(reply: SnapshotReply) -> bytes:
-    return _serialized(
+    return _serialize(
         messages().DescribeSnapshotResponse(
             name=reply.name,
             description=reply.description,
@@ -148,20 +148,20 @@ def description(reply: SnapshotReply) -> bytes:
 
 
 def pin(pin_id: int) -> bytes:
-    return _serialized(messages().PinSnapshotDataResponse(pin_id=pin_id))
+    return _serialize(messages().PinSnapshotDataResponse(pin_id=pin_id))
 
 
 def restore_response(job_id: int) -> bytes:
-    return _serialized(messages().RestoreSnapshotResponse(job_id=job_id))
+    return _serialize(messages().RestoreSnapshotResponse(job_id=job_id))
 
 
 def external_restore_response(job_id: int) -> bytes:
-    return _serialized(messages().RestoreExternalSnapshotResponse(job_id=job_id))
+    return _serialize(messages().RestoreExternalSnapshotResponse(job_id=job_id))
 
 
 def export_response(reply: SnapshotExportReply) -> bytes:
     """Encode an ExportSnapshot response, including the metadata URI that early Milvus 3 clients read from it."""
-    return _serialized(messages().ExportSnapshotResponse(job_id=reply.job_id, snapshot_metadata_uri=reply.file))
+    return _serialize(messages().ExportSnapshotResponse(job_id=reply.job_id, snapshot_metadata_uri=reply.file))
 
 
 def export_state(reply: SnapshotExportReply) -> bytes:
@@ -171,20 +171,20 @@ def export_state(reply: SnapshotExportReply) -> bytes:
     info.total_files, info.copied_files = reply.file_count, reply.copied_count
     if reply.state is SnapshotExportState.COMPLETED:
         info.snapshot_metadata_uri, info.total_bytes = reply.file, reply.size_bytes
-    return _serialized(message)
+    return _serialize(message)
 
 
 def state(replies: Sequence[SnapshotRestoreReply]) -> bytes:
     message = messages().GetRestoreSnapshotStateResponse()
     _fill(message.info, replies[0])
-    return _serialized(message)
+    return _serialize(message)
 
 
 def states(replies: Sequence[SnapshotRestoreReply]) -> bytes:
     message = messages().ListRestoreSnapshotJobsResponse()
     for reply in replies:
         _fill(message.jobs.add(), reply)
-    return _serialized(message)
+    return _serialize(message)
 
 
 def _fill(message: Any, reply: SnapshotRestoreReply | SnapshotExportReply) -> None:
@@ -199,7 +199,7 @@ def _fill(message: Any, reply: SnapshotRestoreReply | SnapshotExportReply) -> No
     message.time_cost = reply.took_ms
 
 
-def _serialized(message: Any) -> bytes:
+def _serialize(message: Any) -> bytes:
     message.status.SetInParent()
     data: bytes = message.SerializeToString()
     return data

@@ -79,13 +79,13 @@ class Messages:
 @cache
 def messages() -> Messages:
     """Return the message registry of the installed pymilvus."""
-    return load_messages(_generated_folder())
+    return load_messages(_generated_directory())
 
 
-def load_messages(folder: str) -> Messages:
-    """Build a message registry from the `*_pb2.py` files in `folder`."""
+def load_messages(directory: str) -> Messages:
+    """Build a message registry from the `*_pb2.py` files in `directory`."""
     pool = descriptor_pool.DescriptorPool()
-    files = _files(folder, _ROOT_FILE, set())
+    files = _files(directory, _ROOT_FILE, set())
     unread: dict[tuple[str, int], str] = {}
     complete: list[bytes] = []
     for file in files:
@@ -118,21 +118,23 @@ def load_messages(folder: str) -> Messages:
     return Messages(classes, methods, enums, unread, tuple(complete))
 
 
-def _generated_folder() -> str:
+def _generated_directory() -> str:
     spec = find_spec("pymilvus")
     if spec is None or not spec.submodule_search_locations:
         raise InvariantError("the pymilvus package, whose message definitions the wire needs, is not installed")
     return os.path.join(spec.submodule_search_locations[0], "grpc_gen")
 
 
-def _files(folder: str, name: str, seen: set[str]) -> list[Any]:
+def _files(directory: str, name: str, seen: set[str]) -> list[Any]:
     """Return the descriptors of a file and its imports, dependencies first."""
     if name in seen:
         return []
     seen.add(name)
-    serialized = _google_descriptor(name) if name.startswith(_GOOGLE_PREFIX) else _serialized_descriptor(folder, name)
+    serialized = (
+        _google_descriptor(name) if name.startswith(_GOOGLE_PREFIX) else _serialized_descriptor(directory, name)
+    )
     file = descriptor_pb2.FileDescriptorProto.FromString(serialized)
-    return [*(found for dependency in file.dependency for found in _files(folder, dependency, seen)), file]
+    return [*(found for dependency in file.dependency for found in _files(directory, dependency, seen)), file]
 
 
 def _leave_out_unread(file: Any) -> dict[tuple[str, int], str]:
@@ -149,18 +151,18 @@ def _leave_out_unread(file: Any) -> dict[tuple[str, int], str]:
 
 def _narrow(message: Any) -> list[Any]:
     """Remove such fields from one message's descriptor and return them."""
-    kept: list[Any] = []
+    retained: list[Any] = []
     left_out: list[Any] = []
     for field in message.field:
-        is_kept = field.name in READ[message.name] or is_harmless(message.name, field.name)
-        (kept if is_kept else left_out).append(field)
-    choices = sorted({field.oneof_index for field in kept if field.HasField("oneof_index")})
-    for field in kept:
+        is_retained = field.name in READ[message.name] or is_harmless(message.name, field.name)
+        (retained if is_retained else left_out).append(field)
+    choices = sorted({field.oneof_index for field in retained if field.HasField("oneof_index")})
+    for field in retained:
         if field.HasField("oneof_index"):
             field.oneof_index = choices.index(field.oneof_index)
     names = [message.oneof_decl[index] for index in choices]
     del message.field[:], message.oneof_decl[:]
-    message.field.extend(kept)
+    message.field.extend(retained)
     message.oneof_decl.extend(names)
     return left_out
 
@@ -171,9 +173,9 @@ def _google_descriptor(name: str) -> bytes:
     return serialized
 
 
-def _serialized_descriptor(folder: str, name: str) -> bytes:
+def _serialized_descriptor(directory: str, name: str) -> bytes:
     """Return the argument of the `AddSerializedFile(b'…')` call in the generated file."""
-    path = os.path.join(folder, name.removesuffix(".proto") + "_pb2.py")
+    path = os.path.join(directory, name.removesuffix(".proto") + "_pb2.py")
     source = SourceFileLoader(name, path).get_data(path)
     for statement in ast.parse(source).body:
         if not (isinstance(statement, ast.Assign) and isinstance(statement.value, ast.Call)):

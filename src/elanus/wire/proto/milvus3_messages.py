@@ -176,8 +176,8 @@ def _add_calls(service: Any, names: Set[str]) -> None:
 
 
 def _add_field(full_name: str, message: Any, number: int, words: Sequence[str]) -> None:
-    *repeated, kind, place = words
-    choice, _, name = place.rpartition(".")
+    *repeated, kind, position = words
+    choice, _, name = position.rpartition(".")
     field = message.field.add(name=name, number=number)
     field.label = FieldDescriptorProto.LABEL_REPEATED if repeated else FieldDescriptorProto.LABEL_OPTIONAL
     if choice:
@@ -185,8 +185,8 @@ def _add_field(full_name: str, message: Any, number: int, words: Sequence[str]) 
     if repeated == ["map"]:
         entry = message.nested_type.add(name=f"{name.title().replace('_', '')}Entry")
         entry.options.map_entry = True
-        for place_in_entry, entry_words in enumerate((("string", "key"), (kind, "value")), 1):
-            _add_field(f"{full_name}.{entry.name}", entry, place_in_entry, entry_words)
+        for position_in_entry, entry_words in enumerate((("string", "key"), (kind, "value")), 1):
+            _add_field(f"{full_name}.{entry.name}", entry, position_in_entry, entry_words)
         field.type, field.type_name = FieldDescriptorProto.TYPE_MESSAGE, f"{full_name}.{entry.name}"
     elif "." in kind:
         field.type, field.type_name = FieldDescriptorProto.TYPE_MESSAGE, f".{ROOT_PACKAGE}.{kind}"

@@ -1,9 +1,9 @@
 """A minimal reader of the protobuf wire format, for payloads too large to parse into Python objects.
 
 It reads only the canonical encoding that serializers write: each field once, repeated numbers in a single packed run,
-and no groups. Any other legal encoding (several runs, unpacked numbers, a split sub-message) raises `UnusualError`. The
-caller then has protobuf parse and re-serialize the message, which makes it canonical, and reads it again. Bytes that
-are not protobuf at all raise `UnusualError` here and DecodeError there.
+and no groups. Any other legal encoding (several runs, unpacked numbers, a split sub-message) raises
+`NonCanonicalError`. The caller then has protobuf parse and re-serialize the message, which makes it canonical, and
+reads it again. Bytes that are not protobuf at all raise `NonCanonicalError` here and DecodeError there.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.protobuf import VARINT_BYTES_MAX, read_varint
-from elanus.base.protobuf import UnusualError as UnusualError
+from elanus.base.protobuf import NonCanonicalError as NonCanonicalError
 
 VARINT: Final = 0
 FIXED64: Final = 1
 DELIMITED: Final = 2
 FIXED32: Final = 5
 ENTRIES_MAX: Final = 4096
-"""Limit on the fields of one message that are walked in Python. More raise `UnusualError`."""
+"""Limit on the fields of one message that are walked in Python. More raise `NonCanonicalError`."""
 _FIXED_BYTES: Final = {FIXED64: 8, FIXED32: 4}
 
 
@@ -61,9 +61,9 @@ def first(data: bytes, start: int, stop: int, number: int | None) -> list[Entry]
             value = position
             position += _FIXED_BYTES[wire_type]
         else:
-            raise UnusualError(f"wire type {wire_type}")
+            raise NonCanonicalError(f"wire type {wire_type}")
         if position > stop or len(found) == ENTRIES_MAX:
-            raise UnusualError("cut off, or too many fields")
+            raise NonCanonicalError("cut off, or too many fields")
         found.append(Entry(tag >> 3, wire_type, begin, value, position))
         if found[-1].number == number:
             break
@@ -72,7 +72,7 @@ def first(data: bytes, start: int, stop: int, number: int | None) -> list[Entry]
 
 def field_bounds(data: bytes, start: int, stop: int, number: int) -> tuple[int, int]:
     """Return the bounds of the first length-delimited field `number`. Faster than `first`, for numbers below 16."""
-    wanted = number << 3 | DELIMITED
+    expected_tag = number << 3 | DELIMITED
     position = start
     while position < stop:
         tag = data[position]
@@ -80,17 +80,17 @@ def field_bounds(data: bytes, start: int, stop: int, number: int) -> tuple[int, 
             break
         size, value = read_varint(data, position + 1, stop)
         position = value if tag & 7 == VARINT else value + size
-        if tag == wanted and position <= stop:
+        if tag == expected_tag and position <= stop:
             return value, position
-    raise UnusualError(f"no field {number} where it is looked for")
+    raise NonCanonicalError(f"no field {number} where it is looked for")
 
 
 def once(data: bytes, start: int, stop: int) -> dict[int, Entry]:
-    """Return the fields by number. Raises UnusualError if one occurs twice."""
+    """Return the fields by number. Raises NonCanonicalError if one occurs twice."""
     found = entries(data, start, stop)
     by_number = {entry.number: entry for entry in found}
     if len(by_number) != len(found):
-        raise UnusualError("a field occurs twice")
+        raise NonCanonicalError("a field occurs twice")
     return by_number
 
 
@@ -100,7 +100,7 @@ def payload(data: bytes, start: int, stop: int) -> tuple[int, int]:
     if not found:
         return stop, stop
     if len(found) > 1 or found[0].number != 1 or found[0].wire_type != DELIMITED:
-        raise UnusualError("not one packed array")
+        raise NonCanonicalError("not one packed array")
     return found[0].value, found[0].stop
 
 
@@ -111,7 +111,7 @@ def fixed(data: bytes, start: int, stop: int, dtype: str) -> npt.NDArray[Any]:
     """
     kind = np.dtype(dtype)
     if (stop - start) % kind.itemsize:
-        raise UnusualError("a fixed-width array of broken length")
+        raise NonCanonicalError("a fixed-width array of broken length")
     array = np.frombuffer(data, kind, (stop - start) // kind.itemsize, start) if stop > start else np.empty(0, kind)
     return array if array.flags.aligned else array.copy()
 
@@ -123,13 +123,13 @@ def varints(data: bytes, start: int, stop: int) -> npt.NDArray[np.int64]:
         return np.empty(0, np.int64)
     ends = np.flatnonzero(raw < 0x80)
     if not ends.size or ends[-1] != raw.size - 1:
-        raise UnusualError("varints are cut off")
+        raise NonCanonicalError("varints are cut off")
     if ends.size == raw.size:
         return raw.astype(np.int64)
     lengths = np.diff(ends, prepend=-1)
     longest = int(lengths.max())
     if longest > VARINT_BYTES_MAX:
-        raise UnusualError("a varint is too long")
+        raise NonCanonicalError("a varint is too long")
     starts = ends - lengths + 1
     groups = raw & 0x7F
     values = groups[starts].astype(np.uint64)

@@ -156,9 +156,9 @@ def prefixed(
     out = np.empty(int(row_lengths.sum()), np.uint8)
     starts = np.cumsum(row_lengths) - row_lengths
     is_content = np.ones(len(out), np.bool_)
-    places = starts[:, None] + np.arange(len(head))
-    out[places] = head
-    is_content[places] = False
+    positions = starts[:, None] + np.arange(len(head))
+    out[positions] = head
+    is_content[positions] = False
     out[is_content] = content
     return out, row_lengths
 
@@ -213,16 +213,16 @@ def _width(part: RowPart) -> int:
 
 def _scattered(parts: Sequence[RowPart], row_lengths: Lengths) -> npt.NDArray[np.uint8]:
     """Implement `concatenate_row_parts` for rows so uneven that a padded table would be mostly empty."""
-    places = np.cumsum(row_lengths) - row_lengths
+    positions = np.cumsum(row_lengths) - row_lengths
     out = np.empty(int(row_lengths.sum()), np.uint8)
     for part in parts:
         content, size = (np.frombuffer(part, np.uint8), len(part)) if isinstance(part, bytes) else part
         if isinstance(size, int):
-            out[places[:, None] + np.arange(size)] = content.reshape(-1, size)
+            out[positions[:, None] + np.arange(size)] = content.reshape(-1, size)
         else:
             before = np.cumsum(size) - size
-            out[np.repeat(places - before, size) + np.arange(len(content))] = content
-        places = places + size
+            out[np.repeat(positions - before, size) + np.arange(len(content))] = content
+        positions = positions + size
     return out
 
 

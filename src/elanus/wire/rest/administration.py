@@ -147,14 +147,14 @@ class AnalyzerBody(b.Body, frozen=True, kw_only=True):
 
 
 def exchange(
-    call: str, fields: Callable[[Any], Mapping[str, Any]], data: Callable[[Any], Any] = lambda answer: {}
+    call: str, fields: Callable[[Any], Mapping[str, Any]], data: Callable[[Any], Any] = lambda response: {}
 ) -> RestHandler:
     """Return a handler that makes one call. `fields` maps the body to the request; `data` maps the response."""
 
-    async def answer(caller: RestCaller, body: Any) -> Any:
+    async def response(caller: RestCaller, body: Any) -> Any:
         return data(await caller.exchange(call, dict(fields(body)), getattr(body, "db_name", "") or caller.database))
 
-    return answer
+    return response
 
 
 def _secret(password: str) -> str:
@@ -190,8 +190,8 @@ def _grant_object(grant: Any) -> dict[str, str]:
     }
 
 
-def _role_names(answer: Any) -> list[str]:
-    return [role.name for result in answer.results for role in result.roles]
+def _role_names(response: Any) -> list[str]:
+    return [role.name for result in response.results for role in result.roles]
 
 
 def _group(body: PrivilegeGroupBody, kind: int) -> dict[str, Any]:
@@ -199,17 +199,17 @@ def _group(body: PrivilegeGroupBody, kind: int) -> dict[str, Any]:
     return {"group_name": body.privilege_group_name, "privileges": names, "type": kind}
 
 
-def _groups(answer: Any) -> dict[str, Any]:
+def _groups(response: Any) -> dict[str, Any]:
     groups = [
         {"privilegeGroupName": group.group_name, "privileges": ",".join(one.name for one in group.privileges)}
-        for group in answer.privilege_groups
+        for group in response.privilege_groups
     ]
     return {"privilegeGroups": groups}
 
 
-def _resource_group(answer: Any) -> dict[str, Any]:
+def _resource_group(response: Any) -> dict[str, Any]:
     """Convert a resource group to JSON. Its `config` has the format that create and alter accept."""
-    group, config = answer.resource_group, answer.resource_group.config
+    group, config = response.resource_group, response.resource_group.config
     labels = [{"key": one.key, "value": one.value} for one in config.node_filter.node_labels]
     return {
         "name": group.name,
@@ -255,10 +255,10 @@ async def analyze(caller: RestCaller, body: AnalyzerBody) -> Any:
     shown = (
         {"token": "token"} | (_TOKEN_DETAILS if body.with_detail else {}) | ({"hash": "hash"} if body.with_hash else {})
     )
-    answer = await caller.exchange("RunAnalyzer", message, caller.database_of(body))
+    response = await caller.exchange("RunAnalyzer", message, caller.database_of(body))
     results = [
         {"tokens": [{name: getattr(token, member) for name, member in shown.items()} for token in result.tokens]}
-        for result in answer.results
+        for result in response.results
     ]
     return {"results": results}
 
@@ -288,10 +288,10 @@ async def describe_segments(caller: RestCaller, body: SegmentsBody) -> Any:
     return {"segmentInfos": shown}
 
 
-def _id(given: int | str) -> int:
-    number = parse_int64(str(given))
+def _id(raw: int | str) -> int:
+    number = parse_int64(str(raw))
     if number is None:
-        raise BadFormatError(f"error: the id {given} is not an integer")
+        raise BadFormatError(f"error: the id {raw} is not an integer")
     return number
 
 

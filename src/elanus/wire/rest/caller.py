@@ -122,7 +122,7 @@ class RestCaller:
         return await run_or_offload(self.compute, JSON_BYTE_US * size_bytes, function, *arguments)
 
 
-class RestAnswer(msgspec.Struct, kw_only=True):
+class RestResponse(msgspec.Struct, kw_only=True):
     """The JSON envelope of a response. Unset members are omitted."""
 
     code: int = 0

@@ -29,7 +29,7 @@ from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.types import CompactionStatus, ConsistencyLevel, IndexStatus, LoadStatus
 from elanus.wire.convert.decode import field_property
 from elanus.wire.rest import bodies as b
-from elanus.wire.rest.caller import MissingError, RestAnswer, RestCaller
+from elanus.wire.rest.caller import MissingError, RestCaller, RestResponse
 from elanus.wire.rest.schema_changes import add_part
 from elanus.wire.rest.schemas import (
     consistency_of,
@@ -113,7 +113,7 @@ async def describe_collection(caller: RestCaller, body: b.CollectionBody) -> Any
         "enableDynamicField": reply.schema.enable_dynamic_field,
         "properties": pairs(reply.properties),
     }
-    return RestAnswer(data=data, message="".join(notes))
+    return RestResponse(data=data, message="".join(notes))
 
 
 async def _if_known(caller: RestCaller, call: str, request: Any, notes: list[str]) -> Any:
@@ -137,7 +137,7 @@ async def load_state(caller: RestCaller, body: b.SomePartitionsBody) -> Any:
         raise CollectionNotFoundError(request.database or DEFAULT_DATABASE, request.collection)
     if state.state is LoadStatus.NOT_LOADED:
         return {"loadState": _LOAD_STATES[state.state]}
-    return RestAnswer(data={"loadState": _LOAD_STATES[state.state], "loadProgress": state.percentage}, message="")
+    return RestResponse(data={"loadState": _LOAD_STATES[state.state], "loadProgress": state.percentage}, message="")
 
 
 async def create_collection(caller: RestCaller, body: b.CreateCollectionBody, vector_index: str = "") -> Any:
@@ -172,10 +172,10 @@ async def create_collection(caller: RestCaller, body: b.CreateCollectionBody, ve
 
 def _level(body: b.CreateCollectionBody) -> ConsistencyLevel:
     """Return the consistency level, which may be given at the top level or in `params`."""
-    said = {text(one) for one in (body.consistency_level, body.params.get("consistencyLevel")) if one}
-    if len(said) > 1:
+    requested = {text(one) for one in (body.consistency_level, body.params.get("consistencyLevel")) if one}
+    if len(requested) > 1:
         raise BadParameterError("top-level consistencyLevel conflicts with params.consistencyLevel")
-    return consistency_of(said.pop() if said else "Bounded")
+    return consistency_of(requested.pop() if requested else "Bounded")
 
 
 def _number(params: Mapping[str, Any], key: str, default: int) -> int:
@@ -257,10 +257,10 @@ async def compact(caller: RestCaller, body: b.CompactBody) -> Any:
 
 
 async def compaction_state(caller: RestCaller, body: b.JobBody) -> Any:
-    given = text(body.job_id or body.compaction_id)
-    compaction_id = parse_int64(given)
+    provided = text(body.job_id or body.compaction_id)
+    compaction_id = parse_int64(provided)
     if compaction_id is None:
-        raise BadParameterError("jobID is not a whole number", expected="a whole number", actual=given)
+        raise BadParameterError("jobID is not a whole number", expected="a whole number", actual=provided)
     state = await caller.perform("GetCompactionState", compaction_id)
     return {
         "compactionID": compaction_id,

@@ -25,7 +25,7 @@ from elanus.wire.console import assets
 from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.rest import version1
 from elanus.wire.rest.administration import RestHandler
-from elanus.wire.rest.caller import RestAnswer, RestCaller
+from elanus.wire.rest.caller import RestCaller, RestResponse
 from elanus.wire.rest.docs_page import PAGE, POLICY
 from elanus.wire.rest.elanus_paths import ELANUS_PATHS, ELANUS_PREFIX
 from elanus.wire.rest.openapi import document
@@ -107,15 +107,17 @@ class RestDispatcher:
         if found is None:
             return HttpResponse(404, ((b"content-type", b"text/plain"),), b"404 page not found")
         sender = self._sender(request, headers)
-        answer = await self._answer(found, data, sender, headers)
-        if isinstance(answer, HttpResponse):
-            if answer.status == 401 and self._calls.observer is not None:
+        response = await self._respond(found, data, sender, headers)
+        if isinstance(response, HttpResponse):
+            if response.status == 401 and self._calls.observer is not None:
                 self._calls.observer.report_unauthenticated(path, sender)
-            return answer
+            return response
         if path.startswith(_VERSION_1):
-            return HttpResponse(200, _JSON, version1.answer_of(answer))
+            return HttpResponse(200, _JSON, version1.response_of(response))
         return HttpResponse(
-            200, _JSON, msgspec.json.encode(answer if isinstance(answer, RestAnswer) else RestAnswer(data=answer))
+            200,
+            _JSON,
+            msgspec.json.encode(response if isinstance(response, RestResponse) else RestResponse(data=response)),
         )
 
     def _sender(self, request: HttpRequest, headers: Mapping[bytes, bytes]) -> Caller:
@@ -128,28 +130,28 @@ class RestDispatcher:
             deadline_s=self._runtime.clock.monotonic_s() + _seconds(headers),
         )
 
-    async def _answer(
+    async def _respond(
         self, found: tuple[type, RestHandler], data: bytes, sender: Caller, headers: Mapping[bytes, bytes]
     ) -> Any:
         """Run the route's handler and return its result, or an error response."""
         caller = RestCaller(
-            partial(self._calls.perform, sender),
-            partial(self._calls.exchange, sender),
+            partial(self._calls.handle, sender),
+            partial(self._calls.handle_message, sender),
             self._runtime.compute,
             len(data),
             sender.database,
             headers.get(b"accept-type-allow-int64", b"true").lower() not in (b"false", b"f", b"0"),
-            partial(self._calls.make, sender),
+            partial(self._calls.handle_call, sender),
             workers=self._workers,
         )
 
-        async def answer() -> Any:
+        async def response() -> Any:
             kind, answering = found
             await self._calls.identify(sender)
             return await answering(caller, await caller.converted(len(data), body_of, kind, data))
 
         try:
-            return await self._runtime.tasks.timeout(_seconds(headers), answer())
+            return await self._runtime.tasks.timeout(_seconds(headers), response())
         except TimeoutError:
             return _error_response(408, TIMED_OUT, "request timeout")
         except NotAuthenticatedError as error:
@@ -159,7 +161,9 @@ class RestDispatcher:
         except RateLimitError as error:
             return _error_response(200, LIMITED, f"request is rejected by limiter, error: {error.message}")
         except ElanusError as error:
-            error.__traceback__ = None  # as in `RpcDispatcher.answer`: its frames hold the request in a reference cycle
+            error.__traceback__ = (
+                None  # as in `RpcDispatcher.response`: its frames hold the request in a reference cycle
+            )
             return _error_response(200, error.code, error.message)
         except Exception as error:
             self._calls.report(error)
@@ -168,10 +172,10 @@ class RestDispatcher:
 
 def _seconds(headers: Mapping[bytes, bytes]) -> float:
     try:
-        wanted = float(headers.get(b"request-timeout", b""))
+        requested = float(headers.get(b"request-timeout", b""))
     except ValueError:
         return TIMEOUT_S
-    return min(wanted, TIMEOUT_S_MAX) if wanted > 0 else TIMEOUT_S
+    return min(requested, TIMEOUT_S_MAX) if requested > 0 else TIMEOUT_S
 
 
 def _error_response(status: int, code: int, message: str) -> HttpResponse:

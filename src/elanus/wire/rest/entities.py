@@ -29,8 +29,8 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.from_json import vector_list, vectors
 from elanus.wire.rest import bodies as b
-from elanus.wire.rest.caller import BadFormatError, BadKeyError, MissingError, RestAnswer, RestCaller
-from elanus.wire.rest.facets import buckets_answer, levels_of
+from elanus.wire.rest.caller import BadFormatError, BadKeyError, MissingError, RestCaller, RestResponse
+from elanus.wire.rest.facets import buckets_response, levels_of
 from elanus.wire.rest.rows import columns_of, rows_of, shortest, values_of
 from elanus.wire.rest.schemas import consistency_of, function_of, text, texts
 from elanus.wire.rest.updates import condition_of, prepare_path_updates, updates_of
@@ -47,13 +47,13 @@ async def schema_of(caller: RestCaller, body: b.CollectionBody) -> CollectionSch
 # --- writes ---------------------------------------------------------------------------------------------------------
 async def insert(caller: RestCaller, body: b.InsertBody) -> Any:
     reply = await caller.perform("Insert", await _rows(caller, body))
-    return RestAnswer(data={"insertCount": reply.insert_count, "insertIds": _keys(caller, reply)}, cost=0)
+    return RestResponse(data={"insertCount": reply.insert_count, "insertIds": _keys(caller, reply)}, cost=0)
 
 
 async def upsert(caller: RestCaller, body: b.UpsertBody) -> Any:
     reply = await caller.perform("Upsert", await _rows(caller, body))
     written = {} if reply.written is None else {"succIndex": reply.written.tolist()}
-    return RestAnswer(data={"upsertCount": reply.upsert_count, "upsertIds": _keys(caller, reply), **written}, cost=0)
+    return RestResponse(data={"upsertCount": reply.upsert_count, "upsertIds": _keys(caller, reply), **written}, cost=0)
 
 
 async def _rows(caller: RestCaller, body: b.InsertBody) -> InsertRequest:
@@ -92,7 +92,7 @@ async def delete(caller: RestCaller, body: b.DeleteBody) -> Any:
         filter=body.filter,
         templates=body.expr_params,
     )
-    return RestAnswer(data={"deleteCount": (await caller.perform("Delete", request)).delete_count}, cost=0)
+    return RestResponse(data={"deleteCount": (await caller.perform("Delete", request)).delete_count}, cost=0)
 
 
 # --- queries --------------------------------------------------------------------------------------------------------
@@ -149,7 +149,7 @@ async def _query(
         consistency=_consistency(body.consistency_level),
     )
     reply: QueryReply = await caller.perform("Query", request)
-    return RestAnswer(data=await caller.converted(_size_bytes(reply), _found, caller, reply), cost=0)
+    return RestResponse(data=await caller.converted(_size_bytes(reply), _found, caller, reply), cost=0)
 
 
 def _size_bytes(reply: QueryReply | SearchReply) -> int:
@@ -174,7 +174,7 @@ def convert_keys(schema: CollectionSchema, keys: list[Any]) -> list[Any]:
 # --- searches -------------------------------------------------------------------------------------------------------
 async def search(caller: RestCaller, body: b.SearchBody) -> Any:
     reply: SearchReply = await caller.perform("Search", await search_request(caller, body))
-    return await (buckets_answer if reply.buckets else _answer)(caller, reply)
+    return await (buckets_response if reply.buckets else _response)(caller, reply)
 
 
 async def search_request(caller: RestCaller, body: b.SearchBody) -> SearchRequest:
@@ -220,7 +220,7 @@ async def hybrid_search(caller: RestCaller, body: b.HybridBody) -> Any:
         output_fields=tuple(body.output_fields or ()),
         consistency=_consistency(body.consistency_level),
     )
-    return await _answer(caller, await caller.perform("HybridSearch", request))
+    return await _response(caller, await caller.perform("HybridSearch", request))
 
 
 def _grouping(field: str, size: int, *, strict: bool) -> dict[str, str]:
@@ -327,13 +327,13 @@ def _are_lists(data: list[Any]) -> bool:
     return all(isinstance(one, list) and one and isinstance(one[0], list | str) for one in data)
 
 
-async def _answer(caller: RestCaller, reply: SearchReply) -> RestAnswer:
+async def _response(caller: RestCaller, reply: SearchReply) -> RestResponse:
     """Return the hits of all queries in one list. `topks` has each query's hit count."""
     recalls = msgspec.UNSET if reply.recalls is None else shortest(reply.recalls)
     if not len(reply.scores):
-        return RestAnswer(data=[], cost=0, recalls=recalls)
+        return RestResponse(data=[], cost=0, recalls=recalls)
     hits = await caller.converted(_size_bytes(reply), _hits, caller, reply)
-    return RestAnswer(data=hits, cost=0, topks=reply.counts.tolist(), recalls=recalls)
+    return RestResponse(data=hits, cost=0, topks=reply.counts.tolist(), recalls=recalls)
 
 
 def _hits(caller: RestCaller, reply: SearchReply) -> msgspec.Raw:
@@ -346,8 +346,8 @@ def _hits(caller: RestCaller, reply: SearchReply) -> msgspec.Raw:
         row[reply.primary_field] = key
         row["distance"] = score
     if reply.elements is not None:
-        for row, place in zip(rows, reply.elements.tolist(), strict=True):
-            row["offset"] = place
+        for row, position in zip(rows, reply.elements.tolist(), strict=True):
+            row["offset"] = position
     for marked in reply.highlights:
         for row, fragments in zip(rows, marked.fragments, strict=True):
             row.setdefault("highlight", {})[marked.field] = {"fragments": fragments}

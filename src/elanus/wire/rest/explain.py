@@ -19,7 +19,7 @@ from elanus.model.explain import Advice, WhyNot
 from elanus.nodes.protocols.explain import ExplainReply
 from elanus.wire.rest import bodies, entities
 from elanus.wire.rest.administration import RestHandler
-from elanus.wire.rest.caller import RestAnswer, RestCaller
+from elanus.wire.rest.caller import RestCaller, RestResponse
 from elanus.wire.rest.route import Route
 from elanus.wire.rpc_spec import Call, Handle, internal_call
 from elanus.wire.rpc_table import CALLS
@@ -58,24 +58,24 @@ async def _explain(name: str, handler: RestHandler, caller: RestCaller, body: bo
     call = _like("Explain", name, lambda frontend, request: frontend.explain(request))
     made: list[ExplainReply] = []
 
-    async def perform(asked: str, request: Any) -> Any:
-        if asked != name:
-            return await caller.perform(asked, request)
+    async def perform(operation: str, request: Any) -> Any:
+        if operation != name:
+            return await caller.perform(operation, request)
         made.append(await caller.make(call, request))
         return made[0].reply
 
-    answer = await handler(replace(caller, perform=perform), body)
-    return await caller.compute.run(_explanation, made[0], answer)
+    response = await handler(replace(caller, perform=perform), body)
+    return await caller.compute.run(_explanation, made[0], response)
 
 
-def _explanation(explained: ExplainReply, answer: RestAnswer) -> Explanation:
+def _explanation(explained: ExplainReply, response: RestResponse) -> Explanation:
     profile = explained.profile
     return Explanation(
         operation=profile.name,
         collection_name=explained.reply.collection,
-        results=answer.data,
-        topks=answer.topks or [],
-        recalls=answer.recalls or [],
+        results=response.data,
+        topks=response.topks or [],
+        recalls=response.recalls or [],
         profile=profile,
         breakdown=breakdown(profile),
         advice=explained.advice,

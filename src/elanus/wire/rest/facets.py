@@ -13,7 +13,7 @@ from elanus.model.requests import BucketLevel, BucketMetric, BucketsReply, Named
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.wire.rest import bodies as b
-from elanus.wire.rest.caller import RestAnswer, RestCaller
+from elanus.wire.rest.caller import RestCaller, RestResponse
 from elanus.wire.rest.rows import rows_of, shortest, values_of
 
 
@@ -33,21 +33,21 @@ def levels_of(body: b.AggregationBody | None) -> Iterator[BucketLevel]:
         body = body.sub_aggregation
 
 
-async def buckets_answer(caller: RestCaller, reply: SearchReply) -> RestAnswer:
+async def buckets_response(caller: RestCaller, reply: SearchReply) -> RestResponse:
     """Return the response with each query's buckets."""
     size_bytes = sum(field.column.nbytes for level in reply.buckets for field in (*level.keys, *level.fields))
     data = await caller.converted(size_bytes, _buckets, caller, reply)
-    return RestAnswer(data=data, cost=0, agg_topks=reply.buckets[0].per_parent.tolist())
+    return RestResponse(data=data, cost=0, agg_topks=reply.buckets[0].per_parent.tolist())
 
 
 def _buckets(caller: RestCaller, reply: SearchReply) -> msgspec.Raw:
     below: list[list[Any]] | None = None
     for level in reversed(reply.buckets):
-        below = _grouped(_level(caller, reply, level, below), level.per_parent)
+        below = _split_groups(_level(caller, reply, level, below), level.per_parent)
     return msgspec.Raw(msgspec.json.encode([{"buckets": buckets} for buckets in below or ()]))
 
 
-def _grouped(items: Sequence[Any], counts: np.ndarray) -> list[list[Any]]:
+def _split_groups(items: Sequence[Any], counts: np.ndarray) -> list[list[Any]]:
     """Split `items` into consecutive lists of these lengths."""
     stops = np.cumsum(counts).tolist()
     return [list(items[stop - count : stop]) for stop, count in zip(stops, counts.tolist(), strict=True)]
@@ -61,19 +61,23 @@ def _level(
     metrics = [(one.field.name, _values(caller, one)) for one in level.metrics]
     counts = _values(caller, OutgoingField(FieldSchema(0, "", DataType.INT64), Column(level.counts)))
     names = [(one.field.name, one.field.field_id) for one in level.keys]
-    hits = _grouped(_hits(caller, reply, level), level.per_bucket)
+    hits = _split_groups(_hits(caller, reply, level), level.per_bucket)
     return [
         {
             "key": [
-                {"fieldName": name, "fieldId": field_id if caller.takes_int64 else str(field_id), "value": own[place]}
+                {
+                    "fieldName": name,
+                    "fieldId": field_id if caller.takes_int64 else str(field_id),
+                    "value": own[position],
+                }
                 for (name, field_id), own in zip(names, keys, strict=True)
             ],
-            "count": counts[place],
-            "metrics": {name: own[place] for name, own in metrics},
-            "hits": hits[place],
-            "subGroups": below[place] if below is not None else [],
+            "count": counts[position],
+            "metrics": {name: own[position] for name, own in metrics},
+            "hits": hits[position],
+            "subGroups": below[position] if below is not None else [],
         }
-        for place in range(count)
+        for position in range(count)
     ]
 
 

@@ -76,13 +76,13 @@ class ProfiledQueryList(StatusValue, frozen=True, kw_only=True):
     queries: tuple[ProfiledQuery, ...]
 
 
-def visible_status(rights: Authorizer, user: str, report: StatusReport) -> StatusReport:
+def visible_status(privileges: Authorizer, user: str, report: StatusReport) -> StatusReport:
     """Return the report without the collections that the user cannot list, and the server's part only for monitors."""
 
     def sees(database: str, name: str) -> bool:
-        return rights.sees_collection(user, database, name)
+        return privileges.sees_collection(user, database, name)
 
-    monitors = rights.allows(user, MONITOR, DEFAULT_DATABASE, ANY)
+    monitors = privileges.allows(user, MONITOR, DEFAULT_DATABASE, ANY)
     channels = (
         one if sees(*one.pinned_by.partition(".")[::2]) else replace(one, pinned_by="") for one in report.channels
     )
@@ -102,25 +102,25 @@ def visible_status(rights: Authorizer, user: str, report: StatusReport) -> Statu
     ).summed()
 
 
-def visible_slow_queries(rights: Authorizer, user: str, found: SlowQueryList) -> SlowQueryList:
+def visible_slow_queries(privileges: Authorizer, user: str, found: SlowQueryList) -> SlowQueryList:
     """Return the queries that the user could run. Only monitors learn which other user ran one.
 
     A dropped collection's name may belong to another collection by now, so only a grant on its database counts.
     """
-    monitors = rights.allows(user, MONITOR, DEFAULT_DATABASE, ANY)
+    monitors = privileges.allows(user, MONITOR, DEFAULT_DATABASE, ANY)
     queries = (
         one if monitors or one.user == user else replace(one, user="")
         for one in found.queries
-        if rights.allows(
+        if privileges.allows(
             user, "Query" if one.method == "Query" else "Search", one.database, ANY if one.dropped else one.collection
         )
     )
     return replace(found, queries=tuple(queries))
 
 
-def visible_recall(rights: Authorizer, user: str, report: RecallReport) -> RecallReport:
+def visible_recall(privileges: Authorizer, user: str, report: RecallReport) -> RecallReport:
     """Return the estimates of the collections that the user may search."""
-    allowed = (one for one in report.estimates if rights.allows(user, "Search", one.database, one.collection))
+    allowed = (one for one in report.estimates if privileges.allows(user, "Search", one.database, one.collection))
     return RecallReport(estimates=tuple(allowed))
 
 

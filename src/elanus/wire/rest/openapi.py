@@ -13,7 +13,7 @@ from elanus.wire.rest.paths import PATHS
 
 _REFERENCE: Final = "#/components/schemas/{name}"
 _DESCRIPTION: Final = "Milvus's RESTful API, version 2, and the routes that Elanus adds below /elanus/."
-_ANSWER: Final = {
+_RESPONSE: Final = {
     "type": "object",
     "required": ["code"],
     "properties": {
@@ -40,7 +40,7 @@ def document(version: str) -> bytes:
         "info": {"title": "Elanus", "version": version, "description": _DESCRIPTION},
         "paths": paths,
         "components": {
-            "schemas": {**components, "Answer": _ANSWER},
+            "schemas": {**components, "Answer": _RESPONSE},
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "description": "user:password"}},
         },
         "security": [{}, {"token": []}],
@@ -50,12 +50,12 @@ def document(version: str) -> bytes:
 
 def _path(name: str, schema: Mapping[str, Any], data: Mapping[str, Any] | None = None) -> dict[str, Any]:
     envelope = {"$ref": _REFERENCE.format(name="Answer")}
-    answer = {"application/json": {"schema": {**envelope, "properties": {"data": data}} if data else envelope}}
+    content = {"application/json": {"schema": {**envelope, "properties": {"data": data}} if data else envelope}}
     return {
         "post": {
             "operationId": name.replace("/", "_"),
             "tags": [name.partition("/")[0]],
             "requestBody": {"required": True, "content": {"application/json": {"schema": schema}}},
-            "responses": {"200": {"description": "The result or an error", "content": answer}},
+            "responses": {"200": {"description": "The result or an error", "content": content}},
         }
     }

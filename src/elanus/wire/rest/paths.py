@@ -14,7 +14,7 @@ from elanus.wire.rest.administration import ADMINISTRATION, RestHandler
 from elanus.wire.rest.caller import RestCaller
 from elanus.wire.rest.snapshots import SNAPSHOTS
 
-_DEFINITIONS: Final[Mapping[str, tuple[type, RestHandler]]] = {
+_DDL_ROUTES: Final[Mapping[str, tuple[type, RestHandler]]] = {
     "collections/list": (b.Body, d.list_collections),
     "collections/has": (b.CollectionBody, d.has_collection),
     "collections/describe": (b.CollectionBody, d.describe_collection),
@@ -75,7 +75,7 @@ _ENTITIES: Final[Mapping[str, tuple[type, RestHandler]]] = {
     "entities/advanced_search": (b.HybridBody, e.hybrid_search),
 }
 PATHS: Final[Mapping[str, tuple[type, RestHandler]]] = {
-    **_DEFINITIONS,
+    **_DDL_ROUTES,
     **_ENTITIES,
     **SNAPSHOTS,
     **ADMINISTRATION,

@@ -70,11 +70,11 @@ def _fault(field: FieldSchema, column: Column | None, *, partial: bool) -> str:
 
 # --- into rows ------------------------------------------------------------------------------------------------------
 def rows_of(
-    fields: Iterable[OutgoingField], wanted: Sequence[str], *, takes_int64: bool, row_count: int
+    fields: Iterable[OutgoingField], requested: Sequence[str], *, takes_int64: bool, row_count: int
 ) -> list[dict[str, Any]]:
     """Return one JSON object per row.
 
-    `wanted` are the output fields, which select the keys of the dynamic field. The sub-fields of a struct array are
+    `requested` are the output fields, which select the keys of the dynamic field. The sub-fields of a struct array are
     combined into a list of objects, as they were written.
     """
     rows: list[dict[str, Any]] = [{} for _ in range(row_count)]
@@ -88,7 +88,11 @@ def rows_of(
             continue
         values = values_of(one, takes_int64=takes_int64)
         if one.field.is_dynamic:
-            keys = None if {one.field.name, "$meta"} & set(wanted) else [name for name in wanted if name not in static]
+            keys = (
+                None
+                if {one.field.name, "$meta"} & set(requested)
+                else [name for name in requested if name not in static]
+            )
             for row, value in zip(rows, values, strict=True):
                 document = msgspec.json.decode(value or b"{}", type=dict[str, Any])
                 row.update(document if keys is None else {key: document[key] for key in keys if key in document})
@@ -118,9 +122,13 @@ def _element_lists(one: OutgoingField, *, takes_int64: bool) -> Sequence[list[An
 def _vectors(row: bytes, field: FieldSchema) -> list[Any]:
     """Return the elements of one vector array row as JSON values, with None for a null element."""
     stored = element_vectors(field, row)
-    is_given = non_null_vector_mask(stored)
+    is_non_null = non_null_vector_mask(stored)
     shown = _plain(field.vector_type, DataType.NONE, stored, takes_int64=True)
-    return shown if is_given is None else [one if there else None for one, there in zip(shown, is_given, strict=True)]
+    return (
+        shown
+        if is_non_null is None
+        else [one if there else None for one, there in zip(shown, is_non_null, strict=True)]
+    )
 
 
 def values_of(one: OutgoingField, *, takes_int64: bool) -> list[Any]:
@@ -156,9 +164,9 @@ def _lists(values: pa.LargeListArray, element: DataType, *, takes_int64: bool) -
     """Return each array's elements, with None for nulls."""
     elements = values.values
     flat = _plain(element, DataType.NONE, from_arrow_numbers(fill_null_elements(elements)), takes_int64=takes_int64)
-    is_given = non_null_mask(elements)
-    if is_given is not None:
-        flat = [value if there else None for value, there in zip(flat, is_given, strict=True)]
+    is_non_null = non_null_mask(elements)
+    if is_non_null is not None:
+        flat = [value if there else None for value, there in zip(flat, is_non_null, strict=True)]
     return [flat[start:stop] for start, stop in pairwise(np.asarray(values.offsets).tolist())]
 
 

@@ -39,10 +39,10 @@ def texts(values: Mapping[str, Any]) -> dict[str, str]:
 
 def index_params(index: IndexBody) -> dict[str, str]:
     """Return an index's flattened parameters. Like Milvus's gateway, pass `params` on as one JSON string."""
-    given = {"index_type": index.index_type, "metric_type": index.metric_type}
+    provided = {"index_type": index.index_type, "metric_type": index.metric_type}
     if index.params:
-        given[NESTED] = msgspec.json.encode(index.params, order="sorted").decode()
-    return flatten_params({key: value for key, value in given.items() if value})
+        provided[NESTED] = msgspec.json.encode(index.params, order="sorted").decode()
+    return flatten_params({key: value for key, value in provided.items() if value})
 
 
 def consistency_of(name: str) -> ConsistencyLevel:

@@ -92,11 +92,11 @@ def _request(caller: RestCaller, body: SnapshotBody) -> dict[str, Any]:
     return {"database": caller.database_of(body), "collection": body.collection_name, "name": body.snapshot_name}
 
 
-def _number(given: int | str) -> int:
+def _number(raw: int | str) -> int:
     """Parse an id sent as a number or a string. Raises BadParameterError if it is not an integer."""
-    number = parse_int64(str(given))
+    number = parse_int64(str(raw))
     if number is None:
-        raise BadParameterError(f"{given!r} is not a valid id")
+        raise BadParameterError(f"{raw!r} is not a valid id")
     return number
 
 

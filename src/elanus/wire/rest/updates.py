@@ -55,14 +55,14 @@ def prepare_path_updates(
 
     A string that looks like JSON stays a string here, unlike in a JSON field that is replaced whole.
     """
-    placed = {one.field for one in updates if one.operation is FieldOperation.REPLACE_AT}
-    documents = placed & {field.name for field in schema.fields if field.data_type is DataType.JSON}
+    path_fields = {one.field for one in updates if one.operation is FieldOperation.REPLACE_AT}
+    documents = path_fields & {field.name for field in schema.fields if field.data_type is DataType.JSON}
     if documents:
         rows = [
             {name: msgspec.json.encode(value).decode() if name in documents else value for name, value in row.items()}
             for row in rows
         ]
-    for struct in placed & {struct.name for struct in schema.structs}:
+    for struct in path_fields & {struct.name for struct in schema.structs}:
         rows = [_by_parts(row, struct, [field.part_name for field in schema.fields_of(struct)]) for row in rows]
     return rows
 

@@ -13,7 +13,7 @@ from elanus.wire.rest import bodies as b
 from elanus.wire.rest import ddl as d
 from elanus.wire.rest import entities as e
 from elanus.wire.rest.administration import RestHandler
-from elanus.wire.rest.caller import RestAnswer, RestCaller
+from elanus.wire.rest.caller import RestCaller, RestResponse
 
 SUCCESS: Final = 200
 VECTOR_INDEX: Final = "vector_idx"
@@ -51,7 +51,7 @@ class DeleteBody(b.CollectionBody, frozen=True, kw_only=True):
 
 async def describe(caller: RestCaller, body: b.CollectionBody) -> Any:
     """Describe a collection like version 2, with field types in version 1's notation."""
-    described: RestAnswer = await d.describe_collection(caller, body)
+    described: RestResponse = await d.describe_collection(caller, body)
     data = described.data
     names = ("collectionName", "description", "enableDynamicField", "indexes", "load", "shardsNum")
     return {name: data[name] for name in names} | {"fields": [_field(field) for field in data["fields"]]}
@@ -60,8 +60,8 @@ async def describe(caller: RestCaller, body: b.CollectionBody) -> Any:
 def _field(field: Mapping[str, Any]) -> dict[str, Any]:
     params = {pair["key"]: pair["value"] for pair in field.get("params", ())}
     size = params.get("dim") or params.get("max_length")
-    kept = {name: field[name] for name in ("name", "description", "primaryKey", "autoId")}
-    return kept | {"type": f"{field['type']}({size})" if size else field["type"]}
+    retained = {name: field[name] for name in ("name", "description", "primaryKey", "autoId")}
+    return retained | {"type": f"{field['type']}({size})" if size else field["type"]}
 
 
 async def create(caller: RestCaller, body: CreateBody) -> Any:
@@ -135,6 +135,6 @@ POST_PATHS: Final[Mapping[str, tuple[type, RestHandler]]] = {
 }
 
 
-def answer_of(data: Any) -> bytes:
+def response_of(data: Any) -> bytes:
     """Encode a success response in version 1's envelope."""
-    return msgspec.json.encode({"code": SUCCESS, "data": data.data if isinstance(data, RestAnswer) else data})
+    return msgspec.json.encode({"code": SUCCESS, "data": data.data if isinstance(data, RestResponse) else data})

@@ -16,7 +16,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.http.application import HttpRequest, HttpResponse
 from elanus.http.headers import Headers
 from elanus.model.errors import BadParameterError, CallerError
-from elanus.nodes.protocols.backup import Backups, NewFile, NewPart, PieceRequest, Restoration, RestoreRequest
+from elanus.nodes.protocols.backup import Backups, ChunkRequest, NewFile, NewPart, Restoration, RestoreRequest
 from elanus.nodes.protocols.codec import encode_error
 from elanus.quotas.rates import Quota
 from elanus.wire.auth.authenticate import caller_of
@@ -42,7 +42,7 @@ PATHS: Final[Mapping[str, _Path]] = {
     "take_moment": _Path(_BACKUP, None),
     "keep_moment": _Path(_BACKUP, int),
     "end_moment": _Path(_BACKUP, int),
-    "read_piece": _Path(_BACKUP, PieceRequest),
+    "read_piece": _Path(_BACKUP, ChunkRequest),
     "conditions": _Path(_BACKUP, None),
     "check_collection": _Path(_BACKUP, int),
     "begin_restore": _Path(_RESTORE, RestoreRequest),
@@ -76,7 +76,9 @@ class BackupDispatcher:
                 raise CallerError(reason)
             argument = row.decode(request.body, "")
             sender = caller_of(request.headers, request.peer, self._clock.monotonic_s())
-            return HttpResponse(200, _HEADERS, row.encode(argument, await self._calls.make(sender, row, argument)))
+            return HttpResponse(
+                200, _HEADERS, row.encode(argument, await self._calls.handle_call(sender, row, argument))
+            )
         except CallerError as error:
             return HttpResponse(403, _HEADERS, encode_error(error))
         except ElanusError as error:

@@ -92,8 +92,8 @@ class Certificates:
             context = serving_context(files.certificate, files.key, files.authority)
         except OSError as error:
             reason = getattr(error, "reason", None) or "not in PEM format, or locked by a password"
-            told = ", ".join(path for path in msgspec.structs.astuple(files) if path)
-            raise CertificateError(f"the certificates of {told} cannot be used: {reason}") from error
+            listed = ", ".join(path for path in msgspec.structs.astuple(files) if path)
+            raise CertificateError(f"the certificates of {listed} cannot be used: {reason}") from error
         certificate, key, authority = seen
         if not _BLOCK.search(certificate):
             raise CertificateError(f"the file {files.certificate} has no line -----BEGIN CERTIFICATE-----")

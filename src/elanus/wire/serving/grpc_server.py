@@ -90,7 +90,7 @@ class GrpcServer:
         self._credentials: Any = None
         self._calls = RpcDispatcher(frontend, runtime, report=report, observe=observe)
         self._handlers: dict[str, Any] = {
-            f"/{SERVICE}/{name}": grpc.unary_unary_rpc_method_handler(partial(self._answer, name))
+            f"/{SERVICE}/{name}": grpc.unary_unary_rpc_method_handler(partial(self._handle, name))
             for name in self._calls.names
         }
         self._handlers[CHECK] = grpc.unary_unary_rpc_method_handler(self._health.check)
@@ -136,11 +136,11 @@ class GrpcServer:
         await self._server.stop(grace_s)
         await self._calls.finish(end_s - self._runtime.clock.monotonic_s())
 
-    async def _answer(self, name: str, data: bytes, context: Any) -> bytes:
+    async def _handle(self, name: str, data: bytes, context: Any) -> bytes:
         """Handle one call. gRPC cancels this if the client disconnects, but a mutating call runs to completion."""
         if len(data) > REQUEST_BYTES_MAX:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, too_large(len(data)))
-        answering = self._calls.answer(name, data, self._caller(context))
+        answering = self._calls.handle_bytes(name, data, self._caller(context))
         try:
             response = await (self._calls.run_shielded(name, answering) if CALLS[name].mutates else answering)
         except CallerError as error:

@@ -59,12 +59,12 @@ class HttpServer:
         self._health = Health()
         self._tls: Callable[[], ssl.SSLContext] | None = None
         methods = {
-            f"/{SERVICE}/{name}".encode(): Method(partial(self._answer, name), runs_to_end=CALLS[name].mutates)
+            f"/{SERVICE}/{name}".encode(): Method(partial(self._handle, name), runs_to_end=CALLS[name].mutates)
             for name in self._calls.names
         }
         methods[CHECK.encode()] = Method(self._health.check)
         methods[WATCH.encode()] = Method(stream=self._health.watch)
-        methods |= dict.fromkeys(reflection.PATHS, Method(answer_each=reflection.answer))
+        methods |= dict.fromkeys(reflection.PATHS, Method(handle_each=reflection.respond))
         rest = RestDispatcher(runtime, self._calls, version=__version__, allowed=web_origins)
         limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large, connections_max=connections_max())
         self._rest = rest
@@ -132,10 +132,10 @@ class HttpServer:
         self._health.stopping.set()
         await self._server.stop(grace_s)
 
-    async def _answer(self, name: str, data: bytes, call: GrpcCall) -> bytes:
+    async def _handle(self, name: str, data: bytes, call: GrpcCall) -> bytes:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
         try:
-            response = await self._calls.answer(name, data, caller)
+            response = await self._calls.handle_bytes(name, data, caller)
         except CallerError as error:
             raise GrpcError(Status[error.grpc_status], error.message) from error
         if response is None:

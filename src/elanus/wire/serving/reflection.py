@@ -27,7 +27,7 @@ _FILE_BY_NAME, _FILE_BY_SYMBOL, _FILE_BY_EXTENSION, _EXTENSIONS_OF_TYPE, _LIST_S
 _ORIGINAL_REQUEST, _FILES, _EXTENSION_NUMBERS, _SERVICE_NAMES, _ERROR = 2, 4, 5, 6, 7
 
 
-def answer(request: bytes) -> bytes:
+def respond(request: bytes) -> bytes:
     """Return the response to one ServerReflectionRequest. Raises GrpcError if the request is malformed."""
     try:
         result = _result(protobuf.fields(request))
@@ -52,8 +52,8 @@ def _result(request: protobuf.Fields) -> bytes:
             symbol = service  # the pool does not index methods
         return _files(pool.FindFileContainingSymbol(symbol))
     if _FILE_BY_EXTENSION in request:
-        wanted = protobuf.fields(protobuf.content(request, _FILE_BY_EXTENSION))
-        return _files(_extensions(protobuf.content(wanted, 1))[protobuf.number(wanted, 2)].file)
+        requested = protobuf.fields(protobuf.content(request, _FILE_BY_EXTENSION))
+        return _files(_extensions(protobuf.content(requested, 1))[protobuf.number(requested, 2)].file)
     if _EXTENSIONS_OF_TYPE in request:
         name = protobuf.content(request, _EXTENSIONS_OF_TYPE)
         return chunk(_EXTENSION_NUMBERS, chunk(1, name) + b"".join(integer(2, one) for one in _extensions(name)))

@@ -22,11 +22,11 @@ def require_token(site: Site, token: str) -> Site:
     def is_admitted(headers: Headers) -> bool:
         return any(compare_digest(value, form) for name, value in headers if name == b"authorization" for form in forms)
 
-    def guarded(answer: UnaryHandler) -> UnaryHandler:
+    def guarded(handler: UnaryHandler) -> UnaryHandler:
         async def checked(data: bytes, call: GrpcCall) -> bytes:
             if not is_admitted(call.headers):
                 raise GrpcError(Status.UNAUTHENTICATED, REFUSAL)
-            return await answer(data, call)
+            return await handler(data, call)
 
         return checked
 
@@ -37,8 +37,8 @@ def require_token(site: Site, token: str) -> Site:
         return await site.respond(request)
 
     methods = {
-        path: Method(guarded(method.answer), runs_to_end=method.runs_to_end)
+        path: Method(guarded(method.handle), runs_to_end=method.runs_to_end)
         for path, method in site.methods.items()
-        if method.answer is not None
+        if method.handle is not None
     }
     return replace(site, methods=methods, respond=respond)

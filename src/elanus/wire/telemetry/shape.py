@@ -75,10 +75,10 @@ def _options(params: Mapping[str, str]) -> dict[str, Any]:
 
 def _search_parameters(text: str) -> dict[str, float]:
     try:
-        given = msgspec.json.decode(text, type=dict[str, Any])
+        provided = msgspec.json.decode(text, type=dict[str, Any])
     except (msgspec.MsgspecError, RecursionError):
         return {}
-    found = {name: given.get(name) for name in _SEARCH_PARAMETERS}
+    found = {name: provided.get(name) for name in _SEARCH_PARAMETERS}
     return {name: one for name, one in found.items() if isinstance(one, int | float) and abs(one) < 1 << 53}
 
 

@@ -87,11 +87,11 @@ class AliasDdl(Service):
     async def list_aliases(self, request: CollectionRequest) -> tuple[AliasReply, ...]:
         catalog = self.leader.catalog
         database = catalog.database(request.database).record
-        wanted = catalog.collection(request).record.collection_id if request.collection else 0
+        collection_id = catalog.collection(request).record.collection_id if request.collection else 0
         return tuple(
             AliasReply(database.name, name, catalog.collections[stored.record.collection_id].record.name)
             for (home, name), stored in sorted(catalog.aliases.items())
-            if home == database.database_id and wanted in (0, stored.record.collection_id)
+            if home == database.database_id and collection_id in (0, stored.record.collection_id)
         )
 
 

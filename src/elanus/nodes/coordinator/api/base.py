@@ -90,7 +90,7 @@ class DdlRunner:
         next coordinator rereads the catalog."""
         leader = self.leader
         known = None if collection_id is None else leader.catalog.collections.get(collection_id)
-        logged = await leader.definitions.logged(transaction, "" if known is None else known.record.vchannels[0])
+        logged = await leader.ddl_lock.logged(transaction, "" if known is None else known.record.vchannels[0])
         try:
             await run(leader.context.meta, logged, (leader.guard,))
         except OutcomeUnknownError:
@@ -170,11 +170,11 @@ def confirmed(call: Callable[..., Coroutine[Any, Any, A]]) -> Callable[..., Coro
     """Make a service method verify leadership before it replies or refuses."""
 
     @wraps(call)
-    async def answer(self: Service, *positional: Any, **named: Any) -> A:
+    async def response(self: Service, *positional: Any, **named: Any) -> A:
         leader = self.leader
         async with confirm_on_rejection(leader):
             found = await call(self, *positional, **named)
         await leader.confirm()
         return found
 
-    return answer
+    return response

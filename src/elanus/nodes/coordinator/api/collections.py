@@ -46,7 +46,7 @@ from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.backup.restores import new_vchannels
 from elanus.nodes.coordinator.metadata.alter import (
-    altered,
+    alter_properties,
     with_altered_field,
     with_dynamic_field,
     without_dynamic_field,
@@ -206,9 +206,9 @@ class CollectionDdl(Service):
                 await self._alter_field(record, request)
                 return
             if DYNAMIC_FIELD_PROPERTY in request.properties:
-                wanted = request.properties[DYNAMIC_FIELD_PROPERTY].lower() == "true"
-                if wanted != record.schema.enable_dynamic_field:
-                    change = with_dynamic_field if wanted else without_dynamic_field
+                requested = request.properties[DYNAMIC_FIELD_PROPERTY].lower() == "true"
+                if requested != record.schema.enable_dynamic_field:
+                    change = with_dynamic_field if requested else without_dynamic_field
                     await self._alter_schema(record, change(record.schema))
                 return
             await self._alter_properties(record, request)
@@ -216,7 +216,7 @@ class CollectionDdl(Service):
     async def _alter_properties(self, record: Collection, request: AlterPropertiesRequest) -> None:
         """Alter properties. The description and the consistency level arrive as properties but are stored apart."""
         changes: dict[str, object] = {}
-        properties = altered(record.properties, request.properties, request.delete_keys)
+        properties = alter_properties(record.properties, request.properties, request.delete_keys)
         if DESCRIPTION_PROPERTY in properties:
             description = properties.pop(DESCRIPTION_PROPERTY)
             changes["schema"] = msgspec.structs.replace(record.schema, description=description)

@@ -19,7 +19,7 @@ from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.rbac import AccessControl
-from elanus.nodes.coordinator.metadata.alter import altered
+from elanus.nodes.coordinator.metadata.alter import alter_properties
 from elanus.quotas.storage import StoredSize
 
 
@@ -82,7 +82,7 @@ class DatabaseDdl(Service):
         async with self.ddl.exclusive():
             catalog = self.leader.catalog
             stored = catalog.database(request.database)
-            properties = altered(stored.record.properties, request.properties, request.delete_keys)
+            properties = alter_properties(stored.record.properties, request.properties, request.delete_keys)
             changed = replace(stored, msgspec.structs.replace(stored.record, properties=properties))
             validate(changed.compares, changed.operations)  # before any load is changed
             inside = catalog.in_database(stored.record.database_id)

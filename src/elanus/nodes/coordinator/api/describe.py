@@ -10,7 +10,7 @@ from elanus.model.requests import (
 )
 from elanus.model.types import SegmentStatus
 from elanus.nodes.coordinator.leader import Leader
-from elanus.nodes.protocols.contracts import CollectionView, ShardPlace, denials
+from elanus.nodes.protocols.contracts import CollectionView, ShardRoute, denials
 
 
 def reply(leader: Leader, record: Collection) -> CollectionReply:
@@ -50,12 +50,12 @@ def view(leader: Leader, record: Collection) -> CollectionView:
     )
 
 
-def _shard(leader: Leader, vchannel: str) -> ShardPlace:
+def _shard(leader: Leader, vchannel: str) -> ShardRoute:
     pchannel = pchannel_of(vchannel)
     delegators = leader.channels.delegators(pchannel)
     if not delegators:
-        return ShardPlace(vchannel, pchannel, 0)
-    return ShardPlace(vchannel, pchannel, delegators[0], leader.placement.serving_followers(vchannel, delegators[1:]))
+        return ShardRoute(vchannel, pchannel, 0)
+    return ShardRoute(vchannel, pchannel, delegators[0], leader.placement.serving_followers(vchannel, delegators[1:]))
 
 
 def loaded_partition_ids(leader: Leader, record: Collection) -> tuple[int, ...] | None:

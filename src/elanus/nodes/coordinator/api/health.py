@@ -71,9 +71,9 @@ class Health(Service):
         for collection_id in leader.catalog.loads:
             stored = leader.catalog.collections.get(collection_id)
             if stored is not None and collection_id not in quarantined:
-                percentage, trouble = leader.placement.percentage(stored.record), leader.trouble(collection_id)
+                percentage, failure = leader.placement.percentage(stored.record), leader.load_failure(collection_id)
                 if percentage < 100:
-                    reason = f"{percentage} %; {trouble}" if trouble else f"{percentage} %"
+                    reason = f"{percentage} %; {failure}" if failure else f"{percentage} %"
                     yield Condition(ConditionKind.LOADING, reason, collection_id)
 
     async def _of_node(self, node_id: int) -> tuple[Condition, ...]:

@@ -44,7 +44,7 @@ class BulkImport(Service):
                 created_ms=leader.context.runtime.clock.now_ms(),
             )
             try:
-                await leader.imports.begin(collection, job, leader.definitions)
+                await leader.imports.begin(collection, job, leader.ddl_lock)
             except OutcomeUnknownError:
                 leader.step_down()  # The next leader resumes the job if it was stored.
                 raise
@@ -54,14 +54,14 @@ class BulkImport(Service):
         """List import jobs, newest first."""
         leader = self.leader
         database = leader.catalog.database(request.database).record
-        wanted = leader.catalog.collection(request).record.collection_id if request.collection else 0
+        collection_id = leader.catalog.collection(request).record.collection_id if request.collection else 0
         found = [
             one
             for one in reversed(leader.imports.replies())
             if (request.job_id == one.job_id)
             or (
                 request.job_id is None
-                and wanted in (0, one.collection_id)
+                and collection_id in (0, one.collection_id)
                 and (leader.catalog.database_of(one.collection_id) or one.database) == database.name
             )
         ]

@@ -23,7 +23,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import IndexStatus
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.leader import Leader
-from elanus.nodes.coordinator.metadata.alter import altered
+from elanus.nodes.coordinator.metadata.alter import alter_properties
 
 
 class IndexService(Service):
@@ -70,8 +70,8 @@ class IndexService(Service):
             vectors = {field.field_id for field in record.schema.vector_fields}
             if loaded and any(index.index_id in gone and index.field_id in vectors for index in record.indexes):
                 raise BadParameterError(f"vector index cannot be dropped on loaded collection: {record.collection_id}")
-            kept = tuple(index for index in record.indexes if index.index_id not in gone)
-            await self.ddl.replace(record.collection_id, indexes=kept, updated_timestamp=record.updated_timestamp)
+            remaining = tuple(index for index in record.indexes if index.index_id not in gone)
+            await self.ddl.replace(record.collection_id, indexes=remaining, updated_timestamp=record.updated_timestamp)
 
     async def alter_index(self, record: Collection, request: AlterPropertiesRequest) -> None:
         if all(index.name != request.index_name for index in record.indexes):
@@ -80,7 +80,9 @@ class IndexService(Service):
             if index.name == request.index_name:
                 check_index_properties(index.index_type, request.properties)
         indexes = tuple(
-            msgspec.structs.replace(index, params=altered(index.params, request.properties, request.delete_keys))
+            msgspec.structs.replace(
+                index, params=alter_properties(index.params, request.properties, request.delete_keys)
+            )
             if index.name == request.index_name
             else index
             for index in record.indexes
@@ -93,15 +95,15 @@ def index_name(record: Collection, field: FieldSchema) -> str:
     return next((index.name for index in record.indexes if index.field_id == field.field_id), field.name)
 
 
-def is_same_index(record: Collection, wanted: IndexDefinition) -> bool:
+def is_same_index(record: Collection, requested: IndexDefinition) -> bool:
     """Return whether an identical index exists. Raises RequestError if a different index conflicts with it."""
     for index in record.indexes:
-        same_place = index.field_id == wanted.field_id and index.path == wanted.path
-        if index.name == wanted.name:
-            if same_place and {**index.params, NESTED: ""} == {**wanted.params, NESTED: ""}:
+        same_position = index.field_id == requested.field_id and index.path == requested.path
+        if index.name == requested.name:
+            if same_position and {**index.params, NESTED: ""} == {**requested.params, NESTED: ""}:
                 return True
             raise RequestError("CreateIndex failed: at most one distinct index is allowed per field")
-        if same_place:
+        if same_position:
             raise RequestError("CreateIndex failed: creating multiple indexes on same field is not supported")
     return False
 

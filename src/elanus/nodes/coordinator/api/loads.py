@@ -188,12 +188,12 @@ def check_nodes(leader: Leader, groups: tuple[str, ...]) -> None:
             f"when load {len(groups)} replica count: service resource insufficient"
             f"[currentStreamingNode={streaming}][expectedStreamingNode={len(groups)}]"
         )
-    for name, wanted in Counter(groups).items():
+    for name, requested in Counter(groups).items():
         if name not in leader.catalog.group_configs:
             raise ResourceGroupNotFoundError(name)
         found = len(leader.node_groups.nodes_of(name))
-        if wanted > max(found, name == DEFAULT_RESOURCE_GROUP):
-            raise ResourceGroupTooSmallError(name, found, wanted, prefix="failed to spawn replica for collection")
+        if requested > max(found, name == DEFAULT_RESOURCE_GROUP):
+            raise ResourceGroupTooSmallError(name, found, requested, prefix="failed to spawn replica for collection")
 
 
 def replica_replies(leader: Leader, record: Collection, load: LoadRecord) -> tuple[ReplicaReply, ...]:
@@ -273,12 +273,12 @@ def _loaded_field_ids(schema: CollectionSchema, request: LoadRequest) -> tuple[i
     """Return the ids of the fields to load. An empty tuple means all fields, including those added later."""
     names = set(request.load_fields)
 
-    def is_asked_for(field: FieldSchema) -> bool:
+    def is_requested(field: FieldSchema) -> bool:
         if field.is_dynamic:
             return not request.skip_dynamic_field
         return not names or field.name in names or field.struct_name in names
 
-    ids = tuple(field.field_id for field in schema.fields if is_asked_for(field))
+    ids = tuple(field.field_id for field in schema.fields if is_requested(field))
     return () if len(ids) == len(schema.fields) else ids
 
 
@@ -306,8 +306,8 @@ def load_state(leader: Leader, request: PartitionsRequest) -> LoadState:
     """Return the load state and progress of a collection or some of its partitions."""
     record = leader.catalog.collection(request).record
     loaded = loaded_partition_ids(leader, record)
-    wanted = _partition_ids(record, request.partitions)
-    if loaded is None or not set(wanted) <= set(loaded):
+    requested = _partition_ids(record, request.partitions)
+    if loaded is None or not set(requested) <= set(loaded):
         return LoadState(LoadStatus.NOT_LOADED, 0)
     leader.quarantine.check(record.collection_id)
     percentage = leader.placement.percentage(record)

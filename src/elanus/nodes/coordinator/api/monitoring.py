@@ -58,7 +58,7 @@ class StoreMonitor(Service):
         conditions, reports, (wals, loaded) = await asyncio.gather(
             self._health.conditions(),
             self._call_nodes(leader.peers.monitors, lambda node: node.process_report(), ProcessReport()),
-            self._call_holders(),
+            self._call_proxies(),
         )
         counts = await self._counts(wals, loaded)
         records = self._records()
@@ -85,20 +85,22 @@ class StoreMonitor(Service):
         ).summed()
 
     async def segment_list(self, request: CollectionRequest) -> SegmentList:
-        counts = await self._counts(*await self._call_holders())
+        counts = await self._counts(*await self._call_proxies())
         record = self.leader.catalog.collection(request).record
         return SegmentList(segments=tuple(CollectionStatus(self.leader, record, counts, {}).segments()))
 
     async def slow_queries(self) -> tuple[SlowQuery, ...]:
         none: tuple[SlowQuery, ...] = ()
-        answers = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_slow_queries(), none)
-        found = sorted((one for answer in answers.values() for one in reversed(answer)), key=lambda one: -one.at_ms)
-        return tuple(map(self._renamed, found[:SLOW_QUERIES_MAX]))
+        responses = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_slow_queries(), none)
+        found = sorted(
+            (one for response in responses.values() for one in reversed(response)), key=lambda one: -one.at_ms
+        )
+        return tuple(map(self._with_collection_name, found[:SLOW_QUERIES_MAX]))
 
     async def recall_report(self) -> RecallReport:
         none: tuple[IndexRecall, ...] = ()
-        answers = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_recall(), none)
-        measured = [one for answer in answers.values() for one in answer]
+        responses = await self._call_nodes(self.leader.peers.monitors, lambda node: node.own_recall(), none)
+        measured = [one for response in responses.values() for one in response]
         return recall_report(self._records() if measured else (), self.leader.catalog.database_name, measured)
 
     async def set_log_level(self, level: str) -> None:
@@ -113,20 +115,20 @@ class StoreMonitor(Service):
         self, nodes: Mapping[int, N], call: Callable[[N], Coroutine[Any, Any, T]], older: T
     ) -> dict[int, T]:
         """Return the answers of the nodes that gave one in time. `older` stands for a release without the call."""
-        tasks, answers = self.leader.tasks, dict[int, T]()
+        tasks, responses = self.leader.tasks, dict[int, T]()
 
-        async def ask(node_id: int, node: N) -> None:
+        async def request(node_id: int, node: N) -> None:
             try:
-                answers[node_id] = await tasks.timeout(NODE_CALL_S_MAX, call(node))
+                responses[node_id] = await tasks.timeout(NODE_CALL_S_MAX, call(node))
             except NotOfferedError:
-                answers[node_id] = older
+                responses[node_id] = older
             except (ElanusError, TimeoutError):
                 return
 
-        await asyncio.gather(*(ask(node_id, node) for node_id, node in list(nodes.items())))
-        return dict(sorted(answers.items()))
+        await asyncio.gather(*(request(node_id, node) for node_id, node in list(nodes.items())))
+        return dict(sorted(responses.items()))
 
-    async def _call_holders(self) -> tuple[dict[int, WalUsage], dict[int, NodeStatus]]:
+    async def _call_proxies(self) -> tuple[dict[int, WalUsage], dict[int, NodeStatus]]:
         peers = self.leader.peers
         return await asyncio.gather(
             self._call_nodes(peers.streaming, lambda node: node.wal_usage(), WalUsage()),
@@ -172,7 +174,7 @@ class StoreMonitor(Service):
             roles=node.roles or roles,
             state="leaving" if node_id in peers.draining else node.state,
             leader=node_id == self.leader.context.node_id,
-            address=node.address or (record.place if record else ""),
+            address=node.address or (record.location if record else ""),
             segments=0 if loaded is None else len(loaded.segments),
             segment_bytes=0 if loaded is None else loaded.memory_bytes,
         )
@@ -209,7 +211,7 @@ class StoreMonitor(Service):
                     detail=f"{job.row_count:,} rows written",
                 )
 
-    def _renamed(self, query: SlowQuery) -> SlowQuery:
+    def _with_collection_name(self, query: SlowQuery) -> SlowQuery:
         """Give the query its collection's current name, by which access to it is decided."""
         catalog = self.leader.catalog
         stored = catalog.collections.get(int(query.collection_id))

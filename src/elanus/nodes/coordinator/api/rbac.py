@@ -18,16 +18,16 @@ from elanus.nodes.coordinator.leader import Leader
 class AccessControl(Service):
     """Stores the RBAC policy and propagates it to the proxies."""
 
-    _holders: tuple[Leader, PolicyPropagator] | None = None
+    _propagator: tuple[Leader, PolicyPropagator] | None = None
     _pushed_version = FIRST_POLICY.version
 
     @property
-    def holders(self) -> PolicyPropagator:
+    def propagator(self) -> PolicyPropagator:
         """The tracker of proxies that cache the policy, for the current term."""
         leader = self.leader
-        if self._holders is None or self._holders[0] is not leader:
-            self._holders = leader, PolicyPropagator(leader.context.runtime, leader.peers)
-        return self._holders[1]
+        if self._propagator is None or self._propagator[0] is not leader:
+            self._propagator = leader, PolicyPropagator(leader.context.runtime, leader.peers)
+        return self._propagator[1]
 
     # --- reading ----------------------------------------------------------------------------------------------------
     @confirmed
@@ -35,7 +35,7 @@ class AccessControl(Service):
         return (await fetch_policy(self.leader.context.meta)).policy
 
     async def lend_policy(self, node_id: int, known_version: int) -> Policy | None:
-        self.holders.record_refresh(node_id, known_version)
+        self.propagator.record_refresh(node_id, known_version)
         policy: Policy = await self.policy()
         return policy if policy.version > known_version else None
 
@@ -47,21 +47,21 @@ class AccessControl(Service):
             if known.stored is None:
                 root = User(name=ROOT, password_hash=password_hash)
                 first = msgspec.structs.replace(FIRST_POLICY, users=(root,))
-                await run(leader.context.meta, await leader.definitions.logged(known.changed(first)), (leader.guard,))
+                await run(leader.context.meta, await leader.ddl_lock.logged(known.changed(first)), (leader.guard,))
 
     @uninterrupted
     async def change_policy(self, request: PolicyChange) -> None:
-        leader, holders = self.leader, self.holders
+        leader, propagator = self.leader, self.propagator
         async with self.ddl.exclusive():
             old = await fetch_policy(leader.context.meta)
-            wanted = request.applied(old.policy)
-            leader.counts.check_policy(old.policy, wanted)
-            changed = await leader.definitions.logged(old.changed(wanted))
+            updated = request.applied(old.policy)
+            leader.counts.check_policy(old.policy, updated)
+            changed = await leader.ddl_lock.logged(old.changed(updated))
             await run(leader.context.meta, changed, (leader.guard,))
             new = (await fetch_policy(leader.context.meta)).policy
-        await holders.push(new)
+        await propagator.push(new)
         if revokes_access(request):
-            await holders.wait_for(new.version)
+            await propagator.wait_for(new.version)
 
     async def moved_grants(self, old: tuple[str, str], new: tuple[str, str]) -> Transaction:
         """Return the transaction that moves a collection's grants to its new (database, name)."""
@@ -81,4 +81,4 @@ class AccessControl(Service):
         policy = (await fetch_policy(self.leader.context.meta)).policy
         if policy.version != self._pushed_version:
             self._pushed_version = policy.version
-            await self.holders.push(policy)
+            await self.propagator.push(policy)

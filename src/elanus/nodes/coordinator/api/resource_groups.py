@@ -121,9 +121,9 @@ class ResourceGroups(Service):
     async def _configure(self, configs: Configs, moved: tuple[str, str, int] | None = None) -> None:
         """Store all group configurations and reassign nodes. `moved` is (source group, target group, node count)."""
         check_configs(configs)
-        kept = {name: config for name, config in configs.items() if (name, config) != _ALWAYS_THERE}
+        remaining = {name: config for name, config in configs.items() if (name, config) != _ALWAYS_THERE}
         old = self.leader.catalog.stored_configs
-        await self.ddl.commit(create_or_replace(old, GroupConfigs(configs=kept)))
+        await self.ddl.commit(create_or_replace(old, GroupConfigs(configs=remaining)))
         if moved is not None:
             self.leader.node_groups.move(*moved)
         self.leader.regroup()
@@ -232,7 +232,7 @@ def group_reply(leader: Leader, name: str) -> ResourceGroupReply:
         name=name,
         config=configs[name],
         nodes=tuple(
-            GroupNode(node_id, records[node_id].place if node_id in records else "") for node_id in sorted(members)
+            GroupNode(node_id, records[node_id].location if node_id in records else "") for node_id in sorted(members)
         ),
         replicas=dict(replicas),
         outgoing=dict(+outgoing),

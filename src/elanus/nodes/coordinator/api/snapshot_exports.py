@@ -66,7 +66,7 @@ class SnapshotExports(Service):
 
     async def export_snapshot(self, request: ExportSnapshotRequest) -> SnapshotExportReply:
         begun: list[SnapshotExportReply] = []
-        self.leader.context.places.check(request.place)
+        self.leader.context.export_locations.check(request.place)
 
         async def begin() -> None:
             async with self.ddl.exclusive():
@@ -96,13 +96,13 @@ class SnapshotExports(Service):
         context = self.leader.context
         stored, _, export = await self._one_export(job_id)
         point = strip_for_export(await self._snapshots.read_backup_point(stored.record))
-        place = await context.places.open(export.place, writes=True)
+        location = await context.export_locations.open(export.place, writes=True)
 
         def copied() -> None:
             self._copied[job_id] += 1
 
         try:
-            await Export(context.runtime, context.objects, place).copy(point, split_address(export.file)[1], copied)
+            await Export(context.runtime, context.objects, location).copy(point, split_address(export.file)[1], copied)
             await self._end_export(job_id)
         finally:
             del self._copied[job_id]

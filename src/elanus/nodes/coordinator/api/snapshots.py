@@ -45,7 +45,7 @@ from elanus.nodes.backup.snapshot_export import as_bad_parameter, read_descripti
 from elanus.nodes.coordinator.api.backups import Backups
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, run_shielded, uninterrupted
 from elanus.nodes.coordinator.backup import capture, restores
-from elanus.nodes.protocols.backup import NewCollection, Restoration, RestoreDraft, RestorePlace, RestoreRequest
+from elanus.nodes.protocols.backup import NewCollection, Restoration, RestoreDestination, RestoreDraft, RestoreRequest
 from elanus.objects.checksums import read_verified
 from elanus.objects.export_locations import ExportLocation
 
@@ -207,7 +207,7 @@ class Snapshots(Service):
     async def restore_external_snapshot(self, request: RestoreExternalRequest) -> int:
         begun: list[int] = []
         address, key = split_address(request.file)
-        point = await read_description(await self.leader.context.places.open(address, writes=False), key)
+        point = await read_description(await self.leader.context.export_locations.open(address, writes=False), key)
         job = SnapshotRestore(
             snapshot_id=0,
             snapshot=parse_backup_key(key),
@@ -226,8 +226,8 @@ class Snapshots(Service):
 
     async def _begin_restore(self, one: CollectionBackupManifest, job: SnapshotRestore) -> int:
         """Start a restore job and return its id. Raises RequestError if the new name is taken."""
-        wanted = NewCollection(database=job.database, name=job.collection, shard_count=len(one.collection.vchannels))
-        request = RestoreRequest(collections=(wanted,), id_count=count_needed_ids(one))
+        requested = NewCollection(database=job.database, name=job.collection, shard_count=len(one.collection.vchannels))
+        request = RestoreRequest(collections=(requested,), id_count=count_needed_ids(one))
         draft = await restores.draft(self.leader, request, job)
         self._spawn(draft.restore_id)
         return draft.restore_id
@@ -273,8 +273,8 @@ class Snapshots(Service):
         context = self.leader.context
         if job.file:
             address, key = split_address(job.file)
-            place = await context.places.open(address, writes=False)
-            return await read_description(place, key), place
+            location = await context.export_locations.open(address, writes=False)
+            return await read_description(location, key), location
         snapshots = {one.record.moment_id: one.record for one in await self.leader.pins.snapshots()}
         if job.snapshot_id not in snapshots:
             raise SnapshotNotFoundError(job.snapshot)
@@ -290,7 +290,7 @@ class Snapshots(Service):
         vchannels = restores.new_vchannels(self.leader.pchannels, collection_id, len(one.collection.vchannels))
         draft = RestoreDraft(
             restore_id=record.restore_id,
-            places=(RestorePlace(collection_id, vchannels),),
+            places=(RestoreDestination(collection_id, vchannels),),
             first_id=job.first_id,
             token=job.file_token,
         )

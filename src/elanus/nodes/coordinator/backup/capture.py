@@ -99,15 +99,15 @@ async def _advance_channels(leader: Leader) -> int:
     It is the last timestamp of its millisecond, because channels count independently within a millisecond.
     """
 
-    async def ask(timestamp: int) -> list[int]:
+    async def call_owner(timestamp: int) -> list[int]:
         def passed(pchannel: str) -> Awaitable[int]:
-            return leader.channels.ask(pchannel, lambda node: node.pass_timestamp(pchannel, timestamp))
+            return leader.channels.call_owner(pchannel, lambda node: node.pass_timestamp(pchannel, timestamp))
 
         return list(await asyncio.gather(*map(passed, leader.pchannels)))
 
-    highest = max(await leader.oracle.next(), *await ask(0))
+    highest = max(await leader.oracle.next(), *await call_owner(0))
     timestamp = compose(physical_ms(highest) + 1) - 1
-    await ask(timestamp)
+    await call_owner(timestamp)
     return timestamp
 
 
@@ -119,12 +119,12 @@ async def _flush(leader: Leader, collections: Sequence[Collection], timestamp: i
 
 
 async def _flush_shard(leader: Leader, vchannel: str, timestamp: int) -> None:
-    ask, pchannel, pause_s = leader.channels.ask, pchannel_of(vchannel), POLL_S
+    call_owner, pchannel, pause_s = leader.channels.call_owner, pchannel_of(vchannel), POLL_S
     while True:
-        status: ShardStatus = await ask(pchannel, lambda node: node.status(vchannel))
+        status: ShardStatus = await call_owner(pchannel, lambda node: node.status(vchannel))
         if status.flushed_timestamp >= min(timestamp, status.last_timestamp):
             return
-        await ask(pchannel, lambda node: node.flush(vchannel))
+        await call_owner(pchannel, lambda node: node.flush(vchannel))
         await leader.context.runtime.clock.sleep(pause_s)
         pause_s = min(2 * pause_s, POLL_S_MAX)
 

@@ -36,14 +36,14 @@ from elanus.model.snapshots import SnapshotMetadata, SnapshotRestore
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
-from elanus.nodes.protocols.backup import KEPT_S, LetGoError, PinnedBackupPoint
+from elanus.nodes.protocols.backup import PIN_TTL_S, LetGoError, PinnedBackupPoint
 from elanus.nodes.protocols.spill import collect_expired
 from elanus.objects import paths
 from elanus.objects.checksums import checksum, read_verified
 from elanus.objects.store import ObjectNotFoundError
 
-KEPT_MS: Final = int(1000 * KEPT_S)
-JOB_KEPT_MS: Final = 3 * 3600 * 1000
+PIN_TTL_MS: Final = int(1000 * PIN_TTL_S)
+JOB_RETENTION_MS: Final = 3 * 3600 * 1000
 """How long the status of a finished job stays available."""
 EXPIRY_CHECK_S: Final = 60.0
 
@@ -64,7 +64,7 @@ class FilePins:
         self._meta = context.meta
         self._guard = guard
         self._collector = collector
-        self._definitions = definitions
+        self._ddl_lock = definitions
         self._mark = mark
         self._loop = Loop(
             context.runtime, "keeping of files", self.expire_pins, LoopSchedule(EXPIRY_CHECK_S), context.events
@@ -92,7 +92,7 @@ class FilePins:
         self._loop.start()
 
     def _later_ms(self) -> int:
-        return self._context.runtime.clock.now_ms() + KEPT_MS
+        return self._context.runtime.clock.now_ms() + PIN_TTL_MS
 
     # --- backup points ----------------------------------------------------------------------------------------------
     async def keep(
@@ -100,12 +100,12 @@ class FilePins:
     ) -> PinnedBackupPoint:
         """Store the backup manifest and pin its files. A snapshot's files stay pinned until it is dropped."""
         context, data = self._context, encode_backup_manifest(point)
-        key = paths.moment(moment_id, context.runtime.random.token())
+        key = paths.backup_point(moment_id, context.runtime.random.token())
         file = FileRef(key, len(data), checksum(data))
         record = BackupPointRecord(moment_id=moment_id, file=file, kept_until_ms=self._later_ms(), snapshot=snapshot)
         transaction = create(record)
         if snapshot is not None:
-            transaction = await self._definitions.logged(transaction)
+            transaction = await self._ddl_lock.logged(transaction)
         await run(self._meta, transaction, (self._guard,))
         self._collector.keep(moment_id, key, point.files)
         try:
@@ -121,7 +121,7 @@ class FilePins:
         stored = await fetch(self._meta, BackupPointRecord, backup_point_key(moment_id))
         if stored is None:
             raise LetGoError("the backup expired because it was idle too long; begin again")
-        if stored.record.kept_until_ms < self._later_ms() - KEPT_MS // 2:
+        if stored.record.kept_until_ms < self._later_ms() - PIN_TTL_MS // 2:
             later = msgspec.structs.replace(stored.record, kept_until_ms=self._later_ms())
             await run(self._meta, replace(stored, later), (self._guard,))
 
@@ -133,7 +133,7 @@ class FilePins:
     async def change_snapshot(self, stored: StoredRecord[BackupPointRecord], snapshot: SnapshotMetadata) -> None:
         """Update a snapshot's record. Raises ConflictError if it was changed concurrently."""
         changed = msgspec.structs.replace(stored.record, snapshot=snapshot)
-        await run(self._meta, await self._definitions.logged(replace(stored, changed)), (self._guard,))
+        await run(self._meta, await self._ddl_lock.logged(replace(stored, changed)), (self._guard,))
 
     async def end_moment(self, moment_id: int) -> None:
         """Delete a backup point and unpin its files."""
@@ -176,7 +176,7 @@ class FilePins:
         """Extend a restore's pin and return its collection ids. Raises LetGoError if it has expired."""
         stored = await self.restore(restore_id)
         record = stored.record
-        if record.state is RestoreState.EXPECTED and record.kept_until_ms < self._later_ms() - KEPT_MS // 2:
+        if record.state is RestoreState.EXPECTED and record.kept_until_ms < self._later_ms() - PIN_TTL_MS // 2:
             later = msgspec.structs.replace(record, kept_until_ms=self._later_ms())
             await run(self._meta, replace(stored, later), (self._guard,))
         return record.collection_ids
@@ -199,8 +199,8 @@ class FilePins:
         """
         record, objects = stored.record, self._context.objects
         if record.state is RestoreState.EXPECTED:
-            given_up = ended(record, RestoreState.GIVEN_UP, self._context.runtime.clock.now_ms(), reason)
-            await run(self._meta, replace(stored, given_up), (self._guard,))
+            abandoned = ended(record, RestoreState.GIVEN_UP, self._context.runtime.clock.now_ms(), reason)
+            await run(self._meta, replace(stored, abandoned), (self._guard,))
         if record.state is not RestoreState.DONE:
             for collection_id in record.collection_ids:
                 mark = DroppedCollection(collection_id=collection_id)
@@ -236,8 +236,8 @@ def ended(record: RestoreRecord, state: RestoreState, now_ms: int, reason: str =
     job = record.job
     if job is not None:
         job = msgspec.structs.replace(job, ended_ms=now_ms, reason=reason[:REASON_LENGTH_MAX])
-    kept_ms = KEPT_MS if job is None else JOB_KEPT_MS
-    return msgspec.structs.replace(record, state=state, kept_until_ms=now_ms + kept_ms, job=job)
+    retention_ms = PIN_TTL_MS if job is None else JOB_RETENTION_MS
+    return msgspec.structs.replace(record, state=state, kept_until_ms=now_ms + retention_ms, job=job)
 
 
 def _is_old(record: RestoreRecord, now_ms: int) -> bool:

@@ -26,7 +26,7 @@ from elanus.model.snapshots import SnapshotRestore
 from elanus.model.timestamp import physical_ms
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
-from elanus.nodes.protocols.backup import RestoreDraft, RestorePlace, RestoreRequest
+from elanus.nodes.protocols.backup import RestoreDestination, RestoreDraft, RestoreRequest
 from elanus.objects import paths
 from elanus.objects.store import is_key
 from elanus.rows.names import name_fault
@@ -51,15 +51,15 @@ async def draft(leader: Leader, request: RestoreRequest, job: SnapshotRestore | 
     check_counts(request)
     count = len(request.collections)
     ids = await leader.ids.allocate(1 + count + request.id_count)
-    places = tuple(
-        RestorePlace(ids.first + number, new_vchannels(leader.pchannels, ids.first + number, one.shard_count))
+    destinations = tuple(
+        RestoreDestination(ids.first + number, new_vchannels(leader.pchannels, ids.first + number, one.shard_count))
         for number, one in enumerate(request.collections, 1)
     )
     first_id, token = ids.first + count + 1, leader.context.token()
     if job is not None:
         job = msgspec.structs.replace(job, first_id=first_id, file_token=token)
-    await leader.pins.expect(ids.first, tuple(place.collection_id for place in places), job)
-    return RestoreDraft(restore_id=ids.first, places=places, first_id=first_id, token=token)
+    await leader.pins.expect(ids.first, tuple(destination.collection_id for destination in destinations), job)
+    return RestoreDraft(restore_id=ids.first, places=destinations, first_id=first_id, token=token)
 
 
 def check_counts(request: RestoreRequest) -> None:
@@ -71,10 +71,10 @@ def check_counts(request: RestoreRequest) -> None:
             raise BadParameterError(f"{one.name}: a collection has 1 to {SHARD_COUNT_MAX} shards")
 
 
-def check_names(leader: Leader, wanted: Sequence[tuple[str, str]]) -> None:
+def check_names(leader: Leader, requested: Sequence[tuple[str, str]]) -> None:
     """Check (database, name) pairs. Raises RequestError if one is taken or repeated, BadParameterError if invalid."""
     seen: set[tuple[str, str]] = set()
-    for database, name in wanted:
+    for database, name in requested:
         if fault := name_fault("database", database) or name_fault("collection", name):
             raise BadParameterError(f"{database}.{name}: {fault}")
         home = leader.catalog.databases.get(database)
@@ -118,7 +118,7 @@ async def completed(leader: Leader, record: RestoreRecord, point: BackupManifest
     return BackupManifest(
         timestamp=point.timestamp,
         databases=databases,
-        collections=tuple(_completed(leader, record, one, ids[one.database], created) for one in point.collections),
+        collections=tuple(_complete(leader, record, one, ids[one.database], created) for one in point.collections),
     )
 
 
@@ -134,7 +134,7 @@ async def _missing_databases(leader: Leader, point: BackupManifest, created: int
     )
 
 
-def _completed(
+def _complete(
     leader: Leader, record: RestoreRecord, one: CollectionBackupManifest, database_id: int, created: int
 ) -> CollectionBackupManifest:
     """Prepare one collection's record. Raises BadParameterError if it does not match the restore's draft."""

@@ -52,23 +52,23 @@ def plan_owners(
     """
     if not nodes:
         return {}
-    wanted = {name: current[name] for name in names if current.get(name) in nodes}
+    target = {name: current[name] for name in names if current.get(name) in nodes}
     held: dict[int, list[str]] = {node_id: [] for node_id in nodes}
-    for name, node_id in wanted.items():
+    for name, node_id in target.items():
         held[node_id].append(name)
     for name in names:
-        if name not in wanted:
+        if name not in target:
             standbys = [one for one in nodes if one in followers.get(name, ())] or nodes
-            wanted[name] = min(standbys, key=lambda one: (len(held[one]), one))
-            held[wanted[name]].append(name)
+            target[name] = min(standbys, key=lambda one: (len(held[one]), one))
+            held[target[name]].append(name)
     while True:
         most = max(nodes, key=lambda one: (len(held[one]), -one))
         least = min(nodes, key=lambda one: (len(held[one]), one))
         if len(held[most]) - len(held[least]) < 2:
-            return wanted
+            return target
         moved = held[most].pop()
         held[least].append(moved)
-        wanted[moved] = least
+        target[moved] = least
 
 
 def plan_followers(
@@ -76,16 +76,16 @@ def plan_followers(
 ) -> dict[str, set[int]]:
     """Choose each channel's followers so that it has `copies` delegators, including the owner."""
     counts = {node_id: list(owners.values()).count(node_id) for node_id in nodes}
-    wanted: dict[str, set[int]] = {}
+    target: dict[str, set[int]] = {}
     for name, owner in sorted(owners.items()):
         others = [one for one in nodes if one != owner]
         count = min(len(others), copies.get(name, 1) - 1)
         keep = current.get(name, ())
         others.sort(key=lambda one: (one not in keep, counts[one], one))
-        wanted[name] = set(others[:count])
-        for one in wanted[name]:
+        target[name] = set(others[:count])
+        for one in target[name]:
             counts[one] += 1
-    return wanted
+    return target
 
 
 class ChannelAssigner:
@@ -104,7 +104,7 @@ class ChannelAssigner:
         self._unknown = set(names) if adopts else set[str]()
         self._start_errors: list[ElanusError] = []
         self._terms: dict[str, int] = {}
-        self._wanted: dict[str, int] = {}
+        self._target: dict[str, int] = {}
         self._needing_term: set[str] = set()
         """Channels that need a new term to reopen: the WAL handle has failed, or a newer term may be stored."""
         pace = LoopSchedule(retry_s=RETRY_S, retry_s_max=RETRY_S_MAX)
@@ -120,7 +120,7 @@ class ChannelAssigner:
         self._moved: Callable[[str, int], Awaitable[None]] | None = None
         self._opened: Callable[[str], None] | None = None
         self._leave: Callable[[], None] | None = None
-        self._reach = StreamingProbe(context.runtime, peers.streaming, self._ping, lambda: self._plan(self._wanted))
+        self._reach = StreamingProbe(context.runtime, peers.streaming, self._ping, lambda: self._plan(self._target))
 
     # --- public interface -------------------------------------------------------------------------------------------
     def owner_of(self, pchannel: str) -> Streaming:
@@ -134,7 +134,7 @@ class ChannelAssigner:
         """Return the term under which the channel is open for writes, or 0 if it is not known to be open."""
         return self._terms[pchannel] if pchannel in self.owners and pchannel not in self._needing_term else 0
 
-    async def ask(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
+    async def call_owner(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
         """Call a channel's owner. Raises UnavailableError if it has none, ReplyLostError if the owner leaves."""
         node_id = self.owners.get(pchannel, 0)
         return await self._peers.call_while_member(self._context.runtime.tasks, node_id, call(self.owner_of(pchannel)))
@@ -151,7 +151,7 @@ class ChannelAssigner:
         return () if owner is None else (owner, *sorted(self.followers[pchannel] - {owner}))
 
     async def call_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
-        """Like `ask`, but call the streaming node with this id."""
+        """Like `call_owner`, but call the streaming node with this id."""
         node = self._peers.streaming.get(node_id)
         if node is None:
             raise UnavailableError(f"node {node_id} has left")
@@ -182,9 +182,9 @@ class ChannelAssigner:
             if channel is not None:
                 current[name] = channel.owner.record.owner
         self._plan(current)
-        self._leave = self._peers.changes.subscribe(lambda: self._plan(self._wanted))
-        for keeper in self._loops.values():
-            keeper.start(at_once=True)
+        self._leave = self._peers.changes.subscribe(lambda: self._plan(self._target))
+        for parent_pid in self._loops.values():
+            parent_pid.start(at_once=True)
         if self._adopts:
             self._reach.start()
         for event in self._settled.values():
@@ -203,9 +203,9 @@ class ChannelAssigner:
         for known in self.followers.values():
             known.intersection_update(streaming)
         nodes = self._reach.within(self._peers.non_draining(streaming) or sorted(streaming))
-        self._wanted = plan_owners(self.names, current, nodes, self.followers)
-        for keeper in self._loops.values():
-            keeper.wake()
+        self._target = plan_owners(self.names, current, nodes, self.followers)
+        for parent_pid in self._loops.values():
+            parent_pid.wake()
         self._reconcile_followers()
 
     async def _ping(self, node_id: int, node: Streaming) -> None:
@@ -230,8 +230,8 @@ class ChannelAssigner:
     def _reconcile_followers(self) -> None:
         """Start the missing follow and unfollow calls. Each one replans when it finishes."""
         nodes = self._reach.within(self._peers.non_draining(self._peers.streaming))
-        wanted = plan_followers(self.owners, self._copies, self.followers, nodes)
-        for name, chosen in wanted.items():
+        target = plan_followers(self.owners, self._copies, self.followers, nodes)
+        for name, chosen in target.items():
             for node_id in chosen ^ (self.followers[name] - {self.owners[name]}):
                 if (name, node_id) not in self._updating_followers:
                     self._updating_followers.add((name, node_id))
@@ -261,13 +261,13 @@ class ChannelAssigner:
 
     async def _keep(self, name: str) -> None:
         """Reconcile one channel's owner with the plan."""
-        wanted = self._wanted.get(name)
-        if wanted is None:
+        target = self._target.get(name)
+        if target is None:
             return
-        if self.owners.get(name) != wanted or name in self._needing_term:
+        if self.owners.get(name) != target or name in self._needing_term:
             try:
                 with isolate_errors(self._context.runtime.tasks, f"assignment of {name}"):
-                    await self._assign_to(name, wanted)
+                    await self._assign_to(name, target)
             except ElanusError as error:
                 if not self._adopts and not self._settled[name].is_set():
                     self._start_errors.append(error)

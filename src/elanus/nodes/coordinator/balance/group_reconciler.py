@@ -116,7 +116,7 @@ class _Grouping:
                 have[name] += 1
                 self._needed[node] = name
         self._fill_shortfalls(have)
-        return self._place_others(have)
+        return self._assign_others(have)
 
     def _fill_shortfalls(self, have: Counter[str]) -> None:
         """Assign nodes to the group with the largest shortfall, until no shortfall can be reduced."""
@@ -176,25 +176,25 @@ class _Grouping:
         """Return whether either group's transfer rules prefer moving nodes from `source` to `target`."""
         return source in self._configs[target].transfer_from or target in self._configs[source].transfer_to
 
-    def _place_others(self, have: Counter[str]) -> dict[int, str]:
-        placed = dict(self._needed)
-        room = {name: config.node_count_max - have[name] for name, config in self._configs.items()}
-        others = [node for node in sorted(self._nodes) if node not in placed]
+    def _assign_others(self, have: Counter[str]) -> dict[int, str]:
+        assigned = dict(self._needed)
+        free = {name: config.node_count_max - have[name] for name, config in self._configs.items()}
+        others = [node for node in sorted(self._nodes) if node not in assigned]
         for node in others:
             home = self._home.get(node)
-            if home is not None and room[home] > 0:
-                placed[node] = home
-                room[home] -= 1
+            if home is not None and free[home] > 0:
+                assigned[node] = home
+                free[home] -= 1
         for node in others:
-            if node not in placed:
-                placed[node] = self._new_home(node, room)
-                room[placed[node]] -= 1
-        return placed
+            if node not in assigned:
+                assigned[node] = self._new_home(node, free)
+                free[assigned[node]] -= 1
+        return assigned
 
-    def _new_home(self, node: int, room: Mapping[str, int]) -> str:
+    def _new_home(self, node: int, free: Mapping[str, int]) -> str:
         """Pick a group for a node: one in the transfer rules, or else the one with the most free capacity."""
         home = self._home.get(node)
-        open_to_it = [name for name in room if room[name] > 0 and accepts(self._configs[name], self._nodes[node])]
+        open_to_it = [name for name in free if free[name] > 0 and accepts(self._configs[name], self._nodes[node])]
         if not open_to_it:
             return DEFAULT_RESOURCE_GROUP
-        return max(open_to_it, key=lambda one: (home is not None and self._is_named(home, one), room[one], one))
+        return max(open_to_it, key=lambda one: (home is not None and self._is_named(home, one), free[one], one))

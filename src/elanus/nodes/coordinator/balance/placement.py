@@ -80,10 +80,10 @@ class Owners(Protocol):
         ...
 
     async def call_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
-        """Like `ask`, but call the streaming node with this id."""
+        """Like `call_owner`, but call the streaming node with this id."""
         ...
 
-    async def ask(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
+    async def call_owner(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
         """Call a channel's owner. Raises UnavailableError if it has none, ReplyLostError if the owner leaves."""
         ...
 
@@ -98,7 +98,7 @@ class ShardState:
     targets: dict[int, ShardTarget] = field(default_factory=dict)
     """The last target sent to each delegator."""
     served_version: int = -1
-    asked: set[tuple[int, int]] = field(default_factory=set)
+    requested: set[tuple[int, int]] = field(default_factory=set)
     """(segment, node) pairs requested in or since the last completed round."""
     surplus: set[tuple[int, int]] = field(default_factory=set)
     """(segment, node) pairs to release in the next round."""
@@ -190,7 +190,7 @@ class Placement:
         for node_id, node in list(self._peers.query.items()):
             status = await self._peers.call_while_member(self._tasks, node_id, node.status())
             orphans |= {(node_id, segment_id) for segment_id in status.segments}
-        orphans -= self._wanted()
+        orphans -= self._target_pairs()
         if all(self._is_served(collection_id) for collection_id in self._catalog.loads):
             for node_id in sorted({node_id for node_id, _ in orphans & self._orphans}):
                 here = orphans & self._orphans
@@ -198,17 +198,17 @@ class Placement:
         self._orphans = orphans
         return not orphans
 
-    def _wanted(self) -> set[tuple[int, int]]:
+    def _target_pairs(self) -> set[tuple[int, int]]:
         """Return the (node, segment) pairs that were requested or are awaiting release."""
-        wanted = {
+        target = {
             (node_id, segment_id)
             for node_id, segments in self.held.items()
             for segment_id, held in segments.items()
             if held.entry is not None
         }
         for state in self.shards.values():
-            wanted |= {(node_id, segment_id) for segment_id, node_id in state.asked | state.surplus}
-        return wanted
+            target |= {(node_id, segment_id) for segment_id, node_id in state.requested | state.surplus}
+        return target
 
     def _is_served(self, collection_id: int) -> bool:
         known = self._catalog.collections.get(collection_id)
@@ -235,13 +235,13 @@ class Placement:
     # --- queries ----------------------------------------------------------------------------------------------------
     async def growing_partitions(self, vchannel: str) -> Set[int]:
         """Ask the shard's owner which partitions have growing rows."""
-        status: ShardStatus = await self._owners.ask(pchannel_of(vchannel), lambda node: node.status(vchannel))
+        status: ShardStatus = await self._owners.call_owner(pchannel_of(vchannel), lambda node: node.status(vchannel))
         return set(status.row_counts)
 
     async def mark_log(self, vchannel: str, schema_version: int) -> int:
         """Append an empty record to the shard's WAL and return its timestamp. All later writes have higher ones."""
         empty = ShardWrite(vchannel=vchannel, schema_version=schema_version)
-        reply: WriteReply = await self._owners.ask(pchannel_of(vchannel), lambda owner: owner.write(empty))
+        reply: WriteReply = await self._owners.call_owner(pchannel_of(vchannel), lambda owner: owner.write(empty))
         return reply.timestamp
 
     def forget_delegator(self, vchannel: str, node_id: int) -> None:
@@ -271,12 +271,12 @@ class Placement:
 
     def percentage(self, collection: Collection) -> int:
         """Return a collection's load progress, 0..100."""
-        done, wanted = self._progress.get(collection.collection_id, (0, 1))
+        done, target = self._progress.get(collection.collection_id, (0, 1))
         states = [self.shards.get(vchannel) for vchannel in collection.vchannels]
         served = all(state is not None and state.served_version >= 0 for state in states)
         if served and collection.collection_id not in self._expected:
             return 100
-        return min(99, 100 * done // max(1, wanted))
+        return min(99, 100 * done // max(1, target))
 
     def replicas(self, collection: Collection, load: LoadRecord) -> Replicas:
         """Plan the collection's replicas over the current nodes.
@@ -316,14 +316,14 @@ class Placement:
             entries += [] if state is None else entries_to_load(state.manifest, load)
         for name, count in Counter(load.group_of_each).items():
             nodes = [node_id for node_id in self._node_groups.nodes_of(name) if node_id in self._peers.query]
-            wanted = 0
+            needed = 0
             for entry in entries:
                 there = sum(entry.segment_id in self._held_by(node_id) for node_id in nodes)
-                wanted += footprint(entry) * max(0, count - there)
-            if wanted and self._unlimited.isdisjoint(nodes):
-                await self._check_capacity(nodes, wanted)
+                needed += footprint(entry) * max(0, count - there)
+            if needed and self._unlimited.isdisjoint(nodes):
+                await self._check_capacity(nodes, needed)
 
-    async def _check_capacity(self, nodes: Sequence[int], wanted: int) -> None:
+    async def _check_capacity(self, nodes: Sequence[int], needed: int) -> None:
         statuses = [
             await self._peers.call_while_member(self._tasks, node_id, self._node(node_id).status()) for node_id in nodes
         ]
@@ -331,7 +331,7 @@ class Placement:
         if not statuses or not self._unlimited.isdisjoint(nodes):
             return
         limit = sum(status.memory_bytes_max for status in statuses)
-        predicted = wanted + sum(status.memory_bytes for status in statuses)
+        predicted = needed + sum(status.memory_bytes for status in statuses)
         if predicted > limit:
             raise MemoryLimitError(predicted, limit)
 
@@ -382,10 +382,10 @@ class Placement:
         delegators = self._owners.delegators(pchannel_of(manifest.vchannel))
         if not delegators:
             raise UnavailableError(f"{manifest.vchannel} has no owner now")
-        wanted = entries_to_load(manifest, load)
-        if wanted and delegators[0] not in state.targets:  # Reads wait for the load instead of failing.
+        desired = entries_to_load(manifest, load)
+        if desired and delegators[0] not in state.targets:  # Reads wait for the load instead of failing.
             await self._set_target(state, delegators[0], ShardTarget(manifest=manifest, loaded=True, ready=False))
-        if wanted and not groups:
+        if desired and not groups:
             raise UnavailableError(f"there is no query node now in {', '.join(sorted(set(load.group_of_each)))}")
         others = [
             entry
@@ -393,38 +393,38 @@ class Placement:
             if vchannel != manifest.vchannel and vchannel in self.shards
             for entry in entries_to_load(self.shards[vchannel].manifest, load)
         ]
-        places = self._plan(state, wanted, others, groups)
-        asked = {(segment_id, node_id) for segment_id, nodes in places.items() for node_id in nodes}
-        state.asked |= asked
-        await self._load_all(collection, manifest, wanted, places)
+        locations = self._plan(state, desired, others, groups)
+        requested = {(segment_id, node_id) for segment_id, nodes in locations.items() for node_id in nodes}
+        state.requested |= requested
+        await self._load_all(collection, manifest, desired, locations)
         target = ShardTarget(
             manifest=manifest,
             loaded=True,
-            locations=places,
+            locations=locations,
             partition_ids=load.partition_ids,
             coordinator_term=self.term,
         )
         for node_id in delegators:
             if state.targets.get(node_id) != target:
                 await self._set_target(state, node_id, target)
-        before, state.locations = state.locations, places
+        before, state.locations = state.locations, locations
         state.served_version = manifest.version
-        state.surplus |= state.asked - asked
+        state.surplus |= state.requested - requested
         if state.surplus:
             self._releasing[manifest.vchannel] = state
-        state.asked = asked
+        state.requested = requested
         # One move may call for further moves.
-        has_moved = any(places.get(segment_id, nodes) != nodes for segment_id, nodes in before.items())
+        has_moved = any(locations.get(segment_id, nodes) != nodes for segment_id, nodes in before.items())
         return await self._release(state) and not has_moved
 
     def _plan(
-        self, state: ShardState, wanted: Sequence[SegmentEntry], others: Sequence[SegmentEntry], groups: Groups
+        self, state: ShardState, target: Sequence[SegmentEntry], others: Sequence[SegmentEntry], groups: Groups
     ) -> SegmentNodes:
-        """Choose nodes for the `wanted` segments. `others` are the segments of the collection's other shards."""
+        """Choose nodes for the `target` segments. `others` are the segments of the collection's other shards."""
         if all(len(group) == 1 for group in groups):
-            return {entry.segment_id: tuple(node_id for (node_id,) in groups) for entry in wanted}
+            return {entry.segment_id: tuple(node_id for (node_id,) in groups) for entry in target}
         # List the serving location first: a moved segment also stays on its old node until reads there finish.
-        current = {entry.segment_id: list(state.locations.get(entry.segment_id, ())) for entry in (*wanted, *others)}
+        current = {entry.segment_id: list(state.locations.get(entry.segment_id, ())) for entry in (*target, *others)}
         loads = dict(self._loading_weight)
         for node_id, segments in self.held.items():
             loads[node_id] = loads.get(node_id, 0) + segments.weight
@@ -437,7 +437,7 @@ class Placement:
             held = self._held_by(node_id).get(segment_id)
             loads[node_id] = loads.get(node_id, 0) - (0 if held is None else held.weight)
         return plan_segment_locations(
-            {entry.segment_id: entry.size_bytes for entry in wanted},
+            {entry.segment_id: entry.size_bytes for entry in target},
             current,
             groups,
             loads,
@@ -446,15 +446,15 @@ class Placement:
         )
 
     async def _load_all(
-        self, collection: Collection, manifest: Manifest, wanted: Sequence[SegmentEntry], places: SegmentNodes
+        self, collection: Collection, manifest: Manifest, target: Sequence[SegmentEntry], locations: SegmentNodes
     ) -> None:
         """Load each segment on its nodes with this manifest's indexes and deletes. Nodes load concurrently."""
         by_node: dict[int, list[SegmentEntry]] = {}
-        for entry in wanted:
-            for node_id in places[entry.segment_id]:
+        for entry in target:
+            for node_id in locations[entry.segment_id]:
                 if self._held_by(node_id).get(entry.segment_id) != _held(entry, manifest):
                     by_node.setdefault(node_id, []).append(entry)
-        total = max(1, sum(len(nodes) for nodes in places.values()))
+        total = max(1, sum(len(nodes) for nodes in locations.values()))
         missing = sum(len(entries) for entries in by_node.values())
         self._progress[collection.collection_id] = (total - missing, total)
 
@@ -554,15 +554,15 @@ class Placement:
                         await self._set_target(state, node_id, ShardTarget(manifest=state.manifest, loaded=False))
             state.targets.clear()
             state.served_version = -1
-            asked = state.asked | state.surplus
-            segments = {segment_id for segment_id, _ in asked}
-            for node_id in sorted({*self.held, *(one for _, one in asked)}):
+            requested = state.requested | state.surplus
+            segments = {segment_id for segment_id, _ in requested}
+            for node_id in sorted({*self.held, *(one for _, one in requested)}):
                 held = {one for one in segments if one in self._held_by(node_id)}
-                here = tuple(sorted(held | {segment_id for segment_id, one in asked if one == node_id}))
+                here = tuple(sorted(held | {segment_id for segment_id, one in requested if one == node_id}))
                 if here:
                     await self._release_at(node_id, here)
             state.locations = {}
-            state.asked.clear()
+            state.requested.clear()
             state.surplus.clear()
             self._releasing.pop(vchannel, None)
             if collection.state is not CollectionState.CREATED:

@@ -30,7 +30,7 @@ SEGMENT_WEIGHT: Final = 1 * MIB
 """Bytes added to each segment's size when balancing, because queries have a per-segment cost."""
 COLOCATED_BYTES: Final = 256 * MIB
 """Bytes of a shard to colocate. Scanning this much takes about as long as an RPC; an index search takes less."""
-ROOM_SHARE: Final = 4
+CAPACITY_SHARE: Final = 4
 """`COLOCATED_BYTES` is capped at a node's memory and cache capacity divided by this."""
 UNEVEN: Final = 1.25
 SCATTERED: Final = 2
@@ -52,25 +52,25 @@ class Replica(NamedTuple):
 Replicas = tuple[Replica, ...]
 
 
-def plan_replicas(before: Replicas, wanted: Sequence[str], members: Mapping[str, Sequence[int]]) -> Replicas:
-    """Plan one replica per entry of `wanted`, a list of resource groups. `members` holds each group's nodes."""
+def plan_replicas(before: Replicas, target: Sequence[str], members: Mapping[str, Sequence[int]]) -> Replicas:
+    """Plan one replica per entry of `target`, a list of resource groups. `members` holds each group's nodes."""
     parts: dict[str, Iterator[tuple[int, ...]]] = {}
-    for name in set(wanted):
+    for name in set(target):
         old = tuple(one.nodes for one in before if one.resource_group == name)
-        parts[name] = iter(plan_groups(old, members[name], wanted.count(name)) if members[name] else ())
-    return tuple(Replica(name, next(parts[name], ())) for name in wanted)
+        parts[name] = iter(plan_groups(old, members[name], target.count(name)) if members[name] else ())
+    return tuple(Replica(name, next(parts[name], ())) for name in target)
 
 
 def replicas_by_holders(
-    holders: Iterable[Sequence[int]], wanted: Sequence[str], members: Mapping[str, Sequence[int]]
+    node_sets: Iterable[Sequence[int]], target: Sequence[str], members: Mapping[str, Sequence[int]]
 ) -> Replicas:
-    """Infer the previous leader's replicas from segment locations. `holders` lists each segment's nodes."""
-    known = tuple(holders)
+    """Infer the previous leader's replicas from segment locations. `node_sets` lists each segment's nodes."""
+    known = tuple(node_sets)
     return tuple(
         Replica(name, nodes)
-        for name in sorted(set(wanted))
+        for name in sorted(set(target))
         for nodes in groups_by_holders(
-            ([node for node in one if node in members[name]] for one in known), wanted.count(name)
+            ([node for node in one if node in members[name]] for one in known), target.count(name)
         )
     )
 
@@ -80,9 +80,9 @@ def plan_groups(before: Groups, nodes: Sequence[int], replica_count: int) -> Gro
     count = max(1, min(replica_count, len(nodes)))
     groups = [[node for node in group if node in nodes] for group in before[:count]]
     groups += [[] for _ in range(count - len(groups))]
-    placed = {node for group in groups for node in group}
+    assigned = {node for group in groups for node in group}
     for node in nodes:
-        if node not in placed:
+        if node not in assigned:
             min(groups, key=len).append(node)
     while True:
         most, least = max(groups, key=len), min(groups, key=len)
@@ -91,7 +91,7 @@ def plan_groups(before: Groups, nodes: Sequence[int], replica_count: int) -> Gro
         least.append(most.pop())
 
 
-def groups_by_holders(holders: Iterable[Sequence[int]], replica_count: int) -> Groups:
+def groups_by_holders(node_sets: Iterable[Sequence[int]], replica_count: int) -> Groups:
     """Infer the division of nodes into replicas from the nodes that hold each segment.
 
     Nodes that share a segment belong to different groups. The most constrained node is placed first, so nodes connected
@@ -99,7 +99,7 @@ def groups_by_holders(holders: Iterable[Sequence[int]], replica_count: int) -> G
     are then combined into groups of near-equal size, as the original groups were.
     """
     apart: dict[int, set[int]] = {}
-    for nodes in holders:
+    for nodes in node_sets:
         for node in nodes:
             apart.setdefault(node, set()).update(nodes)
     parts: list[list[set[int]]] = [[set() for _ in range(replica_count)]]
@@ -132,20 +132,20 @@ def plan_segment_locations(
     including these segments. `others`: the collection's other segments, which every group will also hold. `rooms`: each
     node's capacity in bytes, if it reports one.
     """
-    together = min([COLOCATED_BYTES, *(room // ROOM_SHARE for room in rooms.values() if room)])
+    colocated_bytes = min([COLOCATED_BYTES, *(free // CAPACITY_SHARE for free in rooms.values() if free)])
     all_sizes = {**others, **sizes}
-    places: dict[int, list[int]] = {segment_id: [] for segment_id in sizes}
+    locations: dict[int, list[int]] = {segment_id: [] for segment_id in sizes}
     for group in groups:
         weights = {node: loads.get(node, 0) for node in group}
         there = {one: next((node for node in current.get(one, ()) if node in weights), None) for one in all_sizes}
         missing = sum(all_sizes[one] + SEGMENT_WEIGHT for one, node in there.items() if node is None)
-        shard = _Shard(weights, (sum(weights.values()) + missing) / len(group), together)
+        shard = _Shard(weights, (sum(weights.values()) + missing) / len(group), colocated_bytes)
         for segment_id in sorted(sizes, key=lambda one: (there[one] is None, -sizes[one], one)):
             shard.add(segment_id, sizes[segment_id] + SEGMENT_WEIGHT, there[segment_id])
         shard.settle()
         for segment_id, node in shard.nodes.items():
-            places[segment_id].append(node)
-    return {segment_id: tuple(nodes) for segment_id, nodes in places.items()}
+            locations[segment_id].append(node)
+    return {segment_id: tuple(nodes) for segment_id, nodes in locations.items()}
 
 
 class _Shard:
@@ -155,12 +155,12 @@ class _Shard:
     part of it.
     """
 
-    def __init__(self, weights: dict[int, int], even: float, together: int) -> None:
+    def __init__(self, weights: dict[int, int], even: float, colocated_bytes: int) -> None:
         self.nodes: dict[int, int] = {}
         self._sizes: dict[int, int] = {}
         self._weights = weights
         self._even = even
-        self._together = together
+        self._colocated_bytes = colocated_bytes
         self._parts: Counter[int] = Counter()
 
     def add(self, segment_id: int, weight: int, node: int | None) -> None:
@@ -181,22 +181,22 @@ class _Shard:
     def _home(self, weight: int) -> int:
         """Choose the node for a new segment."""
         for node in sorted(self._parts, key=lambda one: (-self._parts[one], one)):
-            if self._parts[node] + weight <= self._together or self._weights[node] + weight <= self._even:
+            if self._parts[node] + weight <= self._colocated_bytes or self._weights[node] + weight <= self._even:
                 return node
         return min(self._weights, key=lambda one: (self._weights[one], one))
 
     @property
     def _count_max(self) -> int:
         """The node count above which the shard is considered scattered."""
-        return SCATTERED * math.ceil(sum(self._parts.values()) / max(self._even, self._together))
+        return SCATTERED * math.ceil(sum(self._parts.values()) / max(self._even, self._colocated_bytes))
 
     def _gather(self) -> bool:
         """Move a scattered shard's smallest part to another of its nodes, if one has capacity."""
         if len(self._parts) <= self._count_max:
             return False
         least = min(self._parts, key=lambda one: (self._parts[one], one))
-        room = UNEVEN * self._even - self._parts[least]
-        open_ = [one for one in self._parts if one != least and self._weights[one] <= room]
+        free = UNEVEN * self._even - self._parts[least]
+        open_ = [one for one in self._parts if one != least and self._weights[one] <= free]
         return bool(open_) and self._move(self._segments_on(least), max(open_, key=self._rank))
 
     def _unload_fullest_node(self) -> bool:
@@ -205,7 +205,7 @@ class _Shard:
         if most is None or self._weights[most] <= max(self._even, UNEVEN * min(self._weights.values())):
             return False
         leaving, targets = [self._segments_on(most)], list(self._weights)
-        if self._parts[most] > self._together:
+        if self._parts[most] > self._colocated_bytes:
             leaving = [[one] for one in sorted(leaving[0], key=lambda one: (-self._sizes[one], one))]
             targets = targets if len(self._parts) < self._count_max else list(self._parts)
         for segment_ids in leaving:

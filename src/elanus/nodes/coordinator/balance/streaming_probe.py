@@ -35,7 +35,7 @@ class StreamingProbe:
         self._nodes = nodes
         self._ping = ping
         self._changed = changed
-        self._answered_s: dict[int, float] = {}
+        self._responded_s: dict[int, float] = {}
 
     def within(self, node_ids: list[int]) -> list[int]:
         """Return the reachable nodes, or all nodes if none is reachable, since then the coordinator is the one
@@ -48,10 +48,10 @@ class StreamingProbe:
 
     async def _ping_all(self) -> None:
         now_s = self._runtime.clock.monotonic_s()
-        self._answered_s = {node_id: self._answered_s.get(node_id, now_s) for node_id in self._nodes}
+        self._responded_s = {node_id: self._responded_s.get(node_id, now_s) for node_id in self._nodes}
         await asyncio.gather(*(self._probe(node_id, node) for node_id, node in list(self._nodes.items())))
         now_s = self._runtime.clock.monotonic_s()
-        lost = frozenset(one for one, answered_s in self._answered_s.items() if now_s - answered_s >= UNREACHED_S)
+        lost = frozenset(one for one, responded_s in self._responded_s.items() if now_s - responded_s >= UNREACHED_S)
         if lost != self.lost:
             self.lost = lost
             self._changed()
@@ -61,4 +61,4 @@ class StreamingProbe:
             await self._runtime.tasks.timeout(PROBE_S, self._ping(node_id, node))
         except (UnavailableError, OutcomeUnknownError, TimeoutError):
             return
-        self._answered_s[node_id] = self._runtime.clock.monotonic_s()
+        self._responded_s[node_id] = self._runtime.clock.monotonic_s()

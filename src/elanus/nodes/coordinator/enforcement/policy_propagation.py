@@ -40,19 +40,19 @@ class PolicyPropagator:
         self._peers = peers
         self._lasts_s = lasts_s
         self._began_s = self._now_s()
-        self._holders: dict[int, _Holder] = {}
+        self._proxies: dict[int, _Holder] = {}
 
     def record_refresh(self, node_id: int, known_version: int) -> None:
         """Record a refresh by a proxy that has `known_version`. Must be called before the policy is read for it."""
         now_s = self._now_s()
-        self._holders.setdefault(node_id, _Holder(0, now_s)).refreshed_s = now_s
+        self._proxies.setdefault(node_id, _Holder(0, now_s)).refreshed_s = now_s
         self._has(node_id, known_version)
-        for other, holder in list(self._holders.items()):
+        for other, holder in list(self._proxies.items()):
             if self._end_s(holder) < now_s:
-                del self._holders[other]
+                del self._proxies[other]
 
     def _has(self, node_id: int, version: int) -> None:
-        known = self._holders.get(node_id)
+        known = self._proxies.get(node_id)
         if known is not None:
             known.version = max(known.version, version)
 
@@ -67,7 +67,7 @@ class PolicyPropagator:
         """
         if not any(one.controls_access for one in self._peers.records.values()):
             return
-        behind = [(one, self._end_s(one)) for one in self._holders.values()]
+        behind = [(one, self._end_s(one)) for one in self._proxies.values()]
         while self._is_in_grace_period() or any(
             holder.version < version and self._now_s() <= end_s for holder, end_s in behind
         ):

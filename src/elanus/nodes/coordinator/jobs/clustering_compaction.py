@@ -71,7 +71,7 @@ def plan_pass(manifest: Manifest, order: Order, segment_bytes_max: int) -> list[
     for partition_id in sorted({entry.partition_id for entry in manifest.segments}):
         entries = [entry for entry in manifest.segments if entry.partition_id == partition_id]
         groups: list[_Group] = []
-        for entry in sorted(entries, key=lambda one: _place(one, order)):
+        for entry in sorted(entries, key=lambda one: _destination(one, order)):
             if not groups or not groups[-1].takes(entry):
                 groups.append(_Group(entry, order, segment_bytes_max))
         found = [tuple(group.entries) for group in groups]
@@ -98,7 +98,7 @@ def _is_clustered(entry: SegmentEntry, manifest: Manifest, order: Order) -> bool
     return is_made and not unapplied_deletes(entry, manifest)
 
 
-def _place(entry: SegmentEntry, order: Order) -> tuple[Any, ...]:
+def _destination(entry: SegmentEntry, order: Order) -> tuple[Any, ...]:
     """Return the sort key: minimum, then maximum. Segments without a range come last."""
     known = _range(entry, order)
     return (True, entry.segment_id) if known is None else (False, known.lowest, known.highest, entry.segment_id)
@@ -129,10 +129,10 @@ class _Group:
     def takes(self, entry: SegmentEntry) -> bool:
         """Add the next segment if it belongs to this group, and return whether it did."""
         size, scalars = self._size + entry.size_bytes, self._scalars + _scalar_bytes(entry)
-        room = self._segment_bytes_max
-        if size > GROUP_SEGMENTS_MAX * room or scalars > GROUP_SCALARS_MAX * room:
+        free = self._segment_bytes_max
+        if size > GROUP_SEGMENTS_MAX * free or scalars > GROUP_SCALARS_MAX * free:
             return False
-        fitting = min(self._fitting, bytes_allowed(entry, room))
+        fitting = min(self._fitting, bytes_allowed(entry, free))
         known = _range(entry, self._order)
         shares_values = known is not None and self._highest is not None and known.lowest < self._highest
         if size > fitting and not shares_values:

@@ -301,11 +301,11 @@ def replace_segments(
         present = {entry.segment_id for entry in manifest.segments}
         if not names <= present:
             return EditRefusal(f"segments {sorted(names - present)} are gone")
-        kept = tuple(entry for entry in manifest.segments if entry.segment_id not in names)
+        retained = tuple(entry for entry in manifest.segments if entry.segment_id not in names)
         # A text file reused by an output may since have been removed from the inputs, if its field was dropped.
         left = {file for entry in manifest.segments if entry.segment_id in names for file in entry.text_files}
         gone = {file for entry in inputs for file in entry.text_files} - left
-        segments = (*kept, *(_without_texts(entry, gone) for entry in outputs))
+        segments = (*retained, *(_without_texts(entry, gone) for entry in outputs))
         return msgspec.structs.replace(
             manifest,
             segments=segments,
@@ -341,8 +341,8 @@ def add_index(
             return EditRefusal(f"segment {segment_id} is gone")
         if any(known.index_id == file.index_id and is_readable(known) for known in entry.indexes):
             return manifest
-        wanted = {definition.index_id for definition in definitions} - {file.index_id}
-        indexes = (*(known for known in entry.indexes if known.index_id in wanted), file)
+        defined = {definition.index_id for definition in definitions} - {file.index_id}
+        indexes = (*(known for known in entry.indexes if known.index_id in defined), file)
         changed = msgspec.structs.replace(entry, indexes=indexes)
         segments = tuple(changed if one.segment_id == segment_id else one for one in manifest.segments)
         return msgspec.structs.replace(manifest, segments=segments)
@@ -368,9 +368,9 @@ def has_dropped(manifest: Manifest, defined: LiveDefinitions) -> bool:
     """Return whether the manifest has a separate file for a dropped index, vector field or text field, or a delete file
     that only dropped partitions needed.
     """
-    wanted = {definition.index_id for definition in defined.indexes}
+    live_ids = {definition.index_id for definition in defined.indexes}
     return _needed_deletes(manifest, manifest.segments) != manifest.deletes or any(
-        any(file.index_id not in wanted for file in entry.indexes)
+        any(file.index_id not in live_ids for file in entry.indexes)
         or any(map(defined.has_left, (*entry.vectors, *entry.texts)))
         for entry in manifest.segments
     )
@@ -380,11 +380,11 @@ def drop_files(defined: LiveDefinitions) -> Callable[[Manifest], Manifest | Edit
     """Return the manifest edit that removes the files that `has_dropped` finds."""
 
     def edit(manifest: Manifest) -> Manifest | EditRefusal:
-        wanted = {definition.index_id for definition in defined.indexes}
+        live_ids = {definition.index_id for definition in defined.indexes}
         segments = tuple(
             msgspec.structs.replace(
                 entry,
-                indexes=tuple(file for file in entry.indexes if file.index_id in wanted),
+                indexes=tuple(file for file in entry.indexes if file.index_id in live_ids),
                 vectors={one: file for one, file in entry.vectors.items() if not defined.has_left(one)},
                 texts={one: files for one, files in entry.texts.items() if not defined.has_left(one)},
             )

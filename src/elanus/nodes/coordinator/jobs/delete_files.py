@@ -43,7 +43,7 @@ async def merge_delete_files(
     runtime, objects = context.runtime, context.objects
     contents = [(await read_verified(runtime, objects, one.file), one.file.key) for one in inputs]
     key = paths.deletes(manifest.collection_id, manifest.vchannel, inputs[-1].through, context.token())
-    file = await write_file(runtime, objects, key, await runtime.compute.run_background(_joined, contents))
+    file = await write_file(runtime, objects, key, await runtime.compute.run_background(_concatenate, contents))
     row_count, timestamp_max = sum(one.row_count for one in inputs), max(one.timestamp_max for one in inputs)
     merged = DeleteFile(inputs[0].after, inputs[-1].through, row_count, file, timestamp_max)
 
@@ -67,5 +67,5 @@ async def merge_delete_files(
                 await objects.delete(key)
 
 
-def _joined(contents: Sequence[tuple[bytes, str]]) -> memoryview:
+def _concatenate(contents: Sequence[tuple[bytes, str]]) -> memoryview:
     return memoryview(encode_deletes(concatenate_deletes([decode_deletes(data, key) for data, key in contents])))

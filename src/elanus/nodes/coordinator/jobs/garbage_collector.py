@@ -94,33 +94,33 @@ class FencingState:
     """
 
     term: int
-    lead: int
+    leader_term: int
     version: int
-    given_up: Container[str]
+    abandoned: Container[str]
 
     def over(self, keys: Iterable[str]) -> set[str]:
         """Return the keys whose writers can no longer commit."""
         return {key for key in keys if self._is_over(paths.token_of(key) or "")}
 
     def _is_over(self, token: str) -> bool:
-        right = paths.fencing_token_of(token)
-        if right is None:
+        fencing_token = paths.fencing_token_of(token)
+        if fencing_token is None:
             return False
-        return right.number < self._newest(right) or token in self.given_up
+        return fencing_token.number < self._newest(fencing_token) or token in self.abandoned
 
-    def _newest(self, right: paths.FencingToken) -> int:
+    def _newest(self, fencing_token: paths.FencingToken) -> int:
         """Return the current number for this kind of fencing token."""
-        return self.term if right.committer is paths.Committer.OWNER else self.lead
+        return self.term if fencing_token.committer is paths.Committer.OWNER else self.leader_term
 
     def newer(self, keys: Iterable[str]) -> str | None:
         """Return a key that is newer than the meta store, which shows that the meta store is stale; else None."""
         return next((key for key in keys if self._is_newer(key)), None)
 
     def _is_newer(self, key: str) -> bool:
-        name, right = paths.parse_manifest(key), paths.fencing_token_of(paths.token_of(key) or "")
+        name, fencing_token = paths.parse_manifest(key), paths.fencing_token_of(paths.token_of(key) or "")
         if name is not None and name.version > self.version + 1:
             return True
-        return right is not None and right.number > self._newest(right)
+        return fencing_token is not None and fencing_token.number > self._newest(fencing_token)
 
 
 class Collector:
@@ -141,7 +141,7 @@ class Collector:
         """The version of each shard whose previous manifest references files that the committed one does not."""
         self._drop_count = 0
         self._events = context.events
-        self._lead = context.right.number
+        self._leadership = context.fencing_token.number
         self._open_term = open_term
         self._due: set[str] = set()
         self._abandoned: dict[str, None] = {}
@@ -191,16 +191,16 @@ class Collector:
     def keep(self, moment_id: int, described_by: str, keys: Iterable[str]) -> None:
         """Pin these files until `unpin` is called for the backup point."""
         self._described.add(described_by)
-        kept = self._pinned.setdefault(moment_id, {})
+        pins = self._pinned.setdefault(moment_id, {})
         for key in keys:
-            kept.setdefault(paths.shard_of(key) or "", set()).add(key)
+            pins.setdefault(paths.shard_of(key) or "", set()).add(key)
 
     def unpin(self, moment_id: int) -> set[int]:
         """Unpin a backup point's files. Return the ids of their collections, which need collecting."""
-        kept = self._pinned.pop(moment_id, {})
-        for vchannel in kept:
+        pins = self._pinned.pop(moment_id, {})
+        for vchannel in pins:
             self._seen_version.pop(vchannel, None)
-        return {paths.collection_of(next(iter(keys))) for keys in kept.values()}
+        return {paths.collection_of(next(iter(keys))) for keys in pins.values()}
 
     def expect(self, described_by: str, collection_ids: Iterable[int]) -> None:
         """Protect the files of collections that are being restored and are not yet in the catalog."""
@@ -213,7 +213,7 @@ class Collector:
         if collection.state is CollectionState.DROPPING:
             if self._suspensions:
                 return False
-            if not any(vchannel in kept for kept in self._pinned.values() for vchannel in collection.vchannels):
+            if not any(vchannel in pins for pins in self._pinned.values() for vchannel in collection.vchannels):
                 await self._remove_collection(collection)
             return True
         settled = True
@@ -234,7 +234,7 @@ class Collector:
         if pointer is None or self._open_term(pchannel) != term:
             return
         self._due.discard(vchannel)
-        stock = FencingState(term, self._lead, pointer.record.version, self._abandoned)
+        stock = FencingState(term, self._leadership, pointer.record.version, self._abandoned)
         newer = stock.newer(keys)
         if newer:
             self._events.error("collector.refused", shard=vchannel, newer_than_the_meta_store=newer)
@@ -253,7 +253,7 @@ class Collector:
         pointer = head.pointer.record
         await self._note_skipped_manifests(head.manifest)
         live = await self._live(head.manifest, pointer)
-        live = live.union(*(kept.get(vchannel, ()) for kept in self._pinned.values()))
+        live = live.union(*(pins.get(vchannel, ()) for pins in self._pinned.values()))
         known = self._known.setdefault(vchannel, set())
         garbage = known - live
         if garbage and (placement.is_read(vchannel, pointer.version) or self._suspensions):
@@ -350,10 +350,10 @@ class Collector:
         """Delete late files of dropped collections. Return False if a channel must open first."""
         settled = True
         for mark in await self._trim_tombstones():
-            settled &= await self._collect_folder(mark.record.collection_id)
+            settled &= await self._collect_directory(mark.record.collection_id)
         return settled
 
-    async def _collect_folder(self, collection_id: int) -> bool:
+    async def _collect_directory(self, collection_id: int) -> bool:
         """Delete a dropped collection's files, unless one of them shows that the meta store is stale."""
         keys = await self._objects.list(paths.collection_prefix(collection_id))
         vchannels = {vchannel for key in keys if (vchannel := paths.shard_of(key)) is not None}
@@ -372,6 +372,6 @@ class Collector:
     def _newer(self, keys: Iterable[str], terms: Mapping[str, int]) -> str | None:
         for key in keys:
             term = terms.get(paths.shard_of(key) or "", 0)
-            if FencingState(term, self._lead, ANY_VERSION, ()).newer((key,)):
+            if FencingState(term, self._leadership, ANY_VERSION, ()).newer((key,)):
                 return key
         return None

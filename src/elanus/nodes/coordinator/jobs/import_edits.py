@@ -79,8 +79,8 @@ def publish_edits(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
         one = manifest.open_import(job_id)
         if one is None:
             return _lost(job_id)
-        kept = tuple(entry for entry in one.segments if entry.partition_id not in manifest.dropped_partitions)
-        return msgspec.structs.replace(_without(manifest, job_id), segments=manifest.segments + kept)
+        retained = tuple(entry for entry in one.segments if entry.partition_id not in manifest.dropped_partitions)
+        return msgspec.structs.replace(_without(manifest, job_id), segments=manifest.segments + retained)
 
     return [ShardEdit(vchannel, edit) for vchannel in vchannels]
 

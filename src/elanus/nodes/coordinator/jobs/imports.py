@@ -58,7 +58,7 @@ from elanus.nodes.task_cost import build_s
 JOBS_MAX: Final = 1024
 """Maximum number of unfinished jobs."""
 FILE_BYTES_MAX: Final = 16 * GIB
-KEPT_MS: Final = 3 * 3600 * 1000
+JOB_RETENTION_MS: Final = 3 * 3600 * 1000
 """How long the status of a finished job stays available."""
 GROUP_S: Final = 60.0
 """Estimated duration of importing one file group, for scheduling on data nodes."""
@@ -139,7 +139,7 @@ class ImportJobRunner:
             event.set()
 
     async def _forget_old(self) -> None:
-        before_ms = self._runtime.clock.now_ms() - KEPT_MS
+        before_ms = self._runtime.clock.now_ms() - JOB_RETENTION_MS
         old = [one for one in self._jobs.values() if one.record.state.is_over and one.record.ended_ms < before_ms]
         for stored in old:
             await run(self._context.meta, remove(stored), (self._guard,))
@@ -352,11 +352,11 @@ class ImportJobRunner:
 
     async def _wait_served(self, collection: Collection) -> None:
         versions = {one: await self._placement.shard(one) for one in collection.vchannels}
-        wanted = {vchannel: state.pointer.version for vchannel, state in versions.items() if state is not None}
+        needed = {vchannel: state.pointer.version for vchannel, state in versions.items() if state is not None}
         deadline_s = self._runtime.clock.monotonic_s() + SERVED_S_MAX
         while collection.collection_id in self._catalog.loads and self._runtime.clock.monotonic_s() < deadline_s:
-            states = {one: self._placement.shards.get(one) for one in wanted}
-            if all(state is None or state.served_version >= wanted[one] for one, state in states.items()):
+            states = {one: self._placement.shards.get(one) for one in needed}
+            if all(state is None or state.served_version >= needed[one] for one, state in states.items()):
                 return
             await self._runtime.clock.sleep(CHECK_S)
 

@@ -24,10 +24,10 @@ from elanus.nodes.coordinator.jobs import clustering_compaction
 from elanus.nodes.coordinator.jobs.clustering_compaction import Order
 from elanus.nodes.coordinator.jobs.compaction_policy import unapplied_deletes
 
-COMPACTIONS_KEPT_MAX: Final = 1024
-REPLACED_KEPT_MAX: Final = 4096
+RETAINED_COMPACTIONS_MAX: Final = 1024
+RETAINED_REPLACED_MAX: Final = 4096
 """Number of replaced segments whose successors are remembered."""
-ENDED_KEPT_MAX: Final = 1024
+RETAINED_ENDED_MAX: Final = 1024
 """Number of finished merges retained for status queries."""
 PARTS_MAX: Final = 16
 """A segment too large for any data node's memory is split into at most about this many parts."""
@@ -123,14 +123,14 @@ class ManualCompactions:
         self._clusterings: list[_Clustering] = []
         self._successors: dict[int, tuple[SegmentEntry, ...]] = {}
         """The outputs that replaced each recently merged segment, by its id."""
-        self._ended: deque[tuple[str, MergeOutcome]] = deque(maxlen=ENDED_KEPT_MAX)
+        self._ended: deque[tuple[str, MergeOutcome]] = deque(maxlen=RETAINED_ENDED_MAX)
         """Recently finished merges, each with its vchannel."""
 
     def add(self, collection_id: int, compaction_id: int, merges: list[Merge], *, clusters: bool = False) -> None:
         """Queue one request's merges. `clusters` means that they are the first pass of a clustering compaction."""
         self._waiting.setdefault(collection_id, []).extend(merges)
         self._progress[compaction_id] = _Progress(len(merges))
-        while len(self._progress) > COMPACTIONS_KEPT_MAX:
+        while len(self._progress) > RETAINED_COMPACTIONS_MAX:
             del self._progress[next(iter(self._progress))]
         for vchannel in {merge.vchannel for merge in merges} if clusters else ():
             of_shard = [merge for merge in merges if merge.vchannel == vchannel]
@@ -205,7 +205,7 @@ class ManualCompactions:
         """Record a merge's outputs. Without any, the status reports the last successor of its inputs, or 0."""
         for segment_id in merge.segment_ids if outputs else ():
             self._successors[segment_id] = tuple(outputs)
-        while len(self._successors) > REPLACED_KEPT_MAX:
+        while len(self._successors) > RETAINED_REPLACED_MAX:
             del self._successors[next(iter(self._successors))]
         sources = tuple(entry.segment_id for entry in merge.inputs)
         self._ended += ((merge.vchannel, (sources, entry.segment_id)) for entry in outputs)

@@ -210,14 +210,14 @@ class BackgroundScheduler:
                     with isolate_errors(self._runtime.tasks, f"background look at {vchannel}"):
                         again |= await self._check_shard(collection, vchannel, calm)
                 except ElanusError as error:
-                    again |= self._failed(collection_id, vchannel, error)
+                    again |= self._report_failure(collection_id, vchannel, error)
         finally:
             self._checking.discard(collection_id)
             self._loop.wake()
         if again:
             self._mark_later(collection_id, marked_s)
 
-    def _failed(self, collection_id: int, vchannel: str, error: ElanusError) -> bool:
+    def _report_failure(self, collection_id: int, vchannel: str, error: ElanusError) -> bool:
         """Log a failure, unless the collection has been dropped. Return whether to retry."""
         if self._existing(collection_id) is None:
             return False
@@ -297,9 +297,9 @@ class BackgroundScheduler:
         tasks = self._tasks.get(collection.collection_id, ())
         building = {(segment_id, task.index_id) for task in tasks for segment_id in task.segment_ids}
         lacking = self._missing_indexes(collection, manifest.segments)
-        wanted = [one for one in lacking if (one[0].segment_id, one[1].index_id) not in building]
-        waiting = await self._awaiting_rows(collection, manifest.vchannel, wanted)
-        for entry, definition in wanted:
+        needed = [one for one in lacking if (one[0].segment_id, one[1].index_id) not in building]
+        waiting = await self._awaiting_rows(collection, manifest.vchannel, needed)
+        for entry, definition in needed:
             if (entry, definition) not in waiting:
                 self._begin_build(collection, manifest.vchannel, entry, definition)
         return bool(waiting)
@@ -310,10 +310,10 @@ class BackgroundScheduler:
         return [one for one in found if not self.build_failure(one[0].segment_id, one[1].index_id)]
 
     async def _awaiting_rows(
-        self, collection: Collection, vchannel: str, wanted: Sequence[_MissingIndex]
+        self, collection: Collection, vchannel: str, needed: Sequence[_MissingIndex]
     ) -> list[_MissingIndex]:
         """Return the builds to delay because their segments will merge with rows that are still growing."""
-        young = [one for one in wanted if self._may_wait(collection, *one)]
+        young = [one for one in needed if self._may_wait(collection, *one)]
         if not young:
             return []
         try:
@@ -380,7 +380,7 @@ class BackgroundScheduler:
                 with isolate_errors(self._runtime.tasks, f"background task on {vchannel}"):
                     await steps
             except ElanusError as error:
-                again = self._failed(collection_id, vchannel, error)
+                again = self._report_failure(collection_id, vchannel, error)
                 if not again and not self._compactions.is_waiting(collection_id):
                     return
             finally:
@@ -506,7 +506,7 @@ class BackgroundScheduler:
         try:
             merged = await self._workers.run(merge.vchannel, merge_s(merge.inputs), begin)
             if merged is not None:
-                merged = await self._indexed(collection_id, merge, merged)
+                merged = await self._index_outputs(collection_id, merge, merged)
                 # Keep other merges off the outputs until their inputs have been recorded.
                 task.segment_ids |= {entry.segment_id for entry in merged.outputs}
             outputs = () if merged is None else await self._replace(merge, merged)
@@ -538,7 +538,7 @@ class BackgroundScheduler:
         )
         return _MergeResult(merge.inputs, await node.compact(task), task.purge_before)
 
-    async def _indexed(self, collection_id: int, merge: Merge, merged: _MergeResult) -> _MergeResult:
+    async def _index_outputs(self, collection_id: int, merge: Merge, merged: _MergeResult) -> _MergeResult:
         """Index a merge's outputs before they are committed.
 
         Skips outputs that will soon merge again (unless the inputs were indexed) or that the next clustering pass will
@@ -549,12 +549,12 @@ class BackgroundScheduler:
         if collection is None or manifest is None:
             return merged
         passing = self._compactions.replaced_in_next_pass(merge, merged.outputs, manifest)
-        wanted = self._missing_indexes(
+        needed = self._missing_indexes(
             collection, [entry for entry in merged.outputs if entry.segment_id not in passing]
         )
         if not any(entry.indexes for entry in merged.inputs):
-            waiting = await self._awaiting_rows(collection, vchannel, wanted)
-            wanted = [one for one in wanted if one not in waiting]
+            waiting = await self._awaiting_rows(collection, vchannel, needed)
+            needed = [one for one in needed if one not in waiting]
 
         async def built(made: SegmentEntry, definition: IndexDefinition) -> IndexFile | None:
             def find(manifest: Manifest) -> SegmentEntry | None:
@@ -566,8 +566,8 @@ class BackgroundScheduler:
                 self._events.warning("background.task_failed", shard=vchannel, error=error.message)
                 return None
 
-        files = await asyncio.gather(*(built(made, definition) for made, definition in wanted))
-        found = [(made.segment_id, file) for (made, _), file in zip(wanted, files, strict=True) if file is not None]
+        files = await asyncio.gather(*(built(made, definition) for made, definition in needed))
+        found = [(made.segment_id, file) for (made, _), file in zip(needed, files, strict=True) if file is not None]
         outputs = tuple(
             msgspec.structs.replace(made, indexes=tuple(file for owner, file in found if owner == made.segment_id))
             for made in merged.outputs
@@ -597,10 +597,10 @@ class BackgroundScheduler:
 
     # --- manual compaction ------------------------------------------------------------------------------------------
     async def compact(
-        self, collection: Collection, compaction_id: int, asked: CompactRequest, key: FieldSchema | None
+        self, collection: Collection, compaction_id: int, request: CompactRequest, key: FieldSchema | None
     ) -> int:
         """Plan a manual compaction, or a clustering compaction by `key`. Return the number of merges."""
-        bytes_max = min(asked.target_bytes or self._limits.segment_bytes_max, self._limits.segment_bytes_max)
+        bytes_max = min(request.target_bytes or self._limits.segment_bytes_max, self._limits.segment_bytes_max)
         merges: list[Merge] = []
         for vchannel in collection.vchannels:
             state = await self._placement.shard(vchannel)
@@ -611,7 +611,7 @@ class BackgroundScheduler:
                 manifest, largest = state.manifest, self._limits.segment_bytes_max
                 order = await self._runtime.compute.run_background(order_by, key, manifest, largest, compaction_id)
                 plans, cells = plan_pass(manifest, order, largest), order.cells
-            elif asked.deletes_only:
+            elif request.deletes_only:
                 plans = [(entry,) for entry in state.manifest.segments if unapplied_deletes(entry, state.manifest)]
             else:
                 tasks = self._tasks.get(collection.collection_id, ())
@@ -639,7 +639,7 @@ class BackgroundScheduler:
         return self._compactions.state(compaction_id)
 
     def compaction_tasks(self, collection: Collection) -> CompactionState:
-        """See `contracts.Definitions`."""
+        """See `contracts.DdlCalls`."""
         executing = sum(not task.index_id for task in self._tasks.get(collection.collection_id, ()))
         goes_on = executing or self._compactions.is_waiting(collection.collection_id)
         merges = self._compactions.ended(collection.vchannels)

@@ -45,10 +45,10 @@ class _Lane:
 class TaskSlots:
     """Runs tasks on data nodes, and retries them elsewhere if a node fails."""
 
-    def __init__(self, context: CoordinatorContext, peers: Peers, given_up: Callable[[str, str], None]) -> None:
+    def __init__(self, context: CoordinatorContext, peers: Peers, abandoned: Callable[[str, str], None]) -> None:
         """`abort_edits` receives the shard and token of each attempt whose files will never be committed."""
         self._context = context
-        self._given_up = given_up
+        self._abandoned = abandoned
         self._runtime = context.runtime
         self._events = context.events
         self._peers = peers
@@ -128,13 +128,13 @@ class TaskSlots:
 
     def _abandon_attempt(self, vchannels: Iterable[str], token: str) -> None:
         for vchannel in vchannels:
-            self._given_up(vchannel, token)
+            self._abandoned(vchannel, token)
 
     def abandon_files(self, vchannel: str, files: Iterable[FileRef]) -> None:
         """Report a task's files as garbage because their commit was permanently rejected."""
         for token in {paths.token_of(file.key) for file in files}:
             if token is not None:
-                self._given_up(vchannel, token)
+                self._abandoned(vchannel, token)
 
     async def _take(self, lane: _Lane, turn: tuple[float, int]) -> int:
         """Wait for this task's turn and a free slot, and return the least busy node."""

@@ -16,31 +16,33 @@ CAPACITY_PROPERTY: Final = "max_capacity"
 FieldOrStruct = TypeVar("FieldOrStruct", FieldSchema, StructSchema)
 
 
-def altered(old: Mapping[str, str], properties: Mapping[str, str], delete_keys: tuple[str, ...]) -> dict[str, str]:
+def alter_properties(
+    old: Mapping[str, str], properties: Mapping[str, str], delete_keys: tuple[str, ...]
+) -> dict[str, str]:
     """Return the properties after an alter request."""
     return {key: value for key, value in {**old, **properties}.items() if key not in delete_keys}
 
 
 def with_altered_field(schema: CollectionSchema, request: AlterPropertiesRequest) -> CollectionSchema:
     """Return the schema after altering a field or a struct array."""
-    fields = tuple(_altered_field(field, request) for field in schema.fields)
-    structs = tuple(_altered(struct, request) if struct.name == request.field else struct for struct in schema.structs)
+    fields = tuple(_alter_field(field, request) for field in schema.fields)
+    structs = tuple(_alter(struct, request) if struct.name == request.field else struct for struct in schema.structs)
     return msgspec.structs.replace(schema, fields=fields, structs=structs)
 
 
-def _altered_field(field: FieldSchema, request: AlterPropertiesRequest) -> FieldSchema:
+def _alter_field(field: FieldSchema, request: AlterPropertiesRequest) -> FieldSchema:
     """Alter a field. Sub-fields of a struct array share its capacity."""
     if field.name == request.field:
-        return _altered(field, request)
+        return _alter(field, request)
     if field.struct_name == request.field and CAPACITY_PROPERTY in request.properties:
         capacity = {CAPACITY_PROPERTY: request.properties[CAPACITY_PROPERTY]}
         return msgspec.structs.replace(field, type_params={**field.type_params, **capacity})
     return field
 
 
-def _altered(one: FieldOrStruct, request: AlterPropertiesRequest) -> FieldOrStruct:
+def _alter(one: FieldOrStruct, request: AlterPropertiesRequest) -> FieldOrStruct:
     """Alter a field's or struct's parameters. The description arrives as one of the properties."""
-    params = altered(one.type_params, request.properties, request.delete_keys)
+    params = alter_properties(one.type_params, request.properties, request.delete_keys)
     description = params.pop(FIELD_DESCRIPTION_PROPERTY, one.description)
     return msgspec.structs.replace(one, type_params=params, description=description)
 

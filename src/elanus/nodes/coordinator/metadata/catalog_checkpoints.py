@@ -25,7 +25,7 @@ from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.objects import paths
 
-KEPT: Final = 4
+RETAINED_COUNT: Final = 4
 PAUSE_S: Final = 1.0
 PAUSE_SHARE: Final = 20
 """The pause after a checkpoint, as a multiple of its write time."""
@@ -85,6 +85,6 @@ class CatalogCheckpoints:
         if old is None or old.record != new:
             await run(context.meta, create_or_replace(old, new), (self._guard,))
         self._are_there.set()
-        for key in sorted(await context.objects.list(paths.CATALOG_PREFIX))[:-KEPT]:
+        for key in sorted(await context.objects.list(paths.CATALOG_PREFIX))[:-RETAINED_COUNT]:
             await context.objects.delete(key)
         return file.size_bytes

@@ -95,7 +95,7 @@ from elanus.nodes.protocols.contracts import ShardTarget, Streaming
 from elanus.objects.checksums import read_verified
 
 RETRY_S: Final = 0.5
-DEFINITION_BYTES_MAX: Final = META_VALUE_BYTES_MAX - 16 * KIB
+DDL_BYTES_MAX: Final = META_VALUE_BYTES_MAX - 16 * KIB
 """Maximum size of a collection record, leaving headroom for what later intents, such as its drop, add."""
 CHANGE_BYTES_MAX: Final = TRANSACTION_BYTES_MAX - 64 * KIB
 """Maximum size of a collection record plus its schema, which share a transaction with the shard pointers."""
@@ -118,7 +118,7 @@ class ShardDdl:
         self._catalog = catalog
         self._guard = guard
         self._owners = owners
-        self._definitions = definitions
+        self._ddl_lock = definitions
         self._term = term
         self._manifests = context.manifests
         self._is_in_doubt = False
@@ -141,7 +141,7 @@ class ShardDdl:
         intent = Intent(
             intent_id=intent_id, kind=type(body).__name__, collection_id=collection_of(body), body=encode_body(body)
         )
-        defined = await self._definitions.logged(also or Transaction())
+        defined = await self._ddl_lock.logged(also or Transaction())
         try:
             await run(self._meta, create(intent) + defined, (self._guard,))
         except OutcomeUnknownError:
@@ -251,7 +251,7 @@ class ShardDdl:
             vchannel="",
             collection_id=collection.collection_id,
             kind=ChangeKind.DROP,
-            intent_id=await self._definitions.next_number(),
+            intent_id=await self._ddl_lock.next_number(),
         )
         for vchannel in collection.vchannels:
             with suppress(ChannelNotAvailableError):  # The node never learned of the collection.
@@ -269,19 +269,19 @@ class ShardDdl:
         )
         body = AlterSchema(intent.collection_id, before, known.record.updated_timestamp)
         back = Intent(
-            intent_id=await self._definitions.next_number(),
+            intent_id=await self._ddl_lock.next_number(),
             kind=intent.kind,
             collection_id=intent.collection_id,
             body=encode_body(body),
         )
-        logged = await self._definitions.logged(remove(stored), known.record.vchannels[0])
+        logged = await self._ddl_lock.logged(remove(stored), known.record.vchannels[0])
         await run(self._meta, create(back) + logged, (self._guard,))
         await self._run_to_completion(back)
 
     # --- steps ------------------------------------------------------------------------------------------------------
     async def _apply_on_owner(self, change: ShardChange) -> Position:
         """Have the shard's owner log and apply the change."""
-        return await self._owners.ask(
+        return await self._owners.call_owner(
             pchannel_of(change.vchannel), lambda owner: owner.apply_change(change, self._term)
         )
 
@@ -298,7 +298,7 @@ class ShardDdl:
     async def _commit(self, intent: Intent, transaction: Transaction, vchannel: str = "") -> None:
         stored = await fetch(self._meta, Intent, intent.key)
         if stored is not None:
-            logged = await self._definitions.logged(combine((transaction, remove(stored))), vchannel)
+            logged = await self._ddl_lock.logged(combine((transaction, remove(stored))), vchannel)
             await run(self._meta, logged, (self._guard,))
 
     async def _create_collection(self, intent: Intent, body: CreateCollection) -> None:
@@ -322,11 +322,11 @@ class ShardDdl:
         if stored is not None:
             pointers = [pointer for _, pointer in first]
             transaction = create_collection(collection, pointers, stored)
-            logged = await self._definitions.logged(transaction, collection.vchannels[0])
+            logged = await self._ddl_lock.logged(transaction, collection.vchannels[0])
             await run(self._meta, logged, (self._guard,))
         for manifest, _ in first:
             target = ShardTarget(manifest=manifest, loaded=False, coordinator_term=self._term)
-            await self._owners.ask(pchannel_of(manifest.vchannel), partial(_set_target, target))
+            await self._owners.call_owner(pchannel_of(manifest.vchannel), partial(_set_target, target))
 
     async def _restore(self, intent: Intent, body: RestoreCollections) -> None:
         """Create the restore's missing databases and collections, one at a time."""
@@ -366,14 +366,14 @@ class ShardDdl:
             if head is not None:
                 loaded = one.load is not None
                 target = ShardTarget(manifest=head.manifest, loaded=loaded, ready=False, coordinator_term=self._term)
-                await self._owners.ask(pchannel_of(vchannel), partial(_set_target, target))
+                await self._owners.call_owner(pchannel_of(vchannel), partial(_set_target, target))
 
     async def _define(self, transaction: Transaction, vchannel: str = "") -> None:
-        await run(self._meta, await self._definitions.logged(transaction, vchannel), (self._guard,))
+        await run(self._meta, await self._ddl_lock.logged(transaction, vchannel), (self._guard,))
 
     async def _pass_timestamp(self, pchannel: str, timestamp: int) -> None:
         """Advance the channel so that its new records are newer than the restored data."""
-        await self._owners.ask(pchannel, lambda owner: owner.pass_timestamp(pchannel, timestamp))
+        await self._owners.call_owner(pchannel, lambda owner: owner.pass_timestamp(pchannel, timestamp))
 
     async def _drop_collection(self, intent: Intent, body: DropCollection) -> None:
         stored = self._catalog.collections[body.collection_id]
@@ -418,8 +418,8 @@ class ShardDdl:
             partition_ids=(body.partition_id,),
         )
         await self._log(intent, collection.vchannels, change)
-        kept = tuple(one for one in collection.partitions if one.partition_id != body.partition_id)
-        changed = replace(stored, msgspec.structs.replace(collection, partitions=kept))
+        retained = tuple(one for one in collection.partitions if one.partition_id != body.partition_id)
+        changed = replace(stored, msgspec.structs.replace(collection, partitions=retained))
         await self._commit_without(intent, collection, {body.partition_id}, changed)
 
     async def _alter_schema(self, intent: Intent, body: AlterSchema) -> None:
@@ -475,7 +475,7 @@ class ShardDdl:
         if open_intent is None:
             return
         edits = [ShardEdit(vchannel, without_partitions(partition_ids)) for vchannel in collection.vchannels]
-        logged = await self._definitions.logged(combine((changed, remove(open_intent))), collection.vchannels[0])
+        logged = await self._ddl_lock.logged(combine((changed, remove(open_intent))), collection.vchannels[0])
         outcome = await self._manifests.commit(edits, (self._guard,), logged)
         if isinstance(outcome, EditRefusal):
             raise FencedError(outcome.reason)
@@ -488,7 +488,7 @@ def check_size(collection: Collection) -> None:
     """
     record_bytes = len(encode(collection))
     schema_bytes = len(encode(SchemaVersion(collection_id=collection.collection_id, schema=collection.schema)))
-    for size_bytes, most in ((record_bytes, DEFINITION_BYTES_MAX), (record_bytes + schema_bytes, CHANGE_BYTES_MAX)):
+    for size_bytes, most in ((record_bytes, DDL_BYTES_MAX), (record_bytes + schema_bytes, CHANGE_BYTES_MAX)):
         if size_bytes > most:
             raise BadParameterError(
                 f"the definition of collection {collection.name} would have {size_bytes} bytes, at most {most} are "

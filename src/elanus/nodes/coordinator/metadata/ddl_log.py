@@ -1,6 +1,6 @@
 """Logs each catalog change in the WAL before it commits, so the catalog can be rebuilt from its last checkpoint.
 
-A `Definition` record holds the catalog part of a transaction under a unique number. It is written, among the data
+A `DdlOperation` record holds the catalog part of a transaction under a unique number. It is written, among the data
 writes, to the channel of the collection that it affects, or to the first channel if there is none. A change to shards
 is logged only after all of them have their own records of it, so a rebuild (`app.admin.rebuild`) that finds it knows it
 can be completed.
@@ -20,7 +20,7 @@ from elanus.meta.catalog import fetch
 from elanus.meta.records import DDL_PREFIXES, INTENTS, LAST_DEFINITION, LastDefinition, encode
 from elanus.meta.store import Put, Transaction, validate
 from elanus.model.channel import control_channel, pchannel_of
-from elanus.model.wal_records import Definition
+from elanus.model.wal_records import DdlOperation
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Owners
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -68,7 +68,7 @@ class DdlLog:
         if not defined and not removed:
             return transaction
         last = await fetch(self._context.meta, LastDefinition, LAST_DEFINITION)
-        definition = Definition(
+        definition = DdlOperation(
             vchannel=control_channel(pchannel_of(vchannel) if vchannel else self._first_channel),
             number=await self.next_number(),
             after=0 if last is None else last.record.number,
@@ -86,12 +86,12 @@ class DdlLog:
             self._context.events.info("definition.not_logged", error=error.message)
         return marked
 
-    async def _append(self, definition: Definition) -> None:
+    async def _append(self, definition: DdlOperation) -> None:
         clock = self._context.runtime.clock
         end_s = clock.monotonic_s() + LOGGED_S_MAX
         while True:
             try:
-                return await self._owners.ask(
+                return await self._owners.call_owner(
                     pchannel_of(definition.vchannel), lambda owner: owner.log_definition(definition, self._term)
                 )
             except NotOfferedError:

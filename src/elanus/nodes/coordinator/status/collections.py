@@ -115,7 +115,7 @@ class CollectionStatus:
         """Yield the collection's load, index builds and compactions that are in progress."""
         summary = self.summary
         if summary.state == "loading":
-            yield self._job("load", 1, 0, summary.loaded_percent / 100, self._leader.trouble(int(summary.id)))
+            yield self._job("load", 1, 0, summary.loaded_percent / 100, self._leader.load_failure(int(summary.id)))
         tasks = Counter(self._leader.background.tasks_of(self._record.collection_id))
         if tasks[True, True] or tasks[True, False] or (summary.unindexed_rows and not self._build_failure()):
             total = summary.indexed_rows + summary.unindexed_rows

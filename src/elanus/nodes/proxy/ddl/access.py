@@ -53,7 +53,7 @@ class AccessCalls:
         now_ms = self._runtime.clock.now_ms()
         user = User(
             name=request.user,
-            password_hash=await self._hashed(request.password),
+            password_hash=await self._hash_password(request.password),
             description=request.description,
             created_ms=now_ms,
             modified_ms=now_ms,
@@ -77,13 +77,13 @@ class AccessCalls:
         change = ChangePassword(
             user=request.user,
             old_hash=old_hash,
-            password_hash=await self._hashed(request.password),
+            password_hash=await self._hash_password(request.password),
             modified_ms=self._runtime.clock.now_ms(),
             description=request.description,
         )
         await self._coordinator.change_policy(change)
 
-    async def _hashed(self, password: str) -> str:
+    async def _hash_password(self, password: str) -> str:
         salt = bytes.fromhex(self._runtime.random.token() + self._runtime.random.token())
         return await self._run_password_job(hash_password, password, salt)
 

@@ -11,7 +11,7 @@ from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.ddl.names import (
     check_alias,
     check_collection,
-    located,
+    resolve_database,
 )
 
 
@@ -24,23 +24,23 @@ class AliasDdl:
     async def create_alias(self, request: AliasRequest) -> None:
         check_collection(request)
         check_alias(request.alias)
-        await self._coordinator.create_alias(located(request))
+        await self._coordinator.create_alias(resolve_database(request))
 
     async def alter_alias(self, request: AliasRequest) -> None:
         check_collection(request)
         check_alias(request.alias)
-        await self._coordinator.alter_alias(located(request))
+        await self._coordinator.alter_alias(resolve_database(request))
 
     async def drop_alias(self, request: AliasRequest) -> None:
         check_collection(request, names_one=False)
         check_alias(request.alias)
-        await self._coordinator.drop_alias(located(request))
+        await self._coordinator.drop_alias(resolve_database(request))
 
     async def describe_alias(self, request: AliasRequest) -> AliasReply:
         check_collection(request, names_one=False)
         check_alias(request.alias)
-        return await self._coordinator.describe_alias(located(request))
+        return await self._coordinator.describe_alias(resolve_database(request))
 
     async def list_aliases(self, request: CollectionRequest) -> tuple[AliasReply, ...]:
         check_collection(request, names_one=False)
-        return await self._coordinator.list_aliases(located(request))
+        return await self._coordinator.list_aliases(resolve_database(request))

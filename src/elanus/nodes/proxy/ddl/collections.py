@@ -39,7 +39,7 @@ from elanus.nodes.proxy.ddl.names import (
     check_collection,
     check_collection_name,
     check_known_name,
-    located,
+    resolve_database,
 )
 from elanus.nodes.proxy.ddl.properties import (
     check_alteration,
@@ -78,7 +78,7 @@ class CollectionDdl:
         request = msgspec.structs.replace(request, schema=msgspec.structs.replace(request.schema, fields=fields))
         checked = checked_creation(request, zone)
         await SchemaFunctions(checked.schema, self._services).try_out()
-        await self._coordinator.create_collection(located(checked))
+        await self._coordinator.create_collection(resolve_database(checked))
 
     async def _properties_of(self, database: str) -> Mapping[str, str]:
         """Return a database's properties; empty if it does not exist."""
@@ -90,7 +90,7 @@ class CollectionDdl:
     async def drop_collection(self, request: CollectionRequest) -> None:
         check_collection(request)
         try:
-            await self._coordinator.drop_collection(located(request))
+            await self._coordinator.drop_collection(resolve_database(request))
         except CollectionNotFoundError:
             return  # As in Milvus, dropping a missing collection succeeds.
 
@@ -101,7 +101,7 @@ class CollectionDdl:
         return msgspec.structs.replace(entry.view.description, schema=schema)
 
     async def list_collections(self, request: ListCollectionsRequest) -> tuple[CollectionReply, ...]:
-        return await self._coordinator.list_collections(located(request))
+        return await self._coordinator.list_collections(resolve_database(request))
 
     async def rename_collection(self, request: RenameCollectionRequest) -> None:
         check_known_name(request)
@@ -109,7 +109,7 @@ class CollectionDdl:
         database = request.database or DEFAULT_DATABASE
         if request.new_name == request.collection and (request.new_database or database) == database:
             raise BadParameterError("collection name or database name should be different")
-        await self._coordinator.rename_collection(located(request))
+        await self._coordinator.rename_collection(resolve_database(request))
 
     async def alter_collection(self, request: AlterPropertiesRequest) -> None:
         check_known_name(request)
@@ -120,13 +120,13 @@ class CollectionDdl:
         check_change(request, entry)
         if not request.field and not request.index_name:
             check_isolation_change(entry, request.properties, request.delete_keys)
-        await self._coordinator.alter_collection(located(request))
+        await self._coordinator.alter_collection(resolve_database(request))
 
     async def add_field(self, request: AddFieldRequest) -> None:
         check_collection(request)
         entry = await self._cache.get(request)
         field = validate_added_field(entry.schema, await self._files.resolved_field(request.field), entry.timezone)
-        await self._coordinator.add_field(located(msgspec.structs.replace(request, field=field)))
+        await self._coordinator.add_field(resolve_database(msgspec.structs.replace(request, field=field)))
 
     async def change_function(self, request: ChangeFunctionRequest) -> None:
         check_collection(request)
@@ -134,7 +134,7 @@ class CollectionDdl:
         changed = with_changed_function(entry.schema, request, entry.indexes.keys())
         if request.function is not None:
             await SchemaFunctions(changed, self._services).try_out()
-        await self._coordinator.change_function(located(request))
+        await self._coordinator.change_function(resolve_database(request))
         # Compaction backfills the outputs, but only in sealed segments.
         await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
 
@@ -151,10 +151,10 @@ class CollectionDdl:
         comes = isinstance(checked.change, AddFunctionField)
         if comes:
             await SchemaFunctions(schema, self._services).try_out()
-        await self._coordinator.change_schema(located(checked))
+        await self._coordinator.change_schema(resolve_database(checked))
         if comes:  # Compaction backfills the outputs, but only in sealed segments.
             await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
 
     async def truncate_collection(self, request: CollectionRequest) -> None:
         check_collection(request)
-        await self._coordinator.truncate_collection(located(request))
+        await self._coordinator.truncate_collection(resolve_database(request))

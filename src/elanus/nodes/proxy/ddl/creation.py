@@ -44,11 +44,11 @@ def checked_creation(request: CreateCollectionRequest, zone: str) -> CreateColle
     )
 
 
-def _partition_count(schema: CollectionSchema, asked: int) -> int:
+def _partition_count(schema: CollectionSchema, requested: int) -> int:
     if schema.partition_key is None:
-        if asked > 0:
+        if requested > 0:
             raise RequestError("num_partitions should only be specified with partition key field enabled")
         return 1
-    if asked < 0:
+    if requested < 0:
         raise RequestError("The specified num_partitions should be greater than or equal to 1")
-    return asked or PARTITION_KEY_PARTITION_COUNT
+    return requested or PARTITION_KEY_PARTITION_COUNT

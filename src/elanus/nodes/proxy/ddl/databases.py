@@ -16,7 +16,7 @@ from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.protocols.contracts import DENIABLE, DENIAL_PROPERTY, Coordinator
 from elanus.nodes.proxy.ddl.names import (
     check_database_name,
-    located,
+    resolve_database,
 )
 from elanus.nodes.proxy.ddl.properties import (
     check_any_properties,
@@ -67,7 +67,7 @@ class DatabaseDdl:
             )
         check_cipher_unchanged(request.properties, request.delete_keys)
         _check_database_properties(request)
-        await self._coordinator.alter_database(located(request))
+        await self._coordinator.alter_database(resolve_database(request))
 
 
 def _check_database_properties(request: DatabaseRequest) -> None:

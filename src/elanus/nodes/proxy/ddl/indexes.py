@@ -17,7 +17,7 @@ from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.isolation import check_isolated_index
-from elanus.nodes.proxy.ddl.names import check_collection, check_index_name, check_known_name, located
+from elanus.nodes.proxy.ddl.names import check_collection, check_index_name, check_known_name, resolve_database
 from elanus.rows.schema import validate_added_field
 
 
@@ -49,8 +49,8 @@ def checked_change(entry: CollectionEntry, request: ChangeSchemaRequest) -> Chan
     return msgspec.structs.replace(request, change=msgspec.structs.replace(change, field=field, index_params=params))
 
 
-def _checked_params(entry: CollectionEntry, field: FieldSchema, given: Mapping[str, str]) -> dict[str, str]:
-    flat = {key: value for key, value in given.items() if key != NESTED}
+def _checked_params(entry: CollectionEntry, field: FieldSchema, provided: Mapping[str, str]) -> dict[str, str]:
+    flat = {key: value for key, value in provided.items() if key != NESTED}
     try:
         params = validate_definition(flat, field)
     except IndexTypeNotServedError as error:
@@ -64,7 +64,7 @@ def _checked_params(entry: CollectionEntry, field: FieldSchema, given: Mapping[s
         check_isolated_index(entry, params.get("index_type", ""))
         if params["index_type"] == "AUTOINDEX":
             return params  # Milvus reports only the metric for such an index.
-    return params | {key: given[key] for key in (NESTED,) if key in given}
+    return params | {key: provided[key] for key in (NESTED,) if key in provided}
 
 
 def _default_name(entry: CollectionEntry, field: FieldSchema, path: tuple[str, ...]) -> str:
@@ -86,12 +86,12 @@ class IndexDdl:
     async def create_index(self, request: CreateIndexRequest) -> None:
         check_known_name(request)
         entry = await self._cache.get(request)
-        await self._coordinator.create_index(located(checked_index(entry, request)))
+        await self._coordinator.create_index(resolve_database(checked_index(entry, request)))
 
     async def describe_index(self, request: IndexRequest) -> tuple[IndexReply, ...]:
         check_collection(request)
-        return await self._coordinator.describe_index(located(request))
+        return await self._coordinator.describe_index(resolve_database(request))
 
     async def drop_index(self, request: IndexRequest) -> None:
         check_collection(request)
-        await self._coordinator.drop_index(located(request))
+        await self._coordinator.drop_index(resolve_database(request))

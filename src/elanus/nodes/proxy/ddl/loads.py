@@ -18,18 +18,18 @@ def check_load_fields(entry: CollectionEntry, request: LoadRequest) -> None:
         raise RequestError("disable load partitions if partition key mode is used")
     if not request.load_fields:
         return
-    wanted = set(request.load_fields)
+    requested = set(request.load_fields)
     known = {*entry.fields, *(struct.name for struct in entry.schema.structs)}
     missing = next((name for name in request.load_fields if name not in known), None)
     if missing is not None:
         raise RequestError(f"failed to get field schema by name: fieldName({missing}) not found")
     for field in entry.schema.fields:
         role = _role(field)
-        if role and field.name not in wanted:
+        if role and field.name not in requested:
             raise BadParameterError(
                 f"load field list {list(request.load_fields)} does not contain {role} field {field.name}"
             )
-    if not any(field.name in wanted for field in entry.schema.vector_fields):
+    if not any(field.name in requested for field in entry.schema.vector_fields):
         raise BadParameterError(f"load field list {list(request.load_fields)} does not contain vector field")
 
 

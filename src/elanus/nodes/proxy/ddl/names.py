@@ -95,6 +95,6 @@ def check_known_name(request: CollectionRequest) -> None:
         raise CollectionNotFoundError(request.database or DEFAULT_DATABASE, request.collection, prefix=fault)
 
 
-def located(request: R) -> R:
+def resolve_database(request: R) -> R:
     """Return the request with the default database filled in."""
     return request if request.database else msgspec.structs.replace(request, database=DEFAULT_DATABASE)

@@ -24,7 +24,7 @@ from elanus.nodes.proxy.ddl.loads import check_load_fields
 from elanus.nodes.proxy.ddl.names import (
     check_collection,
     check_partition_name,
-    located,
+    resolve_database,
 )
 
 
@@ -39,7 +39,7 @@ class PartitionDdl:
         check_collection(request)
         check_partition_name(request.partition)
         await self._refuse_partition_key(request, "disable create partition if partition key mode is used")
-        await self._coordinator.create_partition(located(request))
+        await self._coordinator.create_partition(resolve_database(request))
 
     async def drop_partition(self, request: PartitionRequest) -> None:
         check_collection(request)
@@ -48,7 +48,7 @@ class PartitionDdl:
             raise BadParameterError("default partition cannot be deleted")
         await self._refuse_partition_key(request, "disable drop partition if partition key mode is used")
         try:
-            await self._coordinator.drop_partition(located(request))
+            await self._coordinator.drop_partition(resolve_database(request))
         except PartitionNotFoundError:
             return  # As in Milvus, dropping a missing partition succeeds.
 
@@ -72,18 +72,18 @@ class PartitionDdl:
         check_collection(request)
         if request.load_fields or request.partitions:
             check_load_fields(await self._cache.get(request), request)
-        await self._coordinator.load(located(request))
+        await self._coordinator.load(resolve_database(request))
 
     async def release(self, request: PartitionsRequest) -> None:
         check_collection(request)
         if request.partitions:
             await self._refuse_partition_key(request, "disable release partitions if partition key mode is used")
-        await self._coordinator.release(located(request))
+        await self._coordinator.release(resolve_database(request))
 
     async def load_state(self, request: PartitionsRequest) -> LoadState:
         check_collection(request)
         try:
-            return await self._coordinator.load_state(located(request))
+            return await self._coordinator.load_state(resolve_database(request))
         except CollectionNotFoundError:
             return LoadState(LoadStatus.NOT_EXIST, 0)
 

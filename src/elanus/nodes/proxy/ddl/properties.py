@@ -68,9 +68,9 @@ def check_any_properties(properties: Mapping[str, str]) -> None:
         if count is None or count < 0:
             raise BadParameterError(f"invalid {key} value: {properties[key]}, expected: a whole number")
     for key, value in _UNSERVED_KEYS.items():
-        given = properties.get(key, "")
-        if given.lower() == value:
-            raise UnsupportedError(f"property {key}={given}")
+        provided = properties.get(key, "")
+        if provided.lower() == value:
+            raise UnsupportedError(f"property {key}={provided}")
     if TIMEZONE_PROPERTY in properties:
         check_timezone(properties[TIMEZONE_PROPERTY])
 
@@ -174,12 +174,12 @@ def check_change(request: AlterPropertiesRequest, entry: CollectionEntry) -> Non
     load, warmup) cannot change.
     """
     if not request.field and not request.index_name:
-        kept = {
+        retained = {
             key: value for key, value in entry.view.description.properties.items() if key not in request.delete_keys
         }
-        check_expiry(kept | request.properties, entry.schema)
-        given = request.properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false")
-        if given.lower() == "true" and not entry.schema.primary.auto_id:
+        check_expiry(retained | request.properties, entry.schema)
+        provided = request.properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false")
+        if provided.lower() == "true" and not entry.schema.primary.auto_id:
             raise BadParameterError(f"the value for {ALLOW_INSERT_AUTO_ID_PROPERTY} must be false when autoID is false")
     if request.index_name:
         _check_index_keys(request)

@@ -25,7 +25,7 @@ WAIT_MS_MIN: Final = 1.0
 _INDEXABLE_TESTS: Final = ("Compare", "Between", "InSet", "Contains", "Like", "Spatial")
 
 
-class _Evidence:
+class _ProfileFacts:
     """A finished read: its collection, reply and profile."""
 
     def __init__(self, entry: CollectionEntry, profile: Stage, reply: SearchReply | QueryReply) -> None:
@@ -52,15 +52,15 @@ class _Evidence:
 
 def advice_for(entry: CollectionEntry, profile: Stage, reply: SearchReply | QueryReply) -> tuple[Advice, ...]:
     """Return the advice that applies, the largest saving first."""
-    evidence = _Evidence(entry, profile, reply)
-    found = [(share, advice) for rule in _RULES for share, advice in rule(evidence) if share >= SHARE_MIN]
+    facts = _ProfileFacts(entry, profile, reply)
+    found = [(share, advice) for rule in _RULES for share, advice in rule(facts) if share >= SHARE_MIN]
     return tuple(advice for _, advice in sorted(found, key=lambda pair: -pair[0]))
 
 
-def _scanned_predicates(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
+def _scanned_predicates(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
     """Suggest an index for a field that filters scan. Growing segments have no scalar indexes, so they do not count."""
-    entry, scans = evidence.entry, defaultdict[tuple[str, tuple[str | int, ...]], list[Stage]](list)
-    for one in (inner for sealed in evidence.profile.named("sealed") for inner in sealed.named("predicate")):
+    entry, scans = facts.entry, defaultdict[tuple[str, tuple[str | int, ...]], list[Stage]](list)
+    for one in (inner for sealed in facts.profile.named("sealed") for inner in sealed.named("predicate")):
         if one.details.get("method") == "scan" and one.details["test"] in _INDEXABLE_TESTS:
             scans[one.details["field"], tuple(one.details.get("path", ()))].append(one)
     for (name, path), stages in scans.items():
@@ -72,7 +72,7 @@ def _scanned_predicates(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
         is_json = field.data_type is DataType.JSON
         if any(not is_json or path[: len(own := index.document_path(field))] == own for index in indexes):
             continue
-        share, label = evidence.share(stages), path_label(name, path, is_dynamic=name not in entry.fields)
+        share, label = facts.share(stages), path_label(name, path, is_dynamic=name not in entry.fields)
         message = f"An index on `{label}` would spare up to {share:.0%} of the time: the filter scanned {rows:,} rows."
         yield share, Advice(kind="scalar_index", message=message, field=label)
 
@@ -83,18 +83,18 @@ def path_label(name: str, path: tuple[str | int, ...], *, is_dynamic: bool) -> s
     return name + "".join(f'["{step}"]' if isinstance(step, str) else f"[{step}]" for step in steps)
 
 
-def _unindexed_vectors(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
+def _unindexed_vectors(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
     """Point out vectors that were scanned because they have no index, not because a filter or `exact` chose a scan."""
     scans = defaultdict[tuple[int, bool], list[tuple[Stage, Stage]]](list)
-    for field_id, segment, search in evidence.segment_searches():
+    for field_id, segment, search in facts.segment_searches():
         is_scan = search.details.get("strategy") == SCAN and search.details.get("scanned", 0) >= ROWS_MIN
         if not search.details.get("exact") and (
             search.details.get("strategy") == INTERIM or (is_scan and "index" not in search.details)
         ):
             scans[field_id, segment.details["segment_id"] == "growing"].append((segment, search))
     for (field_id, is_growing), pairs in scans.items():
-        name, index = evidence.field_name(field_id), evidence.entry.indexes.get(field_id)
-        share, rows = evidence.share(search for _, search in pairs), sum(one.details["rows"] for one, _ in pairs)
+        name, index = facts.field_name(field_id), facts.entry.indexes.get(field_id)
+        share, rows = facts.share(search for _, search in pairs), sum(one.details["rows"] for one, _ in pairs)
         if index is None or rows < ROWS_MIN:
             continue
         taking = f"{rows:,} rows took {share:.0%} of the time"
@@ -107,15 +107,15 @@ def _unindexed_vectors(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
         yield share, Advice(kind=kind, message=f"Searching {taking}: {remedy}", field=name)
 
 
-def _fallbacks(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
+def _fallbacks(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
     """Point out a filter that rejects the query's neighbours, so that the index was searched in vain."""
     searches = [
         search
-        for _, segment, search in evidence.segment_searches()
+        for _, segment, search in facts.segment_searches()
         if THEN in search.details.get("strategy", "")
         and any(one.details.get("selectivity", 1) < 1 for one in segment.named("filter"))
     ]
-    share = evidence.share(searches)
+    share = facts.share(searches)
     message = (
         f"The filter rejects the rows nearest to the query, so the index gave way to a scan ({share:.0%} of the time). "
         "If most searches filter on one field, make it the partition key."
@@ -123,21 +123,21 @@ def _fallbacks(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
     yield share, Advice(kind="partition_key", message=message)
 
 
-def _small_segments(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
-    sealed = [one for node in evidence.profile.named("sealed") for one in node.named("segment")]
+def _small_segments(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
+    sealed = [one for node in facts.profile.named("sealed") for one in node.named("segment")]
     small = [one for one in sealed if one.details["rows"] < SMALL_SEGMENT_ROWS]
     count = len({one.details["segment_id"] for one in small})
     # Compaction merges within a shard and partition, so each keeps one segment.
-    if count >= max(SEGMENTS_MIN, 2 * len(evidence.entry.shards) * len(evidence.entry.partitions)):
-        share = evidence.share(small)
+    if count >= max(SEGMENTS_MIN, 2 * len(facts.entry.shards) * len(facts.entry.partitions)):
+        share = facts.share(small)
         message = f"{count} small segments took {share:.0%} of the time. `compact` merges them."
         yield share, Advice(kind="compact", message=message)
 
 
-def _large_outputs(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
-    largest = max(evidence.reply.fields, key=lambda one: one.column.nbytes, default=None)
+def _large_outputs(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
+    largest = max(facts.reply.fields, key=lambda one: one.column.nbytes, default=None)
     if largest is not None and largest.column.nbytes >= FETCHED_BYTES_MIN and not largest.field.is_primary:
-        share = evidence.share([*evidence.profile.named("fetch"), *evidence.profile.named("reply")])
+        share = facts.share([*facts.profile.named("fetch"), *facts.profile.named("reply")])
         message = (
             f"Fetching output fields took {share:.0%} of the time. The largest is `{largest.field.name}` "
             f"({largest.column.nbytes // 1024:,} KiB): leave it out unless you need it."
@@ -145,15 +145,15 @@ def _large_outputs(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
         yield share, Advice(kind="output_fields", message=message, field=largest.field.name)
 
 
-def _strong_waits(evidence: _Evidence) -> Iterator[tuple[float, Advice]]:
-    waits = [one for one in evidence.profile.named("wait") if one.details.get("consistency") == "Strong"]
+def _strong_waits(facts: _ProfileFacts) -> Iterator[tuple[float, Advice]]:
+    waits = [one for one in facts.profile.named("wait") if one.details.get("consistency") == "Strong"]
     if any(one.duration_ms >= WAIT_MS_MIN for one in waits):
-        share = evidence.share(waits)
+        share = facts.share(waits)
         message = f"Waiting for Strong consistency took {share:.0%} of the time. Bounded and Session rarely wait."
         yield share, Advice(kind="consistency", message=message)
 
 
-_RULES: Final[tuple[Callable[[_Evidence], Iterator[tuple[float, Advice]]], ...]] = (
+_RULES: Final[tuple[Callable[[_ProfileFacts], Iterator[tuple[float, Advice]]], ...]] = (
     _scanned_predicates,
     _unindexed_vectors,
     _fallbacks,

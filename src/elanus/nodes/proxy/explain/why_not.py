@@ -50,14 +50,14 @@ async def diagnose(reader: Reader, entry: CollectionEntry, request: SearchReques
     _check_supported(entry, request, plan)
     typed_key = key if entry.primary.data_type.is_string else parse_int64(key)
     if typed_key is None:
-        raise BadParameterError(f"the primary key {entry.primary.name} is an Int64, but the id is {_quoted(key)}")
+        raise BadParameterError(f"the primary key {entry.primary.name} is an Int64, but the id is {_quote(key)}")
     fresh = freshness(request.consistency, entry)
     if request.ids is not None:
-        request, places = await reader.with_stored_vectors(entry, request, plan, fresh)
-        if not len(places):
+        request, positions = await reader.with_stored_vectors(entry, request, plan, fresh)
+        if not len(positions):
             raise BadParameterError("the row in `ids` has no vector, so the search returns nothing")
     read = replace(await reader.search_read(entry, request, plan, fresh), output_field_ids=_ranking_fields(plan))
-    (hits,) = await reader.searched(entry, [read], one_timestamp=True)
+    (hits,) = await reader.search_shards(entry, [read], one_timestamp=True)
     return await _Diagnosis(reader, entry, plan, read, hits, typed_key).run()
 
 
@@ -92,26 +92,28 @@ class _Diagnosis:
         self._vector: VectorQuery = read.vector
         self._hits = hits
         self._key = key
-        self._row = f"Row {_quoted(key)}"
+        self._row = f"Row {_quote(key)}"
         self._only_row: dict[str, Any] = {"filter": f"{entry.primary.name} in {{keys}}", "templates": {"keys": [key]}}
         self._known: dict[str, Any] = {}
         """The members of `WhyNot` that have been established."""
 
     async def run(self) -> WhyNot:
         """Return the first cause that applies."""
-        page, place = page_of(self._hits, self._plan.limit, self._plan.offset), self._place(self._hits)
+        page, rank_text = page_of(self._hits, self._plan.limit, self._plan.offset), self._position(self._hits)
         if len(page.scores):
             self._known["cutoff_score"] = _short(page.scores[-1])
-        if place is not None and self._place(page) is not None:
-            score = _short(self._hits.scores[place])
-            message = f"{self._row} is returned: it is ranked {_ordinal(place + 1)} with the score {score}."
-            return self._because(Cause.RETURNED, message, rank=place + 1, score=score)
-        return await self._absent() or await self._out_of_scope() or await self._rejected() or await self._ranked()
+        if rank_text is not None and self._position(page) is not None:
+            score = _short(self._hits.scores[rank_text])
+            message = f"{self._row} is returned: it is ranked {_ordinal(rank_text + 1)} with the score {score}."
+            return self._because(Cause.RETURNED, message, rank=rank_text + 1, score=score)
+        return (
+            await self._absent() or await self._out_of_scope() or await self._check_row() or await self._diagnose_rank()
+        )
 
     def _because(self, cause: Cause, message: str, **members: Any) -> WhyNot:
         return WhyNot(id=self._key, cause=cause, message=message, **self._known | members)
 
-    def _place(self, hits: Hits) -> int | None:
+    def _position(self, hits: Hits) -> int | None:
         keys = listed(hits.keys)
         return keys.index(self._key) if self._key in keys else None
 
@@ -131,7 +133,9 @@ class _Diagnosis:
     async def _search(self, read: ShardRead, **changes: Any) -> Hits:
         """Run a variation of the search, with these changes to its `VectorQuery`."""
         assert read.vector is not None
-        return (await self._reader.searched(self._entry, [replace(read, vector=replace(read.vector, **changes))]))[0]
+        return (await self._reader.search_shards(self._entry, [replace(read, vector=replace(read.vector, **changes))]))[
+            0
+        ]
 
     # --- is the row there? ------------------------------------------------------------------------------------------
     async def _absent(self) -> WhyNot | None:
@@ -162,7 +166,7 @@ class _Diagnosis:
         named = self._plan.read.partition_ids
         if named != self._entry.readable_partition_ids and not (await self._lookup(partition_ids=named)).row_count:
             partition = await self._partition()
-            message = f"{self._row} is in the partition {_quoted(partition)}, which the search does not name."
+            message = f"{self._row} is in the partition {_quote(partition)}, which the search does not name."
             return self._because(Cause.OTHER_PARTITION, message, partition=partition)
         if self._read.ignore_growing and not (await self._lookup(partition_ids=named, ignore_growing=True)).row_count:
             message = f"{self._row} is in a growing segment, and the search sets ignore_growing."
@@ -178,14 +182,14 @@ class _Diagnosis:
             left = half if (await self._lookup(partition_ids=tuple(half))).row_count else left[len(half) :]
         return names[left[0]]
 
-    async def _rejected(self) -> WhyNot | None:
+    async def _check_row(self) -> WhyNot | None:
         """Check the row's own values: its vector and the fields that the filter reads."""
         entry, read, field = self._entry, self._read, self._plan.field
-        wanted = checked_filter(entry, read.filter, read.templates, zone=read.timezone).field_ids
+        bound_filter = checked_filter(entry, read.filter, read.templates, zone=read.timezone).field_ids
         may_be_null = (field.nullable or field.is_function_output) and not field.holds_terms
         if not read.filter and not may_be_null:
             return None
-        field_ids = tuple(sorted(wanted | {field.field_id} if may_be_null else wanted))
+        field_ids = tuple(sorted(bound_filter | {field.field_id} if may_be_null else bound_filter))
         row = await self._lookup(
             partition_ids=self._plan.read.partition_ids, ignore_growing=read.ignore_growing, output_field_ids=field_ids
         )
@@ -201,7 +205,7 @@ class _Diagnosis:
         return None
 
     # --- where does it rank? ----------------------------------------------------------------------------------------
-    async def _ranked(self) -> WhyNot:
+    async def _diagnose_rank(self) -> WhyNot:
         vector, truth = self._vector, exact(self._read)
         alone = replace(truth, **self._only_row)
         scored = await self._search(alone, k=1, radius=None, range_filter=None, boosting=None)
@@ -214,11 +218,11 @@ class _Diagnosis:
             message = f"{self._row} has the score {score}, outside the range of radius {vector.radius:g}{inner}."
             return self._because(Cause.OUT_OF_RANGE, message)
         rank = self._known["rank"] = await self._rank(truth)
-        place = f"below the first {TOP_K_MAX:,} rows" if rank is None else _ordinal(rank)
-        ranked = f"{self._row} is ranked {place} with the score {score}" + " before boosts" * bool(vector.boosting)
+        rank_text = f"below the first {TOP_K_MAX:,} rows" if rank is None else _ordinal(rank)
+        ranked = f"{self._row} is ranked {rank_text} with the score {score}" + " before boosts" * bool(vector.boosting)
         best = await self._search(truth)
-        is_on_page = self._place(page_of(best, self._plan.limit, self._plan.offset)) is not None
-        if self._place(self._hits) is not None or (self._place(best) is not None and not is_on_page):
+        is_on_page = self._position(page_of(best, self._plan.limit, self._plan.offset)) is not None
+        if self._position(self._hits) is not None or (self._position(best) is not None and not is_on_page):
             return self._because(Cause.BEFORE_OFFSET, f"{ranked}, and the offset {self._plan.offset} skips it.")
         if is_on_page:
             found_with = await self._sufficient_params()
@@ -234,8 +238,8 @@ class _Diagnosis:
     async def _rank(self, truth: ShardRead) -> int | None:
         for depth in RANK_DEPTHS:
             hits = await self._search(replace(truth, output_field_ids=()), k=depth, grouping=None, boosting=None)
-            if (place := self._place(hits)) is not None:
-                return place + 1
+            if (rank_text := self._position(hits)) is not None:
+                return rank_text + 1
         return None
 
     async def _sufficient_params(self) -> dict[str, int] | None:
@@ -256,12 +260,12 @@ class _Diagnosis:
 
         async def finds(value: int) -> bool:
             return (
-                self._place(await self._search(with_params(self._read, **{EFFORT: None}, **params_at(value))))
+                self._position(await self._search(with_params(self._read, **{EFFORT: None}, **params_at(value))))
                 is not None
             )
 
-        given = self._vector.params.get(names[0], 0)
-        low = math.ceil(given) if len(names) == 1 else 0
+        requested = self._vector.params.get(names[0], 0)
+        low = math.ceil(requested) if len(names) == 1 else 0
         high = max(2 * low, 1)
         while high <= EFFORT_MAX and not await finds(high):
             low, high = high, 2 * high
@@ -280,11 +284,11 @@ def _remedy(found_with: dict[str, int] | None) -> str:
 
 
 def _failure(clause: Clause) -> str:
-    values = ", ".join(f"{name} is {_quoted(value)}" for name, value in clause.values.items())
+    values = ", ".join(f"{name} is {_quote(value)}" for name, value in clause.values.items())
     return f"`{_cut(clause.clause)}`: {values}." if values else f"`{_cut(clause.clause)}`."
 
 
-def _quoted(value: Any) -> str:
+def _quote(value: Any) -> str:
     return _cut(msgspec.json.format(msgspec.json.encode(value), indent=0).decode())
 
 

@@ -54,11 +54,11 @@ class ReadDispatcher:
         if reply is not None:
             return reply
         check_known_name(request)
-        return await self._marked(request, self._search)
+        return await self._search_and_highlight(request, self._search)
 
     async def hybrid_search(self, request: HybridSearchRequest) -> SearchReply:
         check_known_name(request)
-        return await self._marked(request, self._hybrid.search)
+        return await self._search_and_highlight(request, self._hybrid.search)
 
     async def query(self, request: QueryRequest) -> QueryReply:
         reply = await self._prepared.query(request) if request.pattern and not is_recording() else None
@@ -67,7 +67,9 @@ class ReadDispatcher:
         check_collection(request)
         return await self._reader.query(request)
 
-    async def _marked(self, request: AnySearch, search: Callable[[AnySearch], Awaitable[SearchReply]]) -> SearchReply:
+    async def _search_and_highlight(
+        self, request: AnySearch, search: Callable[[AnySearch], Awaitable[SearchReply]]
+    ) -> SearchReply:
         """Run the search and apply its highlighters to the hits."""
         if not highlighted(request):
             return await search(request)

@@ -68,7 +68,7 @@ class FacetReader:
         check_grouped(plan.field, Metric(plan.metric), facets.grouping, is_ranged=plan.radius is not None)
         fields = _shown_fields(request, plan)
         plan = plan.grouped(facets.grouping)
-        hits = await self._reader.hits(entry, request, plan, facets.read_ids)
+        hits = await self._reader.search_hits(entry, request, plan, facets.read_ids)
         return await run_or_offload(self._reader.compute, merging_us([hits]), _reply, entry, plan, facets, fields, hits)
 
 
@@ -87,25 +87,25 @@ class Facets(NamedTuple):
 # --- request --------------------------------------------------------------------------------------------------------
 def facets_of(entry: CollectionEntry, request: SearchRequest, query_count: int) -> Facets:
     """Validate the aggregation and plan it. Raises client-facing errors."""
-    asked = request.aggregation
+    requested = request.aggregation
     _check_combinations(request)
-    if len(asked) > LEVEL_COUNT_MAX:
+    if len(requested) > LEVEL_COUNT_MAX:
         raise BadParameterError(f"search_aggregation nesting exceeds max {LEVEL_COUNT_MAX} levels")
-    names = [name for level in asked for name in level.fields]
+    names = [name for level in requested for name in level.fields]
     if len(names) > KEY_COUNT_MAX:
         raise BadParameterError(f"search_aggregation has more than {KEY_COUNT_MAX} fields")
-    repeated = next((name for place, name in enumerate(names) if name in names[:place]), None)
+    repeated = next((name for position, name in enumerate(names) if name in names[:position]), None)
     if repeated is not None:
         raise BadParameterError(f"search_aggregation field '{repeated}' is used more than once")
-    top = max(1, *(level.top_hits or 0 for level in asked))
-    k = prod(_searched_size(level) for level in asked)
+    top = max(1, *(level.top_hits or 0 for level in requested))
+    k = prod(_searched_size(level) for level in requested)
     if query_count * k * top > ENTRY_COUNT_MAX:
         raise BadParameterError(
             f"number of search_aggregation result entries is too large: {query_count} queries, {k} buckets and {top} "
             f"hits of each make more than {ENTRY_COUNT_MAX}; ask for fewer"
         )
-    keys = tuple(tuple(_key(entry, name) for name in level.fields) for level in asked)
-    made = [_level(entry, level, own) for level, own in zip(asked, keys, strict=True)]
+    keys = tuple(tuple(_key(entry, name) for name in level.fields) for level in requested)
+    made = [_level(entry, level, own) for level, own in zip(requested, keys, strict=True)]
     levels = tuple(level for level, _ in made)
     grouping = grouping_by([field for own in keys for field in own], top, is_strict=True)
     return Facets(
@@ -153,36 +153,38 @@ def _field(entry: CollectionEntry, name: str, use: str) -> FieldSchema:
 
 
 def _level(
-    entry: CollectionEntry, asked: BucketLevel, keys: tuple[FieldSchema, ...]
+    entry: CollectionEntry, requested: BucketLevel, keys: tuple[FieldSchema, ...]
 ) -> tuple[BoundLevel, tuple[FieldSchema, ...]]:
     if not keys:
         raise BadParameterError("search_aggregation needs at least one field")
-    metrics = [_metric(entry, one) for one in asked.metrics]
-    places = {one.alias: metric_id(place) for place, one in enumerate(asked.metrics)}
+    metrics = [_metric(entry, one) for one in requested.metrics]
+    positions = {one.alias: metric_id(position) for position, one in enumerate(requested.metrics)}
     key_ids = tuple(field.field_id for field in keys)
     order: list[OrderKey] = []
-    for one in asked.order:
-        ids = key_ids if one.name == "_key" else (COUNT_ID,) if one.name == "_count" else (places.get(one.name),)
+    for one in requested.order:
+        ids = key_ids if one.name == "_key" else (COUNT_ID,) if one.name == "_count" else (positions.get(one.name),)
         for found in ids:
             if found is None:
                 raise BadParameterError(f'order key "{one.name}" is neither reserved key nor metric alias')
             order.append(_directed(found, one))
     level = BoundLevel(
         key_ids=key_ids,
-        size=asked.size,
+        size=requested.size,
         metrics=tuple(aggregate for aggregate, _ in metrics),
         order=tuple(order),
-        top=asked.top_hits or 0,
-        sort=tuple(_directed(_sorted_id(entry, one.name), one) for one in asked.sort),
+        top=requested.top_hits or 0,
+        sort=tuple(_directed(_sorted_id(entry, one.name), one) for one in requested.sort),
     )
     return level, tuple(field for _, field in metrics)
 
 
-def _directed(found: int, asked: NamedOrder) -> OrderKey:
-    descending = _DIRECTIONS.get(asked.direction.lower())
+def _directed(found: int, requested: NamedOrder) -> OrderKey:
+    descending = _DIRECTIONS.get(requested.direction.lower())
     if descending is None:
-        raise BadParameterError(f"invalid order direction '{asked.direction}' for '{asked.name}', expect asc or desc")
-    return OrderKey(found, descending, asked.nulls_first)
+        raise BadParameterError(
+            f"invalid order direction '{requested.direction}' for '{requested.name}', expect asc or desc"
+        )
+    return OrderKey(found, descending, requested.nulls_first)
 
 
 def _sorted_id(entry: CollectionEntry, name: str) -> int:
@@ -194,15 +196,15 @@ def _sorted_id(entry: CollectionEntry, name: str) -> int:
     return field.field_id
 
 
-def _metric(entry: CollectionEntry, asked: BucketMetric) -> tuple[Aggregate, FieldSchema]:
+def _metric(entry: CollectionEntry, requested: BucketMetric) -> tuple[Aggregate, FieldSchema]:
     """Return a metric's aggregate and the field that describes its result."""
-    function, name = asked.function.lower(), asked.field
+    function, name = requested.function.lower(), requested.field
     if function not in _FUNCTIONS:
         raise BadParameterError(
-            f"metric '{asked.alias}' has unknown op '{asked.function}', expect {'|'.join(_FUNCTIONS)}"
+            f"metric '{requested.alias}' has unknown op '{requested.function}', expect {'|'.join(_FUNCTIONS)}"
         )
     if name == "*" and function == "count":
-        return Aggregate("count"), FieldSchema(0, asked.alias, DataType.INT64)
+        return Aggregate("count"), FieldSchema(0, requested.alias, DataType.INT64)
     field_id, kind = SCORE_ID, DataType.FLOAT
     if name != _SCORE:
         field = _field(entry, name, "metric")
@@ -210,11 +212,13 @@ def _metric(entry: CollectionEntry, asked: BucketMetric) -> tuple[Aggregate, Fie
     compares = function in ("min", "max") and kind in (DataType.VARCHAR, DataType.TIMESTAMPTZ)
     counts = function == "count" and kind is not DataType.JSON and name != _SCORE and not kind.is_vector
     if not (counts or compares or (kind.is_number and function != "count")):
-        raise BadParameterError(f"metric '{asked.alias}': {function} is not supported on '{name}' of type {kind.label}")
+        raise BadParameterError(
+            f"metric '{requested.alias}': {function} is not supported on '{name}' of type {kind.label}"
+        )
     outcomes = {"count": DataType.INT64, "avg": DataType.DOUBLE}
     if function == "sum":
         kind = DataType.DOUBLE if kind.is_floating else DataType.INT64
-    return Aggregate(function, field_id), FieldSchema(0, asked.alias, outcomes.get(function, kind))
+    return Aggregate(function, field_id), FieldSchema(0, requested.alias, outcomes.get(function, kind))
 
 
 def _read_ids(levels: Sequence[BoundLevel]) -> Iterator[int]:
@@ -253,15 +257,15 @@ def _reply(
     replies = [
         BucketsReply(
             per_parent=level.per_parent,
-            keys=_shown(facets.keys[place], level.keys, form),
+            keys=_shown(facets.keys[position], level.keys, form),
             counts=level.counts,
-            metrics=_shown(facets.metrics[place], level.metrics, form),
+            metrics=_shown(facets.metrics[position], level.metrics, form),
             per_bucket=level.per_bucket,
             hit_keys=hits.keys.take(level.hits),
             scores=hits.scores[level.hits],
             fields=_shown(fields, [hits.fields[field.field_id].take(level.hits) for field in fields], form),
         )
-        for place, level in enumerate(found)
+        for position, level in enumerate(found)
     ]
     return SearchReply(
         collection=entry.name,

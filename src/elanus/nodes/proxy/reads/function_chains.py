@@ -51,9 +51,9 @@ async def chained_hits(entry: CollectionEntry, compute: Compute, hits: Hits, cha
     run, cost_us = ChainRun(hits, chain), merging_us([hits])
     for step in chain.steps:
         if isinstance(step, Map) and isinstance(step.expression, ModelRelevance):
-            asked = step.expression
-            judge = entry.services.models.judge(asked.params)
-            scores = await judge.scores(asked.queries, run.counts.tolist(), run.column(asked.input).values)
+            requested = step.expression
+            judge = entry.services.models.judge(requested.params)
+            scores = await judge.scores(requested.queries, run.counts.tolist(), run.column(requested.input).values)
             run.write(step.output, Column(scores))
         else:
             await run_or_offload(compute, cost_us, run.apply, step)

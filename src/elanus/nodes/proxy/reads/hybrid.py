@@ -29,8 +29,8 @@ from elanus.nodes.proxy.reads.function_chains import chained_hits, check_rerank_
 from elanus.nodes.proxy.reads.grouping import grouping_of, outgoing_groups
 from elanus.nodes.proxy.reads.outputs import outgoing, resolve_outputs
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of, with_fields
-from elanus.nodes.proxy.reads.reduce import page_of, rounded_half_up
-from elanus.nodes.proxy.reads.rerank import check_model, ranked
+from elanus.nodes.proxy.reads.reduce import page_of, round_half_up
+from elanus.nodes.proxy.reads.rerank import check_model, rank
 from elanus.nodes.proxy.reads.search_by_ids import no_hits, spread
 from elanus.nodes.proxy.reads.search_plan import (
     SearchPlan,
@@ -76,7 +76,7 @@ class _SubSearch(NamedTuple):
 
     plan: SearchPlan
     read: ShardRead | None
-    places: Rows | None
+    positions: Rows | None
 
     @property
     def metric(self) -> Metric:
@@ -110,7 +110,7 @@ class HybridReader:
         metrics = [single.metric for single in singles]
         if not finds_elements:
             parts = await run_or_offload(self._reader.compute, merging_us(parts), _rows_of, singles, parts)
-        fused = await ranked(entry, self._reader.compute, parts, metrics, ranking.ranker, ranking.order)
+        fused = await rank(entry, self._reader.compute, parts, metrics, ranking.ranker, ranking.order)
         if ranking.chain is not None:
             fused = await chained_hits(entry, self._reader.compute, fused, ranking.chain)
         hits = page_of(fused, ranking.limit, ranking.offset)
@@ -119,7 +119,7 @@ class HybridReader:
             primary_field=entry.primary.name,
             counts=hits.counts,
             keys=hits.keys,
-            scores=rounded_half_up(hits.scores, ranking.decimals),
+            scores=round_half_up(hits.scores, ranking.decimals),
             fields=outgoing(outputs, hits.fields, len(hits.keys), time_form),
             output_fields=outputs.names,
             groups=outgoing_groups(entry, ranking.grouping, hits, time_form),
@@ -136,30 +136,30 @@ class HybridReader:
         ranking: _Ranking,
         fresh: Freshness,
     ) -> _SubSearch:
-        request = _narrowed(whole, one)
+        request = _narrow(whole, one)
         if request.function_score is not None and ranker_of(request.function_score, entry.schema, 1) is not None:
             raise RequestError("a single search of a hybrid search takes boosts only, no ranker")
         if any(chain.stage == Stage.WHOLE for chain in request.chains):
             raise BadParameterError("function chain stage L2Rerank is not supported in one search of a hybrid search")
-        plan, places = search_plan(entry, request, is_part=True), None
+        plan, positions = search_plan(entry, request, is_part=True), None
         if request.ids is not None:
-            request, places = await self._reader.with_stored_vectors(entry, request, plan, fresh)
-            if not len(places):
-                return _SubSearch(plan, None, places)
+            request, positions = await self._reader.with_stored_vectors(entry, request, plan, fresh)
+            if not len(positions):
+                return _SubSearch(plan, None, positions)
         read = await self._reader.search_read(entry, request, plan, fresh)
-        return _SubSearch(plan, with_fields(entry, read, ranking.read_ids), places)
+        return _SubSearch(plan, with_fields(entry, read, ranking.read_ids), positions)
 
     async def _hits(self, entry: CollectionEntry, singles: Sequence[_SubSearch], query_count: int) -> list[Hits]:
         """Return the hits of each sub-search."""
         reads = [single.read for single in singles if single.read is not None]
-        answers = iter(await self._reader.searched(entry, reads) if reads else ())
+        responses = iter(await self._reader.search_shards(entry, reads) if reads else ())
         parts: list[Hits] = []
         for single in singles:
             if single.read is None:
                 parts.append(no_hits(entry, query_count))
                 continue
-            hits = next(answers)
-            parts.append(hits if single.places is None else spread(hits, single.places, query_count))
+            hits = next(responses)
+            parts.append(hits if single.positions is None else spread(hits, single.positions, query_count))
         return parts
 
 
@@ -192,7 +192,7 @@ def _query_count(request: HybridSearchRequest) -> int:
     return counts.pop()
 
 
-def _narrowed(whole: HybridSearchRequest, one: SearchRequest) -> SearchRequest:
+def _narrow(whole: HybridSearchRequest, one: SearchRequest) -> SearchRequest:
     """Return a sub-search as it is run. Without a limit of its own, it searches to the maximum depth."""
     params = {key: value for key, value in one.params.items() if key != "offset" and key not in _GROUPING_KEYS}
     if iterates(params) or params.get("search_iter_v2", "").lower() == "true":

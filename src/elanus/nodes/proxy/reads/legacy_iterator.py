@@ -27,7 +27,7 @@ from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.search_plan import iterates, query_bytes, search_plan
 from elanus.nodes.proxy.shard_router import ShardRouter
 
-KEPT_MAX: Final = 4096
+CACHED_ITERATORS_MAX: Final = 4096
 """Number of iterators for which the proxy remembers whether the user set an outer bound."""
 _EDGES: Final = ("radius", "range_filter")
 
@@ -55,7 +55,7 @@ class LegacyIteratorReader:
         identity = _identity(request, reply.session_timestamp)
         # If two iterators are indistinguishable, treat them as unbounded only if both are.
         self._is_open[identity] = self._is_open.pop(identity, True) and plan.radius is None
-        if len(self._is_open) > KEPT_MAX:
+        if len(self._is_open) > CACHED_ITERATORS_MAX:
             self._is_open.popitem(last=False)
         return reply
 
@@ -79,7 +79,7 @@ def _identity(request: SearchRequest, timestamp: int) -> bytes:
     """Return a key shared by all batches of an iterator. It omits the filter, limit and bounds, which vary."""
     engine = {key: value for key, value in _engine(request).items() if key not in _EDGES}
     params = {key: value for key, value in request.params.items() if key not in (*_EDGES, "params", "topk", "limit")}
-    told = json.dumps(
+    identity = json.dumps(
         [request.database, request.collection, request.partitions, params, engine, timestamp], sort_keys=True
     )
-    return blake2b(told.encode() + query_bytes(request), digest_size=16).digest()
+    return blake2b(identity.encode() + query_bytes(request), digest_size=16).digest()

@@ -36,13 +36,13 @@ class OrderPart(NamedTuple):
 def order_parts(text: str) -> Sequence[OrderPart]:
     """Parse `name[:asc|desc[:nulls_first|nulls_last]],…`. By default NULL sorts as the largest value."""
     parts = []
-    place = 0
-    while place < len(text):
-        found = _PART.match(text, place)
+    position = 0
+    while position < len(text):
+        found = _PART.match(text, position)
         if found is None:
-            raise BadParameterError(f"invalid order_by field '{text[place:]}', {_FORM}")
+            raise BadParameterError(f"invalid order_by field '{text[position:]}', {_FORM}")
         name, words = found.group(1).strip(), [word.strip().lower() for word in found.group(2).split(":")[1:]]
-        place = found.end()
+        position = found.end()
         if name or words:
             parts.append(_part(name, words))
     return parts

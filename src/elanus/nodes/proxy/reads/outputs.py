@@ -32,7 +32,7 @@ class Outputs(NamedTuple):
     keys: tuple[str, ...] = ()
 
 
-def resolve_outputs(entry: CollectionEntry, wanted: Sequence[str], *, with_primary: bool) -> Outputs:
+def resolve_outputs(entry: CollectionEntry, requested: Sequence[str], *, with_primary: bool) -> Outputs:
     """Resolve output field names. `*` means every retrievable field, and an undeclared name is a dynamic field key.
 
     Names are returned as requested, so pymilvus finds no key for `$meta["k"]`, as with Milvus. `with_primary` adds the
@@ -41,7 +41,7 @@ def resolve_outputs(entry: CollectionEntry, wanted: Sequence[str], *, with_prima
     names: dict[str, None] = {}
     fields: dict[str, FieldSchema] = {}
     keys: dict[str, None] = {}
-    for name in wanted:
+    for name in requested:
         if name == "*":
             # Oldest first: clients let a field added later override a dynamic key of the same name.
             for field in sorted(entry.schema.fields, key=lambda one: one.field_id):
@@ -61,7 +61,7 @@ def resolve_outputs(entry: CollectionEntry, wanted: Sequence[str], *, with_prima
         fields[field.name] = field
         if field.is_dynamic and name != field.name:
             keys[_key_in(name)] = None
-    if not {"*", DYNAMIC_FIELD_NAME}.isdisjoint(wanted):
+    if not {"*", DYNAMIC_FIELD_NAME}.isdisjoint(requested):
         keys.clear()
     primary = entry.primary
     if with_primary and primary.name not in fields:

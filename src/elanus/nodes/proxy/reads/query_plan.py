@@ -34,7 +34,7 @@ class Cursor(NamedTuple):
     """Where the last batch of an element query ended: the primary key as text, and its last element's offset."""
 
     key: str
-    place: int
+    position: int
 
 
 class QueryPlan(NamedTuple):
@@ -124,8 +124,8 @@ def _new_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
 
 
 def _check_identity(entry: CollectionEntry, params: Mapping[str, str]) -> None:
-    asked = params.get("collection_id", "")
-    if asked and asked != str(entry.collection_id):
+    requested = params.get("collection_id", "")
+    if requested and requested != str(entry.collection_id):
         raise BadParameterError(
             "Input collection id is not consistent to collectionID in the context,alias or database may have changed"
         )
@@ -139,10 +139,10 @@ def _window(params: Mapping[str, str]) -> tuple[int, int]:
 
 
 def _cursor(params: Mapping[str, str], is_iterator: bool) -> Cursor | None:
-    key, place = params.get("query_iter_last_pk"), params.get("query_iter_last_element_offset")
-    if key is None and place is None:
+    key, position = params.get("query_iter_last_pk"), params.get("query_iter_last_element_offset")
+    if key is None and position is None:
         return None
-    if not is_iterator or key is None or place is None:
+    if not is_iterator or key is None or position is None:
         raise BadParameterError("query iterator cursor needs iterator, the last key and the last element offset")
     return Cursor(key, integer(params, "query_iter_last_element_offset", None))
 

@@ -13,7 +13,7 @@ from elanus.base.limits import OUTPUT_BYTES_MAX
 from elanus.expr import Filter
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError, UnsupportedError
-from elanus.model.reads import ELEMENT_PLACES_ID, OrderKey, QueryResult, ShardRead
+from elanus.model.reads import ELEMENT_POSITIONS_ID, OrderKey, QueryResult, ShardRead
 from elanus.model.requests import OutgoingField, QueryReply
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.outputs import outgoing
@@ -32,15 +32,15 @@ def query_reply(entry: CollectionEntry, plan: QueryPlan, read: ShardRead, parts:
     found = merge_parts(parts, read)
     if plan.aggregation is not None:
         return _groups_reply(entry, plan, parts, found)
-    places = found.fields.get(ELEMENT_PLACES_ID)
-    if places is None:
+    positions = found.fields.get(ELEMENT_POSITIONS_ID)
+    if positions is None:
         found = cut_found(found, plan.limit, plan.offset)
     elif found.row_count:
         found = _cut_elements(found, plan)
-        places = found.fields[ELEMENT_PLACES_ID]
+        positions = found.fields[ELEMENT_POSITIONS_ID]
     _check_size(found.fields.values())
     fields = outgoing(plan.outputs, found.fields, found.row_count, plan.time_form)
-    return _reply(entry, parts, fields, plan.outputs.names, places)
+    return _reply(entry, parts, fields, plan.outputs.names, positions)
 
 
 def check_elements(plan: QueryPlan, bound: Filter) -> None:
@@ -58,7 +58,7 @@ def _reply(
     parts: Sequence[QueryResult],
     fields: tuple[OutgoingField, ...],
     names: tuple[str, ...],
-    places: Column | None = None,
+    positions: Column | None = None,
 ) -> QueryReply:
     return QueryReply(
         collection=entry.name,
@@ -66,7 +66,7 @@ def _reply(
         fields=fields,
         output_fields=names,
         session_timestamp=max(part.read_timestamp for part in parts),
-        element_places=places,
+        element_places=positions,
     )
 
 
@@ -84,8 +84,8 @@ def _groups_reply(
     groups, aggregates = finalize_aggregates(found, plan.aggregation)
     by_id = dict(zip(plan.aggregation.group_field_ids, groups, strict=True))
     if groups:
-        given = {key.field_id: key for key in plan.order}
-        order = [*plan.order, *(OrderKey(field_id) for field_id in by_id if field_id not in given)]
+        keys_by_field = {key.field_id: key for key in plan.order}
+        order = [*plan.order, *(OrderKey(field_id) for field_id in by_id if field_id not in keys_by_field)]
         columns = [by_id[key.field_id] for key in order]
         limit = plan.limit + plan.offset if plan.limit >= 0 else -1
         rows = ordered_rows(columns, order, np.arange(found.row_count), limit)[plan.offset :]
@@ -103,25 +103,25 @@ def _groups_reply(
 # --- elements -------------------------------------------------------------------------------------------------------
 def _cut_elements(found: QueryResult, plan: QueryPlan) -> QueryResult:
     """Apply offset and limit to elements, dropping rows that have none on the page."""
-    lists: pa.Array = found.fields[ELEMENT_PLACES_ID].values
+    lists: pa.Array = found.fields[ELEMENT_POSITIONS_ID].values
     offsets = np.asarray(lists.offsets)
-    places = np.asarray(lists.values)[offsets[0] : offsets[-1]]
+    positions = np.asarray(lists.values)[offsets[0] : offsets[-1]]
     owners = np.repeat(np.arange(found.row_count), np.diff(offsets))
-    chosen = np.flatnonzero(_beyond(found, owners, places, plan.cursor))
+    chosen = np.flatnonzero(_beyond(found, owners, positions, plan.cursor))
     chosen = chosen[plan.offset : plan.offset + plan.limit if plan.limit >= 0 else None]
     rows, counts = np.unique(owners[chosen], return_counts=True)
     cut = taken_rows(found, rows)
     ends = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
-    column = Column(pa.LargeListArray.from_arrays(pa.array(ends), pa.array(places[chosen])))
-    return msgspec.structs.replace(cut, fields={**cut.fields, ELEMENT_PLACES_ID: column})
+    column = Column(pa.LargeListArray.from_arrays(pa.array(ends), pa.array(positions[chosen])))
+    return msgspec.structs.replace(cut, fields={**cut.fields, ELEMENT_POSITIONS_ID: column})
 
 
 def _beyond(
-    found: QueryResult, owners: npt.NDArray[np.int64], places: npt.NDArray[np.int64], cursor: Cursor | None
+    found: QueryResult, owners: npt.NDArray[np.int64], positions: npt.NDArray[np.int64], cursor: Cursor | None
 ) -> npt.NDArray[np.bool_]:
     """Return a mask of the elements after the cursor."""
     if cursor is None or found.keys is None:
-        return np.ones(len(places), np.bool_)
+        return np.ones(len(positions), np.bool_)
     # Keys ascend and the filter starts at the cursor's key, so only the first row can be the cursor's.
     is_known = str(found.keys.values[0]) == cursor.key
-    return np.asarray((owners > 0) | (places > cursor.place) | (not is_known))
+    return np.asarray((owners > 0) | (positions > cursor.position) | (not is_known))

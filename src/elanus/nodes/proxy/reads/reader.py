@@ -26,7 +26,7 @@ from elanus.model.errors import BadParameterError, RequestError, UnsupportedErro
 from elanus.model.reads import BoostSet, Corpus, Hits, QueryResult, ShardRead
 from elanus.model.requests import FunctionScore, QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.model.types import DataType, Metric
-from elanus.nodes.protocols.contracts import ShardPlace
+from elanus.nodes.protocols.contracts import ShardRoute
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.isolation import check_pinned
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
@@ -44,12 +44,12 @@ from elanus.nodes.proxy.reads.grouping import outgoing_groups
 from elanus.nodes.proxy.reads.outputs import outgoing
 from elanus.nodes.proxy.reads.query_plan import QueryPlan, query_plan
 from elanus.nodes.proxy.reads.query_reply import check_elements, query_reply
-from elanus.nodes.proxy.reads.reduce import merge_parts, page_of, reduce_hits, rounded
-from elanus.nodes.proxy.reads.rerank import check_model, ranked
+from elanus.nodes.proxy.reads.reduce import merge_parts, page_of, reduce_hits, round_scores
+from elanus.nodes.proxy.reads.rerank import check_model, rank
 from elanus.nodes.proxy.reads.search_by_ids import no_hits, query_source_field, read_of_ids, spread, with_vectors
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, iterates, search_plan
 from elanus.nodes.proxy.reads.shards import ShardFanOut
-from elanus.nodes.proxy.reads.strict_groups import FurtherRead, filled, further_reads, needs_filling
+from elanus.nodes.proxy.reads.strict_groups import FurtherRead, fill_groups, further_reads, needs_filling
 from elanus.nodes.proxy.recall.monitor import RecallMonitor
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.rows.defaults import fixed_bytes
@@ -62,7 +62,7 @@ from elanus.search.ranking.fusion import GroupOrder
 from elanus.search.recall import recalls_of
 from elanus.search.sizing import HIT_BYTES, SMALL_ROWS
 
-ANSWER_COPIES: Final = 4
+RESPONSE_COPIES: Final = 4
 """Copies of an answer that exist at once while it is merged and encoded."""
 VARIABLE_VALUE_BYTES: Final = 256
 """The size assumed for a string, JSON or array value before it is read."""
@@ -76,7 +76,7 @@ class Reader:
         self.compute = runtime.compute
         self._routes = routes
         self._shards = ShardFanOut(routes)
-        self.recall = RecallMonitor(runtime, self._searched)
+        self.recall = RecallMonitor(runtime, self._search_shards)
 
     async def search(self, request: SearchRequest) -> SearchReply:
         """Return the best hits of each query vector."""
@@ -98,11 +98,11 @@ class Reader:
         chain = checked_chains(entry, plan, request).get(Stage.WHOLE)
         further = () if ranker is None else (ranker.input_field_id,)
         further_ids = further if chain is None else tuple(chain.field_ids.values())
-        hits, recalls = await self._hits(entry, request, plan, further_ids, plan.calculates_recall)
+        hits, recalls = await self._search_hits(entry, request, plan, further_ids, plan.calculates_recall)
         if ranker is not None:
             order = None if plan.grouping is None else GroupOrder(plan.grouping.size, MAX)
             hits = collapse_elements(hits, BEST, larger_is_better=plan.larger_is_better)
-            hits = await ranked(entry, self.compute, [hits], [Metric(plan.metric)], ranker, order)
+            hits = await rank(entry, self.compute, [hits], [Metric(plan.metric)], ranker, order)
         elif chain is not None:
             with stage("rerank", ranker="function chain"):
                 hits = await chained_hits(entry, self.compute, hits, chain)
@@ -110,13 +110,13 @@ class Reader:
             reply = await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
         return reply if recalls is None else msgspec.structs.replace(reply, recalls=recalls)
 
-    async def hits(
+    async def search_hits(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, further_ids: Sequence[int]
     ) -> Hits:
         """Return each query's hits, including the fields in `further_ids`."""
-        return (await self._hits(entry, request, plan, further_ids, with_recalls=False))[0]
+        return (await self._search_hits(entry, request, plan, further_ids, with_recalls=False))[0]
 
-    async def _hits(
+    async def _search_hits(
         self,
         entry: CollectionEntry,
         request: SearchRequest,
@@ -124,23 +124,23 @@ class Reader:
         further_ids: Sequence[int],
         with_recalls: bool,
     ) -> tuple[Hits, np.ndarray | None]:
-        """Return `hits`, and `with_recalls` each query's recall against an exact search at the same timestamp."""
-        query_count, places, is_page = query_count_of(request), None, iterates(request.params)
+        """Return the hits, and `with_recalls` each query's recall against an exact search at the same timestamp."""
+        query_count, positions, is_page = query_count_of(request), None, iterates(request.params)
         fresh = freshness(request.consistency, entry, is_iterator=is_page)
         recalls = np.ones(query_count, np.float32) if with_recalls else None
         if request.ids is not None:
-            request, places = await self.with_stored_vectors(entry, request, plan, fresh)
-            if not len(places):
+            request, positions = await self.with_stored_vectors(entry, request, plan, fresh)
+            if not len(positions):
                 return no_hits(entry, query_count), recalls
         read = with_fields(entry, await self.search_read(entry, request, plan, fresh), further_ids)
         reads = [read] if recalls is None else [read, exact(read)]
-        hits, *truth = found = await self.searched(entry, reads, one_timestamp=is_page)
+        hits, *truth = found = await self.search_shards(entry, reads, one_timestamp=is_page)
         if recalls is not None:
             assert read.vector is not None
-            recalls[slice(None) if places is None else places] = await run_or_offload(
+            recalls[slice(None) if positions is None else positions] = await run_or_offload(
                 self.compute, merging_us(found), recalls_of, hits, truth[0], read.vector.larger_is_better
             )
-        return hits if places is None else spread(hits, places, query_count), recalls
+        return hits if positions is None else spread(hits, positions, query_count), recalls
 
     async def search_read(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, fresh: Freshness
@@ -173,7 +173,7 @@ class Reader:
             guarantee_timestamp=fresh.guarantee_timestamp,
             at_timestamp=fresh.at_timestamp,
             vector=vector,
-            answer_bytes_max=self._answer_bytes_max(entry, RESPONSE_BYTES_MAX),
+            answer_bytes_max=self._response_bytes_max(entry, RESPONSE_BYTES_MAX),
             expire_before=self._expire_before(entry),
             expiry=entry.expiry(self._runtime.clock.now_ms()),
         )
@@ -217,7 +217,7 @@ class Reader:
         parts = await self.query_shards(owners_of(entry, request.ids), read)
         return with_vectors(request, field, merge_parts(parts, read))
 
-    async def searched(
+    async def search_shards(
         self, entry: CollectionEntry, reads: Sequence[ShardRead], *, one_timestamp: bool = False
     ) -> list[Hits]:
         """Return the hits of each read.
@@ -226,28 +226,30 @@ class Reader:
         """
         size_bytes = sum([working_bytes(entry, read) for read in reads])
         if not size_bytes:
-            found = await self._searched(entry, reads, one_timestamp)
+            found = await self._search_shards(entry, reads, one_timestamp)
         else:
             async with self._runtime.memory.reserve(min(size_bytes, self._runtime.memory.request_bytes_max)):
-                found = await self._searched(entry, reads, one_timestamp)
+                found = await self._search_shards(entry, reads, one_timestamp)
         for read in reads:
             assert read.vector is not None
             self.recall.offer(entry, read, read.vector.queries)
         return found
 
-    async def _searched(self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool) -> list[Hits]:
+    async def _search_shards(
+        self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool
+    ) -> list[Hits]:
         corpus = Corpus(entry.readable_partition_ids)
         timestamps: Sequence[int] = ()
         if len(entry.shards) == 1:
             reads = [msgspec.structs.replace(read, corpus=corpus) if is_bm25_search(read) else read for read in reads]
         else:
             reads, timestamps = await self._with_bm25_stats(entry, reads, corpus, one_timestamp)
-        asked = [pin_read_timestamp(read, min(timestamps)) for read in reads] if timestamps else reads
-        by_shard = await self._shards.answers(
-            entry.shards, asked, Hits, timestamps=timestamps, one_timestamp=one_timestamp
+        pinned = [pin_read_timestamp(read, min(timestamps)) for read in reads] if timestamps else reads
+        by_shard = await self._shards.read(
+            entry.shards, pinned, Hits, timestamps=timestamps, one_timestamp=one_timestamp
         )
         return [
-            await self._reduced(entry, read, [hits[number] for hits in by_shard]) for number, read in enumerate(reads)
+            await self._reduce(entry, read, [hits[number] for hits in by_shard]) for number, read in enumerate(reads)
         ]
 
     async def _with_bm25_stats(
@@ -261,13 +263,15 @@ class Reader:
         if not texts:
             return reads, ()
         questions = [statistics_read(reads[number], corpus) for number in texts]
-        counted = await self._shards.answers(entry.shards, questions, QueryResult, one_timestamp=one_timestamp)
+        counted = await self._shards.read(entry.shards, questions, QueryResult, one_timestamp=one_timestamp)
         reads = list(reads)
-        for place, number in enumerate(texts):
-            reads[number] = apply_idf(reads[number], questions[place], [answers[place] for answers in counted])
-        return reads, [answers[0].read_timestamp for answers in counted]
+        for position, number in enumerate(texts):
+            reads[number] = apply_idf(
+                reads[number], questions[position], [responses[position] for responses in counted]
+            )
+        return reads, [responses[0].read_timestamp for responses in counted]
 
-    async def _reduced(self, entry: CollectionEntry, read: ShardRead, parts: Sequence[Hits]) -> Hits:
+    async def _reduce(self, entry: CollectionEntry, read: ShardRead, parts: Sequence[Hits]) -> Hits:
         """Merge the shards' hits, filling strict groups with further searches (`strict_groups`)."""
         assert read.vector is not None
         with stage("reduce", parts=len(parts)):
@@ -276,16 +280,16 @@ class Reader:
             )
         if not needs_filling(read, hits):
             return hits
-        answers: list[tuple[FurtherRead, Sequence[Hits]]] = []
+        responses: list[tuple[FurtherRead, Sequence[Hits]]] = []
         timestamps = [part.read_timestamp for part in parts]
         for one in further_reads(read, hits):
-            found = await self._shards.answers(entry.shards, [one.read], Hits, timestamps=timestamps)
-            answers.append((one, [own for (own,) in found]))
-        return filled(read, hits, answers)
+            found = await self._shards.read(entry.shards, [one.read], Hits, timestamps=timestamps)
+            responses.append((one, [own for (own,) in found]))
+        return fill_groups(read, hits, responses)
 
-    def _answer_bytes_max(self, entry: CollectionEntry, limit_bytes: int) -> int:
+    def _response_bytes_max(self, entry: CollectionEntry, limit_bytes: int) -> int:
         """Return the largest answer of one shard: `limit_bytes`, or less if the memory budget cannot hold that."""
-        return min(limit_bytes, self._runtime.memory.request_bytes_max // (ANSWER_COPIES + len(entry.shards) - 1))
+        return min(limit_bytes, self._runtime.memory.request_bytes_max // (RESPONSE_COPIES + len(entry.shards) - 1))
 
     def with_ttl_now(self, entry: CollectionEntry, read: ShardRead) -> ShardRead:
         """Return the read with its TTL evaluated at the current time."""
@@ -336,7 +340,9 @@ class Reader:
             order=plan.order if plan.aggregation is None else (),
             aggregation=plan.aggregation,
             output_field_ids=plan.read_ids,
-            answer_bytes_max=self._answer_bytes_max(entry, INTERNAL_MESSAGE_BYTES_MAX if is_cut else OUTPUT_BYTES_MAX),
+            answer_bytes_max=self._response_bytes_max(
+                entry, INTERNAL_MESSAGE_BYTES_MAX if is_cut else OUTPUT_BYTES_MAX
+            ),
             ignore_growing=plan.ignore_growing,
             expire_before=self._expire_before(entry),
             expiry=entry.expiry(self._runtime.clock.now_ms()),
@@ -344,10 +350,10 @@ class Reader:
         return read, bound
 
     async def query_shards(
-        self, shards: Sequence[ShardPlace], read: ShardRead, *, one_timestamp: bool = False
+        self, shards: Sequence[ShardRoute], read: ShardRead, *, one_timestamp: bool = False
     ) -> Sequence[QueryResult]:
         """Query these shards and return their results in order; with `one_timestamp`, all at the same timestamp."""
-        by_shard = await self._shards.answers(shards, [read], QueryResult, one_timestamp=one_timestamp)
+        by_shard = await self._shards.read(shards, [read], QueryResult, one_timestamp=one_timestamp)
         return [found for (found,) in by_shard]
 
 
@@ -358,7 +364,7 @@ def working_bytes(entry: CollectionEntry, read: ShardRead) -> int:
         return 0
     fields = [field for field in entry.schema.fields if field.field_id in read.output_field_ids]
     row_bytes = HIT_BYTES + sum(fixed_bytes(field) or VARIABLE_VALUE_BYTES for field in fields)
-    return (ANSWER_COPIES + len(entry.shards) - 1) * min(row_count * row_bytes, read.answer_bytes_max)
+    return (RESPONSE_COPIES + len(entry.shards) - 1) * min(row_count * row_bytes, read.answer_bytes_max)
 
 
 def page_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> SearchReply:
@@ -397,7 +403,7 @@ def search_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> Search
         primary_field=entry.primary.name,
         counts=hits.counts,
         keys=hits.keys,
-        scores=rounded(hits.scores, plan.round_decimal),
+        scores=round_scores(hits.scores, plan.round_decimal),
         fields=outgoing(plan.outputs, hits.fields, len(hits.keys), plan.time_form),
         output_fields=plan.outputs.names,
         groups=outgoing_groups(entry, plan.grouping, hits, plan.time_form),
@@ -407,7 +413,7 @@ def search_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> Search
     )
 
 
-def owners_of(entry: CollectionEntry, keys: Column | None) -> Sequence[ShardPlace]:
+def owners_of(entry: CollectionEntry, keys: Column | None) -> Sequence[ShardRoute]:
     """Return the shards that can hold these keys: all for None, and one for no keys, which returns an empty result."""
     if keys is None or len(entry.shards) == 1:
         return entry.shards

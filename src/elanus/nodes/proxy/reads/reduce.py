@@ -25,12 +25,12 @@ def reduce_hits(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
 def page_of(hits: Hits, limit: int, offset: int) -> Hits:
     """Return each query's hits in [offset, offset + limit). In a grouped search the range counts groups."""
     queries = np.repeat(np.arange(len(hits.counts)), hits.counts)
-    places = group_positions(hits) if hits.groups is not None else position_in_run(queries)
-    inside = (places >= offset) & (places < offset + limit)
+    positions = group_positions(hits) if hits.groups is not None else position_in_run(queries)
+    inside = (positions >= offset) & (positions < offset + limit)
     return hits if inside.all() else take_hits(hits, queries, np.flatnonzero(inside))
 
 
-def rounded(scores: np.ndarray, decimals: int) -> np.ndarray:
+def round_scores(scores: np.ndarray, decimals: int) -> np.ndarray:
     """Round scores to `decimals` places (-1: unchanged)."""
     if decimals < 0:
         return scores
@@ -38,8 +38,8 @@ def rounded(scores: np.ndarray, decimals: int) -> np.ndarray:
     return (np.round(scores.astype(np.float64) * factor) / factor).astype(np.float32)
 
 
-def rounded_half_up(scores: np.ndarray, decimals: int) -> np.ndarray:
-    """Like `rounded`, but round halves up, as is done for fused scores."""
+def round_half_up(scores: np.ndarray, decimals: int) -> np.ndarray:
+    """Like `round_scores`, but round halves up, as is done for fused scores."""
     if decimals < 0:
         return scores
     factor = 10.0**decimals

@@ -23,7 +23,7 @@ def check_model(entry: CollectionEntry, ranker: AnyRanker | None) -> None:
         entry.services.models.judge(ranker.params)
 
 
-async def ranked(
+async def rank(
     entry: CollectionEntry,
     compute: Compute,
     parts: Sequence[Hits],
@@ -33,10 +33,10 @@ async def ranked(
 ) -> Hits:
     """Fuse the searches' rows or elements with `search.ranking.fusion`. Hits must carry the ranker's input field."""
     with stage("rerank", ranker=type(ranker).__name__, candidates=sum(len(part.scores) for part in parts)):
-        return await _ranked(entry, compute, parts, metrics, ranker, order)
+        return await _rank(entry, compute, parts, metrics, ranker, order)
 
 
-async def _ranked(
+async def _rank(
     entry: CollectionEntry,
     compute: Compute,
     parts: Sequence[Hits],

@@ -38,8 +38,8 @@ def read_of_ids(
     """Build the query for these rows' values of `field`. Rejects duplicate keys and keys of the wrong type."""
     is_number = isinstance(ids.values, np.ndarray)
     if is_number is entry.primary.data_type.is_string:
-        wanted = "varchar" if entry.primary.data_type.is_string else "int64"
-        raise RequestError(f"primary key is {wanted}, but IDs type mismatch")
+        expected = "varchar" if entry.primary.data_type.is_string else "int64"
+        raise RequestError(f"primary key is {expected}, but IDs type mismatch")
     if len(np.unique(key_ranks(ids.values))) != len(ids):
         raise RequestError("duplicate IDs found in search request")
     listed = ids.values.tolist() if isinstance(ids.values, np.ndarray) else ids.values.to_pylist()
@@ -70,28 +70,34 @@ def with_vectors(request: SearchRequest, field: FieldSchema, found: QueryResult)
         )
     row_of_key = np.argsort(np.argsort(key_ranks(request.ids.values)))
     column = found.fields[field.field_id].take(row_of_key)
-    places = np.arange(len(column)) if column.valid is None else np.flatnonzero(column.valid)
-    vectors: Any = column.take(places).values
+    positions = np.arange(len(column)) if column.valid is None else np.flatnonzero(column.valid)
+    vectors: Any = column.take(positions).values
     if not isinstance(vectors, np.ndarray):
         rows = vectors.to_pylist()
         vectors = np.empty(len(rows), object)
         vectors[:] = rows
     timestamp = Consistency(ConsistencyLevel.CUSTOMIZED, found.read_timestamp)
-    return msgspec.structs.replace(request, queries=vectors, query_type=field.data_type, consistency=timestamp), places
+    return msgspec.structs.replace(
+        request, queries=vectors, query_type=field.data_type, consistency=timestamp
+    ), positions
 
 
 def _missing(ids: Column, keys: Column | None) -> str:
-    asked = pa.array(ids.values)
-    kept = asked if keys is None else asked.filter(pa.compute.invert(pa.compute.is_in(asked, pa.array(keys.values))))
-    return "[" + " ".join(map(str, kept[:_LISTED_MAX].to_pylist())) + "]"
+    requested = pa.array(ids.values)
+    found = (
+        requested
+        if keys is None
+        else requested.filter(pa.compute.invert(pa.compute.is_in(requested, pa.array(keys.values))))
+    )
+    return "[" + " ".join(map(str, found[:_LISTED_MAX].to_pylist())) + "]"
 
 
-def spread(hits: Hits, places: Rows, query_count: int) -> Hits:
-    """Expand the hits of the queries at `places` to all queries; the others get none."""
-    if len(places) == query_count:
+def spread(hits: Hits, positions: Rows, query_count: int) -> Hits:
+    """Expand the hits of the queries at `positions` to all queries; the others get none."""
+    if len(positions) == query_count:
         return hits
     counts = np.zeros(query_count, np.int64)
-    counts[places] = hits.counts
+    counts[positions] = hits.counts
     return msgspec.structs.replace(hits, counts=counts)
 
 

@@ -36,7 +36,7 @@ from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of, search_reply, with_fields, with_ttl_at
 from elanus.nodes.proxy.reads.reduce import merge_parts
-from elanus.nodes.proxy.reads.rerank import check_model, ranked
+from elanus.nodes.proxy.reads.rerank import check_model, rank
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, query_bytes, search_plan
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.search.merging.reduce import empty_hits, key_ranks
@@ -44,7 +44,7 @@ from elanus.search.merging.reduce import empty_hits, key_ranks
 WINDOW_ROWS: Final = TOP_K_MAX
 """Ranking positions fetched at once; more if that many rows tie."""
 WINDOW_GROWTH: Final = 8
-KEPT_BYTES_MAX: Final = 64 * MIB
+CACHED_BYTES_MAX: Final = 64 * MIB
 """Total size of all cached stretches."""
 _NAME: Final = re.compile("[0-9a-f]{16}-([0-9a-f]{1,11})")
 """An iterator token. The last part is its start time in hex; a longer one cannot be a valid time."""
@@ -71,7 +71,7 @@ class RankingWindow(NamedTuple):
 
     def cut(self, start: int, end: int) -> RankingWindow:
         """Return the part of the stretch within positions [start, end)."""
-        first, last = (min(max(place - self.start, 0), len(self.scores)) for place in (start, end))
+        first, last = (min(max(position - self.start, 0), len(self.scores)) for position in (start, end))
         return self._replace(
             start=self.start + first, keys=self.keys.slice(first, last), scores=self.scores[first:last]
         )
@@ -81,21 +81,21 @@ class RankingWindowCache:
     """An LRU cache of the latest stretch of each ranking."""
 
     def __init__(self) -> None:
-        self._kept: OrderedDict[bytes, RankingWindow] = OrderedDict()
+        self._cached: OrderedDict[bytes, RankingWindow] = OrderedDict()
         self._bytes = 0
 
-    def before(self, key: bytes, place: int) -> RankingWindow | None:
-        """Return the cached stretch, unless it starts after `place`."""
-        found = self._kept.get(key)
-        return None if found is None or found.start > place else found
+    def before(self, key: bytes, position: int) -> RankingWindow | None:
+        """Return the cached stretch, unless it starts after `position`."""
+        found = self._cached.get(key)
+        return None if found is None or found.start > position else found
 
     def keep(self, key: bytes, stretch: RankingWindow) -> None:
         """Cache a stretch, replacing the ranking's previous one."""
-        old = self._kept.pop(key, None)
+        old = self._cached.pop(key, None)
         self._bytes += _size(stretch) - (0 if old is None else _size(old))
-        self._kept[key] = stretch
-        while self._bytes > KEPT_BYTES_MAX:
-            self._bytes -= _size(self._kept.popitem(last=False)[1])
+        self._cached[key] = stretch
+        while self._bytes > CACHED_BYTES_MAX:
+            self._bytes -= _size(self._cached.popitem(last=False)[1])
 
 
 def _size(stretch: RankingWindow) -> int:
@@ -126,11 +126,11 @@ class IteratorReader:
             ranker = ranker_of(request.function_score, entry.schema, 1)
             check_search_count(ranker, 1)
             check_model(entry, ranker)
-        begin, name = plan.iterator.place, plan.iterator.token or self._new_name()
+        begin, name = plan.iterator.position, plan.iterator.token or self._new_name()
         begun_ms = start_time_ms(name) or physical_ms(fresh.at_timestamp) or self._runtime.clock.now_ms()
         if request.ids is not None:
-            request, places = await self._reader.with_stored_vectors(entry, request, plan, fresh, begun_ms)
-            if not len(places):
+            request, positions = await self._reader.with_stored_vectors(entry, request, plan, fresh, begun_ms)
+            if not len(positions):
                 return self._reply(entry, plan, empty_hits(1), name, begin)
             # Later batches look up the vector at this batch's timestamp.
             fresh = freshness(request.consistency, entry, is_iterator=True)
@@ -139,26 +139,26 @@ class IteratorReader:
         read = with_ttl_at(entry, read, begun_ms)
         end = page_end(begin, plan.limit)
         identity = _identity(entry, request, read.living_at_us)
-        found = await self._places(entry, plan, read, identity, begin, end)
+        found = await self._ranking_window(entry, plan, read, identity, begin, end)
         hits = await self._with_fields(entry, read, found)
         if ranker is not None:
-            hits = await ranked(entry, self._reader.compute, [hits], [Metric(plan.metric)], ranker)
+            hits = await rank(entry, self._reader.compute, [hits], [Metric(plan.metric)], ranker)
         return self._reply(entry, plan, hits, name, end if len(found.scores) else begin)
 
     def _new_name(self) -> str:
         return f"{self._runtime.random.token()}-{self._runtime.clock.now_ms():x}"
 
-    async def _places(
+    async def _ranking_window(
         self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, identity: bytes, begin: int, end: int
     ) -> RankingWindow:
         """Return positions [begin, end) of the ranking, or fewer at its end."""
         known = self._stretches.before(_at(identity, read.at_timestamp), begin)
         known = known or RankingWindow(0, empty_hits(1).keys, np.empty(0, np.float32), read.at_timestamp)
         while known.end < end and not known.is_last:
-            more = await self._following(entry, plan, _pinned(read, known.timestamp), known.bound)
-            kept = known.cut(begin, end)
-            joined = concatenate([kept.keys, more.keys]) if len(kept.scores) else more.keys
-            known = more._replace(start=kept.start, keys=joined, scores=np.concatenate([kept.scores, more.scores]))
+            more = await self._following(entry, plan, _pin(read, known.timestamp), known.bound)
+            window = known.cut(begin, end)
+            joined = concatenate([window.keys, more.keys]) if len(window.scores) else more.keys
+            known = more._replace(start=window.start, keys=joined, scores=np.concatenate([window.scores, more.scores]))
         self._stretches.keep(_at(identity, known.timestamp), known)
         return known.cut(begin, end)
 
@@ -171,8 +171,8 @@ class IteratorReader:
         count = WINDOW_ROWS
         while True:
             vector = msgspec.structs.replace(read.vector, k=count, radius=radius, range_filter=inner)
-            asked = msgspec.structs.replace(read, vector=vector, limit=count, output_field_ids=())
-            hits = (await self._reader.searched(entry, [asked], one_timestamp=True))[0]
+            window_read = msgspec.structs.replace(read, vector=vector, limit=count, output_field_ids=())
+            hits = (await self._reader.search_shards(entry, [window_read], one_timestamp=True))[0]
             found = RankingWindow(0, hits.keys, hits.scores, hits.read_timestamp, is_last=True, bound=bound)
             if len(hits.scores) < count:
                 return found
@@ -180,7 +180,7 @@ class IteratorReader:
             if whole:
                 return found.cut(0, whole)._replace(is_last=False, bound=float(hits.scores[whole - 1]))
             count *= WINDOW_GROWTH
-            read = _pinned(read, hits.read_timestamp)
+            read = _pin(read, hits.read_timestamp)
 
     async def _with_fields(self, entry: CollectionEntry, read: ShardRead, found: RankingWindow) -> Hits:
         """Return the rows as hits with their output fields, which stretches do not store."""
@@ -195,7 +195,7 @@ class IteratorReader:
         values = found.keys.values
         listed = values.tolist() if isinstance(values, np.ndarray) else values.to_pylist()
         query = msgspec.structs.replace(
-            _pinned(read, found.timestamp),
+            _pin(read, found.timestamp),
             vector=None,
             filter=f"{entry.primary.name} in {{ids}}",
             templates={"ids": listed},
@@ -212,9 +212,9 @@ class IteratorReader:
         )
 
     @staticmethod
-    def _reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits, name: str, place: int) -> SearchReply:
+    def _reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits, name: str, position: int) -> SearchReply:
         reply = search_reply(entry, plan, hits)
-        return msgspec.structs.replace(reply, iterator_token=name, iterator_last_bound=float(place))
+        return msgspec.structs.replace(reply, iterator_token=name, iterator_last_bound=float(position))
 
 
 def is_page_request(request: SearchRequest) -> bool:
@@ -248,7 +248,7 @@ def start_time_ms(name: str) -> int:
     return 0 if found is None else int(found.group(1), 16)
 
 
-def _pinned(read: ShardRead, timestamp: int) -> ShardRead:
+def _pin(read: ShardRead, timestamp: int) -> ShardRead:
     """Return the read pinned to `timestamp`, or unchanged if that is 0."""
     if not timestamp:
         return read
@@ -268,8 +268,8 @@ def _identity(entry: CollectionEntry, request: SearchRequest, living_at_us: int)
     """Return a key that, together with the read timestamp, identifies an iterator's ranking."""
     params = {key: value for key, value in request.params.items() if key not in _PAGE_KEYS}
     where = (entry.collection_id, entry.schema.version, request.partitions, living_at_us)
-    asked = (sorted(params.items()), request.filter)
-    return msgspec.msgpack.encode((where, asked, template_key(request.templates), query_bytes(request)))
+    identity = (sorted(params.items()), request.filter)
+    return msgspec.msgpack.encode((where, identity, template_key(request.templates), query_bytes(request)))
 
 
 def _at(identity: bytes, timestamp: int) -> bytes:

@@ -88,7 +88,7 @@ class IteratorPage(NamedTuple):
     """A search iterator's token and the ranking position at which the batch starts (`search_iterator`)."""
 
     token: str
-    place: int
+    position: int
 
 
 class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -391,12 +391,12 @@ def _iterator(params: Mapping[str, str]) -> IteratorPage | None:
     if token and not _is_token(token):
         raise RequestError(fault + "invalid token format")
     try:
-        place = float(params.get("search_iter_last_bound") or 0)
+        position = float(params.get("search_iter_last_bound") or 0)
     except ValueError:
-        place = -1
-    if not 0 <= place <= FLOAT32_MAX:
+        position = -1
+    if not 0 <= position <= FLOAT32_MAX:
         raise RequestError(fault + "failed to parse input last bound")
-    return IteratorPage(token, int(place))
+    return IteratorPage(token, int(position))
 
 
 def _is_token(token: str) -> bool:
@@ -418,10 +418,10 @@ def _collapse(scope: Any, field: FieldSchema, metric: Metric) -> Collapse | None
         return None
     if field.data_type is not DataType.ARRAY_OF_VECTOR or metric.compares_lists:
         raise BadParameterError(f"element_scope is only for searches of elements, got: {field.name} by {metric}")
-    asked = scope.get("collapse") if isinstance(scope, dict) else None
-    if not isinstance(asked, dict):
+    requested = scope.get("collapse") if isinstance(scope, dict) else None
+    if not isinstance(requested, dict):
         raise BadParameterError("element_scope must hold collapse, an object with a strategy")
-    strategy, top = asked.get("strategy", "max"), asked.get("topk", 0)
+    strategy, top = requested.get("strategy", "max"), requested.get("topk", 0)
     found = _COLLAPSES.get(strategy) if isinstance(strategy, str) else None
     if found is None:
         raise BadParameterError(f"unsupported element_scope.collapse.strategy: {strategy}")
@@ -449,10 +449,10 @@ def _check_hints(hint: str) -> None:
 
 
 def _check_collection_id(entry: CollectionEntry, params: Mapping[str, str]) -> None:
-    asked = params.get("collection_id", "")
-    if asked and asked != str(entry.collection_id):
+    requested = params.get("collection_id", "")
+    if requested and requested != str(entry.collection_id):
         raise BadParameterError(
-            f"collection id:{asked} in the request is not consistent to that in the search context, "
+            f"collection id:{requested} in the request is not consistent to that in the search context, "
             f"alias or database may have been changed: {entry.collection_id}"
         )
 
@@ -473,9 +473,9 @@ def _anns_field(entry: CollectionEntry, name: str) -> FieldSchema:
     return field
 
 
-def _metric(asked: str, built: str) -> Metric:
-    if asked and asked.upper() != built.upper():
-        raise MetricMismatchError(built, asked)
+def _metric(requested: str, built: str) -> Metric:
+    if requested and requested.upper() != built.upper():
+        raise MetricMismatchError(built, requested)
     return Metric(built.upper())
 
 
@@ -541,8 +541,8 @@ def checked_queries(plan: SearchPlan, request: SearchRequest) -> np.ndarray:
 
 def _check_lists(field: FieldSchema, queries: np.ndarray) -> None:
     """Raise RequestError unless every embedding list consists of whole, finite vectors of the field's kind."""
-    is_given = ~np.isnan(queries)
-    dimensions = np.count_nonzero(is_given, axis=1)
+    is_non_null = ~np.isnan(queries)
+    dimensions = np.count_nonzero(is_non_null, axis=1)
     broken = np.flatnonzero(dimensions % field.dimension)
     if len(broken):
         size = vector_bytes(field)
@@ -550,8 +550,8 @@ def _check_lists(field: FieldSchema, queries: np.ndarray) -> None:
             f"vector dimension mismatch, expected vector size(byte) {size}, "
             f"actual {dimensions[broken[0]] * size // field.dimension}."
         )
-    check_finite(queries[is_given])
-    if field.vector_type is DataType.BINARY_VECTOR and not np.isin(queries[is_given], (0, 1)).all():
+    check_finite(queries[is_non_null])
+    if field.vector_type is DataType.BINARY_VECTOR and not np.isin(queries[is_non_null], (0, 1)).all():
         raise RequestError(f"vector type must be the same, field {field.name} - type {field.vector_type.label}")
 
 

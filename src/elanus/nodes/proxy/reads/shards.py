@@ -11,9 +11,9 @@ import msgspec
 from elanus.base.errors import ElanusError, InvariantError
 from elanus.base.telemetry.profile import Span, stage
 from elanus.model.reads import Hits, QueryResult, ShardRead
-from elanus.nodes.protocols.contracts import ShardPlace, Streaming
+from elanus.nodes.protocols.contracts import ShardRoute, Streaming
 from elanus.nodes.protocols.profiling import shard_read
-from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, run_read, run_reads_singly
+from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.proxy.shard_router import ShardRouter
 
@@ -28,9 +28,9 @@ class ShardFanOut:
     def __init__(self, routes: ShardRouter) -> None:
         self._routes = routes
 
-    async def answers(
+    async def read(
         self,
-        shards: Sequence[ShardPlace],
+        shards: Sequence[ShardRoute],
         reads: Sequence[ShardRead],
         kind: type[P],
         *,
@@ -42,55 +42,57 @@ class ShardFanOut:
         A shard serves all the reads at one timestamp: its entry in `timestamps`, if given. With `one_timestamp`, all
         shards use the same timestamp.
         """
-        found = await self._answers(shards, reads, kind, timestamps)
+        found = await self._read(shards, reads, kind, timestamps)
         if not one_timestamp:
             return found
         # An iterator reads all its batches at this timestamp and must see the same rows each time. Each shard assigns
         # timestamps by its own clock, so a lagging shard could give a later write a lower one, and the row would appear
         # in the next batch. Once a shard has been read at this timestamp, it assigns only higher ones.
-        timestamp = max(answers[0].read_timestamp for answers in found)
-        behind = [place for place, answers in enumerate(found) if answers[0].read_timestamp != timestamp]
+        timestamp = max(responses[0].read_timestamp for responses in found)
+        behind = [position for position, responses in enumerate(found) if responses[0].read_timestamp != timestamp]
         if behind:
-            again = await self._answers([shards[place] for place in behind], reads, kind, [timestamp] * len(behind))
-            for place, answers in zip(behind, again, strict=True):
-                found[place] = answers
+            again = await self._read([shards[position] for position in behind], reads, kind, [timestamp] * len(behind))
+            for position, responses in zip(behind, again, strict=True):
+                found[position] = responses
         return found
 
-    async def _answers(
-        self, shards: Sequence[ShardPlace], reads: Sequence[ShardRead], kind: type[P], timestamps: Sequence[int]
+    async def _read(
+        self, shards: Sequence[ShardRoute], reads: Sequence[ShardRead], kind: type[P], timestamps: Sequence[int]
     ) -> list[Sequence[P]]:
         """Send all of a shard's reads to one node, since others may not have reached the first result's timestamp."""
         nodes = self._routes.readers(shards)
         timestamps = timestamps or [reads[0].at_timestamp] * len(shards)
-        first = await _answered(nodes, shards, reads[0], timestamps, kind)
+        first = await _read_all(nodes, shards, reads[0], timestamps, kind)
         if len(reads) == 1:
-            return [[answer] for answer in first]
-        timestamps = [answer.read_timestamp for answer in first]
-        further = await asyncio.gather(*[_answered(nodes, shards, read, timestamps, kind) for read in reads[1:]])
+            return [[response] for response in first]
+        timestamps = [response.read_timestamp for response in first]
+        further = await asyncio.gather(*[_read_all(nodes, shards, read, timestamps, kind) for read in reads[1:]])
         return list(zip(first, *further, strict=True))
 
 
-async def _answered(
-    nodes: Nodes, shards: Sequence[ShardPlace], read: ShardRead, timestamps: Sequence[int], kind: type[P]
+async def _read_all(
+    nodes: Nodes, shards: Sequence[ShardRoute], read: ShardRead, timestamps: Sequence[int], kind: type[P]
 ) -> list[P]:
     """Return each shard's result for the read, at its timestamp in `timestamps`."""
-    found: dict[int, ReadAnswer] = {}
+    found: dict[int, ReadOutcome] = {}
 
-    async def ask(node: Streaming, places: Sequence[int]) -> None:
-        vchannels = tuple(shards[place].vchannel for place in places)
-        own = ShardReads(read=read, vchannels=vchannels, at_timestamps=tuple(timestamps[place] for place in places))
+    async def call(node: Streaming, positions: Sequence[int]) -> None:
+        vchannels = tuple(shards[position].vchannel for position in positions)
+        own = ShardReads(
+            read=read, vchannels=vchannels, at_timestamps=tuple(timestamps[position] for position in positions)
+        )
         with stage("call") as span:
-            answers = await (_asked(node, own) if span is None else _profiled(node, own, span))
-        found.update(zip(places, answers, strict=True))
+            responses = await (_call_node(node, own) if span is None else _call_node_profiled(node, own, span))
+        found.update(zip(positions, responses, strict=True))
 
     if len(nodes) == 1:
-        await ask(*nodes[0])
+        await call(*nodes[0])
     else:
-        await asyncio.gather(*[ask(node, places) for node, places in nodes])
-    return [_result_or_raise(found[place], kind) for place in range(len(shards))]
+        await asyncio.gather(*[call(node, positions) for node, positions in nodes])
+    return [_result_or_raise(found[position], kind) for position in range(len(shards))]
 
 
-async def _asked(node: Streaming, reads: ShardReads) -> Sequence[ReadAnswer]:
+async def _call_node(node: Streaming, reads: ShardReads) -> Sequence[ReadOutcome]:
     if len(reads.vchannels) == 1:
         return [await run_read(node, reads.each[0])]
     try:
@@ -99,21 +101,21 @@ async def _asked(node: Streaming, reads: ShardReads) -> Sequence[ReadAnswer]:
         return await run_reads_singly(node, reads)
 
 
-async def _profiled(node: Streaming, reads: ShardReads, span: Span) -> Sequence[ReadAnswer]:
-    """Run `_asked`, and attach each shard's profile to the call's span."""
+async def _call_node_profiled(node: Streaming, reads: ShardReads, span: Span) -> Sequence[ReadOutcome]:
+    """Run `_call_node`, and attach each shard's profile to the call's span."""
     read = reads.read
     if read.vector is not None:
         span.note(field_id=read.vector.field_id, metric=read.vector.metric, queries=len(read.vector.queries))
     elif read.terms is not None:
         span.note(purpose="BM25 statistics")
-    answers = await _asked(node, msgspec.structs.replace(reads, read=shard_read(read, profiled=True)))
-    for answer in answers:
-        if not isinstance(answer, ElanusError):
-            span.attach(answer.profile)
-    return answers
+    responses = await _call_node(node, msgspec.structs.replace(reads, read=shard_read(read, profiled=True)))
+    for response in responses:
+        if not isinstance(response, ElanusError):
+            span.attach(response.profile)
+    return responses
 
 
-def _result_or_raise(answer: ReadAnswer, kind: type[P]) -> P:
-    if isinstance(answer, kind):
-        return answer
-    raise answer if isinstance(answer, ElanusError) else InvariantError(f"a shard answered without {kind.__name__}")
+def _result_or_raise(response: ReadOutcome, kind: type[P]) -> P:
+    if isinstance(response, kind):
+        return response
+    raise response if isinstance(response, ElanusError) else InvariantError(f"a shard answered without {kind.__name__}")

@@ -53,24 +53,24 @@ def further_reads(read: ShardRead, hits: Hits) -> Sequence[FurtherRead]:
         if not len(groups):
             continue
         among = groups.take(np.unique(group_codes(groups), return_index=True)[1])
-        asked = msgspec.structs.replace(
+        group_read = msgspec.structs.replace(
             vector,
             queries=vector.queries[start:stop],
             k=len(among),
             grouping=msgspec.structs.replace(vector.grouping, among=among),
         )
-        reads.append(FurtherRead(start, stop, msgspec.structs.replace(read, vector=asked, limit=asked.k)))
+        reads.append(FurtherRead(start, stop, msgspec.structs.replace(read, vector=group_read, limit=group_read.k)))
     return reads
 
 
-def filled(read: ShardRead, hits: Hits, further: Sequence[tuple[FurtherRead, Sequence[Hits]]]) -> Hits:
+def fill_groups(read: ShardRead, hits: Hits, further: Sequence[tuple[FurtherRead, Sequence[Hits]]]) -> Hits:
     """Merge the results of the follow-up searches into the final hits."""
     vector = read.vector
     assert vector is not None
     parts = []
-    for one, answers in further:
+    for one, responses in further:
         block = msgspec.structs.replace(vector, queries=vector.queries[one.start : one.stop])
-        merged = merge_searched(answers, block)
+        merged = merge_searched(responses, block)
         counts = np.zeros(len(hits.counts), np.int64)
         counts[one.start : one.stop] = merged.counts
         parts.append(msgspec.structs.replace(merged, counts=counts))

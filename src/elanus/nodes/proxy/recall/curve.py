@@ -44,17 +44,17 @@ async def trace(recall_at: Callable[[float], Awaitable[float]]) -> list[float]:
     """
     recalls = [await recall_at(EFFORTS[0])]
 
-    async def extend(place: int, recall: float) -> None:
-        """Fill `recalls` up to `place`, which has this recall."""
-        if place > len(recalls) and recall != recalls[-1]:
-            middle = (len(recalls) - 1 + place) // 2
+    async def extend(position: int, recall: float) -> None:
+        """Fill `recalls` up to `position`, which has this recall."""
+        if position > len(recalls) and recall != recalls[-1]:
+            middle = (len(recalls) - 1 + position) // 2
             await extend(middle, await recall_at(EFFORTS[middle]))
-            await extend(place, recall)
+            await extend(position, recall)
         else:
-            recalls.extend([recall] * (place + 1 - len(recalls)))
+            recalls.extend([recall] * (position + 1 - len(recalls)))
 
-    for place in range(STEPS, len(EFFORTS), STEPS):
-        await extend(place, 1.0 if recalls[-1] == 1 else await recall_at(EFFORTS[place]))
+    for position in range(STEPS, len(EFFORTS), STEPS):
+        await extend(position, 1.0 if recalls[-1] == 1 else await recall_at(EFFORTS[position]))
     return recalls
 
 
@@ -79,9 +79,9 @@ class RecallCurve:
         """Add the result of `trace`, and return whether the effort for some target has changed."""
         self._recalls[self.count % SAMPLES_MAX] = recalls
         self.count += 1
-        kept = self._recalls[: self.count]
-        self._means = kept.mean(axis=0, dtype=np.float64)
-        self._lower_bounds = self._means - Z_95 * kept.std(axis=0) / math.sqrt(len(kept))
+        retained = self._recalls[: self.count]
+        self._means = retained.mean(axis=0, dtype=np.float64)
+        self._lower_bounds = self._means - Z_95 * retained.std(axis=0) / math.sqrt(len(retained))
         before, self._chosen = self._chosen, {target: self._least_effort(target) for target in self._chosen}
         return before != self._chosen
 

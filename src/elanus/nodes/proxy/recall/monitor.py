@@ -117,7 +117,9 @@ class RecallMonitor:
     def measurements(self) -> tuple[IndexRecall, ...]:
         """Return the measurements of the last day."""
         oldest_ms = self._runtime.clock.now_ms() - PERIODS_MAX * PERIOD_MS
-        recent = {key: tuple(one for one in kept if one.at_ms > oldest_ms) for key, kept in self._periods.items()}
+        recent = {
+            key: tuple(one for one in retained if one.at_ms > oldest_ms) for key, retained in self._periods.items()
+        }
         return tuple(
             IndexRecall(collection_id=collection_id, index_id=index_id, periods=periods)
             for (collection_id, index_id), periods in recent.items()
@@ -177,7 +179,7 @@ class RecallMonitor:
 
         if TARGET_RECALL in read.vector.params:
             recalls = await trace(recall_at)
-            curve = _touched(self._curves, workload, RecallCurve, CURVES_MAX)
+            curve = _touch(self._curves, workload, RecallCurve, CURVES_MAX)
             curve.effort(read.vector.params[TARGET_RECALL])
             if curve.add(recalls):
                 entry.plans.clear()
@@ -185,7 +187,7 @@ class RecallMonitor:
         return True
 
     def _record(self, workload: _Workload, recall: float) -> None:
-        periods = _touched(self._periods, workload[:2], lambda: deque(maxlen=PERIODS_MAX), INDEXES_MAX)
+        periods = _touch(self._periods, workload[:2], lambda: deque(maxlen=PERIODS_MAX), INDEXES_MAX)
         sums = RecallSums(self._runtime.clock.now_ms() // PERIOD_MS * PERIOD_MS, 1, recall, recall * recall)
         periods.append(periods.pop() + sums if periods and periods[-1].at_ms >= sums.at_ms else sums)
 
@@ -201,7 +203,7 @@ def _is_measurable(entry: CollectionEntry, read: ShardRead) -> bool:
     return not (is_exact or is_rescored or read.at_timestamp or "random_sample" in read.filter.lower())
 
 
-def _touched(recent: dict[K, V], key: K, make: Callable[[], V], count_max: int) -> V:
+def _touch(recent: dict[K, V], key: K, make: Callable[[], V], count_max: int) -> V:
     """Return the value for `key`, created if need be, as the most recently used of at most `count_max`."""
     recent[key] = value = recent.pop(key) if key in recent else make()
     if len(recent) > count_max:

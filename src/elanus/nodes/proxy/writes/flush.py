@@ -26,7 +26,7 @@ from elanus.model.requests import (
     PartitionRequest,
 )
 from elanus.model.types import SegmentStatus
-from elanus.nodes.protocols.contracts import Coordinator, ShardPlace, ShardStatus
+from elanus.nodes.protocols.contracts import Coordinator, ShardRoute, ShardStatus
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.shard_router import ShardRouter
 
@@ -117,7 +117,7 @@ class Flusher:
         )
         return sealed + growing
 
-    async def _statuses(self, shards: Sequence[ShardPlace]) -> Sequence[ShardStatus]:
+    async def _statuses(self, shards: Sequence[ShardRoute]) -> Sequence[ShardStatus]:
         owners = [(self._routes.node(shard), shard.vchannel) for shard in shards]
         return await asyncio.gather(*[node.status(vchannel) for node, vchannel in owners])
 

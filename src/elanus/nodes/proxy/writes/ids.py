@@ -45,19 +45,19 @@ class IdSource:
         """Return new keys such that the i-th hashes to `shards[i]`, by over-allocating and matching per shard."""
         missing = np.arange(len(shards))
         chosen: list[Column] = []
-        places: list[Shards] = []
+        positions: list[Shards] = []
         for _ in range(DRAW_ROUNDS_MAX):
             keys = await self.draw_keys(field, len(missing) * shard_count)
-            offered, wanted = shards_of(keys, shard_count), shards[missing]
+            offered, target = shards_of(keys, shard_count), shards[missing]
             taken = np.zeros(len(missing), np.bool_)
             for shard in range(shard_count):
-                found, needed = np.flatnonzero(offered == shard), np.flatnonzero(wanted == shard)
+                found, needed = np.flatnonzero(offered == shard), np.flatnonzero(target == shard)
                 fit = min(len(found), len(needed))
                 chosen.append(keys.take(found[:fit]))
-                places.append(missing[needed[:fit]])
+                positions.append(missing[needed[:fit]])
                 taken[needed[:fit]] = True
             missing = missing[~taken]
             if not len(missing):
-                order = np.argsort(np.concatenate(places))
+                order = np.argsort(np.concatenate(positions))
                 return concatenate(chosen).take(order)
         raise UnavailableError("could not allocate ids for all shards")

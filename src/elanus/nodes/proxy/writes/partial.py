@@ -38,7 +38,7 @@ from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import FieldOperation, InsertRequest, MutationReply, WriteCondition
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.protocols.contracts import ShardPlace, ShardWrite
+from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import NOT_STAMPED, ShardRouter, write_error
@@ -71,7 +71,7 @@ class PartialUpserter:
         """Apply the patch. `shards` holds each row's shard number."""
         entry = patch.entry
         parts = [(shard, patch.part(rows)) for shard, rows in rows_by_shard(shards, len(entry.shards))]
-        drafts = await asyncio.gather(*[self._drafted(request, entry, shard, part) for shard, part in parts])
+        drafts = await asyncio.gather(*[self._draft_rows(request, entry, shard, part) for shard, part in parts])
         outcomes = await asyncio.gather(
             *[self._write(request, entry, draft, *part) for draft, part in zip(drafts, parts, strict=True)],
             return_exceptions=True,
@@ -97,7 +97,7 @@ class PartialUpserter:
             timestamp=max(one.timestamp for one in done),
         )
 
-    async def _drafted(self, request: InsertRequest, entry: CollectionEntry, shard: int, patch: Patch) -> _Draft:
+    async def _draft_rows(self, request: InsertRequest, entry: CollectionEntry, shard: int, patch: Patch) -> _Draft:
         """Read the current rows and build the record to write, retrying while the shard moves."""
         retries = self._routes.retries()
         while True:
@@ -107,14 +107,14 @@ class PartialUpserter:
             except NOT_STAMPED:
                 if not await retries.pause():
                     raise
-            entry = await self._routes.renewed(request, entry)
-        places = places_of(patch.victims, found)
+            entry = await self._routes.refresh(request, entry)
+        positions = positions_of(patch.victims, found)
         if patch.condition is not None:
-            patch, places = patch.where_condition_holds(patch.condition, places, found)
-        keys = patch.keys_at(places)
+            patch, positions = patch.where_condition_holds(patch.condition, positions, found)
+        keys = patch.keys_at(positions)
         if not len(keys):
             return _Draft(None, patch.rows, keys, found.read_timestamp)
-        batch = await patch.entry.functions.completed(patch.applied(keys, places, found))
+        batch = await patch.entry.functions.completed(patch.applied(keys, positions, found))
         # Use the schema that the patch was validated against, so that a field added since cannot lose its values.
         record = upsert_record(patch.entry, entry.shards[shard], batch, patch.victims, patch.partition_id)
         record = msgspec.structs.replace(record, guard_timestamp=found.read_timestamp)
@@ -135,11 +135,11 @@ class PartialUpserter:
             except NOT_STAMPED:
                 if not await retries.pause():
                     raise
-                entry = await self._routes.renewed(request, entry)
-            draft = await self._drafted(request, entry, shard, patch)
+                entry = await self._routes.refresh(request, entry)
+            draft = await self._draft_rows(request, entry, shard, patch)
         return draft
 
-    async def _current(self, shard: ShardPlace, patch: Patch) -> QueryResult:
+    async def _current(self, shard: ShardRoute, patch: Patch) -> QueryResult:
         """Read all fields of the current rows with the patch's keys."""
         entry = patch.entry
         read = ShardRead(
@@ -195,7 +195,7 @@ class Patch:
         return self.sent[self.entry.primary.name]
 
     @property
-    def _names_places(self) -> bool:
+    def _names_positions(self) -> bool:
         return any(change.operation is FieldOperation.REPLACE_AT for change in self.changes.values())
 
     def part(self, rows: Rows) -> Patch:
@@ -204,30 +204,32 @@ class Patch:
         sent = {name: column.take(rows) for name, column in self.sent.items()}
         return replace(self, sent=sent, rows=self.rows[rows], fresh_keys=fresh_keys)
 
-    def where_condition_holds(self, condition: WriteCondition, places: Rows, found: QueryResult) -> tuple[Patch, Rows]:
+    def where_condition_holds(
+        self, condition: WriteCondition, positions: Rows, found: QueryResult
+    ) -> tuple[Patch, Rows]:
         """Return the patch for the rows that meet the condition, and their positions in `found`."""
         name = condition.field
         stored = found.fields.get(self.entry.fields[name].field_id)
-        chosen = np.flatnonzero(rows_to_write(condition, self.victims, places, self.sent[name], stored))
-        return self.part(chosen), places[chosen]
+        chosen = np.flatnonzero(rows_to_write(condition, self.victims, positions, self.sent[name], stored))
+        return self.part(chosen), positions[chosen]
 
-    def keys_at(self, places: Rows) -> Column:
+    def keys_at(self, positions: Rows) -> Column:
         """Return the rows' primary keys after the upsert (rule 5)."""
         if self.fresh_keys is None:
             return self.victims
-        if self.condition is None and not self._names_places:
+        if self.condition is None and not self._names_positions:
             return self.fresh_keys
-        count = len(places)
-        return concatenate([self.victims, self.fresh_keys]).take(np.arange(count) + np.where(places < 0, count, 0))
+        count = len(positions)
+        return concatenate([self.victims, self.fresh_keys]).take(np.arange(count) + np.where(positions < 0, count, 0))
 
-    def applied(self, keys: Column, places: Rows, found: QueryResult) -> Batch:
+    def applied(self, keys: Column, positions: Rows, found: QueryResult) -> Batch:
         """Build whole rows by overlaying the sent columns on the current values; missing rows are created.
 
         Function outputs are included only if they are unchanged.
         """
-        count = len(places)
-        if self._names_places and (places < 0).any():
-            key = key_at(self.victims, int(np.argmin(places)))
+        count = len(positions)
+        if self._names_positions and (positions < 0).any():
+            key = key_at(self.victims, int(np.argmin(positions)))
             raise BadParameterError(f"PATH_REPLACE needs a row to change: there is none with primary key {key!r}")
         columns: dict[int, Column] = {}
         replaced = {self.entry.fields[name].struct_name for name in self.sent if name not in self.changes} - {""}
@@ -236,13 +238,13 @@ class Patch:
             if field.is_primary:
                 columns[field.field_id] = keys
             elif field.is_dynamic and field.name in self.sent:
-                columns[field.field_id] = _merged(self.sent[field.name], current, places)
+                columns[field.field_id] = _merge(self.sent[field.name], current, positions)
             elif field.name in self.changes:
                 columns[field.field_id] = apply_field_change(
                     field,
                     self.changes[field.name],
                     self.victims,
-                    _arrays(field, current, places),
+                    _arrays(field, current, positions),
                     self.sent.get(field.name) or missing_part(self.entry.schema, field, self.sent),
                 )
             elif field.name in self.sent:
@@ -250,9 +252,9 @@ class Patch:
             elif field.struct_name in replaced and field.element_nullable:
                 columns[field.field_id] = missing_part(self.entry.schema, field, self.sent)
             elif not field.is_function_output:
-                columns[field.field_id] = _kept(field, current, places, count)
-            elif self._stays(field) and (places >= 0).all():
-                columns[field.field_id] = found.fields[field.field_id].take(places)
+                columns[field.field_id] = _retained(field, current, positions, count)
+            elif self._stays(field) and (positions >= 0).all():
+                columns[field.field_id] = found.fields[field.field_id].take(positions)
         self._check_structs(columns)
         return Batch(count, columns)
 
@@ -270,43 +272,43 @@ class Patch:
         return function is not None and sent.isdisjoint(function.input_ids)
 
 
-def places_of(keys: Column, found: QueryResult) -> Rows:
+def positions_of(keys: Column, found: QueryResult) -> Rows:
     """Return each key's row in `found`, or -1 if it is absent."""
     if found.keys is None or not found.row_count:
         return np.full(len(keys), -1, np.int64)
     if isinstance(keys.values, np.ndarray):
         at = np.minimum(np.searchsorted(found.keys.values, keys.values), found.row_count - 1)
         return np.where(found.keys.values[at] == keys.values, at, -1)
-    places = pc.index_in(keys.values, value_set=found.keys.values)
-    return np.asarray(places.fill_null(-1)).astype(np.int64)
+    positions = pc.index_in(keys.values, value_set=found.keys.values)
+    return np.asarray(positions.fill_null(-1)).astype(np.int64)
 
 
-def _kept(field: FieldSchema, current: Column | None, places: Rows, count: int) -> Column:
+def _retained(field: FieldSchema, current: Column | None, positions: Rows, count: int) -> Column:
     """Return the current values for existing rows, and the default or null for new ones. Raises if one is required."""
-    new = places < 0
+    new = positions < 0
     if current is None or new.all():
         return omitted_column(field, count)
     if not new.any():
-        return current.take(places)
-    order = places.copy()
+        return current.take(positions)
+    order = positions.copy()
     order[new] = len(current) + np.arange(np.count_nonzero(new))
     return concatenate([current, omitted_column(field, int(np.count_nonzero(new)))]).take(order)
 
 
-def _arrays(field: FieldSchema, current: Column | None, places: Rows) -> Column:
+def _arrays(field: FieldSchema, current: Column | None, positions: Rows) -> Column:
     """Return the current values of a field that is modified in place, with an empty array for new rows."""
-    new = places < 0
+    new = positions < 0
     empty = Column(filler(field, 1), None if not field.nullable else np.zeros(1, np.bool_))
     known = empty if current is None else concatenate([current, empty])
-    return known.take(np.where(new, len(known) - 1, places))
+    return known.take(np.where(new, len(known) - 1, positions))
 
 
-def _merged(sent: Column, current: Column | None, places: Rows) -> Column:
+def _merge(sent: Column, current: Column | None, positions: Rows) -> Column:
     """Merge dynamic field objects key by key, with the sent values winning. Uses whole-column calls only."""
-    known = np.flatnonzero(places >= 0)
+    known = np.flatnonzero(positions >= 0)
     if current is None or not len(known):
         return sent
-    old = json_objects(current.take(places[known]).values)
+    old = json_objects(current.take(positions[known]).values)
     new = json_objects(sent.take(known).values)
     merged = pa.array(list(map(_ENCODER.encode, map(or_, old, new))), pa.large_binary())
     order = np.arange(len(sent))

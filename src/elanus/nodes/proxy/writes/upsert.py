@@ -64,7 +64,7 @@ class Upserter:
         check_filled_size(entry, request, self._memory)
         partition_id = partition_to_write(entry, request.partition)
         changes = validate_updates(entry, request) if request.updates else {}
-        sent = await run_or_offload(self._reader.compute, checking_us(request), _checked, entry, request)
+        sent = await run_or_offload(self._reader.compute, checking_us(request), _validate, entry, request)
         shards = shards_of(sent[entry.primary.name], len(entry.shards))
         if request.is_partial:
             rows = np.arange(request.row_count)
@@ -102,7 +102,7 @@ class Upserter:
         )
 
 
-def _checked(entry: CollectionEntry, request: InsertRequest) -> dict[str, Column]:
+def _validate(entry: CollectionEntry, request: InsertRequest) -> dict[str, Column]:
     """Validate the sent columns and return them by name."""
     sent = validate_request_columns(entry, request, is_upsert=True)
     if has_repeats(sent[entry.primary.name]):

@@ -26,7 +26,7 @@ from elanus.model.errors import (
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import Consistency, DeleteRequest, InsertRequest, MutationReply
 from elanus.model.schema import DEFAULT_PARTITION
-from elanus.nodes.protocols.contracts import ShardPlace, ShardWrite, WriteReply
+from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
 from elanus.nodes.proxy.reads.consistency import freshness
@@ -71,7 +71,7 @@ class Writer:
         keys = columns[primary.field_id]
         batch = await entry.functions.completed(Batch(request.row_count, columns))
         cost_us = 0.0 if len(entry.shards) == 1 and entry.partition_key is None else BYTE_US * batch.nbytes
-        writes = await run_or_offload(self._runtime.compute, cost_us, _routed, entry, batch, partition_id)
+        writes = await run_or_offload(self._runtime.compute, cost_us, _route, entry, batch, partition_id)
         replies = await self._routes.write_all(request, entry, writes)
         return MutationReply(keys=keys, insert_count=request.row_count, timestamp=newest(replies))
 
@@ -134,7 +134,7 @@ def _whole_columns(entry: CollectionEntry, request: InsertRequest) -> dict[int, 
     return complete(entry.schema, validate_request_columns(entry, request, is_upsert=False), request.row_count)
 
 
-def _routed(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[ShardWrite]:
+def _route(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[ShardWrite]:
     """Build an insert's records, routing each row to the shard and partition of its keys."""
     shards = shards_of(batch.columns[entry.primary.field_id], len(entry.shards))
     return insert_records(entry, batch, row_partitions(entry, batch, partition_id), shards)
@@ -220,7 +220,7 @@ def delete_records(entry: CollectionEntry, keys: Column, scope: int) -> list[Sha
 
 
 def upsert_record(
-    entry: CollectionEntry, shard: ShardPlace, batch: Batch, victims: Column, partition_id: int
+    entry: CollectionEntry, shard: ShardRoute, batch: Batch, victims: Column, partition_id: int
 ) -> ShardWrite:
     """Build one shard's upsert record. Its delete covers the named partition, or all (0) with a partition key."""
     return ShardWrite(

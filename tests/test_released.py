@@ -1,27 +1,23 @@
-"""Compatibility with released versions: commands, options, setting defaults and public signatures.
+"""Compatibility with released versions: commands, options, setting defaults, routes, names and calls.
 
-`released.txt` lists them (`=...` marks an optional argument), and `tools/list_api.py` extends it at each release.
-Anything renamed or moved needs an entry in `base/compat_aliases.txt`.
+`tools/list_api.py` records them in `released*.txt`. Anything renamed or moved needs a line in
+`base/compat_aliases.txt`, whose forms `base/compat.py` describes.
 """
 
-import inspect
 import re
 from importlib import import_module
 from pathlib import Path
-from typing import Any
 
 import pytest
-from tools.list_api import routes
+from tools import list_api
 
 from elanus.app import cli
-from elanus.app.config import settings
 
 LINES = (Path(__file__).parent / "released.txt").read_text(encoding="utf-8").splitlines()
 COMMANDS = [line.removeprefix("$ elanus ").split() for line in LINES if line.startswith("$")]
 SETTINGS = [line for line in LINES if " = " in line]
 ROUTES = [line for line in LINES if line.startswith("/")]
 MODULES = [line.split() for line in (Path(__file__).parent / "released_names.txt").read_text("utf-8").splitlines()]
-OFFERED = [line for line in LINES if line.startswith("elanus.")]
 
 
 @pytest.mark.parametrize("words", COMMANDS, ids=lambda words: words[0])
@@ -32,62 +28,53 @@ def test_commands_keep_their_options(words, capsys):
 
 
 def test_settings_keep_their_defaults():
-    assert set(SETTINGS) <= {f"{one.name} = {one.default!r}" for one in settings.describe()}
+    assert set(SETTINGS) <= set(list_api.setting_defaults())
 
 
 def test_routes_are_still_served():
-    assert set(ROUTES) <= set(routes())
+    assert set(ROUTES) <= set(list_api.routes())
 
 
 @pytest.mark.slow
 def test_every_released_module_and_top_level_name_imports():
-    names = [f"{module}.{name}" for module, *defined in MODULES for name in ("__name__", *defined)]
-    faults = [f"{name}: {fault}" for name in names if (fault := fault_of(name, "", ""))]
+    faults = []
+    for module, *names in MODULES:
+        try:
+            imported = import_module(module)
+        except ImportError as error:
+            faults.append(f"{module}: {error}; add `{module} NEW_MODULE` to the aliases")
+            continue
+        missing = (f"{module}:{name}" for name in names if not hasattr(imported, name))
+        faults += [f"{name} is missing; add `{name} NEW_MODULE:NEW_NAME` to the aliases" for name in missing]
     assert not faults, "\n" + "\n".join(faults)
 
 
 @pytest.mark.slow
-def test_released_signatures_are_compatible():
-    faults = [f"{line}: {fault}" for line in OFFERED if (fault := fault_of(*line.partition("(")))]
-    assert not faults, "\n" + "\n".join(faults)
+def test_every_released_call_binds():
+    breaks = list_api.find_breaks()
+    lines = [one.problem for one in breaks if not one.alias]
+    if aliases := [one.alias for one in breaks if one.alias]:
+        lines += ["If these were only renamed, `python tools/list_api.py --aliases` appends them:", *aliases]
+    if lines:
+        pytest.fail("\n".join(["The aliases are in src/elanus/base/compat_aliases.txt.", *lines]), pytrace=False)
 
 
-def fault_of(name: str, opening: str, arguments: str) -> str:
-    """Return why a program that uses this name would fail, or '' if it would not."""
-    try:
-        holder, found = resolved(name)
-    except (ImportError, AttributeError) as error:
-        return str(error)
-    if not opening:
-        return ""
-    now = inspect.signature(found)
-    if inspect.isclass(holder) and inspect.isfunction(inspect.getattr_static(holder, found.__name__)):
-        now = now.replace(parameters=list(now.parameters.values())[1:])
-    function = found.__init__ if inspect.isclass(found) else found
-    former = {new: old for old, new in getattr(function, "renamed_arguments", {}).items()}
-    now = now.replace(parameters=[one.replace(name=former.get(one.name, one.name)) for one in now.parameters.values()])
-    then = inspect.signature(eval(f"lambda {arguments.removesuffix(')')}: None"))
-    return refusal(now, then)
-
-
-def resolved(name: str) -> tuple[Any, Any]:
-    """Return the owner of a dotted name and the object it refers to."""
-    module, _, last = name.rpartition(".")
-    try:
-        holder = import_module(module)
-    except ModuleNotFoundError:
-        holder = resolved(module)[1]
-    return holder, getattr(holder, last)
-
-
-def refusal(now: inspect.Signature, then: inspect.Signature) -> str:
-    """Return why a call that was valid for `then` would now fail or change meaning."""
-    named = [one for one in then.parameters.values() if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)]
-    in_order = [one.name for one in named if one.kind is not one.KEYWORD_ONLY]
-    try:
-        now.bind(**{one.name: 0 for one in named if one.default is one.empty})
-        now.bind(**{one.name: 0 for one in named})
-        positions = now.bind(*in_order, **{one.name: 0 for one in named if one.kind is one.KEYWORD_ONLY}).arguments
-    except TypeError as error:
-        return str(error)
-    return "" if all(positions.get(name) == name for name in in_order) else f"the order is {list(now.parameters)}"
+@pytest.mark.parametrize(
+    ("then", "now", "problem", "aliases"),
+    [
+        ("a,b=", "a,b=,c=,*,d=", "", {}),
+        ("a,b=,*,c=", "x,b=,*,y=", "", {"a": "x", "c": "y"}),
+        ("a,/", "x,/", "", {}),
+        ("*,a,b", "b,a", "", {}),
+        ("a,b", "b,a", "a is at another position", {}),
+        ("a,b=", "a,*,b=", "it takes fewer positional arguments", {}),
+        ("a", "a,/", "a is no longer a keyword", {}),
+        ("a,*,b=", "a", "b is gone", {}),
+        ("a,b=", "a,b", "b needs a default", {}),
+        ("a", "a,*,b", "b needs a default", {}),
+        ("a,**b", "a", "it takes no more *args or **kwargs", {}),
+    ],
+)
+def test_comparison_finds_each_kind_of_break(then, now, problem, aliases):
+    found = list_api.compare_parameters(list_api.parse_parameters(then), list_api.parse_parameters(now))
+    assert found == (problem, aliases)

@@ -1,16 +1,20 @@
 """Programs that use the import paths and names of earlier releases keep working."""
 
+import asyncio
+import dataclasses
 import importlib
+import inspect
+import sys
 from operator import attrgetter
-from pathlib import Path
 
 import pytest
+from tools.list_api import assigned_attributes, parameters_of
 
 from elanus.base.array_types import Ints32
-from elanus.base.compat import ALIASES_FILE, AliasFinder
+from elanus.base.compat import AliasFinder, MemberAlias
 from elanus.wal.log import LogWriter
 
-ALIASES = AliasFinder(Path(ALIASES_FILE).read_text(encoding="utf-8"))
+ALIASES = AliasFinder()
 
 
 @pytest.mark.slow
@@ -29,6 +33,16 @@ def test_every_alias_resolves_and_hides_no_current_name():
             elif old.isidentifier():
                 assert old not in vars(module), f"{name}.{old} was reused for something else"
                 attrgetter(old)(module)
+            elif "(" in old:
+                path, _, keyword = old.removesuffix(")").partition("(")
+                outer, _, function = path.rpartition(".")
+                if hasattr(owner := vars(module).get(outer) if outer else module, function):
+                    current = [one.name for one in parameters_of(owner, function) or ()]
+                    assert keyword not in current, f"{name}:{old} is a current parameter; delete its alias"
+            elif inspect.isclass(cls := vars(module).get(old.partition(".")[0])):
+                member = old.partition(".")[2]
+                is_alias = isinstance(vars(cls)[member], MemberAlias) and member not in assigned_attributes(cls)
+                assert is_alias, f"{name}:{old} is a current member; delete its alias"
 
 
 def test_old_names_lead_to_current_objects():
@@ -53,3 +67,98 @@ def test_unknown_names_raise_as_usual():
         importlib.import_module("elanus.nodes.proxy.nothing")
     with pytest.raises(ImportError, match="nothing"):
         from elanus.nodes.proxy.plan import nothing  # noqa: F401
+
+
+# --- the mechanism, on a module of its own ----------------------------------------------------------------------------
+SAMPLE = """
+import dataclasses, functools, typing
+
+def scale(value, factor=2): return value * factor
+async def fetch(key): return key
+@functools.lru_cache
+def cached(key): return key
+def total(values): return sum(values)
+def released_total(first, second=0): return total([int(first), second])
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Point:
+    position: int
+
+class Pair(typing.NamedTuple):
+    left: int
+
+class Store:
+    def read(self, key): return f"read {key}"
+    def read_twice(self): return [self.read(1), self.read(2)]
+    @classmethod
+    def open(cls, directory): return directory
+"""
+TABLE = """
+elanus.sample:Shelf Store
+elanus.sample:scale(oldest) older
+elanus.sample:scale(older) factor
+elanus.sample:fetch(name) key
+elanus.sample:cached(name) key
+elanus.sample:total(0=str) elanus.sample:released_total
+elanus.sample:Point(place) position
+elanus.sample:Point.place position
+elanus.sample:Pair(first) left
+elanus.sample:Shelf.take(name) key
+elanus.sample:Shelf.take read
+elanus.sample:Store.open(folder) directory
+elanus.sample:deleted(old) new
+elanus.sample:Deleted.old new
+"""
+
+
+@pytest.fixture
+def finder(tmp_path, monkeypatch):
+    (tmp_path / "sample.py").write_text(SAMPLE)
+    finder = AliasFinder(TABLE)
+    monkeypatch.setattr("elanus.__path__", [*sys.modules["elanus"].__path__, str(tmp_path)])
+    monkeypatch.setattr(sys, "meta_path", [finder, *sys.meta_path])
+    yield finder
+    del sys.modules["elanus.sample"], sys.modules["elanus"].sample
+
+
+def test_old_keywords_reach_every_kind_of_callable(finder):
+    sample = importlib.import_module("elanus.sample")
+    assert sample.scale(2, oldest=3) == sample.scale(2, older=3) == sample.scale(2, factor=3) == 6
+    assert inspect.iscoroutinefunction(sample.fetch)
+    assert asyncio.run(sample.fetch(name=1)) == sample.cached(name=1) == sample.cached.cache_info().misses == 1
+    assert dataclasses.replace(sample.Point(place=1), place=2).place == 2
+    assert sample.Pair(first=1) == (1,)
+    assert sample.Shelf().take(name=1) == "read 1"
+    assert sample.Store.open(folder="d") == "d"
+
+
+def test_adapter_gets_only_the_calls_that_the_current_function_cannot_take(finder):
+    total = importlib.import_module("elanus.sample").total
+    assert total([1, 2]) == total(1, 2) == total(first=3) == total("3") == 3
+    with pytest.raises(TypeError, match="unsupported operand"):
+        total([1, None])
+
+
+def test_subclass_may_override_a_method_by_its_old_name(finder):
+    class Loud(importlib.import_module("elanus.sample").Shelf):
+        def take(self, name):
+            return super().take(name).upper()
+
+    class Louder(Loud):
+        def take(self, name):
+            return super().take(name) + "!"
+
+    assert Loud().read_twice() == ["READ 1", "READ 2"]
+    assert Louder().read_twice() == ["READ 1!", "READ 2!"]
+
+
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_call_aliases_can_be_suspended_and_restored(finder, is_imported):
+    if is_imported:
+        importlib.import_module("elanus.sample")
+    finder.set_call_aliases(enabled=False)
+    sample = importlib.import_module("elanus.sample")
+    assert not hasattr(sample.scale, "__wrapped__")
+    assert sample.Shelf().take(1) == "read 1"
+    finder.set_call_aliases(enabled=True)
+    assert sample.scale(2, older=3) == 6

@@ -30,7 +30,8 @@ REVIVAL_PAUSE_S_MAX = 60.0  # between attempts while the directory cannot be ser
 
 # Garbage collections during the imports would take a tenth of the helper's start.
 LAUNCH = (
-    "import gc, sys; gc.disable(); from elanus.app.server.embedded_server import main; "
+    "import gc, sys; gc.disable(); from elanus.base import compat; compat.set_call_aliases(enabled=False); "
+    "from elanus.app.server.embedded_server import main; "
     "gc.freeze(); gc.enable(); main(*sys.argv[1:])"
 )
 

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 
+from elanus.base import compat
 from elanus.base.platform import SYSTEM
 
 SERVER_COMMANDS = ("serve", "run", "up")
@@ -24,6 +25,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Run `app.cli.main`. If `arguments` is given, the caller owns the process, its signals and its collector."""
     if arguments is None:
         _exit_on_stop_signals(sys.argv[1] if sys.argv[1:] else "")
+        compat.set_call_aliases(enabled=False)
         gc.disable()  # Imported objects stay, so collecting among them only takes time.
         import_module("elanus.app.cli")
         gc.freeze()

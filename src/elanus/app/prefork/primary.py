@@ -24,7 +24,7 @@ class PrimaryAddress(msgspec.Struct, frozen=True):
 
     address: str
     cluster_id: str
-    directory: str
+    folder: str
 
 
 @dataclass(frozen=True, slots=True)

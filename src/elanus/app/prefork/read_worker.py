@@ -104,9 +104,7 @@ class ReadWorker:
         host.prepare_libraries()
         directory = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - no request is being served
         objects = await open_posix(host.runtime, f"{directory}/objects", shared=True)
-        link = Link(
-            f"unix:{owner.directory}/mirror-{self._slot}", owner.cluster_id, grace_s=settings.server.stop_grace_s
-        )
+        link = Link(f"unix:{owner.folder}/mirror-{self._slot}", owner.cluster_id, grace_s=settings.server.stop_grace_s)
         self._transport = StreamTransport(link, host.runtime, report=host.on_unexpected, observe=host.metrics.observe)
 
         name = host.runtime.random.token()

@@ -18,7 +18,7 @@ Batches = Callable[[], Iterator[pa.RecordBatch]]
 
 
 def stored_table(path: str) -> Batches | None:
-    """Open the table `FOLDER/NAME`, or the only table in `FOLDER`. Return None if the path is not such a store.
+    """Open the table DIRECTORY/NAME, or the only table in DIRECTORY. Return None if the path is not such a store.
 
     Raises UnreadableError if the table is missing or ambiguous, or the package is not installed.
     """

@@ -121,7 +121,7 @@ class EtcdMaintenanceClient:
 
 
 class HistoryCompactor:
-    """Compacts etcd's history, retaining the last `kept_s` seconds."""
+    """Compacts etcd's history, retaining the last `retention_s` seconds."""
 
     def __init__(self, retention_s: float) -> None:
         self._retention_s = retention_s

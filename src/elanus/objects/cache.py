@@ -6,7 +6,7 @@ all readers share one copy in the OS page cache. The least recently used files a
 the limit.
 
 A mapping outlives the unlinking of its file, and the disk space is freed only with the last mapping. So long-term users
-pin their files (`cache_pins`): a pinned copy stays, and counts towards the limit, until it is unmapped and unpinned.
+pin their files (`PinningStore`): a pinned copy stays, and counts towards the limit, until it is unmapped and unpinned.
 For unpinned mappings the limit covers only linked files, so the volume should have spare capacity.
 
 The directory can be wiped at any time, even while in use, and is then refilled. Each file name includes the checksum of

@@ -51,8 +51,8 @@ class BuiltScalar(NamedTuple):
 class SealedSegment:
     """A loaded segment, which is also its own `SegmentReader`.
 
-    If its files can be evicted, callers must read it inside `CachedSegmentFiles.read`. `far_rows` has the range readers
-    of vector fields, and `texts` the source files of TEXT fields, both by field id.
+    If its files can be evicted, callers must read it inside `CachedSegmentFiles.read`. `remote_rows` has the range
+    readers of vector fields, and `texts` the source files of TEXT fields, both by field id.
     """
 
     def __init__(

@@ -1,8 +1,7 @@
 """Runs the calls of `wire.rpc_table`: access control, quotas, metrics and error handling.
 
 - Every error is returned as a `Status` in the call's own response type. Only an unparsable request gets none.
-- `RpcDispatcher.answer` is the one place that catches every exception. The client gets a generic message with code 5,
-and the
+- `RpcDispatcher` is the one place that catches every exception. The client gets a generic message with code 5, and the
   exception goes to the `report` callback, whose owner decides whether the role keeps running. A broken invariant is
   reported too, but its message also goes to the client.
 - A mutating call runs to completion once it has started, even if its client disconnects.

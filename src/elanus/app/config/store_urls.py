@@ -9,7 +9,7 @@
 
 Credentials and endpoints come from the usual environment variables. etcd: ETCDCTL_USER (user:password), and the PEM
 files ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY. Kafka: the client's properties, such as KAFKA_SECURITY_PROTOCOL for
-security.protocol (`wal.mq.kafka_settings`). Pulsar: the properties of its `client.conf` (`wal.mq.pulsar_settings`).
+security.protocol (`wal.mq.kafka`). Pulsar: the properties of its `client.conf` (`wal.mq.pulsar_settings`).
 """
 
 from __future__ import annotations

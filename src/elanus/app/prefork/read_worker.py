@@ -50,7 +50,7 @@ class ReadWorkerRoles:
         `render_metrics` returns this process's metrics.
         """
         self._transport = transport
-        self._announce_ready = render_metrics
+        self._render_metrics = render_metrics
         self._name = name
         self._primary = transport.connect(address, Primary)
         roles = make(self._primary)
@@ -74,7 +74,7 @@ class ReadWorkerRoles:
 
     async def metrics(self) -> bytes:
         """Implement `protocol.WorkerMetrics`."""
-        return self._announce_ready()
+        return self._render_metrics()
 
     async def leave(self) -> None:
         """Deregister from the primary, which otherwise notices by itself."""

@@ -629,7 +629,7 @@ class ProcessStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The status of a cluster process.
 
     `client_address`: where clients reach a proxy. `fault`: why it cannot serve, or empty. `certificates`: expiry times
-    in Unix milliseconds, keyed by the setting that names the file. `is_unauthenticated`: it is a proxy that is
+    in Unix milliseconds, keyed by the setting that names the file. `lets_everybody_in`: it is a proxy that is
     reachable from other machines without authentication.
     """
 

@@ -123,7 +123,7 @@ class Proxy(Frontend, ProxyCache):
         return self.access.rights()
 
     async def resolve(self, request: CollectionRequest) -> tuple[str, str, int]:
-        """Return the database, name and id of a collection; see `wire.auth.authorize.Known`."""
+        """Return the database, name and id of a collection; see `wire.auth.authorize.AccessState`."""
         try:
             known = (await self._cache.get(request)).view.description
         except (CollectionNotFoundError, DatabaseNotFoundError):

@@ -5,7 +5,7 @@ Search code assumes that every file is resident. If one is not, `CachedFile.get`
 because the files are immutable, and costs nothing when all files are resident.
 
 With a local object store nothing is evicted, and files close with their segment. With a size-limited disk cache
-(`objects.cache_pins`), whole files are evicted as `eviction` chooses. The rules:
+(`store.PinningStore`), whole files are evicted as `eviction` chooses. The rules:
 
 1. An evicted file is a miss for new reads at once. Its copy is removed and its space freed only when all reads that
    were in flight at that time, and may still view it, have ended.

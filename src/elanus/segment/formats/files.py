@@ -3,7 +3,7 @@
 Scalar columns, `$timestamp` and (if any row is deleted) `$deleted_at` form one Parquet file. Its columns carry the
 user's field names and Parquet field ids, so DuckDB, Polars and Spark can read it directly. Each vector column is an
 Arrow IPC file with one record batch, so the object, the cached file and the mapped array are the same bytes.
-Out-of-line TEXT values (`text_files`) are Arrow IPC files too, compressed in chunks (`compressed_text`). Every file has
+Out-of-line TEXT values (`text_files`) are Arrow IPC files too, compressed in chunks. Every file has
 a format version in its metadata.
 """
 

@@ -16,7 +16,7 @@ _Keys = list[str]
 
 
 class FaultyObjectStore:
-    """One process's `ObjectStore` on a shared `MemoryObjectStore`. `trouble` is the fraction of faulty calls."""
+    """One process's `ObjectStore` on a shared `MemoryObjectStore`. `fault_rate` is the share of faulty calls."""
 
     def __init__(self, runtime: Runtime, shared: MemoryObjectStore, fault_rate: float, delay_s: float = 0.02) -> None:
         self._runtime = runtime

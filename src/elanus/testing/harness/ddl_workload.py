@@ -1,8 +1,8 @@
 """A client that issues random DDL of every kind and tracks the expected catalog.
 
-    definer = Definer(world, random.Random(seed))
-    await definer.act()          # runs one operation and records its outcome
-    await definer.check()        # AssertionError if the catalog differs from what was acknowledged
+    workload = DdlWorkload(world, random.Random(seed))
+    await workload.act()          # runs one operation and records its outcome
+    await workload.check()        # AssertionError if the catalog differs from what was acknowledged
 
 The catalog is modeled as one flat dict (`read_catalog`). An unacknowledged call may have been applied, or may be
 applied later. Once another DDL call is acknowledged, the earlier one has either been applied or never will be.

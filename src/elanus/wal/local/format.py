@@ -73,7 +73,7 @@ class FileName(NamedTuple):
 
 
 class Predecessor(NamedTuple):
-    """Link to a file's predecessor. Its first `node_cache_bytes`, all known to be synced, belong to the chain."""
+    """Link to a file's predecessor. Its first `retained_bytes`, all known to be synced, belong to the chain."""
 
     term: int
     first_sequence: int

@@ -48,7 +48,7 @@ from elanus.wal.log import OpenReport
 
 @dataclass(frozen=True, slots=True)
 class ChainFile:
-    """A file whose first `node_cache_bytes` are in the chain. `before` is the last record before it, `last` its own
+    """A file whose first `retained_bytes` are in the chain. `before` is the last record before it, `last` its own
     last."""
 
     name: FileName

@@ -1,7 +1,7 @@
 """Protection against cross-site requests and DNS rebinding.
 
 Any web page can send a POST to a port on its visitor's machine, and a DNS name that points at 127.0.0.1 lets it read
-the response too. So a request with an `Origin` header is rejected unless it is same-origin or the origin is allowed. A
+the response too. So a request with an Origin header is rejected unless it is same-origin or the origin is allowed. A
 request that arrives over loopback must also have a local or allowed name in its `Host` header.
 """
 

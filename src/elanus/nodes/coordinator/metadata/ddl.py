@@ -536,7 +536,7 @@ def _restored(manifest: Manifest, position: Position, timestamp: int, intent_id:
 
 
 async def _end_leadership() -> None:
-    """End the leadership by raising FencedError in its task scope (`base.runtime.task_scope`)."""
+    """End the leadership by raising FencedError in its task scope (`tasks.TaskScope`)."""
     raise FencedError("the catalog's state is unknown; the next leader will reload it")
 
 

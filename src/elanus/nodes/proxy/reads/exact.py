@@ -26,7 +26,7 @@ def with_params(read: ShardRead, **params: Any) -> ShardRead:
 def exact(read: ShardRead) -> ShardRead:
     """Return the search without any approximation.
 
-    To compare the two at one timestamp, pass both to `Reader.searched`, or pin them with `at_timestamp`.
+    To compare the two at one timestamp, pass both to `Reader.search_shards`, or pin them with `at_timestamp`.
     """
     return with_params(read, **{EXACT: True, EFFORT: None, TARGET_RECALL: None}, drop_ratio_search=None)
 

@@ -63,7 +63,7 @@ class RecallSampling(NamedTuple):
 
 
 Searcher: TypeAlias = Callable[[CollectionEntry, Sequence[ShardRead], bool], Awaitable[list[Hits]]]
-"""Like `Reader.searched`, but without offering the searches for sampling. The last argument is `one_timestamp`."""
+"""Like `Reader.search_shards`, but offers no search for sampling. The last argument pins all to one timestamp."""
 
 
 class _Workload(NamedTuple):

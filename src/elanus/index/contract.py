@@ -12,7 +12,6 @@ equal scores are in ascending order.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
@@ -20,6 +19,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.errors import check
 from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.parameters import Parameter, Setting
 from elanus.model.schema import FieldSchema
@@ -51,17 +51,59 @@ Found: TypeAlias = BestRows
 """An alias of `BestRows` that index plug-ins may use."""
 
 
-@dataclass(frozen=True)
 class RowMask:
-    """The rows that a search may return. `keep` is an immutable bool (n,); `count` is its number of True entries."""
+    """The `count` rows of `row_count` that a search may return. It is immutable.
 
-    keep: Bools
-    count: int
+    It is made from a bool array or from a list of rows, and derives the other form on first use. Scans of a selective
+    mask read only the list, so they cost nothing for the rows that fail.
+    """
+
+    def __init__(self, keep: Bools, count: int) -> None:
+        self.keep, self.count, self.row_count = keep, count, len(keep)
 
     @classmethod
     def of(cls, keep: Bools) -> RowMask:
         """Create a mask from a bool array, counting its True entries."""
         return cls(keep, int(np.count_nonzero(keep)))
+
+    @classmethod
+    def of_rows(cls, rows: Rows, row_count: int) -> RowMask:
+        """Create a mask from distinct, ascending rows below `row_count`."""
+        check(not len(rows) or (rows[0] >= 0 and rows[-1] < row_count), "a mask's rows are out of range")
+        mask = cls.__new__(cls)
+        mask.rows, mask.count, mask.row_count = np.ascontiguousarray(rows, np.int64), len(rows), row_count
+        return mask
+
+    @property
+    def is_dense(self) -> bool:
+        """Whether `keep` exists, so that reading it costs nothing."""
+        return "keep" in vars(self)
+
+    @property
+    def nbytes(self) -> int:
+        """The size of the forms that exist so far."""
+        return sum(form.nbytes for form in list(vars(self).values()) if isinstance(form, np.ndarray))
+
+    def contains(self, rows: Rows) -> Bools:
+        """Return whether each of these rows (any shape) passes. The padding -1 gives an arbitrary value."""
+        if self.is_dense:
+            return self.keep[rows]
+        if not self.count:
+            return np.zeros(rows.shape, np.bool_)
+        return np.asarray(self.rows.take(np.searchsorted(self.rows, rows), mode="clip") == rows)
+
+    def intersect(self, keep: Bools) -> RowMask:
+        """Return the rows that also pass `keep` (row_count,). A list stays a list."""
+        if self.is_dense:
+            return RowMask.of(self.keep & keep)
+        return RowMask.of_rows(self.rows[keep[self.rows]], self.row_count)
+
+    @cached_property
+    def keep(self) -> Bools:
+        """The mask as bool (row_count,)."""
+        keep = np.zeros(self.row_count, np.bool_)
+        keep[self.rows] = True
+        return keep
 
     @cached_property
     def bits(self) -> Bytes:

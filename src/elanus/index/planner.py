@@ -135,7 +135,7 @@ def plan_vector_search(
     if index is None and not isinstance(vectors, Vectors):
         return VectorSearchPlan(scored_cost_us(vectors, request.queries), partial(_search_column, vectors, mask))
     if mask is not None:
-        check(len(mask.keep) == len(vectors), "the mask and the vectors differ in length")
+        check(mask.row_count == len(vectors), "the mask and the vectors differ in length")
         mask = None if mask.count == len(vectors) else mask
     if isinstance(index, ExactIndex):
         return VectorSearchPlan(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
@@ -294,7 +294,7 @@ def _post_filter(
     left, pending = request, np.arange(len(request.queries))
     for _ in range(ATTEMPTS_MAX):
         near = nearest(index, vectors, left, reach.width, reach.params)
-        passing = mask.keep[near.rows] & (near.rows >= 0)
+        passing = mask.contains(near.rows) & (near.rows >= 0)
         counts = passing.sum(axis=1)
         done = counts >= request.k
         _take_first(result, pending[done], BestRows(near.scores[done], near.rows[done]), passing[done])
@@ -421,8 +421,7 @@ def _plan_kernel_scan(
     exact_us = _exact_us(vectors, request, mask)
     if exact_us <= coded_us:
         return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
-    norm_max = math.sqrt(vectors.largest_square) if request.metric is Metric.IP else 1.0
-    plan = _KernelPlan(graph.scan(request.k, mask, norm_max), index, graph, vectors, mask, None)
+    plan = _KernelPlan(graph.scan(request.k, mask), index, graph, vectors, mask, None)
     return VectorSearchPlan(coded_us, plan.run)
 
 
@@ -447,7 +446,7 @@ def _first_reach(index: VectorIndex, request: VectorSearch, mask: RowMask | None
     k, params = request.k, request.params
     if mask is None:
         return _PostFilterAttempt(k, params, is_calibrated=False)
-    share = max(mask.count, 1) / len(mask.keep)
+    share = max(mask.count, 1) / mask.row_count
     if _is_nearly_all(mask):
         return _PostFilterAttempt(_width(k, share), params, is_calibrated=False)
     return _PostFilterAttempt(_width(k, share), index.params_for(k, math.ceil(k / share), params))
@@ -455,7 +454,7 @@ def _first_reach(index: VectorIndex, request: VectorSearch, mask: RowMask | None
 
 def _is_nearly_all(mask: RowMask | None) -> bool:
     """Return whether so many rows pass that the caller's parameters apply instead of calibrated ones."""
-    return mask is None or mask.count > NEARLY_ALL * len(mask.keep)
+    return mask is None or mask.count > NEARLY_ALL * mask.row_count
 
 
 def _wider(index: VectorIndex, request: VectorSearch, reach: _PostFilterAttempt, passed: float) -> _PostFilterAttempt:

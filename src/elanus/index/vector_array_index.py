@@ -94,7 +94,8 @@ class VectorArrayIndex:
                 continue
             rows, scores = self._candidates(floats.reshape(-1, self.dimension), k, params)
             if mask is not None:
-                rows, scores = rows[mask.keep[rows]], scores[mask.keep[rows]]
+                passing = mask.contains(rows)
+                rows, scores = rows[passing], scores[passing]
             best = np.lexsort((rows, -scores))[:k]
             result.rows[position, : len(best)] = rows[best]
             result.scores[position, : len(best)] = scores[best] if self.metric.larger_is_better else -scores[best]

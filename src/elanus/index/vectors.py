@@ -107,6 +107,17 @@ def _lengths(squares: Floats, dimension: int, take: Callable[[Rows], Floats]) ->
     return out
 
 
+def _memoize(cache: Floats, rows: Rows, dimension: int, compute: Callable[[Rows], Floats]) -> Floats:
+    """Return `cache[rows]`, first computing the entries that are 0. Threads that race write the same values."""
+    values = cache[rows]
+    if np.count_nonzero(values) == len(values):
+        return values
+    missing, step = rows[values == 0], max(1, BLOCK_FLOATS // max(1, dimension))
+    for start in range(0, len(missing), step):
+        cache[missing[start : start + step]] = compute(missing[start : start + step])
+    return cache[rows]
+
+
 @dataclass(frozen=True)
 class Vectors:
     """A dense vector column. `values` is immutable and C-contiguous with shape (n, dim).
@@ -167,15 +178,39 @@ class Vectors:
         """The factors (n,) that turn an inner product with a unit query into a cosine."""
         return inverse(_lengths(self.squares, self.dimension, self.take))
 
-    def inverse_norms_of(self, rows: Rows) -> Floats:
-        """Return `inverse_norms` for these rows only.
+    def squares_of(self, rows: Rows) -> Floats:
+        """Return `squares` for these rows, without reading the others."""
+        if self.known_squares is not None or "squares" in vars(self):
+            return self.squares[rows]
+        return _memoize(self._some_squares, rows, self.dimension, lambda some: squared_norms(self.take(some)))
 
-        With `known_squares` the other rows are not computed: such a column is growing and is searched only a few times
-        at each length.
+    def inverse_norms_of(self, rows: Rows) -> Floats:
+        """Return `inverse_norms` for these rows, without reading the others.
+
+        With `known_squares` nothing is cached: such a column is growing and is searched only a few times at each
+        length.
         """
-        if self.known_squares is None or "inverse_norms" in vars(self):
+        if self.known_squares is not None and "inverse_norms" not in vars(self):
+            return self._invert(self.known_squares[rows], rows)
+        if "squares" in vars(self):
             return self.inverse_norms[rows]
-        return inverse(_lengths(self.known_squares[rows], self.dimension, lambda some: self.take(rows[some])))
+        return _memoize(
+            self._some_inverse_norms,
+            rows,
+            self.dimension,
+            lambda some: self._invert(squared_norms(self.take(some)), some),
+        )
+
+    def _invert(self, squares: Floats, rows: Rows) -> Floats:
+        return inverse(_lengths(squares, self.dimension, lambda some: self.take(rows[some])))
+
+    @cached_property
+    def _some_squares(self) -> Floats:
+        return np.zeros(len(self), np.float32)
+
+    @cached_property
+    def _some_inverse_norms(self) -> Floats:
+        return np.zeros(len(self), np.float32)
 
     @cached_property
     def largest_square(self) -> float:

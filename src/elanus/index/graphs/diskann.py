@@ -132,7 +132,7 @@ class DiskAnnIndex:
         met = self._rows[np.repeat(self._starts[nodes], sizes) + offsets].astype(np.int64)
         badness = np.repeat(own, sizes)
         if mask is not None:
-            passing = mask.keep[met]
+            passing = mask.contains(met)
             met, badness = met[passing], badness[passing]
         order = np.lexsort((met, badness))[: len(rows)]
         rows[: len(order)] = met[order]

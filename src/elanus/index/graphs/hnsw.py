@@ -85,6 +85,8 @@ BUILD_QUANTIZATIONS: Final = (BYTES, "FP16")
 """Quantizations that a small graph may be built on instead of float32, fastest first."""
 TRAVERSAL_CODES: Final = "walked"
 """The trailer parameter that names the quantization used for traversal, if raw vectors follow for reranking."""
+NORM_MAX: Final = "norm_max"
+"""The trailer parameter of an IP graph that holds the largest norm of its vectors. Older files lack it."""
 TRAVERSAL_CODES_FACTOR: Final = 0.7
 """The cost of visiting an SQ8 node, relative to float32."""
 BUILD_QUANTIZER_SAMPLE_ROWS: Final = 4096
@@ -122,12 +124,12 @@ class FloatGraph:
         downcast = library().downcast_index
         return Sq8Codes.of(downcast(downcast(self._index.base_index).storage), self)
 
-    def for_kernel(self) -> KernelGraph | None:
+    def for_kernel(self, norm_max: float = math.inf) -> KernelGraph | None:
         """Describe the graph to the kernel, or return None if that cannot read its vectors."""
         if not self._is_refined:
-            return KernelGraph.of(self._index, self._index.storage, self._metric, self)
+            return KernelGraph.of(self._index, self._index.storage, self._metric, self, norm_max)
         graph = library().downcast_index(self._index.base_index)
-        return KernelGraph.of(graph, self._index.refine_index, self._metric, self)
+        return KernelGraph.of(graph, self._index.refine_index, self._metric, self, norm_max)
 
 
 class HnswIndex(ByteCoded, KernelSearchable):
@@ -151,7 +153,7 @@ class HnswIndex(ByteCoded, KernelSearchable):
         if self._uses_traversal_codes and isinstance(self._graph, FloatGraph):
             self.byte_codes = self._graph.byte_codes()
         if isinstance(kind, Hnsw) and isinstance(self._graph, FloatGraph) and self.row_count >= KERNEL_ROWS_MIN:
-            self.kernel_graph = self._graph.for_kernel()
+            self.kernel_graph = self._graph.for_kernel(float(trailer.params.get(NORM_MAX, math.inf)))
             KERNEL.request()
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
@@ -275,6 +277,8 @@ class HnswType(Declaration):
             build_quantizer = _choose_build_quantizer(values, sample, _plain(metric), params)
             if build_quantizer == BYTES and "code" in params and len(values) >= KERNEL_ROWS_MIN:
                 params = params | {"code": BYTES}
+            if metric is Metric.IP:
+                params = params | {NORM_MAX: math.sqrt(Vectors(values).largest_square)}
             trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
             graph = _empty_graph(values, faiss_metric(metric), params, build_quantizer)
             if uses_kernel:

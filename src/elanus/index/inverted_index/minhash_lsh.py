@@ -96,7 +96,7 @@ class SignatureIndex(ExactIndex):
 
 
 def _passing(rows: Rows, mask: RowMask | None) -> Rows:
-    return rows if mask is None else rows[mask.keep[rows]]
+    return rows if mask is None else rows[mask.contains(rows)]
 
 
 def _sharing(postings: Sequence[Rows], band_count: int) -> Rows:

@@ -102,16 +102,20 @@ class KernelGraph:
         self.has_codes = fields["encoding"] == BYTES
 
     @classmethod
-    def of(cls, index: Any, exact: Any, metric: Metric, alive: object) -> KernelGraph | None:
+    def of(
+        cls, index: Any, exact: Any, metric: Metric, alive: object, norm_max: float = math.inf
+    ) -> KernelGraph | None:
         """Describe a faiss HNSW index, or return None if the kernel cannot read its storage.
 
-        The faiss index `exact` gives the scores. `alive` owns the memory of both.
+        The faiss index `exact` gives the scores. `alive` owns the memory of both. For IP, a known bound `norm_max`
+        on the vectors' norms lets a scan rescore fewer rows.
         """
         walked, scored = storage_fields(index.storage), storage_fields(exact)
         if walked is None or scored is None:
             return None
         scores = {"exact": scored["rows"], "exact_encoding": scored["encoding"], "exact_bytes": scored["row_bytes"]}
-        return cls(link_fields(index, metric) | walked | scores, alive)
+        bound = {"norm_max": 1.0 if metric is Metric.COSINE else norm_max}
+        return cls(link_fields(index, metric) | walked | scores | bound, alive)
 
     def scored_by(self, vectors: Vectors) -> KernelGraph:
         """Return this graph with its scores taken from a column."""
@@ -138,17 +142,20 @@ class KernelGraph:
         check(0 < k <= widths.first_ef <= widths.ef_max, "a walk's pool is smaller than its result")
         return self._search("search", k, mask, widths._asdict())
 
-    def scan(self, k: int, mask: RowMask | None, norm_max: float) -> KernelSearch:
-        """Prepare an exact scan of the codes. No vector may be longer than `norm_max`."""
+    def scan(self, k: int, mask: RowMask | None, norm_max: float | None = None) -> KernelSearch:
+        """Prepare an exact scan of the codes. `norm_max` replaces the graph's bound on the vectors' norms."""
         check(self.has_codes and k > 0, "only codes can be scanned")
-        fields = {"scanned": self._fields["row_count"], "norm_max": norm_max}
-        if mask is not None and mask.count < SPARSE_SHARE * len(mask.keep):
-            fields |= {"listed": address_of(mask.rows), "scanned": len(mask.rows)}
+        fields = {
+            "scanned": self._fields["row_count"],
+            "norm_max": self._fields["norm_max"] if norm_max is None else norm_max,
+        }
+        if mask is not None and mask.count < SPARSE_SHARE * mask.row_count:
+            fields |= {"listed": address_of(mask.rows), "scanned": mask.count}
         return self._search("scan", k, mask, fields)
 
     def _search(self, entry: str, k: int, mask: RowMask | None, fields: dict[str, float]) -> KernelSearch:
-        keep = None if mask is None else np.ascontiguousarray(mask.keep, np.bool_)
-        check(keep is None or len(keep) == self._fields["row_count"], "the mask and the vectors differ in length")
+        check(mask is None or mask.row_count == self._fields["row_count"], "the mask and the vectors differ in length")
+        keep = None if mask is None or "listed" in fields else np.ascontiguousarray(mask.keep, np.bool_)
         fields |= {"graph": address_of(self._packed), "k": k, "keep": 0 if keep is None else address_of(keep)}
         return KernelSearch(entry, fields, self._dimension, (self, mask, keep))
 

@@ -36,6 +36,8 @@ class Graph(Struct):
     middle: float
     step: float
     """The code c stands for `middle` + (c - 128) `step`. Its signed form is c - 128."""
+    norm_max: float
+    """The default for `Request.norm_max`."""
     terms: int
     """During a build on codes, the address of float32 (n,): each row's own part of its distances. Otherwise 0."""
 

@@ -112,6 +112,11 @@ class _Task:
     def row_count(self) -> int:
         return len(self.vectors) if self.rows is None else len(self.rows)
 
+    @property
+    def largest_square(self) -> float:
+        """The largest squared norm among the rows that the search reads."""
+        return self.vectors.largest_square if self.rows is None else float(self.vectors.squares_of(self.rows).max())
+
 
 def search_exact(vectors: Vectors, queries: Floats, k: int, metric: Metric, mask: RowMask | None = None) -> BestRows:
     """Return each query's top k rows within `mask` (None: all rows), padded as described in `contract`."""
@@ -288,11 +293,12 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
     """Search the queries [start, stop): collect candidates block by block, then score the survivors once."""
     queries = task.queries[start:stop]
     transposed = np.ascontiguousarray(queries.T)
-    slack = _slack(task, queries)
+    largest_square = task.largest_square
+    slack = _slack(task, queries, largest_square)
     best: Floats | None = None
     bound = np.full(len(queries), WORST)
     taken: list[tuple[Rows, Rows, Floats]] = []
-    for rows, keys in _key_blocks(task, transposed):
+    for rows, keys in _key_blocks(task, transposed, may_overflow=not isfinite(largest_square)):
         best = _best_maxima(best, _maxima(keys, task.k), task.k)
         if len(best) == task.k:
             bound = best.min(axis=0) - slack
@@ -309,7 +315,7 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
     return _pack(position, row, scores, (len(queries), task.k), task.metric)
 
 
-def _key_blocks(task: _Task, transposed: Floats) -> Iterator[tuple[Rows, Floats]]:
+def _key_blocks(task: _Task, transposed: Floats, *, may_overflow: bool) -> Iterator[tuple[Rows, Floats]]:
     """Yield blocks of rows and their keys (rows, q). Masked-out rows get the worst key."""
     vectors = task.vectors
     for start in range(0, task.row_count, ROW_BLOCK):
@@ -319,20 +325,20 @@ def _key_blocks(task: _Task, transposed: Floats) -> Iterator[tuple[Rows, Floats]
         keys = values @ transposed
         if task.is_distance:
             keys *= 2
-            keys -= vectors.squares[rows][:, None]
+            keys -= vectors.squares_of(rows)[:, None]
         elif task.metric is Metric.COSINE:
-            keys *= vectors.inverse_norms[rows][:, None]
-        if _overflows(task):
+            keys *= vectors.inverse_norms_of(rows)[:, None]
+        if may_overflow:
             keys[np.isnan(keys)] = WORST
         if task.keep is not None:
             keys[~task.keep[start:stop]] = WORST
         yield rows, keys
 
 
-def _slack(task: _Task, queries: Floats) -> Floats:
+def _slack(task: _Task, queries: Floats, largest_square: float) -> Floats:
     """Return, per query, the largest key gap at which pair scores may be in the opposite order; inf if unknown."""
     lengths = np.sqrt(np.einsum("ij,ij->i", queries, queries, dtype=np.float64))
-    largest = np.sqrt(task.vectors.largest_square)
+    largest = np.sqrt(largest_square)
     match task.metric:
         case Metric.COSINE:
             scale = np.ones(len(queries))
@@ -341,10 +347,6 @@ def _slack(task: _Task, queries: Floats) -> Floats:
         case _:
             scale = lengths * largest
     return np.asarray(2 * (task.vectors.dimension + 4) * UNIT_ROUNDOFF * scale, np.float32)
-
-
-def _overflows(task: _Task) -> bool:
-    return not isfinite(task.vectors.largest_square)
 
 
 # --- both -----------------------------------------------------------------------------------------------------------
@@ -393,9 +395,9 @@ def _to_scores(scores: Floats, vectors: Vectors, rows: Rows, metric: Metric) -> 
 
 def _without_nan(scores: Floats, task: _Task) -> Floats:
     """Give overflowing vectors the worst score instead of NaN."""
-    if _overflows(task):
-        scores[np.isnan(scores)] = WORST if task.metric.larger_is_better else np.float32(np.inf)
-    return scores
+    if task.is_distance:
+        return np.fmin(scores, -WORST, out=scores)
+    return np.fmax(scores, WORST, out=scores)
 
 
 def _pack(positions: Rows, rows: Rows, scores: Floats, shape: tuple[int, int], metric: Metric) -> BestRows:

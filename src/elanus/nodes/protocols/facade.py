@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Sequence
 
+from elanus.base.compat import MemberAlias
 from elanus.base.errors import check
 
 
@@ -13,6 +14,11 @@ def bind_calls(role: object, protocol: type, services: Sequence[object]) -> None
 
     Raises InvariantError unless exactly one service defines each call."""
     for name, _ in inspect.getmembers(protocol, inspect.iscoroutinefunction):
-        defining = [service for service in services if hasattr(type(service), name)]
+        defining = [service for service in services if _defines(type(service), name)]
         check(len(defining) == 1, f"{len(defining)} services define {protocol.__name__}.{name}")
         setattr(role, name, getattr(defining[0], name))
+
+
+def _defines(service: type, name: str) -> bool:
+    member = inspect.getattr_static(service, name, None)
+    return member is not None and not isinstance(member, MemberAlias)

@@ -21,7 +21,7 @@ from elanus.meta.store import TransactionResult, absent
 from elanus.model.channel import ORIGIN
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
-from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
+from elanus.nodes.coordinator.jobs.merges import Merges
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.contracts import WriteReply
 from elanus.nodes.proxy.proxy import Proxy
@@ -135,7 +135,7 @@ def collectors(kind: type[Collector]) -> type[Roles]:
     return Collecting
 
 
-class Inheriting(BackgroundScheduler):
+class Inheriting(Merges):
     """Lets a merged segment inherit the index of a source segment."""
 
     async def _index_outputs(self, collection_id: int, vchannel: str, merged: Any) -> Any:
@@ -144,11 +144,11 @@ class Inheriting(BackgroundScheduler):
         return merged._replace(outputs=outputs)
 
 
-class Claiming(BackgroundScheduler):
+class Claiming(Merges):
     """Claims that a merged segment reflects deletes up to its commit, including those during its index build."""
 
     async def _replace(self, merge: Any, merged: Any) -> Any:
-        state = await self._placement.shard(merge.vchannel)
+        state = await self._tasks.placement.shard(merge.vchannel)
         if state is not None:
             through = state.manifest.flushed_through
             outputs = tuple(msgspec.structs.replace(made, deletes_through=through) for made in merged.outputs)
@@ -156,13 +156,13 @@ class Claiming(BackgroundScheduler):
         return await super()._replace(merge, merged)
 
 
-def backgrounds(kind: type[BackgroundScheduler]) -> type[Roles]:
-    """Return roles that use this background scheduler."""
+def backgrounds(kind: type[Merges]) -> type[Roles]:
+    """Return roles that run merges with this class."""
 
     class Working(Roles):
         def leader(self, *arguments: Any) -> Leader:
             leader = super().leader(*arguments)
-            leader.background.__class__ = kind
+            leader.background.merges.__class__ = kind
             return leader
 
     return Working
@@ -360,8 +360,8 @@ class UnguardedRoles(Roles):
 
     def leader(self, *arguments: Any) -> Leader:
         leader: Any = super().leader(*arguments)
-        leader.guard = ALWAYS
-        for part in (leader.channels, leader.background, leader.oracle, leader.ids, leader.ddl, leader.collector):
+        leader.guard = leader.background._tasks.guard = ALWAYS
+        for part in (leader.channels, leader.oracle, leader.ids, leader.ddl, leader.collector):
             part._guard = ALWAYS
         return leader  # type: ignore[no-any-return]
 

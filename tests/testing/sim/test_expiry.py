@@ -17,7 +17,7 @@ from elanus.model.requests import CollectionRequest, Consistency
 from elanus.model.schema import FieldSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.coordinator.jobs import scheduler
+from elanus.nodes.coordinator.jobs import merges
 from elanus.nodes.data import node as data_node
 from elanus.search import ttl
 from elanus.testing.client import FIELDS, Client, row
@@ -172,11 +172,11 @@ def untold(*arguments: Any) -> Any:
     return edit
 
 
-living_now, merged_rows, replace_segments = ttl._unexpired, data_node.merged_rows, scheduler.replace_segments
+living_now, merged_rows, replace_segments = ttl._unexpired, data_node.merged_rows, merges.replace_segments
 SWITCHED_OFF: dict[str, tuple[Any, str, Any]] = {
     "living-rows-remembered-beyond-the-next-time": (ttl, "_unexpired", remembered_for_ever),
     "purged-before-its-time": (data_node, "merged_rows", gone_an_hour_early),
-    "purged-and-not-told": (scheduler, "replace_segments", untold),
+    "purged-and-not-told": (merges, "replace_segments", untold),
 }
 
 

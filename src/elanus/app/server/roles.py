@@ -27,7 +27,7 @@ from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
 from elanus.nodes.coordinator.election import Candidate, Leadership, SoleLeadership
-from elanus.nodes.coordinator.jobs.scheduler import BackgroundLimits
+from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.scrubber import ScrubLimits
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
 from elanus.nodes.crash_journal import CrashJournal
@@ -226,7 +226,15 @@ class Roles:
         except StoreUrlError as error:
             raise SettingsError(f"the setting storage.places is wrong: {error.message}") from error
         locations = ExportLocations(context.objects, allowed, partial(open_location, context.runtime, os.environ))
-        return CoordinatorContext(node_id, context.runtime, context.meta, context.objects, context.events, locations)
+        return CoordinatorContext(
+            node_id,
+            context.runtime,
+            context.meta,
+            context.objects,
+            context.events,
+            locations,
+            protocol=context.protocol,
+        )
 
     # --- all in one process -----------------------------------------------------------------------------------------
     def build_all(self, node_id: int, query_count: int = 1, boundary: RoleBoundary = no_boundary) -> AllRoles:

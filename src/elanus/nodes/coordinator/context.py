@@ -9,6 +9,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.meta.manifests import Manifests, RecentHeads
 from elanus.meta.store import MetaStore
+from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.objects.export_locations import ExportLocations
 from elanus.objects.paths import FencingToken, coordinator_of_term
 from elanus.objects.store import ObjectStore
@@ -32,6 +33,7 @@ class CoordinatorContext:
     export_locations: ExportLocations
     fencing_token: FencingToken = NOT_ELECTED
     recent_heads: RecentHeads = field(default_factory=RecentHeads)
+    protocol: ClusterProtocol = field(default_factory=ClusterProtocol)
 
     @property
     def manifests(self) -> Manifests:

@@ -41,10 +41,11 @@ from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.enforcement.disk_quotas import DiskQuotas
+from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
 from elanus.nodes.coordinator.jobs.imports import ImportJobRunner
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
-from elanus.nodes.coordinator.jobs.scheduler import BackgroundLimits, BackgroundScheduler
+from elanus.nodes.coordinator.jobs.scheduler import BackgroundScheduler
 from elanus.nodes.coordinator.jobs.scrubber import Scrubber, ScrubLimits
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog

@@ -47,8 +47,8 @@ from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs import import_edits
+from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.compaction_policy import plan_builds
-from elanus.nodes.coordinator.jobs.scheduler import BackgroundLimits
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog

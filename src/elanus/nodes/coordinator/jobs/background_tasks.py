@@ -1,0 +1,139 @@
+"""What all kinds of background work share: their limits, the table of planned tasks, and the way to commit.
+
+A task is idempotent and invisible until it commits. If its inputs have changed meanwhile, the commit is rejected and
+the shard is checked again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Any, Final
+
+import msgspec
+
+from elanus.base.errors import ElanusError
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.meta.catalog import elected
+from elanus.meta.manifests import CommitResult, EditRefusal, ShardEdit
+from elanus.meta.records import Collection, CollectionState
+from elanus.model.segment import Manifest
+from elanus.nodes.coordinator.balance.placement import Placement
+from elanus.nodes.coordinator.context import CoordinatorContext
+from elanus.nodes.coordinator.jobs.compaction_policy import (
+    INDEX_ROWS_MIN,
+)
+from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
+from elanus.nodes.coordinator.metadata.catalog import Catalog
+
+RETRY_S: Final = 1.0
+
+
+class BackgroundLimits(msgspec.Struct, frozen=True):
+    """Settings for compaction and index building.
+
+    `segment_bytes_max`: the largest segment that a merge may produce. `retention_ms`: how long deleted rows stay
+    visible to reads at older timestamps. `compacts`: whether compaction runs automatically. `merge_count_min`: the
+    number of small segments that triggers a merge; two suffice on an idle shard. `deleted_ratio_min`: the share of
+    deleted rows that triggers a rewrite. `index_rows_min`: smaller segments get no index.
+    """
+
+    segment_bytes_max: int
+    retention_ms: int
+    compacts: bool = True
+    merge_count_min: int = 4
+    deleted_ratio_min: float = 0.2
+    index_rows_min: int = INDEX_ROWS_MIN
+
+
+class TaskKind(Enum):
+    """The kinds of background work."""
+
+    BUILD = auto()
+    MERGE = auto()
+
+
+@dataclass(slots=True, eq=False)
+class BackgroundTask:
+    """A planned task. `index_id` is that of a build. `is_running` is set once a data node has it."""
+
+    kind: TaskKind
+    vchannel: str
+    segment_ids: frozenset[int]
+    index_id: int = 0
+    is_running: bool = False
+    retry_s: float = RETRY_S
+
+
+class BackgroundTasks:
+    """The planned and running tasks by collection, and their access to the catalog, the manifests and data nodes.
+
+    `ended` is called with the collection id, the task and its error, if any, once the task has left the table.
+    """
+
+    def __init__(
+        self,
+        context: CoordinatorContext,
+        catalog: Catalog,
+        placement: Placement,
+        slots: TaskSlots,
+        limits: BackgroundLimits,
+        ended: Callable[[int, BackgroundTask, ElanusError | None], None],
+    ) -> None:
+        self.context = context
+        self.placement = placement
+        self.slots = slots
+        self.limits = limits
+        self.guard = elected(placement.term)
+        self.merged_bytes_max = limits.segment_bytes_max
+        """Size limit for automatic merges; lowered when no data node has the memory for a merge or a build."""
+        self.count = 0
+        self._catalog = catalog
+        self._ended = ended
+        self._tasks: dict[int, list[BackgroundTask]] = {}
+
+    def of(self, collection_id: int, kind: TaskKind | None = None) -> list[BackgroundTask]:
+        """Return the collection's tasks, or those of one kind."""
+        return [task for task in self._tasks.get(collection_id, ()) if kind in (None, task.kind)]
+
+    def start(self, collection_id: int, task: BackgroundTask, steps: Coroutine[Any, Any, None]) -> None:
+        """Run `steps` in the background, with `task` in the table meanwhile."""
+        tasks = self.context.runtime.tasks
+
+        async def run() -> None:
+            failure = None
+            try:
+                with isolate_errors(tasks, f"background task on {task.vchannel}"):
+                    await steps
+            except ElanusError as error:
+                failure = error
+            finally:
+                self.count -= 1
+                self._tasks[collection_id].remove(task)
+                if not self._tasks[collection_id]:
+                    del self._tasks[collection_id]
+            self._ended(collection_id, task, failure)
+
+        self.count += 1
+        self._tasks.setdefault(collection_id, []).append(task)
+        tasks.spawn(run(), name="background task")
+
+    def collection(self, collection_id: int) -> Collection | None:
+        """Return the collection's current record, unless it is being created or dropped."""
+        stored = self._catalog.collections.get(collection_id)
+        return None if stored is None or stored.record.state is not CollectionState.CREATED else stored.record
+
+    async def newest(self, collection_id: int, vchannel: str) -> tuple[Collection, Manifest] | None:
+        """Return the current collection and manifest, since a task may get its slot long after it was planned."""
+        collection = self.collection(collection_id)
+        state = None if collection is None else await self.placement.shard(vchannel)
+        return None if collection is None or state is None else (collection, state.manifest)
+
+    async def commit(self, edit: ShardEdit) -> CommitResult | EditRefusal:
+        """Commit an edit as the leader."""
+        return await self.context.manifests.commit((edit,), (self.guard,))
+
+    def purge_ms(self) -> int:
+        """Return the time before which deleted and expired rows may be purged; pinned reads cannot see them."""
+        return max(0, self.context.runtime.clock.now_ms() - self.limits.retention_ms)

@@ -1,0 +1,171 @@
+"""Plans, runs and commits index builds.
+
+A build on a small segment waits while its partition has growing rows, with which the segment will soon merge.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from elanus.base.errors import ElanusError, TooLargeError, check
+from elanus.index.errors import IndexBuildError
+from elanus.meta.manifests import EditRefusal, ShardEdit
+from elanus.meta.records import Collection
+from elanus.model.index import IndexDefinition
+from elanus.model.schema import FieldSchema
+from elanus.model.segment import IndexFile, Manifest, SegmentEntry
+from elanus.model.timestamp import physical_ms
+from elanus.nodes.coordinator.jobs.background_tasks import (
+    BackgroundTask,
+    BackgroundTasks,
+    TaskKind,
+)
+from elanus.nodes.coordinator.jobs.compaction_policy import (
+    add_index,
+    needs_index,
+    plan_builds,
+    should_delay_build,
+)
+from elanus.nodes.task_cost import build_s
+
+BUILD_FAILURES_MAX: Final = 1024
+"""Build failures to remember; a forgotten build is retried."""
+
+MissingIndex = tuple[SegmentEntry, IndexDefinition]
+"""A segment and an index that it needs."""
+SplitSegment = Callable[[Collection, str, SegmentEntry], None]
+"""Starts to split a shard's segment whose index fits in no data node's memory."""
+
+
+class IndexBuilds:
+    """Builds the indexes that segments lack, and remembers which builds failed."""
+
+    def __init__(self, tasks: BackgroundTasks) -> None:
+        self._tasks = tasks
+        self._runtime = tasks.context.runtime
+        self._events = tasks.context.events
+        self._limits = tasks.limits
+        self._failures: dict[tuple[int, int], str] = {}
+
+    def needs_index(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
+        """Return whether the segment needs a file for this index and has no readable one."""
+        return needs_index(entry, definition, collection.schema, self._limits.index_rows_min)
+
+    def build_failure(self, segment_id: int, index_id: int) -> str:
+        """Return why an index build failed, or an empty string. Failed builds are retried after a restart."""
+        return self._failures.get((segment_id, index_id), "")
+
+    async def start_due(self, collection: Collection, manifest: Manifest, split: SplitSegment) -> bool:
+        """Start index builds. Return whether any is delayed because of growing rows."""
+        tasks = self._tasks.of(collection.collection_id, TaskKind.BUILD)
+        building = {(segment_id, task.index_id) for task in tasks for segment_id in task.segment_ids}
+        lacking = self.missing_indexes(collection, manifest.segments)
+        needed = [one for one in lacking if (one[0].segment_id, one[1].index_id) not in building]
+        waiting = await self.delayed_builds(collection, manifest.vchannel, needed)
+        for entry, definition in needed:
+            if (entry, definition) not in waiting:
+                task = BackgroundTask(
+                    TaskKind.BUILD, manifest.vchannel, frozenset((entry.segment_id,)), definition.index_id
+                )
+                self._tasks.start(collection.collection_id, task, self._run(task, collection, entry, definition, split))
+        return bool(waiting)
+
+    def missing_indexes(self, collection: Collection, entries: Sequence[SegmentEntry]) -> list[MissingIndex]:
+        """Return the missing indexes, except those whose build has failed."""
+        found = plan_builds(entries, collection.built_indexes, collection.schema, self._limits.index_rows_min)
+        return [one for one in found if not self.build_failure(one[0].segment_id, one[1].index_id)]
+
+    async def delayed_builds(
+        self, collection: Collection, vchannel: str, needed: Sequence[MissingIndex]
+    ) -> list[MissingIndex]:
+        """Return the builds to delay because their segments will merge with rows that are still growing."""
+        young = [one for one in needed if self._may_wait(collection, *one)]
+        if not young:
+            return []
+        try:
+            growing = await self._tasks.placement.growing_partitions(vchannel)
+        except ElanusError:
+            return []  # The channel has no owner, so it receives no writes.
+        return [one for one in young if one[0].partition_id in growing]
+
+    def _may_wait(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
+        age_s = (self._runtime.clock.now_ms() - physical_ms(entry.timestamp_max)) / 1000
+        lasts_s = build_s(entry, _field(collection, definition))
+        return self._limits.compacts and should_delay_build(entry, self._tasks.merged_bytes_max, age_s, lasts_s)
+
+    async def _run(
+        self,
+        task: BackgroundTask,
+        planned: Collection,
+        entry: SegmentEntry,
+        definition: IndexDefinition,
+        split: SplitSegment,
+    ) -> None:
+        vchannel = task.vchannel
+
+        def find(manifest: Manifest) -> SegmentEntry | None:
+            task.is_running = True
+            return manifest.segment(entry.segment_id)
+
+        try:
+            file = await self.build(planned, vchannel, entry, definition, find)
+        except TooLargeError as error:
+            self._events.warning("segment.divided", shard=vchannel, segment=entry.segment_id, reason=error.message)
+            split(planned, vchannel, entry)
+            return
+        if file is not None:
+            await self._add_index(planned.collection_id, vchannel, entry.segment_id, file)
+
+    async def build(
+        self,
+        planned: Collection,
+        vchannel: str,
+        entry: SegmentEntry,
+        definition: IndexDefinition,
+        find: Callable[[Manifest], SegmentEntry | None],
+    ) -> IndexFile | None:
+        """Build an index on a data node. Return None if the build fails, or is obsolete by the time it gets a slot.
+
+        `find` returns the segment's entry at that time.
+        """
+
+        async def newest() -> tuple[Collection, SegmentEntry] | None:
+            collection, manifest = await self._tasks.newest(planned.collection_id, vchannel) or (None, None)
+            found = None if manifest is None else find(manifest)
+            if collection is None or found is None or definition not in collection.built_indexes:
+                return None
+            return (collection, found) if self.needs_index(collection, found, definition) else None
+
+        try:
+            estimated_s = build_s(entry, _field(planned, definition))
+            return await self._tasks.slots.build(vchannel, estimated_s, definition, newest)
+        except IndexBuildError as error:
+            # The segment is searched without the index, and DescribeIndex reports the failure.
+            self._note_failure(vchannel, entry.segment_id, definition.index_id, error.message)
+            return None
+
+    async def _add_index(self, collection_id: int, vchannel: str, segment_id: int, file: IndexFile) -> None:
+        collection = self._tasks.collection(collection_id)
+        definitions = () if collection is None else collection.built_indexes
+        if all(known.index_id != file.index_id for known in definitions):
+            self._tasks.slots.abandon_files(vchannel, (file.file,))
+            return
+        edit = ShardEdit(vchannel, add_index(segment_id, file, definitions))
+        outcome = await self._tasks.commit(edit)
+        if isinstance(outcome, EditRefusal):
+            self._tasks.slots.abandon_files(vchannel, (file.file,))
+        self._events.info("index.built", shard=vchannel, segment=segment_id, refused=isinstance(outcome, EditRefusal))
+
+    def _note_failure(self, vchannel: str, segment_id: int, index_id: int, reason: str) -> None:
+        self._events.warning("index.build_failed", shard=vchannel, segment=segment_id, error=reason)
+        self._failures[segment_id, index_id] = reason
+        while len(self._failures) > BUILD_FAILURES_MAX:
+            del self._failures[next(iter(self._failures))]
+
+
+def _field(collection: Collection, definition: IndexDefinition) -> FieldSchema:
+    field = collection.schema.field_by_id(definition.field_id)
+    check(field is not None, f"no field {definition.field_id}")
+    assert field is not None
+    return field

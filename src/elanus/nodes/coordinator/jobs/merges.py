@@ -1,0 +1,284 @@
+"""Plans, runs and commits merges, both automatic and manual.
+
+A merged segment is indexed before it replaces its inputs, which serve reads until then, so indexed data never falls
+back to a scan. Deletes that arrive meanwhile stay in the manifest, because the new segment records up to which position
+deletes are applied.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Set
+from typing import Final, NamedTuple
+
+import msgspec
+
+from elanus.base.errors import ElanusError, TooLargeError
+from elanus.base.limits import MIB
+from elanus.meta.manifests import EditRefusal, ShardEdit
+from elanus.meta.records import Collection
+from elanus.model.errors import BadParameterError
+from elanus.model.index import IndexDefinition
+from elanus.model.requests import CompactionState, CompactRequest
+from elanus.model.schema import FieldSchema
+from elanus.model.segment import IndexFile, Manifest, SegmentEntry
+from elanus.model.timestamp import compose
+from elanus.model.ttl import expire_before, expiry_of_rows, ttl_ms
+from elanus.model.types import CompactionStatus
+from elanus.nodes.coordinator.allocators import IdAllocator
+from elanus.nodes.coordinator.jobs.background_tasks import (
+    RETRY_S,
+    BackgroundTask,
+    BackgroundTasks,
+    TaskKind,
+)
+from elanus.nodes.coordinator.jobs.clustering_compaction import order_by, plan_pass
+from elanus.nodes.coordinator.jobs.compaction_policy import (
+    CompactionPolicy,
+    LiveDefinitions,
+    bytes_allowed,
+    merged_soon,
+    plan_compactions,
+    plan_rewrites,
+    replace_segments,
+    shard_reclaimable_from,
+    unapplied_deletes,
+    without_segments,
+)
+from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds
+from elanus.nodes.coordinator.jobs.manual_compaction import ManualCompactions, Merge
+from elanus.nodes.protocols.contracts import CompactTask, Data
+from elanus.nodes.task_cost import merge_s
+
+NO_MEMORY_RETRY_S: Final = 60.0
+"""Retry interval for work that fits in no data node's memory, even when split."""
+OUTPUT_SEGMENTS_MAX: Final = 1024
+"""Maximum number of output segments of a manual compaction."""
+
+
+class _MergeResult(NamedTuple):
+    """A data node's merge result. `inputs` are those that still existed when it ran."""
+
+    inputs: tuple[SegmentEntry, ...]
+    outputs: tuple[SegmentEntry, ...]
+    purge_before: int
+
+
+class MergePlan(NamedTuple):
+    """The outcome of planning a shard's merges.
+
+    `replaced`: the segments that merges will replace. `idle`: the manifest with the segments that no task uses or will
+    replace. `waits`: whether a merge waits for the shard to be idle.
+    """
+
+    replaced: Set[int]
+    idle: Manifest
+    waits: bool
+
+
+class Merges:
+    """Merges and rewrites segments. `manual` tracks the compactions that clients requested."""
+
+    def __init__(self, tasks: BackgroundTasks, builds: IndexBuilds, ids: IdAllocator) -> None:
+        self._tasks = tasks
+        self._builds = builds
+        self._ids = ids
+        self._runtime = tasks.context.runtime
+        self._events = tasks.context.events
+        self._limits = tasks.limits
+        self.manual = ManualCompactions(tasks.limits.segment_bytes_max)
+
+    def policy(self, collection: Collection, manifest: Manifest) -> CompactionPolicy:
+        limits, purge_ms = self._limits, self._tasks.purge_ms()
+        return CompactionPolicy(
+            self._tasks.merged_bytes_max,
+            limits.merge_count_min,
+            limits.deleted_ratio_min,
+            expire_before(ttl_ms(collection.properties), purge_ms),
+            tuple(field.field_id for field in collection.schema.fields if field.is_function_output),
+            expiry_of_rows(collection.properties, collection.schema, purge_ms),
+            compose(purge_ms),
+            LiveDefinitions(collection.schema, collection.built_indexes),
+            shard_reclaimable_from(manifest, limits.deleted_ratio_min),
+        )
+
+    def start_due(
+        self, collection: Collection, manifest: Manifest, policy: CompactionPolicy, is_idle: bool
+    ) -> MergePlan:
+        """Start the merges that can run now."""
+        merging = self._running_inputs(collection.collection_id)
+        replaced = {segment_id for segment_ids in merging for segment_id in segment_ids}
+        for merge in self.manual.waiting(collection.collection_id, manifest):
+            if replaced.isdisjoint(merge.segment_ids):
+                self.manual.begin(collection.collection_id, merge)
+                self._start(collection, merge)
+            replaced |= merge.segment_ids
+        replaced |= self.manual.in_passes(manifest)
+        if not self._limits.compacts:
+            return MergePlan(replaced, msgspec.structs.replace(manifest, segments=()), False)
+        builds = self._tasks.of(collection.collection_id, TaskKind.BUILD)
+        building = {segment_id for task in builds for segment_id in task.segment_ids}
+        free = without_segments(manifest, replaced | building)
+        few = msgspec.structs.replace(policy, merge_count_min=2)
+        for inputs in plan_compactions(free, few if is_idle else policy):
+            bytes_max, clustered_by = bytes_allowed(inputs[0], self._tasks.merged_bytes_max), inputs[0].clustered_by
+            # A single segment is split if data nodes have run out of memory.
+            divides = len(inputs) == 1 and self._tasks.merged_bytes_max < self._limits.segment_bytes_max
+            merge = Merge(manifest.vchannel, inputs, bytes_max, clustered_by=clustered_by, divides=divides)
+            self._start(collection, merge)
+            merging.append(merge.segment_ids)
+            replaced |= merge.segment_ids
+        waits = bool(plan_compactions(without_segments(free, replaced), few))
+        replaced |= merged_soon(manifest, merging, few)
+        return MergePlan(replaced, without_segments(free, replaced), waits)
+
+    def split(self, collection: Collection, vchannel: str, entry: SegmentEntry) -> None:
+        """Split a segment into halves or smaller, which are not merged again."""
+        self._tasks.merged_bytes_max = bytes_max = min(self._tasks.merged_bytes_max, entry.size_bytes // 2 + 1)
+        self._start(collection, Merge(vchannel, (entry,), bytes_max, clustered_by=entry.clustered_by, divides=True))
+
+    def _running_inputs(self, collection_id: int) -> list[frozenset[int]]:
+        return [task.segment_ids for task in self._tasks.of(collection_id, TaskKind.MERGE)]
+
+    def _start(self, collection: Collection, merge: Merge) -> None:
+        task = BackgroundTask(TaskKind.MERGE, merge.vchannel, merge.segment_ids)
+        steps = self._merge(task, collection.collection_id, merge)
+        self._tasks.start(collection.collection_id, task, steps)
+
+    async def _merge(self, task: BackgroundTask, collection_id: int, merge: Merge) -> None:
+        async def begin(node: Data, token: str) -> _MergeResult | None:
+            task.is_running = True
+            collection, manifest = await self._tasks.newest(collection_id, merge.vchannel) or (None, None)
+            if collection is None or manifest is None:
+                return None
+            left = merge.left(manifest)
+            if not left:
+                return None
+            return await self._merge_at(node, token, collection, manifest, merge._replace(inputs=left))
+
+        try:
+            merged = await self._tasks.slots.run(merge.vchannel, merge_s(merge.inputs), begin)
+            if merged is not None:
+                merged = await self._index_outputs(collection_id, merge, merged)
+                # Keep other merges off the outputs until their inputs have been recorded.
+                task.segment_ids |= {entry.segment_id for entry in merged.outputs}
+            outputs = () if merged is None else await self._replace(merge, merged)
+        except ElanusError as error:
+            self.manual.failed(merge)
+            if isinstance(error, TooLargeError) and not merge.compaction_id:
+                task.retry_s = RETRY_S if merge.halved_bytes_max < merge.bytes_max else NO_MEMORY_RETRY_S
+                self._tasks.merged_bytes_max = min(self._tasks.merged_bytes_max, merge.halved_bytes_max)
+            raise
+        self.manual.completed(merge, outputs)
+
+    async def _merge_at(
+        self, node: Data, token: str, collection: Collection, manifest: Manifest, merge: Merge
+    ) -> _MergeResult:
+        purge_ms = self._tasks.purge_ms()
+        ids = await self._ids.allocate(merge.output_count(merge.inputs))
+        task = CompactTask(
+            collection_id=collection.collection_id,
+            manifest=manifest,
+            inputs=tuple(entry.segment_id for entry in merge.inputs),
+            output_ids=tuple(range(ids.first, ids.end)),
+            schema=collection.schema,
+            purge_before=compose(purge_ms),
+            expire_before=expire_before(ttl_ms(collection.properties), purge_ms),
+            expiry=expiry_of_rows(collection.properties, collection.schema, purge_ms),
+            token=token,
+            clustered_by=merge.clustered_by,
+            cells=merge.cells,
+        )
+        return _MergeResult(merge.inputs, await node.compact(task), task.purge_before)
+
+    async def _index_outputs(self, collection_id: int, merge: Merge, merged: _MergeResult) -> _MergeResult:
+        """Index a merge's outputs before they are committed.
+
+        Skips outputs that will soon merge again (unless the inputs were indexed) or that the next clustering pass will
+        replace. Failed builds are retried once the segments are in the manifest.
+        """
+        vchannel = merge.vchannel
+        collection, manifest = await self._tasks.newest(collection_id, vchannel) or (None, None)
+        if collection is None or manifest is None:
+            return merged
+        passing = self.manual.replaced_in_next_pass(merge, merged.outputs, manifest)
+        needed = self._builds.missing_indexes(
+            collection, [entry for entry in merged.outputs if entry.segment_id not in passing]
+        )
+        if not any(entry.indexes for entry in merged.inputs):
+            waiting = await self._builds.delayed_builds(collection, vchannel, needed)
+            needed = [one for one in needed if one not in waiting]
+
+        async def built(made: SegmentEntry, definition: IndexDefinition) -> IndexFile | None:
+            def find(manifest: Manifest) -> SegmentEntry | None:
+                return made if all(manifest.segment(entry.segment_id) for entry in merged.inputs) else None
+
+            try:
+                return await self._builds.build(collection, vchannel, made, definition, find)
+            except ElanusError as error:
+                self._events.warning("background.task_failed", shard=vchannel, error=error.message)
+                return None
+
+        files = await asyncio.gather(*(built(made, definition) for made, definition in needed))
+        found = [(made.segment_id, file) for (made, _), file in zip(needed, files, strict=True) if file is not None]
+        outputs = tuple(
+            msgspec.structs.replace(made, indexes=tuple(file for owner, file in found if owner == made.segment_id))
+            for made in merged.outputs
+        )
+        return merged._replace(outputs=outputs)
+
+    async def _replace(self, merge: Merge, merged: _MergeResult) -> tuple[SegmentEntry, ...]:
+        """Commit a merge and return the new segments, or none if the inputs are gone."""
+        bytes_max = merge.bytes_max if merge.bytes_max < self._limits.segment_bytes_max else 0
+        outputs = tuple(msgspec.structs.replace(entry, bytes_max=bytes_max) for entry in merged.outputs)
+        edit = ShardEdit(merge.vchannel, replace_segments(merged.inputs, outputs, merged.purge_before))
+        outcome = await self._tasks.commit(edit)
+        if isinstance(outcome, EditRefusal):
+            files = [file for entry in outputs for file in (entry.scalars, *(index.file for index in entry.indexes))]
+            self._tasks.slots.abandon_files(merge.vchannel, files)
+            return ()
+        self._events.info("segments.compacted", shard=merge.vchannel, inputs=len(merged.inputs), outputs=len(outputs))
+        return outputs
+
+    async def plan_manual(
+        self, collection: Collection, compaction_id: int, request: CompactRequest, key: FieldSchema | None
+    ) -> int:
+        """Plan a manual compaction, or a clustering compaction by `key`. Return the number of merges."""
+        bytes_max = min(request.target_bytes or self._limits.segment_bytes_max, self._limits.segment_bytes_max)
+        merges: list[Merge] = []
+        for vchannel in collection.vchannels:
+            state = await self._tasks.placement.shard(vchannel)
+            if state is None:
+                continue
+            cells = None
+            if key is not None:
+                manifest, largest = state.manifest, self._limits.segment_bytes_max
+                order = await self._runtime.compute.run_background(order_by, key, manifest, largest, compaction_id)
+                plans, cells = plan_pass(manifest, order, largest), order.cells
+            elif request.deletes_only:
+                plans = [(entry,) for entry in state.manifest.segments if unapplied_deletes(entry, state.manifest)]
+            else:
+                merging = self._running_inputs(collection.collection_id)
+                plans = plan_rewrites(state.manifest, self._limits.segment_bytes_max, merging)
+            clustered_by = 0 if key is None else key.field_id
+            like = Merge(vchannel, (), bytes_max, compaction_id, clustered_by, divides=True, cells=cells)
+            merges += [
+                like._replace(inputs=inputs, clustered_by=clustered_by or inputs[0].clustered_by) for inputs in plans
+            ]
+        size = sum(entry.size_bytes for merge in merges for entry in merge.inputs)
+        if bytes_max < self._limits.segment_bytes_max and size // bytes_max > OUTPUT_SEGMENTS_MAX:
+            least = -(-size // OUTPUT_SEGMENTS_MAX) // MIB + 1
+            raise BadParameterError(
+                f"target_size makes more than {OUTPUT_SEGMENTS_MAX} segments; take at least {least} MB"
+            )
+        if merges:
+            self.manual.add(collection.collection_id, compaction_id, merges, clusters=key is not None)
+        return len(merges)
+
+    def state(self, collection: Collection) -> CompactionState:
+        """Return the collection's running and recent merges."""
+        executing = len(self._running_inputs(collection.collection_id))
+        goes_on = executing or self.manual.is_waiting(collection.collection_id)
+        merges = self.manual.ended(collection.vchannels)
+        status = CompactionStatus.EXECUTING if goes_on else CompactionStatus.COMPLETED
+        return CompactionState(status, executing, len(merges), merges=merges)

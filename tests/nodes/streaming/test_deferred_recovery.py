@@ -12,7 +12,7 @@ from elanus.base.runtime.tasks import LoopTasks
 from elanus.model.requests import CollectionRequest
 from elanus.nodes.streaming import recovery
 from elanus.nodes.streaming.channel import Channel
-from elanus.nodes.streaming.node import RECOVERY_RETRY_S, StreamingNode
+from elanus.nodes.streaming.ownership import RECOVERY_RETRY_S, ChannelOwnership
 from elanus.nodes.streaming.shard import Shard
 from elanus.testing.harness.standalone import Options, World, play
 from tests.endurance.soak.virtual import entries
@@ -48,7 +48,7 @@ def _on_demand_only(monkeypatch: pytest.MonkeyPatch) -> None:
     async def nothing(*_: Any) -> None:
         pass
 
-    monkeypatch.setattr(StreamingNode, "_recover_in_background", nothing)
+    monkeypatch.setattr(ChannelOwnership, "_recover_in_background", nothing)
 
 
 FIRST_CALLS: Final = {

@@ -27,11 +27,11 @@ from elanus.nodes.protocols.contracts import WriteReply
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.streaming.channel import Channel
-from elanus.nodes.streaming.delegator import TermCheck
 from elanus.nodes.streaming.flush import Flusher
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
+from elanus.nodes.streaming.term_check import TermCheck
 from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
 from elanus.objects import paths
 from elanus.objects.store import ObjectExistsError

@@ -28,13 +28,12 @@ import msgspec
 
 from elanus.base.errors import (
     CorruptedError,
-    ElanusError,
     QuarantinedError,
     ReplyLostError,
     StorageError,
     UnavailableError,
 )
-from elanus.base.runtime.interfaces import Clock, Runtime
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import HIT_US, run_or_offload
 from elanus.base.telemetry.metrics import METRICS
 from elanus.base.telemetry.profile import note, stage
@@ -58,6 +57,7 @@ from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.query_batching import UNBATCHED, QueryNodeCaller
 from elanus.nodes.streaming.shard import Shard, View
+from elanus.nodes.streaming.term_check import TermCheck
 from elanus.objects.store import ObjectNotFoundError
 from elanus.search.execute import SegmentExecutor
 from elanus.search.fulltext.bm25_stats import apply_local_idf, pin_read_timestamp
@@ -84,53 +84,6 @@ _SEARCHED: Final = _SEGMENTS.of("searched")
 _RULED_OUT: Final = _SEGMENTS.of("ruled_out")
 
 R = TypeVar("R", Hits, QueryResult)
-
-
-class TermCheck:
-    """Batched term checks against a channel's record in the meta store.
-
-    One read is in flight at a time, and all callers that arrive meanwhile share the next one.
-    """
-
-    def __init__(self, clock: Clock, read_term: Callable[[], Awaitable[int]]) -> None:
-        self._clock = clock
-        self._read_term = read_term
-        self._begun_s = float("-inf")
-        self._reading = asyncio.Lock()
-        self._count = 0
-        self._shown: int | ElanusError = -1
-
-    async def verify_afresh(self, term: int) -> None:
-        """Verify `term` with a read that starts after this call. Raises UnavailableError if the term has changed."""
-        seen = self._count
-        async with self._reading:
-            # A whole read may have started and finished while this caller waited for the lock.
-            if self._count == seen:
-                await self._read(term)
-        if isinstance(self._shown, ElanusError):
-            raise self._shown.copy()
-        if self._shown != term:
-            raise UnavailableError(f"term {term} is no longer current; the channel is being opened under another")
-
-    async def _read(self, term: int) -> None:
-        self._count += 1
-        begun_s = self._clock.monotonic_s()
-        self._shown = UnavailableError("the term could not be read")
-        try:
-            self._shown = await self._read_term()
-        except (UnavailableError, StorageError) as error:
-            self._shown = error
-        if self._shown == term:
-            self._begun_s = max(self._begun_s, begun_s)
-
-    async def verify_within(self, term: int, seconds: float) -> None:
-        """Like `verify_afresh`, but accept a read that started up to `seconds` ago."""
-        if self.is_older(seconds):
-            await self.verify_afresh(term)
-
-    def is_older(self, seconds: float) -> bool:
-        """Return whether the last successful term check started more than `seconds` ago."""
-        return self._clock.monotonic_s() - self._begun_s > seconds
 
 
 class Delegator:

@@ -14,8 +14,9 @@ from elanus.meta.store import Compare
 from elanus.model.channel import pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.streaming.channel import Channel
-from elanus.nodes.streaming.delegator import Delegator, TermCheck
+from elanus.nodes.streaming.delegator import Delegator
 from elanus.nodes.streaming.follower import ChannelFollower
+from elanus.nodes.streaming.term_check import TermCheck
 
 _GROWING_BYTES: Final[Callable[[OpenChannel], int]] = attrgetter("channel.usage.total_bytes")
 

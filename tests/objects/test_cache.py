@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from elanus.base.errors import CorruptedError, StorageError
+from elanus.base.process.memory_budget import Consumer, MemoryBudget
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
 from elanus.model.segment import FileRef
@@ -242,5 +244,20 @@ def test_pinned_files_are_not_evicted(tmp_path: Path) -> None:
         assert [store.local_path(ref.key) is None for ref in refs[:9]] == [number == 4 for number in range(9)]
         with pytest.raises(CorruptedError, match="o12 is damaged"):
             await store.lend(FileRef("o12", 10_000, 1))
+
+    play(tmp_path, scenario)
+
+
+def test_memory_budget_counts_and_evicts_small_objects(tmp_path: Path) -> None:
+    async def scenario(runtime: Runtime) -> None:
+        budget, remote = MemoryBudget(5_000), Counting()
+        cache = await open_cache(replace(runtime, memory=budget), remote, str(tmp_path), SMALL)
+        await remote.put("small", bytes(4_000))
+        await cache.get("small")
+        assert budget.held_bytes(Consumer.CACHES) == 4_000
+        budget.start_reclaim()
+        assert budget.held_bytes(Consumer.CACHES) == 0
+        assert await cache.get("small") == bytes(4_000)
+        assert remote.reads == 2
 
     play(tmp_path, scenario)

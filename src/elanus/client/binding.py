@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from pymilvus import MilvusException
 
+from elanus.base.lru import LruCache
 from elanus.client.connector import Connector
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.fast_path import FastCall, FastPath
@@ -30,7 +31,7 @@ class Binding:
         self._state: dict[str, Any] = vars(handler)
         self._stub_name = stub_name(handler)
         self._checked_stub = self.grpc_stub()
-        self._fast_paths: dict[str, FastPath] = {}
+        self._fast_paths: LruCache[str, FastPath] = LruCache(DATABASES_MAX)
         self._endpoint = endpoint = endpoint_of(handler)
         self.connector = Connector(endpoint if embedded is None else replace(endpoint, uses_proxy=False), embedded)
 
@@ -71,7 +72,7 @@ class Binding:
             return None
         database = database_of(client)
         try:
-            call = planner(self._fast_paths.get(database) or self._fast_path(database), *args, **kwargs)
+            call = planner(self._fast_paths.peek(database) or self._fast_path(database), *args, **kwargs)
         except (*BAD_VALUE, MilvusException):
             return None
         return call if call is None or call.timeout_s is None or is_timeout(call.timeout_s) else None
@@ -83,7 +84,4 @@ class Binding:
                 raise ValueError("gRPC is left to reject the database name")
             return route
 
-        if len(self._fast_paths) >= DATABASES_MAX:
-            self._fast_paths.clear()
-        self._fast_paths[database] = path = FastPath(SharedCaches(self._handler, database), route_of)
-        return path
+        return self._fast_paths.put(database, FastPath(SharedCaches(self._handler, database), route_of))

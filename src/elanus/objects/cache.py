@@ -36,6 +36,7 @@ import msgspec
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError, StorageError, check
 from elanus.base.limits import GIB, MIB
+from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Runtime, is_absolute
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.segment import FileRef
@@ -89,8 +90,7 @@ class CachedObjectStore:
         self._pins: Counter[str] = Counter()
         """Pin counts by key hash."""
         self._verified: set[str] = set()
-        self._small: OrderedDict[str, bytes] = OrderedDict()
-        self._small_bytes = 0
+        self._small: LruCache[str, bytes] = LruCache(bytes_max=limits.memory_bytes_max, budget=runtime.memory)
         self._fetching: dict[str, asyncio.Future[memoryview]] = {}
         self.disk_bytes = 0
         """Total size of the cached files, including downloads in progress."""
@@ -121,7 +121,7 @@ class CachedObjectStore:
     async def delete(self, key: str) -> None:
         """Delete the cached copy, then the object, so that a deleted object is not served from this cache."""
         check_key(key)
-        self._forget_small(key)
+        self._small.pop(key)
         await self._drop(_name(key))
         await self._remote.delete(key)
 
@@ -133,14 +133,14 @@ class CachedObjectStore:
         check_readable_key(key)
         cached = self._small.get(key)
         if cached is not None:
-            self._small.move_to_end(key)
             self.hits += 1
             return cached
         if _name(key) not in self._copies:
             info = await self._remote.stat(key)
             if info is not None and info.size_bytes <= self._limits.memory_object_bytes_max:
                 self.misses += 1
-                return self._keep_small(key, await self._remote.get(key))
+                data = await self._remote.get(key)
+                return self._small.put(key, data, len(data))
         return bytes(await self.map(key))
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
@@ -304,18 +304,6 @@ class CachedObjectStore:
 
     async def _remove(self, path: str) -> None:
         await self._runtime.compute.run_io(self._files.remove, path)
-
-    # --- small objects ----------------------------------------------------------------------------------------------
-    def _keep_small(self, key: str, data: bytes) -> bytes:
-        self._forget_small(key)
-        self._small[key] = data
-        self._small_bytes += len(data)
-        while self._small_bytes > self._limits.memory_bytes_max:
-            self._small_bytes -= len(self._small.popitem(last=False)[1])
-        return data
-
-    def _forget_small(self, key: str) -> None:
-        self._small_bytes -= len(self._small.pop(key, b""))
 
 
 def _name(key: str) -> str:

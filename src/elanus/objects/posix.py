@@ -30,6 +30,7 @@ from typing import Final
 
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, UnavailableError, check
 from elanus.base.limits import KIB, MIB
+from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Runtime, is_absolute
 from elanus.objects.paths import COLLECTIONS_PREFIX
 from elanus.objects.store import (
@@ -90,7 +91,7 @@ class PosixObjectStore:
         self._root = root.rstrip("/")
         self._temporary = f"{self._root}/{_TEMPORARY}"
         self._pruned_below = f"{self._root}/{COLLECTIONS_PREFIX}"
-        self._directories: set[str] = set()
+        self._directories: LruCache[str, None] = LruCache(KNOWN_DIRECTORIES_MAX)
         """Directories whose paths are known to be durable."""
         self._removing: list[str] = []
         """Directories that a thread may have removed without yet taking them out of `_directories`."""
@@ -237,10 +238,8 @@ class PosixObjectStore:
         while len(parent) > len(self._root):
             parent = parent.rpartition("/")[0]
             self._files.sync_directory(parent)
-        if len(self._directories) >= KNOWN_DIRECTORIES_MAX:
-            self._directories.clear()
         if self._is_sole_writer or not directory.startswith(self._pruned_below):
-            self._directories.add(directory)
+            self._directories.put(directory, None)
 
     def _delete(self, path: str) -> None:
         self._files.remove(path)
@@ -253,7 +252,7 @@ class PosixObjectStore:
             try:
                 if not self._files.remove_directory(directory):
                     return
-                self._directories.discard(directory)
+                self._directories.pop(directory)
             finally:
                 self._removing.remove(directory)
             directory = directory.rpartition("/")[0]

@@ -12,6 +12,8 @@ from typing import Final
 
 import msgspec
 
+from elanus.base.lru import LruCache
+
 BURST_S: Final = 1.0
 """The burst size, in seconds of the rate."""
 BUCKET_COUNT_MAX: Final = 65536
@@ -39,7 +41,7 @@ class Limiter:
     """A set of token buckets. The caller supplies the time."""
 
     def __init__(self) -> None:
-        self._buckets: dict[str, Bucket] = {}
+        self._buckets: LruCache[str, Bucket] = LruCache(BUCKET_COUNT_MAX)
 
     def take(self, limits: Sequence[RateLimit], amount: float, now_s: float, part: float = 1.0) -> RateLimit | None:
         """Take `amount` from all limits, or from none and return the first that is exhausted.
@@ -49,14 +51,11 @@ class Limiter:
         taken: list[tuple[str, float]] = []
         for limit in limits:
             rate = limit.rate * part
-            bucket = self._buckets.get(limit.key)
+            bucket = self._buckets.peek(limit.key)
             ahead = 0.0 if bucket is None else bucket.ahead_at(now_s, rate)
             if ahead >= rate * BURST_S:
                 return limit
             taken.append((limit.key, ahead + amount))
         for key, ahead in taken:
-            self._buckets.pop(key, None)
-            self._buckets[key] = Bucket(ahead, now_s)
-        while len(self._buckets) > BUCKET_COUNT_MAX:
-            del self._buckets[next(iter(self._buckets))]
+            self._buckets.put(key, Bucket(ahead, now_s))
         return None

@@ -5,10 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from elanus.base.lru import LruCache
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY
 
 ALLOW_INSERT_AUTO_ID_PROPERTY: Final = "allow_insert_auto_id"
+
+LAYOUTS_MAX: Final = 64
+"""Sets of column names cached for one schema."""
 
 
 class RowRules:
@@ -36,5 +40,5 @@ class RowRules:
         self.partition_key = schema.partition_key
         self.timezone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
         self.allows_provided_ids = properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false").lower() == "true"
-        self.layouts: dict[object, Sequence[FieldSchema]] = {}
+        self.layouts: LruCache[object, Sequence[FieldSchema]] = LruCache(LAYOUTS_MAX)
         """Cache of `validate_request`: the fields of the column names that writes have sent."""

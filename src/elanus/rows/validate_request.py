@@ -16,8 +16,6 @@ from elanus.rows.rules import RowRules
 from elanus.rows.structs import check_lengths
 from elanus.rows.validate_column import check_dynamic_keys, type_mismatch, validate_column_values
 
-LAYOUTS_MAX: Final = 64
-"""Sets of column names cached for one schema."""
 _IDENTITY: Final = attrgetter("name", "is_dynamic")
 
 
@@ -41,13 +39,7 @@ def validate_request_columns(rules: RowRules, request: InsertRequest, *, is_upse
 def _fields_of(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Sequence[FieldSchema]:
     """Return the field of each column, checking once for each set of names that a write may send them."""
     key = (is_upsert, *map(_IDENTITY, request.fields))
-    fields = rules.layouts.get(key)
-    if fields is None:
-        fields = _validate_fields(rules, request, is_upsert)
-        if len(rules.layouts) >= LAYOUTS_MAX:
-            rules.layouts.clear()
-        rules.layouts[key] = fields
-    return fields
+    return rules.layouts.peek(key) or rules.layouts.put(key, _validate_fields(rules, request, is_upsert))
 
 
 def _validate_fields(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Sequence[FieldSchema]:

@@ -21,6 +21,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.lru import LruCache
 from elanus.base.sorted_search import search_sorted
 from elanus.expr.binding.bound_tree import (
     Always,
@@ -110,22 +111,20 @@ class SegmentRanges:
         self._entries = entries
         self._bounds: dict[int, _Bounds | None] = {}
         self._everywhere = np.ones(len(entries), np.bool_)
-        self._needed: dict[str | None, Sequence[SegmentEntry]] = {}
+        self._needed: LruCache[str | None, Sequence[SegmentEntry]] = LruCache(CACHED_FILTERS_MAX)
         """Pruning results by filter cache key. Filters without a key are not cached."""
 
     def needed(self, filter_: Filter | None) -> Sequence[SegmentEntry]:
         """Return the segments in which a row may match."""
         if filter_ is None or filter_.root is None:
             return self._entries
-        known = self._needed.get(filter_.cache_key)
+        known = self._needed.peek(filter_.cache_key)
         if known is not None:
             return known
         mask = self._may_be_true(filter_.root)
         found = self._entries if mask.all() else [self._entries[position] for position in np.flatnonzero(mask).tolist()]
         if filter_.cache_key is not None:
-            if len(self._needed) >= CACHED_FILTERS_MAX:
-                self._needed.clear()
-            self._needed[filter_.cache_key] = found
+            self._needed.put(filter_.cache_key, found)
         return found
 
     def _may_be_true(self, tree: Tree) -> Mask:

@@ -6,7 +6,6 @@ append-only, so a `GrowingReader` taken at n rows stays valid while more rows ar
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final
 
@@ -14,6 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.limits import MIB
+from elanus.base.lru import LruCache
 from elanus.expr import ShredCache
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
@@ -265,27 +265,23 @@ class PrefixMasks:
     """
 
     def __init__(self) -> None:
-        self._masks: OrderedDict[str, Mask] = OrderedDict()
-        self._bytes = 0
+        self._masks: LruCache[str, Mask] = LruCache(PREFIX_MASKS_MAX, bytes_max=PREFIX_MASK_BYTES_MAX)
 
     def of(self, key: str, row_count: int, evaluated: Callable[[int], Mask]) -> Mask:
         """Return the mask of the first `row_count` rows.
 
         `evaluated(start)` computes it for the rows from `start` on.
         """
-        known = self._masks.pop(key, _NO_ROWS)
-        self._bytes -= known.nbytes
+        cached = self._masks.get(key)
+        known = _NO_ROWS if cached is None else cached
         if len(known) < row_count:
             known = np.concatenate((known, evaluated(len(known))))
-        self._masks[key] = known
-        self._bytes += known.nbytes
-        while len(self._masks) > PREFIX_MASKS_MAX or self._bytes > PREFIX_MASK_BYTES_MAX:
-            self._bytes -= self._masks.popitem(last=False)[1].nbytes
+            self._masks.put(key, known, known.nbytes)
         return known[:row_count]
 
     def row_count(self, key: str) -> int:
         """Return the number of rows that the cached mask of this filter covers."""
-        return len(self._masks.get(key, _NO_ROWS))
+        return 0 if (mask := self._masks.peek(key)) is None else len(mask)
 
     def extend(self, key: str, start: int, mask: Mask) -> None:
         """Append the mask of the rows from `start` on, provided that the cached mask still ends there."""

@@ -155,7 +155,10 @@ class Models:
         self._local = LocalModels(runtime)
         # One request gets half of the call slots, so that a large insert does not block searches.
         self._remote_context = _ModelContext(
-            runtime.compute, QueryEmbeddingCache(), max(1, calls_max // 2), QueryEmbeddingCache(FINISHED_BYTES_MAX)
+            runtime.compute,
+            QueryEmbeddingCache(budget=runtime.memory),
+            max(1, calls_max // 2),
+            QueryEmbeddingCache(FINISHED_BYTES_MAX, runtime.memory),
         )
         self._local_context = replace(self._remote_context, at_once=1)
 

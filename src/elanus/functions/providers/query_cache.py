@@ -6,11 +6,12 @@ each time, and all batches of an iterator must come from one ranking.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Hashable
 from typing import Final
 
 from elanus.base.limits import MIB
+from elanus.base.lru import LruCache
+from elanus.base.process.memory_budget import MemoryBudget
 from elanus.functions.providers.responses import Vectors
 
 CACHE_BYTES_MAX: Final = 32 * MIB
@@ -20,29 +21,18 @@ _OVERHEAD_BYTES: Final = 400
 class QueryEmbeddingCache:
     """LRU cache of vectors, bounded in bytes."""
 
-    def __init__(self, bytes_max: int = CACHE_BYTES_MAX) -> None:
-        self._bytes_max = bytes_max
-        self._bytes = 0
-        self._cached: OrderedDict[Hashable, tuple[Vectors, int]] = OrderedDict()
+    def __init__(self, bytes_max: int = CACHE_BYTES_MAX, budget: MemoryBudget | None = None) -> None:
+        self._vectors: LruCache[Hashable, Vectors] = LruCache(bytes_max=bytes_max, budget=budget)
 
     def find(self, key: Hashable) -> Vectors | None:
         """Return the cached vector, if any."""
-        if key not in self._cached:
-            return None
-        self._cached.move_to_end(key)
-        return self._cached[key][0]
+        return self._vectors.get(key)
 
     def keep(self, key: Hashable, vector: Vectors, text: str) -> None:
-        """Cache a vector, unless the key is already cached."""
-        if key in self._cached:
-            return
-        size = vector.nbytes + len(text) + _OVERHEAD_BYTES
-        self._cached[key] = vector.copy(), size  # a view would retain the whole batch
-        self._bytes += size
-        while self._bytes > self._bytes_max:
-            self._bytes -= self._cached.popitem(last=False)[1][1]
+        """Cache a copy of a vector, since a view would retain its whole batch. A cached key keeps its vector."""
+        if key not in self._vectors:
+            self._vectors.put(key, vector.copy(), vector.nbytes + len(text) + _OVERHEAD_BYTES)
 
     def discard(self, key: Hashable) -> None:
         """Remove a key if it is cached."""
-        if key in self._cached:
-            self._bytes -= self._cached.pop(key)[1]
+        self._vectors.pop(key)

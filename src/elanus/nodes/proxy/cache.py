@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from elanus.base.errors import OutcomeUnknownError, UnavailableError
+from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Tasks
 from elanus.functions.contract import Services
 from elanus.model.requests import CollectionRequest
@@ -31,18 +32,18 @@ class CollectionCache:
         self._tasks = tasks
         self._coordinator = coordinator
         self._services = services
-        self._entries: dict[Key, CollectionEntry] = {}
+        self._entries: LruCache[Key, CollectionEntry] = LruCache(COLLECTION_COUNT_MAX, on_evict=self._unlist)
         self._keys: dict[int, set[Key]] = {}
         """The keys of each collection's entries: its name, its aliases and its id."""
         self._generation = 0
 
     def peek(self, request: CollectionRequest) -> CollectionEntry | None:
         """Return the cached entry, or None."""
-        return self._entries.get(key_of(request))
+        return self._entries.peek(key_of(request))
 
     async def get(self, request: CollectionRequest) -> CollectionEntry:
         """Return the cached entry, fetching it on a miss."""
-        return self._entries.get(key_of(request)) or await self.fetch(request)
+        return self._entries.peek(key_of(request)) or await self.fetch(request)
 
     async def fetch(self, request: CollectionRequest) -> CollectionEntry:
         """Fetch a fresh entry from the coordinator and cache it. Waits for a coordinator's failover."""
@@ -68,18 +69,16 @@ class CollectionCache:
             self._keys.clear()
             return
         for key in self._keys.pop(collection_id, ()):
-            del self._entries[key]
+            self._entries.pop(key)
 
     def _keep(self, key: Key, entry: CollectionEntry) -> None:
-        if key in self._entries:
-            self._evict(key)
-        elif len(self._entries) >= COLLECTION_COUNT_MAX:
-            self._evict(next(iter(self._entries)))
-        self._entries[key] = entry
+        if (replaced := self._entries.peek(key)) is not None:
+            self._unlist(key, replaced)
+        self._entries.put(key, entry)
         self._keys.setdefault(entry.collection_id, set()).add(key)
 
-    def _evict(self, key: Key) -> None:
-        collection_id = self._entries.pop(key).collection_id
+    def _unlist(self, key: Key, entry: CollectionEntry) -> None:
+        collection_id = entry.collection_id
         self._keys[collection_id].remove(key)
         if not self._keys[collection_id]:
             del self._keys[collection_id]

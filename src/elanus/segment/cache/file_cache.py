@@ -189,7 +189,7 @@ class FileCache:
         self._lender = objects if isinstance(objects, PinningStore) else None
         self._near: dict[CachedFile[Any], None] = {}
         """Files that occupy cache space (resident, being fetched or being evicted), in insertion order."""
-        self.chunk_cache = VectorChunkCache()
+        self.chunk_cache = VectorChunkCache(budget=runtime.memory)
         self._admission_lock = asyncio.Lock()
         self._changed = asyncio.Event()
 

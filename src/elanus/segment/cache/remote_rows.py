@@ -8,7 +8,6 @@ used chunks beyond that.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -19,6 +18,8 @@ import numpy.typing as npt
 from elanus.base.crc32 import crc32
 from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import KIB, MIB
+from elanus.base.lru import LruCache
+from elanus.base.process.memory_budget import MemoryBudget
 from elanus.index.vectors import Stored
 from elanus.model.columns import Rows
 from elanus.model.segment import FileRef
@@ -40,24 +41,17 @@ class VectorChunk:
         self.values = values
 
 
-class VectorChunkCache:
+class VectorChunkCache(LruCache[VectorChunk, VectorChunk]):
     """LRU cache of vector chunks, shared by all files."""
 
-    def __init__(self, bytes_max: int = CHUNK_CACHE_BYTES_MAX) -> None:
-        self._bytes_max = bytes_max
-        self.nbytes = 0
-        self._chunks: OrderedDict[VectorChunk, None] = OrderedDict()
+    def __init__(self, bytes_max: int = CHUNK_CACHE_BYTES_MAX, budget: MemoryBudget | None = None) -> None:
+        super().__init__(bytes_max=bytes_max, budget=budget)
 
     def keep(self, chunks: Sequence[VectorChunk]) -> None:
         """Mark the chunks as recently used and evict down to the limit."""
         for chunk in chunks:
-            if chunk in self._chunks:
-                self._chunks.move_to_end(chunk)
-            else:
-                self._chunks[chunk] = None
-                self.nbytes += chunk.values.nbytes
-        while self.nbytes > self._bytes_max:
-            self.nbytes -= self._chunks.popitem(last=False)[0].values.nbytes
+            if self.get(chunk) is None:
+                self.put(chunk, chunk, chunk.values.nbytes)
 
 
 class RowsNotResidentError(ElanusError):

@@ -14,11 +14,12 @@ from collections import Counter
 from collections.abc import Iterable
 from hashlib import blake2b
 from math import inf
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias
 
 from elanus.access.authorize import Authorizer
 from elanus.access.passwords import matches
 from elanus.base.errors import OverloadedError
+from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Runtime
 from elanus.http.application import Peer
 from elanus.http.grpc import seconds_of
@@ -48,8 +49,6 @@ def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) 
         traceparent=traceparent.decode("latin-1"),
     )
 
-
-T = TypeVar("T")
 
 CACHED_CREDENTIALS_MAX: Final = 4096
 """Size of the cache of correct passwords, and of the cache of wrong ones."""
@@ -86,9 +85,9 @@ class Authenticator:
         self._clock = runtime.clock
         self._secret = runtime.random.token().encode()
         """Random key for the digests under which credentials are cached."""
-        self._verified: dict[bytes, tuple[str, str]] = {}
+        self._verified: LruCache[bytes, tuple[str, str]] = LruCache(CACHED_CREDENTIALS_MAX)
         """Verified (user, password hash) by digest of the authorization header."""
-        self._wrong: dict[bytes, str] = {}
+        self._wrong: LruCache[bytes, str] = LruCache(CACHED_CREDENTIALS_MAX)
         """For the digest of a rejected header, the password hash that it failed to match."""
         self._lock = asyncio.Lock()
         self._waiting: Counter[tuple[Source, bytes]] = Counter()
@@ -99,15 +98,15 @@ class Authenticator:
         Raises NotAuthenticatedError for wrong credentials, and OverloadedError if too many verifications are queued.
         """
         digest = blake2b(caller.authorization.encode(), key=self._secret).digest()
-        user, password_hash = self._verified.get(digest, ("", ""))
+        user, password_hash = self._verified.peek(digest) or ("", "")
         if password_hash and hash_of(user, privileges) == password_hash:
             return user
         credential = credential_of(caller.authorization)
         password_hash = hash_of(credential.user, privileges)
-        if self._wrong.get(digest) != password_hash:
+        if self._wrong.peek(digest) != password_hash:
             source = (credential.user if password_hash else "", caller.address.rpartition(":")[0])
             await self._check((source, digest), credential, password_hash)
-        if self._verified.get(digest) != (credential.user, password_hash):
+        if self._verified.peek(digest) != (credential.user, password_hash):
             raise NotAuthenticatedError("auth check failure, please check username and password are correct")
         return credential.user
 
@@ -121,15 +120,15 @@ class Authenticator:
         self._waiting[key] += 1
         try:
             async with self._lock:
-                if self._wrong.get(digest) == password_hash or self._verified.get(digest) == (
+                if self._wrong.peek(digest) == password_hash or self._verified.peek(digest) == (
                     credential.user,
                     password_hash,
                 ):
                     return
                 if await self._compute.run_aside(matches, credential.password, password_hash or NO_HASH):
-                    _remember(self._verified, digest, (credential.user, password_hash))
+                    self._verified.put(digest, (credential.user, password_hash))
                 else:
-                    _remember(self._wrong, digest, password_hash)
+                    self._wrong.put(digest, password_hash)
                     await self._clock.sleep(FAILURE_DELAY_S)
         finally:
             self._waiting[key] -= 1
@@ -157,10 +156,3 @@ def credential_of(authorization: str) -> Credential:
     if not colon:
         raise NotAuthenticatedError("auth check failure: there are no API keys, send user:password")
     return Credential(user, password)
-
-
-def _remember(known: dict[bytes, T], digest: bytes, value: T) -> None:
-    known.pop(digest, None)
-    known[digest] = value
-    if len(known) > CACHED_CREDENTIALS_MAX:
-        del known[next(iter(known))]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any, Final, TypeAlias
 
+from elanus.base.lru import LruCache
 from elanus.base.telemetry.metrics import SECONDS_BUCKETS, Histogram
 from elanus.model.schema import DEFAULT_DATABASE
 
@@ -45,7 +46,7 @@ class CollectionCounts:
     def __init__(self, collections_max: int) -> None:
         self._collections_max = collections_max
         self.tallies: dict[Labels, dict[str, MethodTally]] = {}
-        self.lookups: dict[tuple[str, str, str], MethodTally] = {}
+        self.lookups: LruCache[tuple[str, str, str], MethodTally] = LruCache(LOOKUPS_MAX)
         """A shortcut to `find`, by method and the request's database and collection."""
         self._activity: dict[Labels, tuple[int, float]] = {}
         """Each collection's request count, and when `evict_idle` first saw it."""
@@ -58,9 +59,7 @@ class CollectionCounts:
         methods = self.tallies.setdefault(labels, {})
         tally = methods.get(method) or methods.setdefault(method, MethodTally())
         if succeeded:
-            if len(self.lookups) >= LOOKUPS_MAX:
-                self.lookups.clear()
-            self.lookups[method, request.database, request.collection] = tally
+            self.lookups.put((method, request.database, request.collection), tally)
         return tally
 
     def _is_full(self) -> bool:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError, UnforeseenError
 from elanus.base.limits import NAME_LENGTH_MAX
+from elanus.base.lru import LruCache
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
@@ -110,7 +111,7 @@ class RequestObserver:
         self._logs_all = options.request_log == "all"
         self._profiles_all = options.slow_query_s == 0 or (options.profile_all and options.slow_query_s > 0)
         self._is_always_alert = self.is_alert = self._profiles_all or options.tracer is not None
-        self._profiled: dict[tuple[str, str, str], int] = {}
+        self._profiled: LruCache[tuple[str, str, str], int] = LruCache(PROFILED_COLLECTIONS_MAX)
         """The reads still to profile, by method, database and collection."""
         self._second, self._profiled_in_second = 0, 0
         self._resolving = 0
@@ -127,16 +128,17 @@ class RequestObserver:
 
     def _is_suspect(self, method: str, request: ReadRequest) -> bool:
         key = method, request.database, request.collection
-        if key not in self._profiled:
+        if not (remaining := self._profiled.peek(key)):
             return False
         if (second := int(self._runtime.clock.monotonic_s())) != self._second:
             self._second, self._profiled_in_second = second, 0
         if self._profiled_in_second >= PROFILED_PER_S_MAX:
             return False
         self._profiled_in_second += 1
-        self._profiled[key] -= 1
-        if not self._profiled[key]:
-            del self._profiled[key]
+        if remaining > 1:
+            self._profiled.put(key, remaining - 1)
+        else:
+            self._profiled.pop(key)
             self.is_alert = self._is_always_alert or bool(self._profiled)
         return True
 
@@ -149,7 +151,7 @@ class RequestObserver:
             if code:
                 tally.errors[code] += 1
         else:
-            known = self._lookups.get((method, request.database, request.collection))
+            known = self._lookups.peek((method, request.database, request.collection))
             tally = known or self._counts.find(method, request, succeeded=True)
             tally.rows += (
                 len(reply.counts) if method == "Search" and not reply.buckets else _rows(method, request, reply)
@@ -186,9 +188,7 @@ class RequestObserver:
 
     def _keep_slow(self, ended: EndedRequest, profile: Stage | None, trace_id: str) -> None:
         request, at_ms, shape = ended.request, self._runtime.clock.now_ms(), _shape(ended)
-        if len(self._profiled) >= PROFILED_COLLECTIONS_MAX:
-            del self._profiled[next(iter(self._profiled))]
-        self._profiled[ended.method, request.database, request.collection] = PROFILED_READS
+        self._profiled.put((ended.method, request.database, request.collection), PROFILED_READS)
         self.is_alert = True
         named, ended = request.about_same(CollectionRequest), ended._replace(request=None)
 

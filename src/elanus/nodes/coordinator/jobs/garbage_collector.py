@@ -47,6 +47,7 @@ from typing import Final
 import msgspec
 
 from elanus.base.errors import Action, ElanusError
+from elanus.base.lru import LruCache
 from elanus.meta.catalog import StoredRecord, combine, create, fetch, fetch_all, remove, remove_all, run, stored
 from elanus.meta.manifests import ShardEdit
 from elanus.meta.records import (
@@ -144,7 +145,7 @@ class Collector:
         self._leadership = context.fencing_token.number
         self._open_term = open_term
         self._due: set[str] = set()
-        self._abandoned: dict[str, None] = {}
+        self._abandoned: LruCache[str, None] = LruCache(ABANDONED_MAX)
         self._pinned: dict[int, dict[str, set[str]]] = {}
         """Pinned keys by backup point and shard."""
         self._suspensions = 0
@@ -173,9 +174,7 @@ class Collector:
 
     def abandon(self, vchannel: str, token: str) -> None:
         """Mark the files written under an abandoned task's token as garbage."""
-        self._abandoned[token] = None
-        while len(self._abandoned) > ABANDONED_MAX:
-            del self._abandoned[next(iter(self._abandoned))]
+        self._abandoned.put(token, None)
         self.schedule_scan((vchannel,))
 
     # --- backups and restores ---------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from elanus.base.errors import ElanusError, TooLargeError, check
+from elanus.base.lru import LruCache
 from elanus.index.errors import IndexBuildError
 from elanus.meta.manifests import EditRefusal, ShardEdit
 from elanus.meta.records import Collection
@@ -46,7 +47,7 @@ class IndexBuilds:
         self._runtime = tasks.context.runtime
         self._events = tasks.context.events
         self._limits = tasks.limits
-        self._failures: dict[tuple[int, int], str] = {}
+        self._failures: LruCache[tuple[int, int], str] = LruCache(BUILD_FAILURES_MAX)
 
     def needs_index(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
         """Return whether the segment needs a file for this index and has no readable one."""
@@ -54,7 +55,7 @@ class IndexBuilds:
 
     def build_failure(self, segment_id: int, index_id: int) -> str:
         """Return why an index build failed, or an empty string. Failed builds are retried after a restart."""
-        return self._failures.get((segment_id, index_id), "")
+        return self._failures.peek((segment_id, index_id)) or ""
 
     async def start_due(self, collection: Collection, manifest: Manifest, split: SplitSegment) -> bool:
         """Start index builds. Return whether any is delayed because of growing rows."""
@@ -159,9 +160,7 @@ class IndexBuilds:
 
     def _note_failure(self, vchannel: str, segment_id: int, index_id: int, reason: str) -> None:
         self._events.warning("index.build_failed", shard=vchannel, segment=segment_id, error=reason)
-        self._failures[segment_id, index_id] = reason
-        while len(self._failures) > BUILD_FAILURES_MAX:
-            del self._failures[next(iter(self._failures))]
+        self._failures.put((segment_id, index_id), reason)
 
 
 def _field(collection: Collection, definition: IndexDefinition) -> FieldSchema:

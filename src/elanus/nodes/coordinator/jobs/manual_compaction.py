@@ -17,6 +17,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeAlias
 
+from elanus.base.lru import LruCache
 from elanus.model.requests import CompactionState
 from elanus.model.segment import Cells, Manifest, SegmentEntry
 from elanus.model.types import CompactionStatus
@@ -119,9 +120,9 @@ class ManualCompactions:
     def __init__(self, segment_bytes_max: int) -> None:
         self._segment_bytes_max = segment_bytes_max
         self._waiting: dict[int, list[Merge]] = {}
-        self._progress: dict[int, _Progress] = {}
+        self._progress: LruCache[int, _Progress] = LruCache(RETAINED_COMPACTIONS_MAX)
         self._clusterings: list[_Clustering] = []
-        self._successors: dict[int, tuple[SegmentEntry, ...]] = {}
+        self._successors: LruCache[int, tuple[SegmentEntry, ...]] = LruCache(RETAINED_REPLACED_MAX)
         """The outputs that replaced each recently merged segment, by its id."""
         self._ended: deque[tuple[str, MergeOutcome]] = deque(maxlen=RETAINED_ENDED_MAX)
         """Recently finished merges, each with its vchannel."""
@@ -129,9 +130,7 @@ class ManualCompactions:
     def add(self, collection_id: int, compaction_id: int, merges: list[Merge], *, clusters: bool = False) -> None:
         """Queue one request's merges. `clusters` means that they are the first pass of a clustering compaction."""
         self._waiting.setdefault(collection_id, []).extend(merges)
-        self._progress[compaction_id] = _Progress(len(merges))
-        while len(self._progress) > RETAINED_COMPACTIONS_MAX:
-            del self._progress[next(iter(self._progress))]
+        self._progress.put(compaction_id, _Progress(len(merges)))
         for vchannel in {merge.vchannel for merge in merges} if clusters else ():
             of_shard = [merge for merge in merges if merge.vchannel == vchannel]
             clustering = _Clustering(collection_id, of_shard[0])
@@ -152,7 +151,7 @@ class ManualCompactions:
         found: dict[int, SegmentEntry] = {}
         unknown = [entry.segment_id for entry in merge.inputs]
         while unknown:
-            for entry in self._successors.get(unknown.pop(), ()):
+            for entry in self._successors.peek(unknown.pop()) or ():
                 if entry.segment_id not in found:  # Several segments can share the same successors.
                     found[entry.segment_id] = entry
                     unknown.append(entry.segment_id)
@@ -169,8 +168,8 @@ class ManualCompactions:
         merges = [like._replace(inputs=inputs) for inputs in plans]
         clustering.begin_pass(merges)
         self._waiting.setdefault(clustering.collection_id, []).extend(merges)
-        if like.compaction_id in self._progress:
-            self._progress[like.compaction_id].planned += len(merges)
+        if (progress := self._progress.peek(like.compaction_id)) is not None:
+            progress.planned += len(merges)
 
     def replaced_in_next_pass(self, merge: Merge, outputs: Sequence[SegmentEntry], manifest: Manifest) -> set[int]:
         """Return the merge's outputs that the next clustering pass will replace."""
@@ -204,12 +203,10 @@ class ManualCompactions:
     def completed(self, merge: Merge, outputs: Sequence[SegmentEntry]) -> None:
         """Record a merge's outputs. Without any, the status reports the last successor of its inputs, or 0."""
         for segment_id in merge.segment_ids if outputs else ():
-            self._successors[segment_id] = tuple(outputs)
-        while len(self._successors) > RETAINED_REPLACED_MAX:
-            del self._successors[next(iter(self._successors))]
+            self._successors.put(segment_id, tuple(outputs))
         sources = tuple(entry.segment_id for entry in merge.inputs)
         self._ended += ((merge.vchannel, (sources, entry.segment_id)) for entry in outputs)
-        progress = self._progress.get(merge.compaction_id)
+        progress = self._progress.peek(merge.compaction_id)
         if progress is not None:
             progress.completed += 1
             made = [entry.segment_id for entry in outputs or merge.successors[-1:]] or [0]
@@ -219,7 +216,7 @@ class ManualCompactions:
 
     def failed(self, merge: Merge) -> None:
         """Record that a merge was abandoned."""
-        progress = self._progress.get(merge.compaction_id)
+        progress = self._progress.peek(merge.compaction_id)
         if progress is not None:
             progress.failed += 1
         for clustering in self._clusterings_of(merge):
@@ -235,7 +232,7 @@ class ManualCompactions:
 
     def state(self, compaction_id: int) -> CompactionState:
         """Return a manual compaction's progress."""
-        progress = self._progress.get(compaction_id)
+        progress = self._progress.peek(compaction_id)
         if progress is None:
             return CompactionState(CompactionStatus.COMPLETED)
         executing = progress.planned - progress.completed - progress.failed

@@ -13,12 +13,12 @@ as requested.
 from __future__ import annotations
 
 import json
-from collections import OrderedDict
 from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
 
+from elanus.base.lru import LruCache
 from elanus.index.parameters import FLOAT32_MAX
 from elanus.model.requests import SearchReply, SearchRequest
 from elanus.nodes.proxy.collection_info import CollectionEntry
@@ -38,7 +38,7 @@ class LegacyIteratorReader:
     def __init__(self, reader: Reader, routes: ShardRouter) -> None:
         self._reader = reader
         self._routes = routes
-        self._is_open: OrderedDict[bytes, bool] = OrderedDict()
+        self._is_open: LruCache[bytes, bool] = LruCache(CACHED_ITERATORS_MAX)
 
     async def search(self, request: SearchRequest) -> SearchReply:
         """Return the iterator's next batch."""
@@ -48,15 +48,13 @@ class LegacyIteratorReader:
         plan = search_plan(entry, request)
         timestamp = freshness(request.consistency, entry, is_iterator=True).at_timestamp
         if timestamp:
-            is_open = self._is_open.get(_identity(request, timestamp), False)
+            is_open = self._is_open.get(_identity(request, timestamp))
             edge = -FLOAT32_MAX if plan.larger_is_better else FLOAT32_MAX
             return await self._reader.search(_with_engine(request, {"radius": edge}) if is_open else request)
         reply = await self._reader.search(request)
         identity = _identity(request, reply.session_timestamp)
         # If two iterators are indistinguishable, treat them as unbounded only if both are.
-        self._is_open[identity] = self._is_open.pop(identity, True) and plan.radius is None
-        if len(self._is_open) > CACHED_ITERATORS_MAX:
-            self._is_open.popitem(last=False)
+        self._is_open.put(identity, self._is_open.peek(identity) is not False and plan.radius is None)
         return reply
 
 

@@ -14,13 +14,14 @@ splits a tie, so the next one holds the strictly worse scores. Correctness does 
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
 
 from elanus.base.limits import MIB, TOP_K_MAX
+from elanus.base.lru import LruCache
+from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.interfaces import Runtime
 from elanus.expr.filters import template_key
 from elanus.functions.score_parameters import check_search_count, ranker_of
@@ -80,9 +81,8 @@ class RankingWindow(NamedTuple):
 class RankingWindowCache:
     """An LRU cache of the latest stretch of each ranking."""
 
-    def __init__(self) -> None:
-        self._cached: OrderedDict[bytes, RankingWindow] = OrderedDict()
-        self._bytes = 0
+    def __init__(self, budget: MemoryBudget | None = None) -> None:
+        self._cached: LruCache[bytes, RankingWindow] = LruCache(bytes_max=CACHED_BYTES_MAX, budget=budget)
 
     def before(self, key: bytes, position: int) -> RankingWindow | None:
         """Return the cached stretch, unless it starts after `position`."""
@@ -91,15 +91,7 @@ class RankingWindowCache:
 
     def keep(self, key: bytes, stretch: RankingWindow) -> None:
         """Cache a stretch, replacing the ranking's previous one."""
-        old = self._cached.pop(key, None)
-        self._bytes += _size(stretch) - (0 if old is None else _size(old))
-        self._cached[key] = stretch
-        while self._bytes > CACHED_BYTES_MAX:
-            self._bytes -= _size(self._cached.popitem(last=False)[1])
-
-
-def _size(stretch: RankingWindow) -> int:
-    return stretch.keys.nbytes + stretch.scores.nbytes
+        self._cached.put(key, stretch, stretch.keys.nbytes + stretch.scores.nbytes)
 
 
 class IteratorReader:
@@ -109,7 +101,7 @@ class IteratorReader:
         self._runtime = runtime
         self._reader = reader
         self._routes = routes
-        self._stretches = RankingWindowCache()
+        self._stretches = RankingWindowCache(runtime.memory)
 
     async def search(self, request: SearchRequest) -> SearchReply:
         """Return the next batch and the position at which the following one starts."""

@@ -14,6 +14,7 @@ from typing import Final
 
 import numpy as np
 
+from elanus.base.lru import LruCache
 from elanus.index.calibrate import RECALL
 from elanus.model.recall import Z_95
 
@@ -65,15 +66,11 @@ class RecallCurve:
         self.count = 0
         self._recalls = np.empty((SAMPLES_MAX, len(EFFORTS)), np.float32)
         self._means = self._lower_bounds = np.zeros(len(EFFORTS))
-        self._chosen: dict[float, float] = {}
+        self._chosen: LruCache[float, float] = LruCache(TARGETS_MAX)
 
     def effort(self, target: float) -> float:
         """Return the effort to search with. It is infinite if only an exact search meets the target."""
-        if target not in self._chosen:
-            if len(self._chosen) >= TARGETS_MAX:
-                del self._chosen[next(iter(self._chosen))]
-            self._chosen[target] = self._least_effort(target)
-        return self._chosen[target]
+        return self._chosen.peek(target) or self._chosen.put(target, self._least_effort(target))
 
     def add(self, recalls: Sequence[float]) -> bool:
         """Add the result of `trace`, and return whether the effort for some target has changed."""
@@ -82,8 +79,10 @@ class RecallCurve:
         retained = self._recalls[: self.count]
         self._means = retained.mean(axis=0, dtype=np.float64)
         self._lower_bounds = self._means - Z_95 * retained.std(axis=0) / math.sqrt(len(retained))
-        before, self._chosen = self._chosen, {target: self._least_effort(target) for target in self._chosen}
-        return before != self._chosen
+        before = self._chosen.items()
+        for target, _ in before:
+            self._chosen.put(target, self._least_effort(target))
+        return before != self._chosen.items()
 
     def _least_effort(self, target: float) -> float:
         """Return the effort at which the lower end of the recall's 95% confidence interval reaches the target."""

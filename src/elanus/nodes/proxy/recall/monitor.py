@@ -11,12 +11,13 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
 from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError
+from elanus.base.lru import LruCache
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.metrics import METRICS
@@ -30,9 +31,6 @@ from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.exact import exact, with_params
 from elanus.nodes.proxy.recall.curve import SAMPLES_MAX, RecallCurve, calibrated_effort, trace
 from elanus.search.recall import recalls_of
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 PERIOD_MS: Final = 5 * 60 * 1000
 PERIODS_MAX: Final = 288
@@ -88,8 +86,8 @@ class RecallMonitor:
         self.sampling = RecallSampling()
         self._runtime = runtime
         self._search = search
-        self._periods: dict[tuple[int, int], deque[RecallSums]] = {}
-        self._curves: dict[_Workload, RecallCurve] = {}
+        self._periods: LruCache[tuple[int, int], deque[RecallSums]] = LruCache(INDEXES_MAX)
+        self._curves: LruCache[_Workload, RecallCurve] = LruCache(CURVES_MAX)
         self._countdown = 0
         self._turn = 0
         self._paused_until_s = -math.inf
@@ -102,7 +100,7 @@ class RecallMonitor:
         target = vector.params.get(TARGET_RECALL)
         if target is None:
             return read
-        curve = self._curves.get(_Workload.of(entry, read))
+        curve = self._curves.peek(_Workload.of(entry, read))
         effort = calibrated_effort(target) if curve is None else curve.effort(target)
         chosen: dict[str, float] = {EXACT: True} if effort == math.inf else {EFFORT: effort}
         return replace(read, vector=replace(vector, params=vector.params | chosen))
@@ -139,7 +137,7 @@ class RecallMonitor:
         if self._runtime.clock.monotonic_s() < self._paused_until_s or not _is_measurable(entry, read):
             return
         if TARGET_RECALL in read.vector.params:
-            curve = self._curves.get(_Workload.of(entry, read))
+            curve = self._curves.peek(_Workload.of(entry, read))
             if curve is None or curve.count < SAMPLES_MAX:
                 is_due, time_share = True, max(time_share, LEARNING_TIME_SHARE)
         if is_due:
@@ -179,7 +177,7 @@ class RecallMonitor:
 
         if TARGET_RECALL in read.vector.params:
             recalls = await trace(recall_at)
-            curve = _touch(self._curves, workload, RecallCurve, CURVES_MAX)
+            curve = self._curves.get(workload) or self._curves.put(workload, RecallCurve())
             curve.effort(read.vector.params[TARGET_RECALL])
             if curve.add(recalls):
                 entry.plans.clear()
@@ -187,7 +185,7 @@ class RecallMonitor:
         return True
 
     def _record(self, workload: _Workload, recall: float) -> None:
-        periods = _touch(self._periods, workload[:2], lambda: deque(maxlen=PERIODS_MAX), INDEXES_MAX)
+        periods = self._periods.get(workload[:2]) or self._periods.put(workload[:2], deque(maxlen=PERIODS_MAX))
         sums = RecallSums(self._runtime.clock.now_ms() // PERIOD_MS * PERIOD_MS, 1, recall, recall * recall)
         periods.append(periods.pop() + sums if periods and periods[-1].at_ms >= sums.at_ms else sums)
 
@@ -201,11 +199,3 @@ def _is_measurable(entry: CollectionEntry, read: ShardRead) -> bool:
     is_exact |= bool(vector.params.get(EXACT)) and TARGET_RECALL not in vector.params
     is_rescored = vector.boosting or vector.segment_chain or vector.node_chain
     return not (is_exact or is_rescored or read.at_timestamp or "random_sample" in read.filter.lower())
-
-
-def _touch(recent: dict[K, V], key: K, make: Callable[[], V], count_max: int) -> V:
-    """Return the value for `key`, created if need be, as the most recently used of at most `count_max`."""
-    recent[key] = value = recent.pop(key) if key in recent else make()
-    if len(recent) > count_max:
-        del recent[next(iter(recent))]
-    return value

@@ -20,6 +20,7 @@ from elanus.app.embedded_endpoint import BUSY, READY, REFUSED, UNUSABLE, HelperE
 from elanus.app.server.data_directory import check_directory
 from elanus.base.errors import ElanusError, InUseError, StorageError, UnavailableError
 from elanus.base.platform import SYSTEM
+from elanus.base.runtime.backoff import Backoff
 
 START_S_MAX = 120.0  # a helper may need to replay a long WAL
 BUSY_PAUSE_S_MAX = 0.2
@@ -56,16 +57,15 @@ def keep_serving(link: HelperLink) -> str:
 
 def _keep_alive(link: HelperLink) -> None:
     """Restart the helper whenever it exits, for the life of this process."""
-    pause_s = REVIVAL_PAUSE_S
+    backoff = Backoff(None, REVIVAL_PAUSE_S, REVIVAL_PAUSE_S_MAX)
     while True:
         try:
             link.ensure()
             link.wait_gone()
-            pause_s = REVIVAL_PAUSE_S
+            backoff.reset()
         except ElanusError:
             # The directory is locked by another server or unusable; the library's calls fail meanwhile.
-            time.sleep(pause_s)
-            pause_s = min(2 * pause_s, REVIVAL_PAUSE_S_MAX)
+            time.sleep(backoff.next_s())
 
 
 def link_to(path: str | os.PathLike[str]) -> HelperLink:
@@ -183,7 +183,7 @@ class HelperLink:
 
     def _join(self) -> socket.socket:
         deadline = time.monotonic() + START_S_MAX
-        pause = 0.01
+        backoff = Backoff(None, 0.01, BUSY_PAUSE_S_MAX)
         silent_deaths = 0
         while time.monotonic() < deadline:
             presence = None if self._launched else self._connect_and_greet()
@@ -199,8 +199,7 @@ class HelperLink:
             if verdict not in (READY, BUSY, "") or silent_deaths > SILENT_DEATHS_MAX:
                 raise UnavailableError(f"the helper of {self._directory} did not start: {verdict or 'it was killed'}")
             if verdict != READY:
-                time.sleep(pause)
-                pause = min(2 * pause, BUSY_PAUSE_S_MAX)
+                time.sleep(backoff.next_s())
         raise UnavailableError(f"the helper of {self._directory} did not start within {START_S_MAX:.0f} s")
 
     def _connect_and_greet(self) -> socket.socket | None:

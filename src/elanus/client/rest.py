@@ -4,26 +4,27 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from http.client import HTTPException
+from contextlib import closing
 from typing import Any
 
 from pymilvus import MilvusException
 
 from elanus.base.errors import ElanusError, UnavailableError
-from elanus.client.endpoint import Endpoint, exchange
+from elanus.client.endpoint import Endpoint
+from elanus.client.route_client import RouteClient
 
 
 def post(endpoint: Endpoint, path: str, body: Mapping[str, Any], timeout_s: float | None) -> Any:
     """Send `body` as JSON, once, and return the response's `data`. Raises MilvusException on failure."""
     sent = json.dumps(body, default=_plain).encode()
-    headers = endpoint.headers | {"Content-Type": "application/json", "Content-Length": str(len(sent))}
+    headers = {"Content-Type": "application/json"}
     if timeout_s is not None:
         headers["Request-Timeout"] = str(timeout_s)
     try:
-        with endpoint.open(timeout_s) as opened, exchange(opened, f"POST {path}", headers, sent) as response:
-            status, received = response.status, response.read()
-    except (OSError, HTTPException) as error:
-        raise MilvusException(UnavailableError.code, f"{path} at {endpoint.address} failed: {error!r}") from error
+        with closing(RouteClient(endpoint, timeout_s)) as client:
+            status, _, received = client.post(path, sent, headers)
+    except UnavailableError as error:
+        raise MilvusException(error.code, error.message) from error
     try:
         reply = json.loads(received)
         code = reply["code"]

@@ -19,6 +19,7 @@ import pyarrow.ipc
 from elanus.base.errors import ElanusError
 from elanus.base.limits import GIB
 from elanus.base.platform import SYSTEM
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.system import local_files
 from elanus.exchange.client import MilvusServer, key_values
 from elanus.model.imports import WAIT_FOR_INDEX, ImportState
@@ -130,14 +131,14 @@ def _run_import(server: MilvusServer, collection: str, name: str) -> Iterator[in
     request = messages().ImportRequest(collection_name=collection, files=[name], options=options)
     reply = server.call("Import", request.SerializeToString(), is_idempotent=False)
     (job_id,) = messages().ImportResponse.FromString(reply).tasks
-    question, pause_s = messages().GetImportStateRequest(task=job_id).SerializeToString(), POLL_S
+    query = messages().GetImportStateRequest(task=job_id).SerializeToString()
+    backoff = Backoff(None, POLL_S, POLL_S_MAX)
     while True:
-        state = messages().GetImportStateResponse.FromString(server.call("GetImportState", question))
+        state = messages().GetImportStateResponse.FromString(server.call("GetImportState", query))
         infos = {pair.key: pair.value for pair in state.infos}
         if state.state == STATES[ImportState.FAILED]:
             raise ElanusError(infos["failed_reason"])
         yield int(infos["progress_percent"])
         if state.state == STATES[ImportState.COMPLETED]:
             return
-        time.sleep(pause_s)
-        pause_s = min(2 * pause_s, POLL_S_MAX)
+        time.sleep(backoff.next_s())

@@ -15,13 +15,14 @@ from typing import Any, Final, NoReturn
 import msgspec
 
 from elanus.base.errors import ElanusError, OutcomeUnknownError
+from elanus.base.runtime.backoff import Backoff
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.wire.convert.schemas import decode_schema
 from elanus.wire.proto import reader
 from elanus.wire.proto.messages import SERVICE, messages
 
-ATTEMPTS_MAX: Final = 75
+ATTEMPTS_MAX: Final = 78
 PAUSE_S: Final = 0.01
 PAUSE_S_MAX: Final = 3.0
 _RATE_LIMIT: Final = 8
@@ -49,7 +50,7 @@ class MilvusServer:
         """
         import grpc
 
-        pause_s = PAUSE_S
+        backoff = Backoff(None, PAUSE_S, PAUSE_S_MAX)
         for attempt in range(1, ATTEMPTS_MAX + 1):
             try:
                 reply: bytes = self._invoke(method, request)
@@ -67,8 +68,7 @@ class MilvusServer:
                     )
                 if not is_unavailable or attempt == ATTEMPTS_MAX:
                     refuse(ElanusError.code, f"{method} failed: {message}")
-            time.sleep(pause_s)
-            pause_s = min(3 * pause_s, PAUSE_S_MAX)
+            time.sleep(backoff.next_s())
         raise AssertionError("the last attempt returns or raises")
 
     def _invoke(self, method: str, request: bytes) -> Any:

@@ -15,6 +15,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from elanus.base.runtime.backoff import Backoff
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type
 from elanus.model.requests import (
     CollectionRequest,
@@ -271,10 +272,9 @@ class Client:
 
     async def _until(self, is_so: Callable[[], Awaitable[bool]]) -> None:
         """Poll with exponential backoff until the condition holds."""
-        pause_s = POLL_S
+        backoff = Backoff(None, POLL_S, POLL_S_MAX)
         while not await is_so():
-            await self.world.sleep(pause_s)
-            pause_s = min(POLL_S_MAX, 2 * pause_s)
+            await self.world.sleep(backoff.next_s())
 
     async def wait_indexed(self) -> None:
         while any(

@@ -7,19 +7,18 @@ broken connections.
 
 from __future__ import annotations
 
-import socket
 from base64 import b64encode
-from collections.abc import Callable
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, Final, TypeVar, cast
-from urllib.parse import SplitResult, unquote, urlsplit
+from urllib.parse import unquote, urlsplit
 
 import msgspec
 
 from elanus.app.embedded import address
-from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError, UnavailableError
+from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.client.endpoint import Endpoint, TlsSettings
+from elanus.client.route_client import RouteClient
 from elanus.model.health import Condition
 from elanus.nodes.protocols.backup import (
     ChunkRequest,
@@ -42,7 +41,8 @@ PAUSE_S_MAX: Final = 2.0
 IDLE_S_MAX: Final = 900.0
 """Socket timeout. It is long because capturing a backup point flushes first."""
 PORT: Final = 19530
-_ENDED: Final = 200
+_MSGPACK: Final = "application/msgpack"
+_OK: Final = 200
 _FORBIDDEN: Final = 403
 _TOO_LARGE: Final = 413
 
@@ -54,49 +54,29 @@ class PlaceError(ElanusError):
     action = Action.FIX_REQUEST
 
 
-class _UnixConnection(HTTPConnection):
-    """An HTTP connection over a Unix socket."""
-
-    def __init__(self, path: str) -> None:
-        super().__init__("localhost", timeout=IDLE_S_MAX)
-        self._path = path
-
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self.sock.settimeout(self.timeout)
-        self.sock.connect(self._path)
-
-
-def connector(location: str) -> Callable[[], HTTPConnection]:
-    """Return a connection factory for a server URI or a data directory.
+def parse_endpoint(location: str, token: str) -> Endpoint:
+    """Return the endpoint of a server's URI or a data directory. `token` is `USER:PASSWORD` or empty.
 
     Raises PlaceError for an invalid URI, and InUseError or StorageError for an unusable directory.
     """
-    url = urlsplit(location if "://" in location or location.startswith("unix:") else address(location))
+    is_uri = "://" in location or location.startswith("unix:")
+    url = urlsplit(location if is_uri else address(location))
+    if not is_uri:
+        token = url.netloc.rpartition("@")[0] or token  # the secret of an embedded server on loopback
+    authorization = b64encode(token.encode()).decode()
     if url.scheme == "unix":
-        return lambda: _UnixConnection(unquote(url.path))
-    kinds = {"http": HTTPConnection, "tcp": HTTPConnection, "https": HTTPSConnection}
-    host, port = _host_and_port(url)
-    if url.scheme not in kinds or not host:
+        return Endpoint(f"unix:{unquote(url.path)}", authorization=authorization)
+    try:
+        host, port = url.hostname, url.port or PORT
+    except ValueError as error:
+        raise PlaceError(f"{location}: {error}") from None
+    if url.scheme not in ("http", "tcp", "https") or not host:
         raise PlaceError(
             f"{location}: give a server as http://HOST:PORT or https://HOST:PORT, or give a data directory"
         )
-    return lambda: kinds[url.scheme](host, port, timeout=IDLE_S_MAX)
-
-
-def reach(location: str, token: str) -> tuple[Callable[[], HTTPConnection], dict[str, str]]:
-    """Return `connector(location)` and the headers that log in with `token`, which is `USER:PASSWORD` or empty."""
-    uri = location if "://" in location or location.startswith("unix:") else address(location)
-    if uri != location:
-        token = urlsplit(uri).netloc.rpartition("@")[0] or token  # the secret of an embedded server on loopback
-    return connector(uri), {"authorization": f"Basic {b64encode(token.encode()).decode()}"} if token else {}
-
-
-def _host_and_port(url: SplitResult) -> tuple[str, int]:
-    try:
-        return url.hostname or "", url.port or PORT
-    except ValueError as error:
-        raise PlaceError(f"{url.geturl()}: {error}") from None
+    tls = TlsSettings() if url.scheme == "https" else None
+    host = f"[{host}]" if ":" in host else host
+    return Endpoint(f"{host}:{port}", authorization=authorization, tls=tls, uses_proxy=False)
 
 
 class BackupClient:
@@ -107,9 +87,7 @@ class BackupClient:
         self._runtime = runtime
         self._address = address
         self._retry_deadline_s = retry_timeout_s
-        self._connect, login = reach(address, token)
-        self._idle: list[HTTPConnection] = []
-        self._headers = {"content-type": "application/msgpack", **login}
+        self._routes = RouteClient(parse_endpoint(address, token), IDLE_S_MAX)
 
     async def take_moment(self) -> PinnedBackupPoint:
         return await self._call("take_moment", None, PinnedBackupPoint)
@@ -164,21 +142,10 @@ class BackupClient:
 
     def _request(self, name: str, body: bytes) -> bytes:
         """Make one blocking attempt."""
-        try:
-            connection = self._idle.pop()
-        except IndexError:
-            connection = self._connect()
-        try:
-            connection.request("POST", PREFIX + name, body, self._headers)
-            response = connection.getresponse()
-            status, data = response.status, response.read()
-        except (OSError, HTTPException) as error:
-            connection.close()
-            raise UnavailableError(f"{self._address} does not answer: {error or type(error).__name__}") from None
-        self._idle.append(connection)
-        if status == _ENDED:
+        status, content_type, data = self._routes.post(PREFIX + name, body, {"Content-Type": _MSGPACK})
+        if status == _OK:
             return data
-        if status in (REFUSED, _FORBIDDEN) and response.getheader("content-type") == "application/msgpack":
+        if status in (REFUSED, _FORBIDDEN) and content_type == _MSGPACK:
             raise decode_error(data)
         if status == _TOO_LARGE:
             raise PlaceError(f"{len(body)} bytes is too large for one request: restore fewer collections at once")
@@ -188,5 +155,4 @@ class BackupClient:
 
     def close(self) -> None:
         """Close the pooled connections."""
-        while self._idle:
-            self._idle.pop().close()
+        self._routes.close()

@@ -7,17 +7,17 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
-from http.client import HTTPException
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from elanus.app.admin.backup_client import PlaceError, reach
+from elanus.app.admin.backup_client import PlaceError, parse_endpoint
 from elanus.app.commands.status_text import status_text
 from elanus.app.config.settings import SettingsError
 from elanus.app.server.data_directory import META_NAME
 from elanus.base.errors import UnavailableError
+from elanus.client.route_client import RouteClient
 from elanus.model.errors import CallerError
 from elanus.model.status import StatusReport
 
@@ -53,15 +53,10 @@ def run_status(args: argparse.Namespace) -> None:
 
 def fetch_status(target: str, token: str) -> StatusReport:
     """Return a server's report. Raises UnavailableError, CallerError, or PlaceError for another kind of server."""
-    connect, headers = reach(target, token)
+    with closing(RouteClient(parse_endpoint(target, token), RESPONSE_S_MAX)) as client:
+        response = client.post("/elanus/status", b"{}", {})
     try:
-        with closing(connect()) as connection:
-            connection.timeout = RESPONSE_S_MAX
-            connection.request("POST", "/elanus/status", b"{}", headers)
-            response = connection.getresponse()
-            reply = msgspec.json.decode(response.read(), type=_Response)
-    except (OSError, HTTPException) as error:
-        raise UnavailableError(f"{target} does not answer: {error or type(error).__name__}") from None
+        reply = msgspec.json.decode(response.body, type=_Response)
     except msgspec.MsgspecError:
         raise PlaceError(f"{target} reports no status: it is not an Elanus server, or it is too old") from None
     if response.status == _UNAUTHENTICATED:

@@ -26,11 +26,9 @@ from elanus.app.config.settings import SettingsError
 from elanus.app.server.serve import ERROR_PREFIX, EXIT_WRONG_SETTINGS
 from elanus.base.errors import UnavailableError
 from elanus.base.process.parent_death import end_with_parent
+from elanus.base.runtime.backoff import restart_delay_s
 from elanus.meta.etcd_maintenance import check_version
 
-PAUSE_S_MIN = 0.2
-PAUSE_S_MAX = 5.0
-STEADY_S = 10.0
 STOP_S_MAX = 20.0
 ETCD_READY_S_MAX = 30.0
 STOP_ORDER = (("proxy",), ("coordinator",), ("streaming", "query", "data"))
@@ -76,7 +74,7 @@ class Child:
 
     async def keep(self) -> None:
         """Run and restart the process until `stop`. Raises SettingsError, with its message, if it can never serve."""
-        pause_s = PAUSE_S_MIN
+        pause_s = 0.0
         while not self._stopping.is_set():
             started_s = time.monotonic()
             self.starts += 1
@@ -86,12 +84,10 @@ class Child:
             reason = self._reason.strip() or f"ended with code {code}"
             if code == EXIT_WRONG_SETTINGS and not self._served:
                 raise SettingsError(reason)
-            if time.monotonic() - started_s > STEADY_S:
-                pause_s = PAUSE_S_MIN
+            pause_s = restart_delay_s(pause_s, time.monotonic() - started_s)
             self._print_line(f"{self.name}: {reason}; starting again in {pause_s:g} s\n")
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._stopping.wait(), pause_s)
-            pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
     async def _run(self) -> int:
         pipe = asyncio.subprocess.PIPE

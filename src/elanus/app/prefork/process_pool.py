@@ -25,12 +25,10 @@ from typing import Final, NoReturn
 from elanus.app.server.serve import ERROR_PREFIX, EXIT_CUT, EXIT_FAILED, SAME_SIGNAL_S, leave
 from elanus.base.process.memory_usage import ProcessTable
 from elanus.base.process.parent_death import end_with_parent
+from elanus.base.runtime.backoff import restart_delay_s
 from elanus.index.scan.faiss_kernels import library
 from elanus.wire.proto.messages import messages
 
-PAUSE_S_MIN: Final = 0.2
-PAUSE_S_MAX: Final = 30.0
-STEADY_S: Final = 10.0
 PIPE_BYTES: Final = 4096
 """The size of an atomic pipe write or read."""
 HANDLED: Final = tuple(one for one in signal.Signals if one.name in ("SIGTERM", "SIGINT", "SIGCHLD"))
@@ -46,7 +44,7 @@ class SupervisedProcess:
     pid: int = 0
     started_s: float = 0.0
     due_s: float = 0.0
-    pause_s: float = PAUSE_S_MIN
+    pause_s: float = 0.0
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal if the process is running."""
@@ -190,8 +188,7 @@ class ProcessPool:
 
     def _on_exit(self, process: SupervisedProcess, code: int) -> None:
         now_s = time.monotonic()
-        if now_s - process.started_s > STEADY_S:
-            process.pause_s = PAUSE_S_MIN
+        process.pause_s = restart_delay_s(process.pause_s, now_s - process.started_s)
         process.pid, process.due_s = 0, now_s + process.pause_s
         is_first = process is self._processes[0]
         if is_first and self._need_first:
@@ -206,7 +203,6 @@ class ProcessPool:
             leave(code)
         how = f"was ended by signal {-code}" if code < 0 else f"ended with code {code}"
         sys.stderr.write(f"{ERROR_PREFIX}process {process.name} {how}; starting it again in {process.pause_s:g} s\n")
-        process.pause_s = min(2 * process.pause_s, PAUSE_S_MAX)
 
     def _end_others(self) -> None:
         """Kill the dependent processes immediately, since what they serve may now be stale."""

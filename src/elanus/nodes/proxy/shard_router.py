@@ -31,6 +31,7 @@ from elanus.base.errors import (
     UnavailableError,
 )
 from elanus.base.process.memory_budget import MemoryFullError
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Clock
 from elanus.model.errors import (
     ChannelNotAvailableError,
@@ -270,14 +271,14 @@ class Retries:
     def __init__(self, clock: Clock, seconds: float) -> None:
         self._clock = clock
         self._end_s = clock.monotonic_s() + seconds
-        self._next_s = PAUSE_MIN_S
+        self._backoff = Backoff(None, PAUSE_MIN_S, PAUSE_MAX_S)
 
     async def pause(self) -> bool:
         """Wait before the next attempt. Return False immediately if it would miss the deadline."""
-        if self._clock.monotonic_s() + self._next_s > self._end_s:
+        pause_s = self._backoff.next_s()
+        if self._clock.monotonic_s() + pause_s > self._end_s:
             return False
-        await self._clock.sleep(self._next_s)
-        self._next_s = min(self._next_s * 2, PAUSE_MAX_S)
+        await self._clock.sleep(pause_s)
         return True
 
 

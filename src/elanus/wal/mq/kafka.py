@@ -21,6 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from elanus.base.errors import ElanusError, OutcomeUnknownError, OverloadedError, StorageError, suppress_transient
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.remote import MissingLibraryError, StoreRefusesError
 from elanus.wal.log import TruncatedError
@@ -398,7 +399,7 @@ class KafkaReader:
         """Raised after the messages that preceded it. The client reports an error once, and then stops fetching."""
 
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
-        pause_s = 0.0
+        pause_s, backoff = 0.0, Backoff(None, POLL_S, POLL_MAX_S)
         while self._failure is None:
             # Yield even if messages are available: a replay must not block the event loop.
             await self._broker.runtime.clock.sleep(pause_s)
@@ -411,7 +412,7 @@ class KafkaReader:
                     break
             if found:
                 return found
-            pause_s = min(max(POLL_S, 2 * pause_s), POLL_MAX_S)
+            pause_s = backoff.next_s()
         raise self._failure
 
     def _failure_of(self, error: Any) -> ElanusError | None:

@@ -214,7 +214,7 @@ class PulsarReader:
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
         if self._reader is None:
             await self._client.reader(self._topic.name, self._next, self._keep)
-        pause_s = 0.0
+        pause_s, backoff = 0.0, Backoff(None, POLL_S, POLL_MAX_S)
         while True:
             # Yield even if messages are available: a replay must not block the event loop.
             await self._runtime.clock.sleep(pause_s)
@@ -224,7 +224,7 @@ class PulsarReader:
             found = self._take()
             if found:
                 return found
-            pause_s = min(max(POLL_S, 2 * pause_s), POLL_MAX_S)
+            pause_s = backoff.next_s()
 
     async def close(self) -> None:
         self._closed = True

@@ -38,6 +38,7 @@ from typing import TYPE_CHECKING, Final
 
 from elanus.base.errors import CorruptedError, FencedError, OutcomeUnknownError, StorageError
 from elanus.base.limits import KIB, MIB
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.objects import paths
@@ -111,7 +112,7 @@ class ObjectWriter:
             parts = encode_data(*arguments)
         else:
             parts = await self._runtime.compute.run_io(encode_data, *arguments)
-        name, pause_s = self._slots.name(key), _BACKOFF_S
+        name, backoff = self._slots.name(key), Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         deadline_s = self._runtime.clock.monotonic_s() + PUT_WITHIN_S
         while True:
             try:
@@ -122,8 +123,7 @@ class ObjectWriter:
             except StorageError as error:
                 if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise OutcomeUnknownError(f"{name} may or may not be stored: {error.message}") from None
-            await self._runtime.clock.sleep(pause_s)
-            pause_s = min(2 * pause_s, _BACKOFF_MAX_S)
+            await self._runtime.clock.sleep(backoff.next_s())
 
 
 @dataclass
@@ -170,15 +170,14 @@ class ObjectFollower:
         return self._position
 
     async def next(self) -> list[tuple[Position, memoryview]]:
-        pause_s = POLL_S
+        backoff = Backoff(None, POLL_S, POLL_MAX_S)
         while True:
             # The walk may have passed a slot that was never returned.
             self._walk.key = await self._first()
             slot = await self._walk.next()
             if slot is None:
                 await self._check_not_truncated(self._walk.key)
-                await self._slots.runtime.clock.sleep(pause_s)
-                pause_s = min(2 * pause_s, POLL_MAX_S)
+                await self._slots.runtime.clock.sleep(backoff.next_s())
                 continue
             records = await _records_of(self._slots.runtime, slot)
             self._next = slot.next
@@ -308,7 +307,8 @@ class ObjectLog:
     async def _claim(self, slots: Slots, key: Key, opened: _OpenState) -> bool:
         """Put our fence at `key` and return whether it won. Raises StorageError at the retry deadline."""
         fence = encode_fence(slots.pchannel, key, opened.writer, opened.term)
-        deadline_s, pause_s = self._runtime.clock.monotonic_s() + CLAIM_WITHIN_S, _BACKOFF_S
+        deadline_s = self._runtime.clock.monotonic_s() + CLAIM_WITHIN_S
+        backoff = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         while True:
             try:
                 await self._store.put(slots.name(key), fence)
@@ -318,8 +318,7 @@ class ObjectLog:
             except StorageError:
                 if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise
-            await self._runtime.clock.sleep(pause_s)
-            pause_s = min(2 * pause_s, _BACKOFF_MAX_S)
+            await self._runtime.clock.sleep(backoff.next_s())
 
     async def extent(self, pchannel: str) -> Extent:
         names = await self._store.list(paths.log_prefix(pchannel))

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from elanus.base.errors import UnavailableError
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.tasks import gather_all
 from elanus.meta.backup_manifest import BackupManifest, CollectionBackupManifest
 from elanus.meta.catalog import StoredRecord, fetch, fetch_all
@@ -119,14 +120,13 @@ async def _flush(leader: Leader, collections: Sequence[Collection], timestamp: i
 
 
 async def _flush_shard(leader: Leader, vchannel: str, timestamp: int) -> None:
-    call_owner, pchannel, pause_s = leader.channels.call_owner, pchannel_of(vchannel), POLL_S
+    call_owner, pchannel, backoff = leader.channels.call_owner, pchannel_of(vchannel), Backoff(None, POLL_S, POLL_S_MAX)
     while True:
         status: ShardStatus = await call_owner(pchannel, lambda node: node.status(vchannel))
         if status.flushed_timestamp >= min(timestamp, status.last_timestamp):
             return
         await call_owner(pchannel, lambda node: node.flush(vchannel))
-        await leader.context.runtime.clock.sleep(pause_s)
-        pause_s = min(2 * pause_s, POLL_S_MAX)
+        await leader.context.runtime.clock.sleep(backoff.next_s())
 
 
 async def _collection(

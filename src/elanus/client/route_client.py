@@ -1,0 +1,59 @@
+"""Posts to a server's HTTP routes: REST, status and backups."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping
+from http.client import HTTPException
+from typing import NamedTuple
+
+from elanus.base.errors import UnavailableError
+from elanus.client.endpoint import Endpoint, exchange
+
+
+class RouteResponse(NamedTuple):
+    """A complete HTTP response."""
+
+    status: int
+    content_type: str
+    body: bytes
+
+
+class RouteClient:
+    """A blocking client that reuses its connections. Threads may share it."""
+
+    def __init__(self, endpoint: Endpoint, timeout_s: float | None) -> None:
+        """`timeout_s` bounds each silence of the server."""
+        self._endpoint = endpoint
+        self._timeout_s = timeout_s
+        self._idle: list[socket.socket] = []
+
+    def post(self, path: str, body: bytes, headers: Mapping[str, str]) -> RouteResponse:
+        """Send a request once. Raises UnavailableError if no complete response arrives."""
+        all_headers = {**self._endpoint.headers, **headers, "Content-Length": str(len(body))}
+        connection = None
+        try:
+            connection = self._connection()
+            with exchange(connection, f"POST {path}", all_headers, body) as response:
+                result = RouteResponse(response.status, response.getheader("content-type", ""), response.read())
+            if not response.will_close:
+                self._idle.append(connection)
+                connection = None
+            return result
+        except (OSError, HTTPException) as error:
+            reason = str(error) or type(error).__name__
+            raise UnavailableError(f"{self._endpoint.address} does not answer {path}: {reason}") from error
+        finally:
+            if connection is not None:
+                connection.close()
+
+    def _connection(self) -> socket.socket:
+        try:
+            return self._idle.pop()
+        except IndexError:
+            return self._endpoint.open(self._timeout_s)
+
+    def close(self) -> None:
+        """Close the idle connections."""
+        while self._idle:
+            self._idle.pop().close()

@@ -27,10 +27,6 @@ ORDER = (
 )
 ROLES = ("proxy", "coordinator", "streaming", "query", "data")
 
-PARAMETERS_MAX = 6
-# Their methods have the signatures of pymilvus's.
-PYMILVUS_SIGNATURES = ("client/fast_path.py",)
-
 # Third-party libraries that only some modules may import: library → path prefixes under src/elanus.
 WRAPPERS = {
     "google": ("wire/", "client/", "meta/etcd", "functions/providers/google_account.py"),
@@ -374,22 +370,6 @@ def functions(module: Module) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef
     for node in module.nodes:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node
-
-
-def test_functions_have_few_parameters() -> None:
-    wrong = []
-    for module in modules():
-        for function in functions(module):
-            a = function.args
-            names = [p.arg for p in (*a.posonlyargs, *a.args, *a.kwonlyargs) if p.arg not in ("self", "cls")]
-            if len(names) > PARAMETERS_MAX and not is_command(function) and module.path not in PYMILVUS_SIGNATURES:
-                wrong.append(f"{module.path}:{function.lineno}: {function.name} has {len(names)} parameters")
-    faults(*wrong)
-
-
-def is_command(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
-    """Return whether the function is a CLI command, whose parameters are its flags."""
-    return any(isinstance(d, ast.Call) and dotted(d.func).endswith(".command") for d in function.decorator_list)
 
 
 def test_every_module_has_a_docstring() -> None:

@@ -30,7 +30,15 @@ ROLES = ("proxy", "coordinator", "streaming", "query", "data")
 # Third-party libraries that only some modules may import: library → path prefixes under src/elanus.
 WRAPPERS = {
     "google": ("wire/", "client/", "meta/etcd", "functions/providers/google_account.py"),
-    "grpc": ("wire/", "client/", "meta/etcd", "exchange/client.py", "text/grpc_tokenizer.py", "app/embedded.py"),
+    "grpc": (
+        "wire/",
+        "client/",
+        "meta/etcd",
+        "exchange/client.py",
+        "text/grpc_tokenizer.py",
+        "app/embedded.py",
+        "legacy/grpc_server.py",
+    ),
     "h11": ("http/",),
     "hpack": ("http/",),
     "faiss": ("index/",),

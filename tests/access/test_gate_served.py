@@ -115,9 +115,12 @@ class Served:
         runtime = real_runtime(lambda name, error: self.reports.append(error))
         frontend: Any = Nothing()
         self.server = HttpServer(
-            frontend, runtime, report=self.reports.append, observe=lambda name, *_: self.observed.append(name)
+            frontend,
+            runtime,
+            report=self.reports.append,
+            observe=lambda name, *_: self.observed.append(name),
+            gate=AccessGate(Known(), Authenticator(runtime)),
         )
-        self.server.control_access(AccessGate(Known(), Authenticator(runtime)))
         self.runtime = runtime
 
 

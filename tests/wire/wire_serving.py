@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from elanus.base.runtime.system import real_runtime
+from elanus.legacy.grpc_server import GrpcServer
 from elanus.wire.serving.certificates import Certificates
-from elanus.wire.serving.grpc_server import GrpcServer
 from elanus.wire.serving.http_server import HttpServer
 from tests.wire.wire_memory_frontend import MemoryFrontend
 

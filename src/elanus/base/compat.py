@@ -223,7 +223,10 @@ class MemberAlias:
         return attrgetter(path)(owner if instance is None else instance)
 
     def __set__(self, instance: object, value: object) -> None:
-        setattr(instance, self.current, value)
+        if ":" in self.current and isinstance(target := load(self.current), property):
+            target.__set__(instance, value)
+        else:
+            setattr(instance, self.current, value)
 
 
 def _honour_overrides(base: type, old_names: Sequence[str]) -> None:

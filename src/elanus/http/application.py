@@ -98,3 +98,5 @@ class Site:
     methods: Mapping[bytes, Method] = field(default_factory=dict)
     """The gRPC methods by path: `/package.Service/Method`."""
     respond: Respond = nothing_here
+    has_direct_protocol: bool = True
+    """Whether a client may upgrade to the protocol of `direct.py`."""

@@ -120,7 +120,8 @@ class Http1Connection(asyncio.Protocol):
             self._host.usage.buffered_bytes += len(event.data)
             self._check_size(self._body_bytes)
         elif isinstance(event, h11.EndOfMessage) and self._request is not None:
-            (self._upgrade if _is_direct_upgrade(self._request) and not self._is_ending else self._begin)(self._request)
+            upgrades = _is_direct_upgrade(self._request) and self._host.site.has_direct_protocol and not self._is_ending
+            (self._upgrade if upgrades else self._begin)(self._request)
         elif isinstance(event, h11.ConnectionClosed):
             self._transport.close()
 

@@ -64,7 +64,13 @@ OnFailure = Callable[[StorageError], None]
 
 
 async def open_posix(
-    runtime: Runtime, root: str, on_failure: OnFailure | None = None, *, shared: bool = False, headroom_bytes: int = 0
+    runtime: Runtime,
+    root: str,
+    on_failure: OnFailure | None = None,
+    *,
+    shared: bool = False,
+    headroom_bytes: int = 0,
+    may_prune: Callable[[], bool] = lambda: True,
 ) -> PosixObjectStore:
     """Open the store in the absolute directory `root` and remove leftover temporary files.
 
@@ -74,7 +80,7 @@ async def open_posix(
     Large objects must leave `headroom_bytes` free: a compaction that filled the disk could not write the manifest that
     releases its inputs.
     """
-    store = PosixObjectStore(runtime, root, on_failure, headroom_bytes)
+    store = PosixObjectStore(runtime, root, on_failure, headroom_bytes, may_prune)
     await runtime.compute.run_io(store.prepare, shared)
     return store
 
@@ -83,7 +89,12 @@ class PosixObjectStore:
     """An ObjectStore in a local directory. Create it with `open_posix`."""
 
     def __init__(
-        self, runtime: Runtime, root: str, on_failure: OnFailure | None = None, headroom_bytes: int = 0
+        self,
+        runtime: Runtime,
+        root: str,
+        on_failure: OnFailure | None = None,
+        headroom_bytes: int = 0,
+        may_prune: Callable[[], bool] = lambda: True,
     ) -> None:
         check(is_absolute(root), f"{root!r} is not an absolute path")
         self._runtime = runtime
@@ -99,7 +110,7 @@ class PosixObjectStore:
         self._failure: str | None = None
         self._on_failure = on_failure
         self._headroom_bytes = headroom_bytes
-        self.may_prune: Callable[[], bool] = lambda: True
+        self.may_prune = may_prune
         """Whether every writer copes with a removed directory, which earlier releases do not."""
 
     def prepare(self, shared: bool) -> None:

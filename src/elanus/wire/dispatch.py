@@ -1,8 +1,8 @@
 """Runs the calls of `wire.rpc_table`: access control, quotas, metrics and error handling.
 
 - Every error is returned as a `Status` in the call's own response type. Only an unparsable request gets none.
-- `RpcDispatcher` is the one place that catches every exception. The client gets a generic message with code 5, and the
-  exception goes to the `report` callback, whose owner decides whether the role keeps running. A broken invariant is
+- `RpcDispatcher.handle_bytes` turns every exception into a response. The client gets a generic message with code 5, and
+  the exception goes to the `report` callback, whose owner decides whether the role keeps running. A broken invariant is
   reported too, but its message also goes to the client.
 - A mutating call runs to completion once it has started, even if its client disconnects.
 """
@@ -63,9 +63,19 @@ class Gate(Protocol):
 class RpcDispatcher:
     """The RPC table bound to a `Frontend`. Without a gate there is no authentication or authorization."""
 
-    def __init__(self, frontend: Frontend, runtime: Runtime, *, report: Report, observe: Observe) -> None:
-        self.gate: Gate | None = None
-        self.observer: RequestObserver | None = None
+    def __init__(
+        self,
+        frontend: Frontend,
+        runtime: Runtime,
+        *,
+        report: Report,
+        observe: Observe,
+        gate: Gate | None = None,
+        observer: RequestObserver | None = None,
+    ) -> None:
+        self.gate = gate
+        self.observer = observer
+        self._monotonic_s = runtime.clock.monotonic_s
         self._frontend = frontend
         self._runtime = runtime
         self.report = report
@@ -86,48 +96,48 @@ class RpcDispatcher:
         """Return the authenticated user, or "" without access control. Raises CallerError."""
         return "" if self.gate is None else await self.gate.identify(caller)
 
-    async def handle_bytes(self, name: str, data: bytes, caller: Caller) -> bytes | None:
+    def handle_bytes(self, name: str, data: bytes, caller: Caller) -> Coroutine[Any, Any, bytes | None]:
         """Return the encoded response, or None if the request cannot be parsed.
 
-        Raises only CancelledError, and CallerError if the caller is not authenticated or authorized.
+        Raises only CancelledError, and CallerError if the caller is not authenticated or authorized. The server must
+        let a mutating call run to its end.
         """
-        call, request, code = CALLS[name], None, 0
-        observer, user, reply, recording = self.observer, "", None, None
-        started_s = self._runtime.clock.monotonic_s()
+        return self._run(caller, CALLS[name], None, data)
+
+    def handle_call(self, caller: Caller, call: Call, request: Any) -> Coroutine[Any, Any, Any]:
+        """Like `handle`, for a call that need not be in the table."""
+        return self._run(caller, call, request, None)
+
+    async def _run(self, caller: Caller, call: Call, request: Any, data: bytes | None) -> Any:
+        """Authenticate, run, time and count a call. With `data`, also decode the request and encode the outcome."""
+        name, observer, compute = call.name, self.observer, self._runtime.compute
+        user, reply, recording, code = "", None, None, 0
+        started_s = self._monotonic_s()
         try:
-            compute = self._runtime.compute
             if self.gate is not None:
                 user = await self.gate.identify(caller)
-            request = await run_or_offload(compute, _DECODED_BYTE_US * len(data), call.decode, data, caller.database)
-            if observer is not None and observer.is_alert:
-                recording = observer.begin(name, request, caller)
+            if data is not None:
+                cost_us = _DECODED_BYTE_US * len(data)
+                request = await run_or_offload(compute, cost_us, call.decode, data, caller.database)
             handling = self._run_handler(call, request, user)
-            reply = await (handling if recording is None else recording.run(handling))
+            if observer is not None and observer.is_alert and (recording := observer.begin(name, request, caller)):
+                handling = recording.run(handling)
+            if data is None:
+                code = INTERNAL_CODE  # Stays if the route's timeout cancels the call.
+                reply, code = await (self.run_shielded(name, handling) if call.mutates else handling), 0
+                return reply
+            reply = await handling
             response = await run_or_offload(compute, BYTE_US * _column_bytes(reply), call.encode, request, reply)
             if len(response) > RESPONSE_BYTES_MAX:
                 raise AnswerTooLargeError(len(response))
             return response
-        except CallerError as error:
-            code = error.code
-            raise
-        except ElanusError as error:
-            code = error.code
-            if error.action is Action.CORRUPTED:
-                self.report(error)
-            # The traceback's frames hold the request and, through a future, the error: free them now, not at a GC.
-            return self._encode_error(call, request, error.with_traceback(None))
-        except DecodeError:
-            code = INTERNAL_CODE
-            return None
-        except TimeoutError:
-            code = ReadTimeoutError.code
-            return self._encode_error(call, request, ReadTimeoutError("context deadline exceeded"))
         except Exception as error:
-            code = INTERNAL_CODE
-            self.report(error)
-            return in_response(self._status_numbers[name], internal_status())
+            code = _code_of(error)
+            if data is None or isinstance(error, CallerError):
+                raise
+            return self._encode_error(call, request, error)
         finally:
-            seconds = self._runtime.clock.monotonic_s() - started_s
+            seconds = self._monotonic_s() - started_s
             self._observe(name, code, seconds)
             if observer is not None and (observer.count(name, request, reply, code, seconds) or recording):
                 observer.report(EndedRequest(name, caller, user, request, code, seconds, recording))
@@ -143,7 +153,19 @@ class RpcDispatcher:
         reply = await call.handle(self._frontend, request)
         return reply if self.gate is None else self.gate.seen(user, call, reply)
 
-    def _encode_error(self, call: Call, request: Any, error: ElanusError) -> bytes:
+    def _encode_error(self, call: Call, request: Any, error: Exception) -> bytes | None:
+        """Return the response to a failed call, and report the error if it is unexpected."""
+        if isinstance(error, DecodeError):
+            return None
+        if not isinstance(error, ElanusError):
+            if not isinstance(error, TimeoutError):
+                self.report(error)
+                return in_response(self._status_numbers[call.name], internal_status())
+            error = ReadTimeoutError("context deadline exceeded")
+        if error.action is Action.CORRUPTED:
+            self.report(error)
+        # The traceback's frames hold the request and, through a future, the error: free them now, not at a GC.
+        error.__traceback__ = None
         if call.refuse is not None:
             return call.refuse(request, error)
         return in_response(self._status_numbers[call.name], status_of(error))
@@ -151,28 +173,6 @@ class RpcDispatcher:
     async def handle(self, caller: Caller, name: str, request: Any) -> Any:
         """Run a call on a decoded request and return its reply. Raises the roles' errors and CallerError."""
         return await self.handle_call(caller, CALLS[name], request)
-
-    async def handle_call(self, caller: Caller, call: Call, request: Any) -> Any:
-        """Like `handle`, for a call that need not be in the table."""
-        code = INTERNAL_CODE
-        observer, user, reply, recording = self.observer, "", None, None
-        started_s = self._runtime.clock.monotonic_s()
-        try:
-            user = await self.identify(caller)
-            handling = self._run_handler(call, request, user)
-            if observer is not None and observer.is_alert and (recording := observer.begin(call.name, request, caller)):
-                handling = recording.run(handling)
-            reply = await (self.run_shielded(call.name, handling) if call.mutates else handling)
-            code = 0
-            return reply
-        except ElanusError as error:
-            code = error.code
-            raise
-        finally:
-            seconds = self._runtime.clock.monotonic_s() - started_s
-            self._observe(call.name, code, seconds)
-            if observer is not None and (observer.count(call.name, request, reply, code, seconds) or recording):
-                observer.report(EndedRequest(call.name, caller, user, request, code, seconds, recording))
 
     async def handle_message(self, caller: Caller, name: str, fields: dict[str, Any], database: str) -> Any:
         """Run a call on a request message built from `fields`, and return the response message. Raises on failure."""
@@ -215,6 +215,13 @@ def too_large(size_bytes: int) -> str:
         f"grpc: received message larger than max ({size_bytes} vs. {REQUEST_BYTES_MAX}): "
         f"a request may hold {REQUEST_BYTES_MAX // MIB} MiB; split it, an insert into several of fewer rows"
     )
+
+
+def _code_of(error: Exception) -> int:
+    """Return the Milvus code under which a failed call is counted."""
+    if isinstance(error, ElanusError):
+        return error.code
+    return ReadTimeoutError.code if isinstance(error, TimeoutError) else INTERNAL_CODE
 
 
 def _column_bytes(reply: Any) -> int:

@@ -33,12 +33,12 @@ def test_process_count(monkeypatch: pytest.MonkeyPatch, cores: float, asked: int
     assert process_count(Settings(server=ServerSettings(processes=asked))) == count
 
 
-def test_unix_socket_and_grpc_transport_need_single_process(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unix_socket_needs_single_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(launch, "available_cores", lambda: 64)
-    for server in (ServerSettings(unix_path="/s", processes=2), ServerSettings(transport="grpc", processes=2)):
-        with pytest.raises(SettingsError, match=r"server\.processes = 2, but"):
-            process_count(Settings(server=server))
-    assert process_count(Settings(server=ServerSettings(transport="grpc"))) == 1
+    with pytest.raises(SettingsError, match=r"server\.processes = 2, but"):
+        process_count(Settings(server=ServerSettings(unix_path="/s", processes=2)))
+    assert process_count(Settings(server=ServerSettings(unix_path="/s"))) == 1
+    assert process_count(Settings(server=ServerSettings(transport="grpc", processes=2))) == 2
 
 
 def test_proxy_with_fixed_cluster_port_defaults_to_one_process(monkeypatch: pytest.MonkeyPatch) -> None:

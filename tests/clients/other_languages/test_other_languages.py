@@ -66,8 +66,6 @@ def test_a_round_trip(language: Callable[[Path], list[str]], serve: Callable[...
     directory = tmp_path / language.__name__
     shutil.copytree(HERE / language.__name__, directory)
     program = language(directory)
-    for transport in ("http", "grpc"):
-        server = serve("--set", f"server.transport={transport}", directory=tmp_path / transport)
-        done = subprocess.run([*program, server.address], capture_output=True, text=True, timeout=RUN_S_MAX)
-        assert done.returncode == 0, done.stderr
-        server.stop()
+    server = serve(directory=tmp_path / "data")
+    done = subprocess.run([*program, server.address], capture_output=True, text=True, timeout=RUN_S_MAX)
+    assert done.returncode == 0, done.stderr

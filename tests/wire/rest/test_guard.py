@@ -45,7 +45,7 @@ def test_allowed_and_rejected_origins(
 def test_queued_login_is_bounded_by_request_timeout() -> None:
     async def main() -> int:
         calls: Any = SimpleNamespace(
-            identify=lambda sender: asyncio.sleep(60), perform=print, exchange=print, make=print
+            identify=lambda sender: asyncio.sleep(60), handle=print, handle_message=print, handle_call=print
         )
         front = RestDispatcher(real_runtime(lambda name, error: None), calls, version="", allowed=frozenset())
         headers = ((b"host", b"localhost"), (b"request-timeout", b"0.01"))

@@ -9,7 +9,7 @@ AZURE_STORAGE_* for az, and GOOGLE_* for gs.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
@@ -36,12 +36,14 @@ class StoreUrlError(ElanusError):
     action = Action.FIX_REQUEST
 
 
-async def open_objects(runtime: Runtime, url: str, environment: Mapping[str, str]) -> ObjectStore:
+async def open_objects(
+    runtime: Runtime, url: str, environment: Mapping[str, str], *, may_prune: Callable[[], bool] = lambda: True
+) -> ObjectStore:
     """Open and probe the object store at a URL. Raises StoreUrlError, StorageError or UnsafeStoreError."""
     parts = split_url(url)
     store: ObjectStore
     if parts.scheme == "file":
-        store = await open_posix(runtime, path_of(parts), shared=True)
+        store = await open_posix(runtime, path_of(parts), shared=True, may_prune=may_prune)
     elif parts.scheme in ("s3", *_ENDPOINTS):
         store = await open_remote(runtime, await remote_location(runtime, url, environment))
     else:

@@ -102,8 +102,8 @@ class ServerSettings(Section, frozen=True, kw_only=True):
     transport: Annotated[
         Literal["http", "grpc"],
         Meta(
-            description="The server implementation: `http` serves gRPC and REST; `grpc` is grpcio's server, without "
-            "REST."
+            description="What the client port serves. `http`: everything. `grpc`: only Milvus's gRPC API, without "
+            "REST, the console, backups and the direct protocol."
         ),
     ] = "http"
     console: Annotated[

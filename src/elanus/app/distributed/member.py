@@ -73,9 +73,8 @@ class ClusterProcess:
         process.node_id = await allocate_node_id(process._context.runtime, process._context.meta)
         process.address = await transport.serve({**process._offered(), ProcessMonitoring: roles.monitor})
         await process._announce()
-        if process.proxy is not None and process._context.settings.access.enabled:
-            privileges = process.proxy.access.refresh_forever(process.node_id)
-            process._context.runtime.tasks.spawn(privileges, name="refresh RBAC policy")
+        if process.proxy is not None:
+            roles.start_policy_refresh(process.proxy, process.node_id)
         return process
 
     async def _stay_agreed(self) -> None:

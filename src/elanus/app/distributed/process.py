@@ -20,9 +20,9 @@ from elanus.app.config.store_urls import etcd_options, is_etcd, open_log, open_m
 from elanus.app.distributed.member import ClusterProcess
 from elanus.app.distributed.start_wait import StartWait
 from elanus.app.prefork.shared_metrics import PUBLISH_INTERVAL_S, MetricsSlot
-from elanus.app.server.access import control_access, is_unauthenticated
+from elanus.app.server.access import is_unauthenticated
 from elanus.app.server.cluster_id import settle_cluster_id, settle_log
-from elanus.app.server.listener import ClientServer, client_server, listen
+from elanus.app.server.listener import open_listener
 from elanus.app.server.metrics import cpu_seconds, merge_pages, resident_bytes
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
@@ -31,12 +31,12 @@ from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdMaintenanceClient, compact_history_periodically, unsafe_version_message
 from elanus.meta.store import MetaStore
-from elanus.nodes.cluster.protocol_version import PRUNES_DIRECTORIES
+from elanus.nodes.cluster.protocol_version import PRUNES_DIRECTORIES, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, Process, ProcessStatus
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
-from elanus.objects.posix import PosixObjectStore
 from elanus.objects.store import ObjectStore
 from elanus.wire.serving.certificates import ends_ms
+from elanus.wire.serving.http_server import HttpServer
 
 KEEP_ALIVE_S_MIN = 0.25
 NO_LIMIT = 1 << 62
@@ -52,12 +52,13 @@ class Node:
         self.metrics_port = -1
         self._settings = settings
         self._metrics_slot = metrics_slot
-        self._host = Host(settings)
-        self._host.fault = self.fault
+        self._host = Host(settings, fault=self.fault, identify=self._identify)
         self._started_s = self._host.runtime.clock.monotonic_s()
         self._wait = StartWait(self._host.runtime, self._host.events, settings.cluster.start_wait_s)
         self._leaving = False
-        self._wire: ClientServer | None = None
+        self._node_id = 0
+        self._cache: CachedObjectStore | None = None
+        self._wire: HttpServer | None = None
 
     @classmethod
     async def start(cls, role_name: str, settings: Settings, metrics_slot: MetricsSlot | None = None) -> Node:
@@ -86,7 +87,9 @@ class Node:
         self._meta: MetaStore = await wait("etcd", partial(open_meta, host.runtime, cluster.meta, os.environ))
         if is_etcd(cluster.meta):
             await wait("etcd", self._check_etcd_version)
-        objects = await wait("object store", partial(open_objects, host.runtime, cluster.store, os.environ))
+        protocol = ClusterProtocol()
+        open_store = partial(open_objects, may_prune=lambda: protocol.active >= PRUNES_DIRECTORIES)
+        objects = await wait("object store", partial(open_store, host.runtime, cluster.store, os.environ))
         cluster_id = await wait(
             "etcd and object store",
             partial(settle_cluster_id, host.runtime, self._meta, objects, meta_name=cluster.meta),
@@ -105,9 +108,8 @@ class Node:
             crash_directory=cluster.cache and f"{absolute(cluster.cache)}/jobs",
             monitor=host.telemetry.monitor,
             while_leading=self._keep_history if is_etcd(cluster.meta) and cluster.meta_history_s else None,
+            protocol=protocol,
         )
-        if isinstance(objects, PosixObjectStore):
-            objects.may_prune = lambda: context.protocol.active >= PRUNES_DIRECTORIES
         self._transport = transport = StreamTransport(
             link_of(cluster, cluster_id, settings.server.stop_grace_s),
             host.runtime,
@@ -118,17 +120,21 @@ class Node:
             ends_at_ms = ends_ms(host.runtime.files.read(absolute(cluster.tls_certificate)))
             host.certificate_ends("cluster.tls_certificate", ends_at_ms)
         transport.offer(Process, self)
-        telemetry = host.telemetry
-        telemetry.identity = ProcessIdentity("cluster", roles=(self.role_name,), directory=cluster.cache)
-        telemetry.cache = context.objects if isinstance(context.objects, CachedObjectStore) else None
         self.process = await ClusterProcess.start(Roles(context), transport, self.role_name)
-        self.address = self.process.address.partition("#")[0]
-        telemetry.identity = telemetry.identity._replace(node_id=self.process.node_id)
+        self._node_id, self.address = self.process.node_id, self.process.address.partition("#")[0]
         if self.process.proxy is not None:
-            self.process.proxy.offer_files(objects)
-            await self._listen()
-            telemetry.identity = telemetry.identity._replace(
-                client_address=self.address, is_open=is_unauthenticated(settings)
+            self._wire, self.address = await open_listener(
+                self.process.proxy,
+                host,
+                settings,
+                node_id=self._node_id,
+                shares_port=self._metrics_slot is not None,
+                run_step=partial(wait, "coordinator"),
+            )
+        if self._metrics_slot is not None:
+            publish = partial(self._publish_metrics, self._metrics_slot)
+            Loop(host.runtime, "metrics for other processes", publish, LoopSchedule(PUBLISH_INTERVAL_S)).start(
+                at_once=True
             )
 
     async def _check_etcd_version(self) -> None:
@@ -148,25 +154,8 @@ class Node:
         if not cluster.cache or self.role_name not in CACHING_ROLES or cluster.store.startswith("file:"):
             return objects
         limits = CacheLimits(disk_bytes_max=cluster.cache_bytes_max)
-        return await open_cache(self._host.runtime, objects, f"{absolute(cluster.cache)}/objects", limits)
-
-    async def _listen(self) -> None:
-        server, host = self._settings.server, self._host
-        assert self.process.proxy is not None
-        self._wire = client_server(self.process.proxy, host, server)
-        if self._settings.access.enabled:
-            await self._wait.until_available(
-                "coordinator",
-                partial(control_access, self._wire, self.process.proxy, self.process.node_id, host, self._settings),
-            )
-        self.address = await listen(self._wire, server, shares_port=self._metrics_slot is not None)
-        if self._metrics_slot is not None:
-            Loop(
-                host.runtime,
-                "metrics for other processes",
-                partial(self._publish_metrics, self._metrics_slot),
-                LoopSchedule(PUBLISH_INTERVAL_S),
-            ).start(at_once=True)
+        self._cache = await open_cache(self._host.runtime, objects, f"{absolute(cluster.cache)}/objects", limits)
+        return self._cache
 
     async def _keep_history(self) -> None:
         host, cluster = self._host, self._settings.cluster
@@ -176,6 +165,12 @@ class Node:
             await compact_history_periodically(host.runtime, host.events, upkeep, cluster.meta_history_s)
 
     # --- running ----------------------------------------------------------------------------------------------------
+    def _identify(self) -> ProcessIdentity:
+        address = "" if self._wire is None else self.address
+        is_open = bool(address) and is_unauthenticated(self._settings)
+        directory = self._settings.cluster.cache
+        return ProcessIdentity("cluster", self._node_id, (self.role_name,), directory, address, is_open, self._cache)
+
     def fault(self) -> str:
         """Return why the process cannot serve, or an empty string."""
         return self._host.failure() or ("leaving" if self._leaving else "")
@@ -214,6 +209,7 @@ class Node:
         await self._host.wait_failed()
 
     async def process_status(self) -> ProcessStatus:
+        identity = self._identify()
         return ProcessStatus(
             role=self.role_name,
             version=elanus.__version__,
@@ -221,11 +217,11 @@ class Node:
             up_s=self._host.runtime.clock.monotonic_s() - self._started_s,
             resident_bytes=int(resident_bytes()),
             cpu_s=cpu_seconds(),
-            client_address=self.address if self._wire is not None else "",
+            client_address=identity.client_address,
             metrics_port=self.metrics_port,
             fault=self.fault(),
             certificates=self._host.certificates,
-            lets_everybody_in=self._wire is not None and is_unauthenticated(self._settings),
+            lets_everybody_in=identity.is_open,
         )
 
     async def stop(self, grace_s: float) -> None:

@@ -124,8 +124,6 @@ def process_count(settings: Settings) -> int:
         why = "only Linux spreads the connections of one port over processes"
     elif server.unix_path:
         why = "one process listens on a Unix socket (server.unix_path)"
-    elif server.transport != "http":
-        why = "gRPC's own server (server.transport) shares no port"
     if why:
         if requested > 1:
             raise SettingsError(f"server.processes = {requested}, but {why}: leave it at 1")

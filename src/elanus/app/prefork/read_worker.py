@@ -14,8 +14,7 @@ from typing import Final, cast
 
 from elanus.app.config.settings import Settings
 from elanus.app.prefork.primary import PrimaryAddress
-from elanus.app.server.access import control_access
-from elanus.app.server.listener import client_server, listen
+from elanus.app.server.listener import open_listener
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.app.server.telemetry import ProcessIdentity
@@ -53,14 +52,13 @@ class ReadWorkerRoles:
         self._render_metrics = render_metrics
         self._name = name
         self._primary = transport.connect(address, Primary)
-        roles = make(self._primary)
+        self._factory = roles = make(self._primary)
         roles.streaming_kind = ReadWorkerStreamingNode
         coordinator = transport.connect(address, Coordinator)
         streaming = roles.streaming(0)
         assert isinstance(streaming, ReadWorkerStreamingNode)
         self.streaming = streaming
         self.query = roles.query()
-        self._monitor = roles.monitor
         streaming.connect(coordinator, {OWNER_ID: self.query})
         nearest = cast("Streaming", LocalFirstReads(streaming, transport.connect(address, Streaming)))
         self.proxy: Proxy = roles.proxy(coordinator, {OWNER_ID: nearest})
@@ -69,8 +67,9 @@ class ReadWorkerRoles:
     async def join(self) -> None:
         """Join the primary, and return once this worker serves everything that it does."""
         roles = {Streaming: self.streaming, Query: self.query, ProxyCache: self.proxy, WorkerMetrics: self}
-        offered = cast("dict[type, object]", {**roles, ProcessMonitoring: self._monitor})
+        offered = cast("dict[type, object]", {**roles, ProcessMonitoring: self._factory.monitor})
         self.node_id = await self._primary.join(self._name, await self._transport.serve(offered))
+        self._factory.start_policy_refresh(self.proxy, self.node_id)
 
     async def metrics(self) -> bytes:
         """Implement `protocol.WorkerMetrics`."""
@@ -89,7 +88,8 @@ class ReadWorker:
         self._settings = settings
         self._owner = owner
         self._slot = slot
-        self._host = Host(settings)
+        self._node_id = 0
+        self._host = Host(settings, identify=lambda: ProcessIdentity("standalone", self._node_id, ("read worker",)))
         self.address = ""
 
     @classmethod
@@ -124,19 +124,11 @@ class ReadWorker:
             return Roles(context)
 
         self.roles = ReadWorkerRoles(self._transport, owner.address, make, name, self.metrics)
-        self.roles.proxy.offer_files(objects)
-        host.telemetry.identity = ProcessIdentity("standalone", roles=("read worker",))
         await self.roles.join()
-        host.telemetry.identity = host.telemetry.identity._replace(node_id=self.roles.node_id)
-        await self._listen()
-
-    async def _listen(self) -> None:
-        server, proxy = self._settings.server, self.roles.proxy
-        self._wire = client_server(proxy, self._host, server)
-        if self._settings.access.enabled:
-            await control_access(self._wire, proxy, self.roles.node_id, self._host, self._settings)
-            self._host.runtime.tasks.spawn(proxy.access.refresh_forever(self.roles.node_id), name="refresh RBAC policy")
-        self.address = await listen(self._wire, server, shares_port=True)
+        self._node_id = self.roles.node_id
+        self._wire, self.address = await open_listener(
+            self.roles.proxy, host, settings, node_id=self._node_id, shares_port=True
+        )
 
     # --- running ----------------------------------------------------------------------------------------------------
     def fault(self) -> str:

@@ -1,4 +1,4 @@
-"""Sets up authentication and RBAC on the client listener, according to the settings."""
+"""Prepares authentication and RBAC for the client listener, according to the settings."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from elanus.access.changes import ChangePassword, user_of
 from elanus.access.passwords import check_password, hash_password, matches
 from elanus.access.policy import ROOT
 from elanus.app.config.settings import ROOT_PASSWORD_VARIABLE, AccessSettings, ServerSettings, Settings, SettingsError
-from elanus.app.server.listener import ClientServer
 from elanus.app.server.process import Host
 from elanus.base.addresses import is_loopback
 from elanus.base.errors import ElanusError
@@ -23,8 +22,8 @@ SALT_TOKENS: Final = 2
 """Each token has eight bytes."""
 
 
-async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: Host, settings: Settings) -> None:
-    """Require authorization for every call. Raises SettingsError if root has the default password on an open port."""
+async def create_gate(proxy: Proxy, node_id: int, host: Host, settings: Settings) -> AccessGate:
+    """Return the gate that authorizes calls. Raises SettingsError if root has the default password on an open port."""
     runtime = host.runtime
     if password := first_password(settings.access, os.environ):
         salt = bytes.fromhex("".join(runtime.random.token() for _ in range(SALT_TOKENS)))
@@ -48,7 +47,7 @@ async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: H
             f"new store, set another password with access.root_password_file or {ROOT_PASSWORD_VARIABLE}; "
             "for an existing one, start with --host 127.0.0.1, change the password of root, and restart"
         )
-    wire.control_access(AccessGate(proxy, Authenticator(runtime)))
+    return AccessGate(proxy, Authenticator(runtime))
 
 
 async def _reset_root(proxy: Proxy, host: Host, password: str, password_hash: str) -> None:

@@ -1,78 +1,80 @@
-"""Creates the listener for Milvus clients from the settings."""
+"""Opens the listener for Milvus clients from the settings."""
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
-from importlib import import_module
-from typing import TYPE_CHECKING, Final, TypeAlias
+from operator import call
+from typing import Final, NamedTuple
 
-from elanus.app.config.settings import ServerSettings
+from elanus.app.config.settings import ServerSettings, Settings
+from elanus.app.server.access import create_gate
 from elanus.app.server.process import Host
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.nodes.proxy.proxy import Proxy
+from elanus.wire.dispatch import Gate
 from elanus.wire.serving.certificates import CertificateError, CertificateFiles, Certificates
 from elanus.wire.serving.http_server import HttpServer
 
-if TYPE_CHECKING:
-    from elanus.wire.serving.grpc_server import GrpcServer
-
-ClientServer: TypeAlias = "HttpServer | GrpcServer"
-
-GRPC_SERVER: Final = "elanus.wire.serving.grpc_server"
-"""Imported only if the settings select it, so that other servers do not pay for loading gRPC."""
 CERTIFICATE_CHECK_S: Final = 2.0
 """Interval between checks for changed certificate files."""
 
 
-def client_server(proxy: Proxy, host: Host, settings: ServerSettings, *, token: str = "") -> ClientServer:
-    """Create the listener without starting it. If `token` is set, every request must carry it.
+class Listener(NamedTuple):
+    """A server that accepts clients, and its address: `host:port` or `unix:path`."""
 
-    The grpcio server has no backup API and cannot demand a token. Raises CertificateError.
+    server: HttpServer
+    address: str
+
+
+async def open_listener(
+    proxy: Proxy,
+    host: Host,
+    settings: Settings,
+    *,
+    node_id: int,
+    token: str = "",
+    shares_port: bool = False,
+    run_step: Callable[[Callable[[], Awaitable[Gate]]], Awaitable[Gate]] = call,
+) -> Listener:
+    """Serve the proxy to clients, with all the access control and encryption that the settings require.
+
+    If `token` is set, every request must carry it. `shares_port` lets other processes listen on the port too.
+    `run_step` runs the step that needs the coordinator, and may retry it. Raises SettingsError, CertificateError or
+    InUseError.
     """
-    report, observe, age_s_max = host.on_unexpected, host.metrics.observe, settings.connection_age_s_max
-    server: ClientServer
-    if settings.transport == "grpc" and not token:
+    chosen, gate = settings.server, None
+    if settings.access.enabled:
+        gate = await run_step(partial(create_gate, proxy, node_id, host, settings))
+    server = create_server(proxy, host, chosen, gate=gate, token=token)
+    if chosen.unix_path:
+        await server.start((f"unix:{chosen.unix_path}",))
+        return Listener(server, f"unix:{chosen.unix_path}")
+    (port,) = await server.start((f"{chosen.host}:{chosen.port}",), shares_port=shares_port)
+    return Listener(server, f"{chosen.host}:{port}")
+
+
+def create_server(proxy: Proxy, host: Host, settings: ServerSettings, *, gate: Gate | None, token: str) -> HttpServer:
+    """Create the server of `open_listener`, not yet started. Raises CertificateError."""
+    is_grpc_only = settings.transport == "grpc" and not token
+    if is_grpc_only:
         host.events.warning("server.without_rest", transport="grpc")
-        kind = import_module(GRPC_SERVER).GrpcServer
-        server = kind(proxy, host.runtime, report=report, observe=observe, connection_age_s_max=age_s_max)
-    else:
-        allowed = frozenset(one.strip() for one in settings.web_origins.split(",") if one.strip())
-        server = HttpServer(
-            proxy, host.runtime, report=report, observe=observe, connection_age_s_max=age_s_max, web_origins=allowed
-        )
-        if token:
-            server.require_token(token)
-        if settings.console:
-            server.offer_console()
-        if proxy.files is not None:
-            server.offer_backups(proxy.files)
-    server.observe_with(host.telemetry.observer(proxy.resolve))
-    if settings.tls_certificate:
-        names = (settings.tls_certificate, settings.tls_key, settings.tls_authority)
-        files = CertificateFiles(*(SYSTEM.absolute_path(name) if name else "" for name in names))
-        certificates = Certificates(host.runtime, files)
-        server.encrypt(certificates)
-        Loop(
-            host.runtime,
-            "certificates",
-            partial(_check_certificates, host, certificates),
-            LoopSchedule(CERTIFICATE_CHECK_S),
-        ).start(at_once=True)
-    return server
-
-
-async def listen(wire: ClientServer, settings: ServerSettings, *, shares_port: bool = False) -> str:
-    """Listen on the configured host and port, and return the address. Raises InUseError.
-
-    `shares_port` lets other processes listen there too, which the grpcio server does not support.
-    """
-    addresses = (f"{settings.host}:{settings.port}",)
-    if isinstance(wire, HttpServer):
-        ports = await wire.start(addresses, shares_port=shares_port)
-    else:
-        ports = await wire.start(addresses)
-    return f"{settings.host}:{ports[0]}"
+    return HttpServer(
+        proxy,
+        host.runtime,
+        report=host.on_unexpected,
+        observe=host.metrics.observe,
+        gate=gate,
+        observer=host.telemetry.observer(proxy.resolve),
+        certificates=_watch_certificates(host, settings) if settings.tls_certificate else None,
+        token=token,
+        backups=proxy.files,
+        has_console=settings.console,
+        is_grpc_only=is_grpc_only,
+        connection_age_s_max=settings.connection_age_s_max,
+        web_origins=frozenset(one.strip() for one in settings.web_origins.split(",") if one.strip()),
+    )
 
 
 def console_line(settings: ServerSettings, address: str) -> str:
@@ -83,6 +85,16 @@ def console_line(settings: ServerSettings, address: str) -> str:
     host = host.strip("[]")
     host = "localhost" if host in ("", "0.0.0.0", "::") else f"[{host}]" if ":" in host else host
     return f"Console: {'https' if settings.tls_certificate else 'http'}://{host}:{port}/ui/\n"
+
+
+def _watch_certificates(host: Host, settings: ServerSettings) -> Certificates:
+    """Load the certificates, and reload them whenever their files change."""
+    names = (settings.tls_certificate, settings.tls_key, settings.tls_authority)
+    files = CertificateFiles(*(SYSTEM.absolute_path(name) if name else "" for name in names))
+    certificates = Certificates(host.runtime, files)
+    check = partial(_check_certificates, host, certificates)
+    Loop(host.runtime, "certificates", check, LoopSchedule(CERTIFICATE_CHECK_S)).start(at_once=True)
+    return certificates
 
 
 async def _check_certificates(host: Host, certificates: Certificates) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -15,7 +15,7 @@ from threadpoolctl import threadpool_limits
 from elanus.app.config.settings import Settings
 from elanus.app.server import certificate_expiry, log_format
 from elanus.app.server.metrics import ServerMetrics
-from elanus.app.server.telemetry import Telemetry
+from elanus.app.server.telemetry import ProcessIdentity, Telemetry
 from elanus.base.errors import ElanusError, suppress_transient
 from elanus.base.jit import CompileListener
 from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
@@ -45,9 +45,16 @@ _CONTAINED: Final = METRICS.counter(
 
 
 class Host:
-    """The process-wide services. The server sets `fault`, which returns why it cannot serve now."""
+    """The process-wide services."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        fault: Callable[[], str] | None = None,
+        identify: Callable[[], ProcessIdentity] = ProcessIdentity,
+    ) -> None:
+        """`fault` returns why the server cannot serve now, and `identify` describes it. Neither is called here."""
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.serving_threads = settings.compute.serving_threads or available_cores()
         self.building_threads = settings.index.build_threads or available_cores()
@@ -66,9 +73,9 @@ class Host:
         keep_removing(runtime)
         level = Level[settings.logging.level.upper()]
         self.events = Events(self.runtime.clock.now_ms, level=level, sink=log_format.sink(settings.logging))
+        self.fault = fault or self.failure
         self.metrics = ServerMetrics(lambda: self.fault())
-        self.fault = self.failure
-        self.telemetry = Telemetry(self.runtime, self.events, settings, self.metrics)
+        self.telemetry = Telemetry(self.runtime, self.events, settings, self.metrics, identify)
         self._watch = LoopWatch(self._on_beat, self._on_held)
         self._lag_logged_s = float("inf")
         """When a blocked event loop was last logged; infinite during startup, to suppress the warning."""
@@ -86,12 +93,12 @@ class Host:
         threadpool_limits(1, user_api="blas")
         pa.set_memory_pool(pa.system_memory_pool())
 
-    def _on_compiling(self, kernel: str) -> None:
+    def _on_compiling(self, name: str) -> None:
         note = "happens once per installation and takes seconds; large graph builds wait for it, searches do not"
-        self.events.info("kernel.compiling", kernel=kernel, note=note)
+        self.events.info("kernel.compiling", kernel=name, note=note)
 
-    def _on_compile_failure(self, kernel: str, reason: str) -> None:
-        self.events.warning("kernel.unavailable", kernel=kernel, reason=reason, note="a slower fallback is used")
+    def _on_compile_failure(self, name: str, reason: str) -> None:
+        self.events.warning("kernel.unavailable", kernel=name, reason=reason, note="a slower fallback is used")
 
     def _on_beat(self, late_s: float) -> None:
         """Handle an event loop lag measurement, which arrives a few times a second."""

@@ -7,7 +7,7 @@ knows the deployment mode.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any, Protocol, TypeVar, cast
@@ -20,6 +20,7 @@ from elanus.base.telemetry.events import Events
 from elanus.functions.contract import Services
 from elanus.functions.providers.models import Models
 from elanus.meta.store import MetaStore
+from elanus.model.health import Condition
 from elanus.nodes.cluster.coordinator_client import sole_coordinator
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
@@ -73,6 +74,8 @@ class ProcessContext:
     """A real server's monitor, which also reports on the operating system's process."""
     protocol: ClusterProtocol = field(default_factory=ClusterProtocol)
     """A role checks its `active` version before it uses a call or format that the previous release cannot read."""
+    storage_conditions: Callable[[], Iterable[Condition]] = tuple
+    """What the process knows about its data directory."""
 
 
 class RoleBoundary(Protocol):
@@ -114,6 +117,11 @@ class Roles:
         self.context = context
         self.execution = SegmentExecutor(context.runtime.compute, context.runtime.random, context.serving_threads)
         self.monitor = context.monitor or ProcessMonitor(context.runtime.memory, context.events)
+        try:
+            # Process-wide, like the cache of analyzers that it guards.
+            TokenizerAllowlist.allowed = parse_origins(context.settings.models.tokenizers)
+        except ValueError as error:
+            raise SettingsError(f"a setting of models is wrong: {error}") from error
 
     @cached_property
     def services(self) -> Services:
@@ -121,7 +129,6 @@ class Roles:
         runtime, settings = self.context.runtime, self.context.settings.models
         try:
             allowance = settings.allowance(os.environ)
-            TokenizerAllowlist.allowed = parse_origins(settings.tokenizers)
         except ValueError as error:
             raise SettingsError(f"a setting of models is wrong: {error}") from error
         return Services(
@@ -132,7 +139,14 @@ class Roles:
         """Create a streaming node, on which `connect` must still be called."""
         context = self.context
         settings = context.settings
-        storage = Storage(context.runtime, context.meta, context.objects, context.free_bytes)
+        storage = Storage(
+            context.runtime,
+            context.meta,
+            context.objects,
+            context.free_bytes,
+            self._crash_journal("streaming"),
+            context.storage_conditions,
+        )
         limits = StreamingLimits(
             growing_bytes_max=settings.segment.flush_bytes_max,
             growing_bytes_stop=settings.segment.growing_bytes_max,
@@ -149,22 +163,19 @@ class Roles:
             eager_shards_max=settings.log.eager_shards_max,
             skipped_records=frozenset(settings.log.skip_records.replace(",", " ").split()),
         )
-        node = self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
-        node.recovery.crashes = self._crash_journal("streaming")
-        return node
+        return self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
 
     def query(self) -> QueryNode:
         context = self.context
-        node = self.query_kind(
+        return self.query_kind(
             context.runtime,
             context.objects,
             self.execution,
             context.settings.segment.loaded_bytes_max,
             interim_indexes=context.settings.index.interim_enabled,
             process_bytes_max=context.runtime.memory.limit_bytes,
+            crashes=self._crash_journal("query"),
         )
-        node.crashes = self._crash_journal("query")
-        return node
 
     def data(self) -> DataNode:
         context = self.context
@@ -182,14 +193,24 @@ class Roles:
         self, coordinator: Coordinator, streaming: Mapping[int, Streaming], retry_timeout_s: float = RETRY_DEADLINE_S
     ) -> Proxy:
         """Create a proxy that retries calls to unavailable shards for `retry_timeout_s`."""
-        limits = self.context.settings.quotas.limits()
+        context, monitoring = self.context, self.context.settings.monitoring
         # The constructor binds the methods that look abstract to services.
-        proxy = Proxy(self.context.runtime, coordinator, streaming, retry_timeout_s, limits, self.services)  # type: ignore[abstract]
-        proxy.monitoring.process = self.monitor
-        monitoring = self.context.settings.monitoring
-        proxy.recall.sampling = RecallSampling(monitoring.recall_sample_ratio, monitoring.recall_time_share)
-        self.monitor.recall = proxy.recall.measurements
-        return proxy
+        return Proxy(  # type: ignore[abstract]
+            context.runtime,
+            coordinator,
+            streaming,
+            retry_timeout_s,
+            context.settings.quotas.limits(),
+            self.services,
+            objects=context.objects,
+            monitor=self.monitor,
+            recall_sampling=RecallSampling(monitoring.recall_sample_ratio, monitoring.recall_time_share),
+        )
+
+    def start_policy_refresh(self, proxy: Proxy, node_id: int) -> None:
+        """Keep the proxy's RBAC policy current, if access control is on."""
+        if self.context.settings.access.enabled:
+            self.context.runtime.tasks.spawn(proxy.access.refresh_forever(node_id), name="refresh RBAC policy")
 
     def spills(self) -> Spills:
         """Create the mechanism by which large results reach other processes."""

@@ -11,42 +11,50 @@ import asyncio
 from functools import partial
 
 from elanus.app.config.settings import Settings
-from elanus.app.prefork.primary import HostedReadWorkers, ReadWorkerConfig
-from elanus.app.server.access import control_access, is_unauthenticated
+from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
+from elanus.app.server.access import is_unauthenticated
 from elanus.app.server.cluster_id import settle_cluster_id
 from elanus.app.server.data_directory import lock_directory
 from elanus.app.server.disk_reserve import HEADROOM_BYTES, REFILL_S, DiskReserve
-from elanus.app.server.listener import client_server, listen
+from elanus.app.server.listener import open_listener
+from elanus.app.server.metrics import merge_pages
 from elanus.app.server.process import Host
-from elanus.app.server.roles import ProcessContext, Roles, no_boundary
+from elanus.app.server.roles import ProcessContext, Roles
+from elanus.app.server.standalone_roles import NODE_ID, StandaloneRoles
 from elanus.app.server.store_marks import StoreMarks, torn_conditions
 from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.errors import CorruptedError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
 from elanus.base.runtime.periodic import Loop, LoopSchedule
+from elanus.link.transport import Link, StreamTransport
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.sqlite import open_sqlite
 from elanus.model.channel import pchannel_name
-from elanus.nodes.streaming.read_worker import PrimaryStreamingNode
 from elanus.objects.posix import PosixObjectStore, open_posix
 from elanus.wal.local.log import FileLog
-
-NODE_ID = 1
 
 
 class Standalone:
     """A running standalone server, created by `start` and shut down by `stop`."""
 
-    def __init__(self, settings: Settings, lock: DirectoryLock, worker_config: ReadWorkerConfig | None = None) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        lock: DirectoryLock,
+        worker_config: ReadWorkerConfig | None = None,
+        *,
+        token: str = "",
+        mode: str = "standalone",
+    ) -> None:
         self._settings = settings
         self._worker_config = worker_config
-        self._hosted: HostedReadWorkers | None = None
+        self._worker_transport: StreamTransport | None = None
         self._lock = lock
-        self._token = ""
-        self._mode = "standalone"
-        self._host = Host(settings)
-        self._host.fault = self.fault
+        self._token = token
+        self._mode = mode
+        self._directory = SYSTEM.absolute_path(settings.storage.data)
+        self._host = Host(settings, fault=self.fault, identify=self._identify)
         self.runtime = self._host.runtime
         self.events = self._host.events
         self.address = ""
@@ -68,8 +76,7 @@ class Standalone:
         DiskReserve(directory).free_space()
         lock = lock_directory(directory)
         try:
-            server = cls(settings, lock, worker_config)
-            server._token, server._mode = token, mode
+            server = cls(settings, lock, worker_config, token=token, mode=mode)
             await server._host.unless_failed(server._open(directory))
         except BaseException as error:
             lock.release()
@@ -80,7 +87,6 @@ class Standalone:
 
     # --- startup ----------------------------------------------------------------------------------------------------
     async def _open(self, directory: str) -> None:
-        self._directory = directory
         self._reserve = DiskReserve(directory)
         self.meta: LocalMetaStore = await open_sqlite(
             self.runtime, f"{directory}/meta.db", free_space=self._reserve.free_space
@@ -94,23 +100,26 @@ class Standalone:
         cluster_id = await settle_cluster_id(self.runtime, self.meta, self.objects, meta_name="meta.db")
         await self.runtime.compute.run_io((await self._marks()).check)
         self._host.prepare_libraries()
-        context, boundary = self._context(directory), no_boundary
-        if self._worker_config is not None:
-            self._hosted = self._worker_config.host(self._host, self._settings, context, cluster_id)
-            context, boundary = self._hosted.context, self._hosted.read_workers.boundary
-        roles = Roles(context)
-        if self._hosted is not None:
-            roles.streaming_kind = PrimaryStreamingNode
-        self.roles = roles.build_all(NODE_ID, boundary=boundary)
-        self.roles.streaming.host_conditions = partial(torn_conditions, self.runtime.files, directory)
+        host, workers = self._host, self._worker_config
+        if workers is not None:
+            link = Link(f"unix:{workers.directory}/owner", cluster_id)
+            self._worker_transport = StreamTransport(
+                link, self.runtime, report=host.on_unexpected, observe=host.metrics.observe
+            )
+        self._store = StandaloneRoles(Roles(self._context(directory)), transport=self._worker_transport)
+        self.roles = self._store.roles
         for condition in self.roles.streaming.host_conditions():
             self.events.warning("wal.torn_write", note=condition.reason)
-        self._leadership = await roles.elect_sole_coordinator(NODE_ID, self.roles.coordinator)
+        self._leadership = await self._store.start()
         # These block on purpose: if they yielded, collections would start to load and delay the first request.
         (await self._marks()).record(is_synced=False)
         self._reserve.refill()
         Loop(self.runtime, "disk reserve", self._refill_reserve, LoopSchedule(REFILL_S)).start()
-        await self._listen()
+        self._wire, self.address = await open_listener(
+            self.roles.proxy, host, self._settings, node_id=NODE_ID, token=self._token, shares_port=workers is not None
+        )
+        if workers is not None:
+            workers.notify(PrimaryAddress(self._store.worker_address, cluster_id, workers.directory))
 
     async def _marks(self) -> StoreMarks:
         return StoreMarks(self.runtime.files, self._directory, await self.meta.snapshot(""))
@@ -143,27 +152,14 @@ class Standalone:
             building_threads=self._host.building_threads,
             crash_directory=f"{directory}/jobs",
             monitor=self._host.telemetry.monitor,
+            storage_conditions=partial(torn_conditions, runtime.files, directory),
         )
-
-    async def _listen(self) -> None:
-        server, proxy = self._settings.server, self.roles.proxy
-        proxy.offer_files(self.objects)
-        self._wire = client_server(proxy, self._host, server, token=self._token)
-        if self._settings.access.enabled:
-            await control_access(self._wire, proxy, NODE_ID, self._host, self._settings)
-            self.runtime.tasks.spawn(proxy.access.refresh_forever(NODE_ID), name="refresh RBAC policy")
-        if server.unix_path:
-            self.address = f"unix:{server.unix_path}"
-            await self._wire.start((self.address,))
-        else:
-            self.address = await listen(self._wire, server, shares_port=self._hosted is not None)
-        self._host.telemetry.identity = ProcessIdentity(
-            self._mode, NODE_ID, (), self._directory, self.address, is_unauthenticated(self._settings)
-        )
-        if self._hosted is not None:
-            await self._hosted.open(self.roles)
 
     # --- running ----------------------------------------------------------------------------------------------------
+    def _identify(self) -> ProcessIdentity:
+        is_open = bool(self.address) and is_unauthenticated(self._settings)
+        return ProcessIdentity(self._mode, NODE_ID, (), self._directory, self.address, is_open)
+
     def fault(self) -> str:
         """Return why the server cannot serve, or an empty string."""
         if self._host.failure():
@@ -173,9 +169,9 @@ class Standalone:
         return f"channels without a log: {', '.join(closed)}" if closed else ""
 
     def metrics(self) -> bytes:
-        """Return the metrics as Prometheus text."""
-        own = self._host.telemetry.page()
-        return own if self._hosted is None else self._hosted.metrics(own)
+        """Return the metrics as Prometheus text. Those of read workers have a `process` label and lag a little."""
+        own, workers = self._host.telemetry.page(), self._store.read_workers
+        return own if workers is None else merge_pages(own, workers.metrics())
 
     async def collect_metrics(self) -> None:
         """Gather the metrics of the whole store for the next call of `metrics`."""
@@ -195,10 +191,7 @@ class Standalone:
 
     async def stop(self, grace_s: float) -> None:
         """Reject new calls, finish in-flight ones and close every file. All acknowledged writes are in the WAL."""
-        if self._hosted is None:
-            await self._wire.stop(grace_s)
-        else:
-            await asyncio.gather(self._wire.stop(grace_s), self._hosted.close(grace_s))
+        await asyncio.gather(self._wire.stop(grace_s), self._wait_for_workers(grace_s))
         if not self._host.failure():
             await self._leadership.leave()
         is_clean = not self.fault()
@@ -211,3 +204,9 @@ class Standalone:
         await self.meta.close()
         await self._host.close()
         self._lock.release()
+
+    async def _wait_for_workers(self, grace_s: float) -> None:
+        """Wait for the read workers, which the parent process stops, and close their transport."""
+        if self._store.read_workers is not None and self._worker_transport is not None:
+            await self._store.read_workers.until_left(grace_s)
+            await self._worker_transport.close()

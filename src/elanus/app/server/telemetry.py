@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -37,15 +38,16 @@ class ProcessIdentity(NamedTuple):
     """A process's place in its deployment.
 
     `roles` is empty if it has all. `directory` holds its data or cache. `is_open`: other machines can reach
-    `client_address` without authentication.
+    `client_address` without authentication. `cache` is its disk cache of objects.
     """
 
-    mode: str
+    mode: str = "standalone"
     node_id: int = 0
     roles: tuple[str, ...] = ()
     directory: str = ""
     client_address: str = ""
     is_open: bool = False
+    cache: CachedObjectStore | None = None
 
 
 async def _reports(coordinator: StoreMonitoring) -> tuple[StatusReport, RecallReport]:
@@ -53,9 +55,17 @@ async def _reports(coordinator: StoreMonitoring) -> tuple[StatusReport, RecallRe
 
 
 class Telemetry:
-    """The monitoring of one process. Its server sets `identity` and `cache` as it starts."""
+    """The monitoring of one process."""
 
-    def __init__(self, runtime: Runtime, events: Events, settings: Settings, metrics: ServerMetrics) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        events: Events,
+        settings: Settings,
+        metrics: ServerMetrics,
+        identify: Callable[[], ProcessIdentity] = ProcessIdentity,
+    ) -> None:
+        self.identify = identify
         self._runtime = runtime
         self._events = events
         self._settings = settings
@@ -67,14 +77,16 @@ class Telemetry:
         self._tracer: OtlpTracer | None = None
         self._started_s = runtime.clock.monotonic_s()
         self._started_ms = runtime.clock.now_ms()
-        self.identity = ProcessIdentity("standalone")
-        self.cache: CachedObjectStore | None = None
         self.certificates: dict[str, int] = {}
         """Certificate expiry times in Unix milliseconds, keyed by the setting that names the file."""
-        self.monitor = ProcessMonitor(runtime.memory, events, settings.monitoring.slow_query_s)
-        self.monitor.describe = self._describe
-        self.monitor.requests = metrics.client_requests
-        self.monitor.settings = partial(setting_values, settings)
+        self.monitor = ProcessMonitor(
+            runtime.memory,
+            events,
+            settings.monitoring.slow_query_s,
+            describe=self._describe,
+            requests=metrics.client_requests,
+            settings=partial(setting_values, settings),
+        )
 
     def observer(self, resolve: Resolve) -> RequestObserver:
         """Create the observer of the process's client requests. Raises SettingsError if traces lack their library."""
@@ -90,7 +102,7 @@ class Telemetry:
         return RequestObserver(self._runtime, self._events, self._counts, resolve, options)
 
     def _describe(self) -> ProcessReport:
-        clock, identity = self._runtime.clock, self.identity
+        clock, identity = self._runtime.clock, self.identify()
         disk = disk_use(identity.directory)
         node = NodeSummary(
             id=identity.node_id,
@@ -122,25 +134,25 @@ class Telemetry:
     def page(self) -> bytes:
         """Return all metrics of the process as Prometheus text."""
         self._counts.evict_idle(self._runtime.clock.monotonic_s())
-        requests = self._requests.render(self.identity.node_id, self._metrics.client_requests())
+        requests = self._requests.render(self.identify().node_id, self._metrics.client_requests())
         store, self._store_page = self._store_page, ""
         return self._metrics.render() + (self._resources().render() + requests + store).encode()
 
     def _resources(self) -> Registry:
-        registry, memory = Registry(), self._runtime.memory
+        registry, memory, identity = Registry(), self._runtime.memory, self.identify()
         consumers = registry.gauge("elanus_memory_bytes", "Memory in use, by consumer.", ("consumer",))
         for name, size_bytes in memory.consumers().items():
             consumers.of(name).set(size_bytes)
         registry.gauge("elanus_memory_limit_bytes", "The memory limit; 0 if none.").of().set(memory.limit_bytes)
-        if (disk := disk_use(self.identity.directory)) is not None:
+        if (disk := disk_use(identity.directory)) is not None:
             free = registry.gauge("elanus_disk_free_bytes", "Free space for the data directory or a node's cache.")
             free.of().set(disk.free_bytes)
             registry.gauge("elanus_disk_size_bytes", "Size of that file system.").of().set(disk.total_bytes)
-        if self.cache is not None:
+        if identity.cache is not None:
             reads = registry.counter("elanus_object_cache_reads_total", "Disk cache hits and misses.", ("outcome",))
-            reads.of("hit").inc(self.cache.hits)
-            reads.of("miss").inc(self.cache.misses)
-            registry.gauge("elanus_object_cache_bytes", "Size of the disk cache.").of().set(self.cache.disk_bytes)
+            reads.of("hit").inc(identity.cache.hits)
+            reads.of("miss").inc(identity.cache.misses)
+            registry.gauge("elanus_object_cache_bytes", "Size of the disk cache.").of().set(identity.cache.disk_bytes)
         registry.counter("process_cpu_seconds_total", "CPU time of the process.").of().inc(cpu_seconds())
         registry.gauge("process_resident_memory_bytes", "Resident memory of the process.").of().set(resident_bytes())
         started = registry.gauge("process_start_time_seconds", "When the server started, in Unix time.")

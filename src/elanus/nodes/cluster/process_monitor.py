@@ -20,17 +20,27 @@ SLOW_QUERIES_MAX: Final = 200
 
 
 class ProcessMonitor:
-    """Implements `ProcessMonitoring`. A server sets the callbacks to add what only it knows."""
+    """Implements `ProcessMonitoring`. The callbacks add what only a server knows."""
 
-    def __init__(self, memory: MemoryBudget, events: Events, slow_query_s: float = -1.0) -> None:
+    def __init__(
+        self,
+        memory: MemoryBudget,
+        events: Events,
+        slow_query_s: float = -1.0,
+        *,
+        describe: Callable[[], ProcessReport] = ProcessReport,
+        requests: Callable[[], dict[str, MethodCounts]] = dict,
+        settings: Callable[[], tuple[SettingValue, ...]] = tuple,
+    ) -> None:
         self._memory = memory
         self._events = events
         self.slow_query_s = slow_query_s
         self.slow_queries: deque[SlowQuery] = deque(maxlen=SLOW_QUERIES_MAX)
-        self.describe: Callable[[], ProcessReport] = ProcessReport
-        self.requests: Callable[[], dict[str, MethodCounts]] = dict
+        self.describe = describe
+        self.requests = requests
+        self.settings = settings
         self.recall: Callable[[], tuple[IndexRecall, ...]] = tuple
-        self.settings: Callable[[], tuple[SettingValue, ...]] = tuple
+        """A proxy registers its measurements here when it is created."""
 
     @property
     def log_level(self) -> str:

@@ -33,11 +33,13 @@ REPORT_S_MAX: Final = 5.0
 class MonitoringCalls:
     """Implements `protocols.monitoring.Monitoring`. `process` is the monitor of the proxy's own process."""
 
-    def __init__(self, runtime: Runtime, coordinator: Coordinator, cache: CollectionCache) -> None:
+    def __init__(
+        self, runtime: Runtime, coordinator: Coordinator, cache: CollectionCache, process: ProcessMonitor | None = None
+    ) -> None:
         self._runtime = runtime
         self._coordinator = coordinator
         self._cache = cache
-        self.process = ProcessMonitor(runtime.memory, QUIET)
+        self.process = process or ProcessMonitor(runtime.memory, QUIET)
 
     async def status_report(self) -> StatusReport:
         try:

@@ -17,6 +17,7 @@ from elanus.model.requests import (
     CollectionRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE
+from elanus.nodes.cluster.process_monitor import ProcessMonitor
 from elanus.nodes.protocols.contracts import (
     Coordinator,
     Frontend,
@@ -43,6 +44,7 @@ from elanus.nodes.proxy.maintenance import Maintenance
 from elanus.nodes.proxy.monitoring import MonitoringCalls
 from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
 from elanus.nodes.proxy.reads.reader import Reader
+from elanus.nodes.proxy.recall.monitor import RecallSampling
 from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S, ShardRouter
 from elanus.nodes.proxy.status import ServerStatus
 from elanus.nodes.proxy.writes.flush import Flusher
@@ -56,7 +58,8 @@ from elanus.quotas.rates import NO_LIMITS, QuotaLimits
 class Proxy(Frontend, ProxyCache):
     """Serves clients. Each call of `Frontend` is bound to the one service that defines it.
 
-    `streaming_nodes` maps node ids to streaming nodes and may change while the proxy runs.
+    `streaming_nodes` maps node ids to streaming nodes and may change while the proxy runs. `objects` enables the
+    backup API and file resources. `monitor` is that of the proxy's process.
     """
 
     def __init__(
@@ -67,28 +70,32 @@ class Proxy(Frontend, ProxyCache):
         retry_timeout_s: float = RETRY_DEADLINE_S,
         limits: QuotaLimits = NO_LIMITS,
         services: Services | None = None,
+        *,
+        objects: ObjectStore | None = None,
+        monitor: ProcessMonitor | None = None,
+        recall_sampling: RecallSampling | None = None,
     ) -> None:
         services = services or Services(runtime)
-        self._runtime = runtime
-        self._coordinator = coordinator
+        self.runtime = runtime
         self.access = PolicyCache(runtime.clock, coordinator)
-        self.files: StoredFiles | None = None
+        self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
         self._cache = cache = CollectionCache(coordinator, services, runtime.tasks)
         self._admission = CallAdmission(runtime.clock, cache, limits)
         routes = ShardRouter(runtime.clock, cache, streaming_nodes, retry_timeout_s)
-        ids, reader = IdSource(coordinator), Reader(runtime, routes)
+        ids, reader = IdSource(coordinator), Reader(runtime, routes, recall_sampling)
         self.recall = reader.recall
         flusher = Flusher(runtime.clock, coordinator, routes)
         self._writer = Writer(runtime, routes, ids, reader)
-        self._file_resources = FileResources(runtime, services.events)
+        self.file_resources = FileResources(runtime, services.events, objects)
         reads = ReadDispatcher(runtime, reader, cache, routes, streaming_nodes)
-        self.monitoring = MonitoringCalls(runtime, coordinator, cache)
+        self.monitoring = MonitoringCalls(runtime, coordinator, cache, monitor)
+        self.monitoring.process.recall = self.recall.measurements
         parts = (
             self.monitoring,
-            self._file_resources,
+            self.file_resources,
             self._admission,
             DatabaseDdl(coordinator),
-            CollectionDdl(coordinator, cache, services, flusher, self._file_resources),
+            CollectionDdl(coordinator, cache, services, flusher, self.file_resources),
             PartitionDdl(coordinator, cache),
             AliasDdl(coordinator),
             IndexDdl(coordinator, cache),
@@ -104,11 +111,6 @@ class Proxy(Frontend, ProxyCache):
             ServerStatus(coordinator, routes, self._admission),
         )
         bind_calls(self, Frontend, parts)
-
-    def offer_files(self, objects: ObjectStore) -> None:
-        """Enable the backup API and file resources on this object store."""
-        self._file_resources.objects = objects
-        self.files = StoredFiles(self._runtime, self._coordinator, objects)
 
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection from the cache (0: all collections)."""

@@ -98,6 +98,7 @@ class QueryNode:
         *,
         interim_indexes: bool = True,
         process_bytes_max: int = 0,
+        crashes: CrashJournal | None = None,
     ) -> None:
         """`memory_bytes_max` is the limit that `status` reports for segment placement (0: none).
 
@@ -126,7 +127,7 @@ class QueryNode:
         self._improving: Job | None = None
         self._improved_s = 0.0
         self._terms = HighestTerm()
-        self.crashes = CrashJournal(runtime)
+        self.crashes = crashes or CrashJournal(runtime)
 
     @property
     def held(self) -> tuple[int, ...]:

@@ -18,7 +18,7 @@ much, commits its manifest once more, unchanged, so that it does not block trunc
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import product
 
@@ -32,9 +32,11 @@ from elanus.base.runtime.offload import HIT_US, run_or_offload
 from elanus.meta.manifests import CommitResult, Edit, EditRefusal, Manifests, RecentHeads, ShardEdit
 from elanus.meta.store import Compare, MetaStore
 from elanus.model.channel import Position
+from elanus.model.health import Condition
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import DeleteFile, Manifest, SegmentEntry
 from elanus.model.timestamp import compose
+from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.streaming.shard import Shard
 from elanus.objects import paths
@@ -55,6 +57,9 @@ class Storage:
     meta: MetaStore
     objects: ObjectStore
     free_bytes: Callable[[], int]
+    crashes: CrashJournal | None = None
+    conditions: Callable[[], Iterable[Condition]] = tuple
+    """What the process knows about the node's local storage; reported with the node's own conditions."""
 
 
 @dataclass(frozen=True, slots=True)

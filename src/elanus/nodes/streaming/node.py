@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Mapping
 
 import msgspec
 
@@ -85,8 +85,7 @@ class StreamingNode:
         self._truncator = WalTruncator(storage, log, events)
         self._dropped = DroppedShards(storage, self._channels, self._truncator)
         self._terms = HighestTerm()
-        self.host_conditions: Callable[[], Iterable[Condition]] = tuple
-        """What the process knows about the node's local storage; reported with the node's own conditions."""
+        self.host_conditions = storage.conditions
         self._interims = InterimBuilds(storage.runtime, events, enabled=limits.interim_indexes)
 
     def connect(self, coordinator: Coordinator, nodes: Mapping[int, Query]) -> None:

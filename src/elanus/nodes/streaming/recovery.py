@@ -57,7 +57,7 @@ class ChannelRecovery:
         self._storage = storage
         self._log = log
         self._events = events
-        self.crashes = CrashJournal(storage.runtime)
+        self.crashes = storage.crashes or CrashJournal(storage.runtime)
         self._budget = storage.runtime.memory
         self._replaying: list[Channel] = []
         """Channels that are not open yet, so that their rows are counted nowhere else."""

@@ -20,13 +20,14 @@ from functools import partial
 from typing import Final, Protocol, TypeVar, cast
 
 from elanus.app.server.roles import MakeRoles, ProcessContext, RoleBoundary, Roles, no_boundary
+from elanus.app.server.standalone_roles import NODE_ID as NODE_ID
+from elanus.app.server.standalone_roles import StandaloneRoles
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import RealRuntime, real_runtime
 from elanus.base.runtime.tasks import LoopTasks
 from elanus.base.telemetry.events import Events, Level, discard
 from elanus.meta.local import LocalMetaStore
-from elanus.meta.manifests import Manifests
 from elanus.meta.sqlite import open_sqlite
 from elanus.meta.state import State
 from elanus.meta.store import NO_LEASE, MetaStore
@@ -35,13 +36,10 @@ from elanus.nodes.coordinator.election import SoleLeadership
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.codec import through_codec
-from elanus.nodes.protocols.contracts import Coordinator, Frontend, Streaming
+from elanus.nodes.protocols.contracts import Frontend
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.query.node import QueryNode
-from elanus.nodes.read_workers.primary import ReadWorkers
-from elanus.nodes.read_workers.protocol import Primary
 from elanus.nodes.streaming.node import StreamingNode
-from elanus.nodes.streaming.read_worker import PrimaryStreamingNode
 from elanus.objects.store import ObjectStore
 from elanus.testing.fakes.disk import ForgettingDisk, PowerCut
 from elanus.testing.fakes.virtual_time import InlineCompute, SeededRandom, VirtualClock, VirtualLoop
@@ -49,11 +47,9 @@ from elanus.testing.harness.options import Options as Options
 from elanus.testing.harness.options import Parts as Parts
 from elanus.testing.history import LogHistory, ObjectHistory, RecordingLog, RecordingObjects
 from elanus.wal.log import Log
-from elanus.wal.worker_feed import FeedingLog
 
 T = TypeVar("T")
 
-NODE_ID: Final = 1
 LASTS_S_MAX: Final = 900.0
 """The time limit of a scenario on its own clock. In virtual time, this ends a wait that never completes."""
 
@@ -198,29 +194,16 @@ class World:
         )
         roles.context = replace(context, objects=objects, log=log)
         boundary: RoleBoundary = through_codec if self.options.codec else no_boundary
-        read_workers = None if self.transport is None else self._read_workers(self.transport, roles)
-        made = roles.build_all(
-            NODE_ID, self.options.query_nodes, boundary if read_workers is None else read_workers.boundary
+        store = StandaloneRoles(
+            roles, query_count=self.options.query_nodes, boundary=boundary, transport=self.transport
         )
+        made = store.roles
         proxy = boundary(made.proxy, Frontend)
         self._process = Process(
             runtime, meta, objects, log, context.events, proxy, made.streaming, made.query, made.data, made.coordinator
         )
-        self._leadership = await roles.elect_sole_coordinator(NODE_ID, made.coordinator)
-        if read_workers is not None and self.transport is not None:
-            read_workers.start(made.coordinator.leader.peers, controls_access=False)
-            offered = {Primary: read_workers, Coordinator: made.known_coordinator, Streaming: made.streaming}
-            self.origin = await self.transport.serve(cast("dict[type, object]", offered))
-
-    @staticmethod
-    def _read_workers(transport: Transport, roles: Roles) -> ReadWorkers:
-        context = roles.context
-        log = FeedingLog(context.log)
-        roles.context = replace(context, log=log)
-        roles.streaming_kind = PrimaryStreamingNode
-        return ReadWorkers(
-            context.runtime, context.events, Manifests(context.runtime, context.meta, context.objects), log, transport
-        )
+        self._leadership = await store.start()
+        self.origin = store.worker_address
 
     async def _context(self, runtime: Runtime, meta: LocalMetaStore) -> ProcessContext:
         directory, on_failure = self.backend.folder, partial(self._on_failure, "object store")

@@ -47,17 +47,22 @@ _HEADERS: Final = b"authorization, content-type, db-name, request-timeout, accep
 class RestDispatcher:
     """Serves the REST API and its documentation pages and the console."""
 
-    def __init__(self, runtime: Runtime, calls: RpcDispatcher, *, version: str, allowed: frozenset[str]) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        calls: RpcDispatcher,
+        *,
+        version: str,
+        allowed: frozenset[str],
+        has_console: bool = False,
+    ) -> None:
         """Create the dispatcher. `allowed` has the permitted web origins and host names; see `origin_check`."""
-        self._runtime = runtime
+        self.runtime = runtime
         self._calls = calls
         self._version = version
         self._allowed = allowed
-        self._workers: WorkerPool | None = None
-
-    def offer_console(self) -> None:
-        """Also serve the web console, and run its jobs."""
-        self._workers = WorkerPool(self._runtime)
+        self.console_workers = WorkerPool(runtime) if has_console else None
+        """Runs the jobs of the web console; None if there is no console."""
 
     async def respond(self, request: HttpRequest) -> HttpResponse:
         headers = dict(request.headers)
@@ -96,9 +101,9 @@ class RestDispatcher:
             found = (version1.POST_PATHS if request.method == "POST" else version1.GET_PATHS).get(name)
             if request.method == "GET":
                 data = msgspec.json.encode(dict(parse_qsl(parts.query)))
-        elif request.method == "GET" and self._workers is not None and assets.is_page(path):
+        elif request.method == "GET" and self.console_workers is not None and assets.is_page(path):
             config = assets.PageConfig(self._version, "none" if self._calls.gate is None else "password")
-            return await self._runtime.compute.run_io(assets.respond, path, headers, config)
+            return await self.runtime.compute.run_io(assets.respond, path, headers, config)
         elif request.method == "GET" and path == "/openapi.json":
             return HttpResponse(200, _JSON, document(self._version))
         elif request.method == "GET" and path == "/docs":
@@ -127,7 +132,7 @@ class RestDispatcher:
             traceparent=headers.get(b"traceparent", b"").decode("latin-1"),
             address=request.peer.address,
             certificate=request.peer.subject,
-            deadline_s=self._runtime.clock.monotonic_s() + _seconds(headers),
+            deadline_s=self.runtime.clock.monotonic_s() + _seconds(headers),
         )
 
     async def _respond(
@@ -137,12 +142,12 @@ class RestDispatcher:
         caller = RestCaller(
             partial(self._calls.handle, sender),
             partial(self._calls.handle_message, sender),
-            self._runtime.compute,
+            self.runtime.compute,
             len(data),
             sender.database,
             headers.get(b"accept-type-allow-int64", b"true").lower() not in (b"false", b"f", b"0"),
             partial(self._calls.handle_call, sender),
-            workers=self._workers,
+            workers=self.console_workers,
         )
 
         async def response() -> Any:
@@ -151,7 +156,7 @@ class RestDispatcher:
             return await answering(caller, await caller.converted(len(data), body_of, kind, data))
 
         try:
-            return await self._runtime.tasks.timeout(_seconds(headers), response())
+            return await self.runtime.tasks.timeout(_seconds(headers), response())
         except TimeoutError:
             return _error_response(408, TIMED_OUT, "request timeout")
         except NotAuthenticatedError as error:
@@ -161,9 +166,7 @@ class RestDispatcher:
         except RateLimitError as error:
             return _error_response(200, LIMITED, f"request is rejected by limiter, error: {error.message}")
         except ElanusError as error:
-            error.__traceback__ = (
-                None  # as in `RpcDispatcher.response`: its frames hold the request in a reference cycle
-            )
+            error.__traceback__ = None  # Its frames hold the request in a reference cycle.
             return _error_response(200, error.code, error.message)
         except Exception as error:
             self._calls.report(error)

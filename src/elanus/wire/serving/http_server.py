@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -11,7 +10,7 @@ from elanus import __version__
 from elanus.base.limits import REQUEST_BYTES_MAX
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
-from elanus.http.application import GrpcCall, GrpcError, HttpRequest, HttpResponse, Method, Site
+from elanus.http.application import GrpcCall, GrpcError, Method, Site
 from elanus.http.grpc import Status
 from elanus.http.limits import HttpLimits
 from elanus.http.server import Server
@@ -40,7 +39,7 @@ def connections_max() -> int:
 
 
 class HttpServer:
-    """Like `GrpcServer`, but also serves REST. Start it once and stop it once."""
+    """The listener for Milvus clients. Start it once and stop it once."""
 
     def __init__(
         self,
@@ -49,60 +48,52 @@ class HttpServer:
         *,
         report: Report,
         observe: Observe,
+        gate: Gate | None = None,
+        observer: RequestObserver | None = None,
+        certificates: Certificates | None = None,
+        token: str = "",
+        backups: Backups | None = None,
+        has_console: bool = False,
+        is_grpc_only: bool = False,
         connection_age_s_max: float = 0.0,
         web_origins: frozenset[str] = frozenset(),
     ) -> None:
-        """Create the server. See `GrpcServer` for `connection_age_s_max` and `rest.origin_check` for `web_origins`."""
+        """Create the server.
+
+        `gate` checks every call. `certificates` require TLS, except on Unix sockets. If `token` is set, every request
+        must carry it. `backups` serves `elanus backup` and `elanus restore`. `is_grpc_only` leaves only Milvus's gRPC
+        methods and the health check. A connection older than `connection_age_s_max` (with 10% jitter; 0: never) is
+        closed gracefully, so that clients behind a TCP load balancer are redistributed over the current servers. See
+        `rest.origin_check` for `web_origins`.
+        """
+        self.calls = RpcDispatcher(frontend, runtime, report=report, observe=observe, gate=gate, observer=observer)
+        self.certificates = certificates
+        self.token = token
+        self.backups = backups
+        self.has_console = has_console
         self._runtime = runtime
-        self._calls = RpcDispatcher(frontend, runtime, report=report, observe=observe)
+        self._is_grpc_only = is_grpc_only
         self._connection_age_s_max = connection_age_s_max
+        self._web_origins = web_origins
         self._health = Health()
-        self._tls: Callable[[], ssl.SSLContext] | None = None
+        self._server: Server | None = None
+
+    def _build_site(self) -> Site:
+        runtime, calls, allowed = self._runtime, self.calls, self._web_origins
         methods = {
             f"/{SERVICE}/{name}".encode(): Method(partial(self._handle, name), runs_to_end=CALLS[name].mutates)
-            for name in self._calls.names
+            for name in calls.names
         }
         methods[CHECK.encode()] = Method(self._health.check)
         methods[WATCH.encode()] = Method(stream=self._health.watch)
+        if self._is_grpc_only:
+            return Site(methods, has_direct_protocol=False)
         methods |= dict.fromkeys(reflection.PATHS, Method(handle_each=reflection.respond))
-        rest = RestDispatcher(runtime, self._calls, version=__version__, allowed=web_origins)
-        limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large, connections_max=connections_max())
-        self._rest = rest
-        self._backups: BackupDispatcher | None = None
-        self._allowed = web_origins
-        self._site = Site(methods, self._respond)
-        self._create_server = partial(Server, report=report, limits=limits)
-        self._server = self._create_server(self._site)
-
-    def require_token(self, token: str) -> None:
-        """Refuse every request that does not carry this token. Call this before `start`."""
-        self._server = self._create_server(require_token(self._site, token))
-
-    def encrypt(self, certificates: Certificates) -> None:
-        """Require TLS, except on Unix sockets. Call this before `start`."""
-        self._tls = lambda: certificates.current.context
-
-    def control_access(self, gate: Gate) -> None:
-        """Check every call with this gate. Call this before `start`."""
-        self._calls.gate = gate
-
-    def observe_with(self, observer: RequestObserver) -> None:
-        """Report every call to this observer. Call this before `start`."""
-        self._calls.observer = observer
-
-    def offer_console(self) -> None:
-        """Also serve the web console. Call this before `start`."""
-        self._rest.offer_console()
-
-    def offer_backups(self, backups: Backups) -> None:
-        """Also serve `elanus backup` and `elanus restore`. Call this before `start`."""
-        self._backups = BackupDispatcher(self._runtime, self._calls, backups, self._allowed)
-
-    async def _respond(self, request: HttpRequest) -> HttpResponse:
-        """Handle a request that is not gRPC."""
-        if self._backups is not None and request.target in BACKUP_TARGETS:
-            return await self._backups.respond(request)
-        return await self._rest.respond(request)
+        rest = RestDispatcher(runtime, calls, version=__version__, allowed=allowed, has_console=self.has_console)
+        if self.backups is None:
+            return Site(methods, rest.respond)
+        backups = BackupDispatcher(runtime, calls, self.backups, allowed)
+        return Site(methods, lambda request: (backups if request.target in BACKUP_TARGETS else rest).respond(request))
 
     async def start(self, addresses: Sequence[str], *, shares_port: bool = False) -> tuple[int, ...]:
         """Listen on `host:port` and `unix:/path` addresses and return the bound ports (1 for a path).
@@ -110,32 +101,36 @@ class HttpServer:
         With `shares_port`, other processes may listen on the same ports. Raises InUseError if an address cannot be
         bound.
         """
-        self._server.set_clock(lambda: self._runtime.clock.now_ms() / 1000)
+        site = require_token(self._build_site(), self.token) if self.token else self._build_site()
+        limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large, connections_max=connections_max())
+        self._server = server = Server(site, report=self.calls.report, limits=limits)
+        server.set_clock(lambda: self._runtime.clock.now_ms() / 1000)
         if self._connection_age_s_max:
-            self._server.limit_age(self._connection_age_s_max, self._runtime.random.uniform)
-        return tuple([await self._listen(address, shares_port) for address in addresses])
+            server.limit_age(self._connection_age_s_max, self._runtime.random.uniform)
+        return tuple([await self._listen(server, address, shares_port) for address in addresses])
 
-    async def _listen(self, address: str, shares_port: bool) -> int:
-        path = socket_path(address)
+    async def _listen(self, server: Server, address: str, shares_port: bool) -> int:
+        path, certificates = socket_path(address), self.certificates
         try:
             if path:
-                await self._server.listen_at(path)
+                await server.listen_at(path)
                 return 1
             host, _, port = address.rpartition(":")
-            host = host.strip("[]")
-            return await self._server.listen(host, int(port), tls=self._tls, shares_port=shares_port)
+            tls = None if certificates is None else lambda: certificates.current.context
+            return await server.listen(host.strip("[]"), int(port), tls=tls, shares_port=shares_port)
         except OSError as error:
             raise address_in_use(address) from error
 
     async def stop(self, grace_s: float) -> None:
         """Reject new calls, wait up to `grace_s` for those in flight, and cancel the rest."""
         self._health.stopping.set()
-        await self._server.stop(grace_s)
+        if self._server is not None:
+            await self._server.stop(grace_s)
 
     async def _handle(self, name: str, data: bytes, call: GrpcCall) -> bytes:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
         try:
-            response = await self._calls.handle_bytes(name, data, caller)
+            response = await self.calls.handle_bytes(name, data, caller)
         except CallerError as error:
             raise GrpcError(Status[error.grpc_status], error.message) from error
         if response is None:

@@ -32,12 +32,12 @@ _LOGGED_CHARACTERS_MAX: Final = 200
 
 
 class FileResources:
-    """Adds, removes and lists file resources. `objects` is set once the proxy has an object store."""
+    """Adds, removes and lists file resources."""
 
-    def __init__(self, runtime: Runtime, events: Events) -> None:
+    def __init__(self, runtime: Runtime, events: Events, objects: ObjectStore | None = None) -> None:
         self._events = events
         self._runtime = runtime
-        self.objects: ObjectStore | None = None
+        self.objects = objects
 
     @property
     def _store(self) -> ObjectStore:

@@ -50,7 +50,7 @@ from elanus.nodes.proxy.reads.search_by_ids import no_hits, query_source_field, 
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, iterates, search_plan
 from elanus.nodes.proxy.reads.shards import ShardFanOut
 from elanus.nodes.proxy.reads.strict_groups import FurtherRead, fill_groups, further_reads, needs_filling
-from elanus.nodes.proxy.recall.monitor import RecallMonitor
+from elanus.nodes.proxy.recall.monitor import RecallMonitor, RecallSampling
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.rows.defaults import fixed_bytes
 from elanus.rows.routing import shards_of
@@ -71,12 +71,12 @@ VARIABLE_VALUE_BYTES: Final = 256
 class Reader:
     """Searches and queries through the shards' delegators."""
 
-    def __init__(self, runtime: Runtime, routes: ShardRouter) -> None:
+    def __init__(self, runtime: Runtime, routes: ShardRouter, sampling: RecallSampling | None = None) -> None:
         self._runtime = runtime
         self.compute = runtime.compute
         self._routes = routes
         self._shards = ShardFanOut(routes)
-        self.recall = RecallMonitor(runtime, self._search_shards)
+        self.recall = RecallMonitor(runtime, self._search_shards, sampling)
 
     async def search(self, request: SearchRequest) -> SearchReply:
         """Return the best hits of each query vector."""

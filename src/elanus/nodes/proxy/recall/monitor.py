@@ -80,10 +80,10 @@ class _Workload(NamedTuple):
 
 
 class RecallMonitor:
-    """Samples the searches that are offered to it. A server sets `sampling` from its settings."""
+    """Samples the searches that are offered to it."""
 
-    def __init__(self, runtime: Runtime, search: Searcher) -> None:
-        self.sampling = RecallSampling()
+    def __init__(self, runtime: Runtime, search: Searcher, sampling: RecallSampling | None = None) -> None:
+        self.sampling = sampling or RecallSampling()
         self._runtime = runtime
         self._search = search
         self._periods: LruCache[tuple[int, int], deque[RecallSums]] = LruCache(INDEXES_MAX)

@@ -1,4 +1,4 @@
-"""Milvus's API on the grpcio server, for deployments that need that library's exact behaviour. It has no REST.
+"""Milvus's API on the grpcio server, without REST. The tests use it as a reference for `wire.serving.http_server`.
 
 Unknown methods fail with UNIMPLEMENTED, unparsable requests with INTERNAL, and oversized messages with
 RESOURCE_EXHAUSTED. Oversized messages are still received up to `RECEIVED_BYTES_MAX`, so that the error can say what to

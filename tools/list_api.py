@@ -243,8 +243,9 @@ def resolve_member(cls: type, name: str) -> tuple[type, str, Any]:
     value = vars(owner).get(name)
     if type(value).__name__ != "MemberAlias":
         return owner, name, value
-    home, _, current = value.current.rpartition(":")
-    return (owner, name, getattr(import_module(home), current)) if home else resolve_member(cls, current)
+    if ":" in value.current:
+        return owner, name, import_module("elanus.base.compat").load(value.current)
+    return resolve_member(cls, value.current)
 
 
 @cache

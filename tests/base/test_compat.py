@@ -8,7 +8,7 @@ import sys
 from operator import attrgetter
 
 import pytest
-from tools.list_api import assigned_attributes, parameters_of
+from tools.list_api import WINDOWS_ONLY, assigned_attributes, parameters_of
 
 from elanus.base.array_types import Ints32
 from elanus.base.compat import AliasFinder, MemberAlias
@@ -26,6 +26,8 @@ def test_old_and_new_path_are_the_same_module():
 @pytest.mark.slow
 def test_every_alias_resolves_and_hides_no_current_name():
     for name, members in ALIASES.members.items():
+        if name.rpartition(".")[2] in WINDOWS_ONLY and sys.platform != "win32":
+            continue
         module = importlib.import_module(name)
         for old, new in members:
             if old == "*":

@@ -69,7 +69,7 @@ class Up:
     def status(self) -> Any:
         words = [sys.executable, "-m", "elanus", "status", "--meta", self.meta]
         shown = subprocess.run(words, capture_output=True, text=True, check=True).stdout
-        assert "coordinator  active" in shown, shown
+        assert "coordinator (active)" in shown, shown
         return json.loads(subprocess.run([*words, "--json"], capture_output=True, text=True, check=True).stdout)
 
     def end(self) -> int:

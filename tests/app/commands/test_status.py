@@ -5,9 +5,11 @@ from __future__ import annotations
 import msgspec
 
 from elanus.app.commands.status import ClusterReport, FollowerReport, NodeReport, ShardReport, json, text, warnings
+from elanus.app.commands.status_text import status_text
 from elanus.app.server import certificate_expiry
 from elanus.meta.records import NodeRecord, Pchannel
 from elanus.model.channel import ORIGIN, Position
+from elanus.model.status import StatusReport, StatusWarning
 from elanus.model.timestamp import compose
 from elanus.nodes.protocols.contracts import NodeStatus, ProcessStatus, ShardStatus
 
@@ -53,14 +55,25 @@ REPORT = ClusterReport(
 
 def test_text_output() -> None:
     lines = [line.split() for line in text(REPORT).splitlines()]
-    assert ["1", "coordinator", "active", "61", "s", "3", "MiB", "h:1"] in lines
-    assert ["2", "streaming", "silent", "h:2"] in lines
-    assert ["3", "query", "leaving", "61", "s", "3", "MiB", "1", "(5", "MiB)", "h:3"] in lines
+    assert lines[0] == ["cluster", "abc:", "unavailable"]
+    assert ["1", "coordinator", "(active)", "ready", "1.0", "min", "3.0", "MiB"] in lines
+    assert ["2", "streaming", "silent"] in lines
+    assert ["3", "query", "leaving", "1.0", "min", "3.0", "MiB", "1", "(5.0", "MiB)"] in lines
+    assert ["2", "h:2"] in lines
     assert ["c_1", "none", "1"] in lines
-    message = ["c_0_7v0", "films", "2", "4", "3", "11", "700", "2.5", "s", "4", "(1.5", "s),", "5", "(0.0", "s)"]
+    assert ["critical:", "no", "streaming", "node", "owns", "c_1"] in lines
+    message = ["c_0_7v0", "films", "2", "5", "4", "3", "11", "700", "2.5", "s", "4", "(1.5", "s),", "5", "(0.0", "s)"]
     assert message in lines
-    assert ["c_1_7v1", "films", "none", "2", "silent"] in lines
+    assert ["c_1_7v1", "films", "none", "1", "2", "silent"] in lines
     assert ["11", "3"] in lines
+
+
+def test_coordinators_report_is_shown_as_for_a_server_with_each_warning_once() -> None:
+    warning = StatusWarning(kind="open_port", message="proxy 9: open", advice="Close it.")
+    store = StatusReport(warnings=(warning,))
+    shown = text(msgspec.structs.replace(REPORT, store=store, warnings=[warning.message]))
+    assert shown.startswith(status_text("cluster abc", store))
+    assert shown.count(warning.message) == 1
 
 
 def test_certificates_are_listed_with_expiry_warnings() -> None:
@@ -78,11 +91,10 @@ def test_certificates_are_listed_with_expiry_warnings() -> None:
 
 def test_warning_shared_by_processes_is_printed_once() -> None:
     open_port = msgspec.structs.replace(PROCESS, client_address="0.0.0.0:19530", lets_everybody_in=True)
-    processes = {"proxy": [open_port, open_port, None], "query": [PROCESS]}
+    processes = [("proxy", open_port), ("proxy", open_port), ("proxy", None), ("query", PROCESS)]
     nodes = [
         NodeReport(record=NodeRecord(role=role, node_id=number), process=process)
-        for role, found in processes.items()
-        for number, process in enumerate(found, 1)
+        for number, (role, process) in enumerate(processes, 1)
     ]
     (message,) = warnings(nodes, 0)
     assert message.startswith("proxy 1, proxy 2: anyone who can reach 0.0.0.0:19530 can read")

@@ -1,24 +1,25 @@
-"""`elanus status --meta`: the live nodes, the leader, and the location of every channel and segment.
+"""`elanus status --meta`: a cluster's status report, and the location of every shard and segment.
 
-The data comes from the meta store and from the processes themselves. A process that holds a lease but does not respond
-is listed as silent.
+The locations come from the meta store and from the processes themselves. So does the report if no coordinator responds.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
 
 from elanus.app.commands.etcd_report import MemberReport, query_members
-from elanus.app.commands.status_text import collections_and_jobs, memory_table, table
+from elanus.app.commands.status_text import status_text, table
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_meta
 from elanus.app.distributed.process import link_of
 from elanus.app.server import certificate_expiry
+from elanus.app.server.process_report import process_warnings
 from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
@@ -43,9 +44,10 @@ from elanus.meta.records import (
 )
 from elanus.meta.store import MetaStore
 from elanus.model.channel import pchannel_of
-from elanus.model.health import Condition, ConditionKind
-from elanus.model.status import StatusReport
+from elanus.model.health import Condition
+from elanus.model.status import CRITICAL, ChannelSummary, MemoryUse, NodeSummary, StatusReport, StatusWarning
 from elanus.model.timestamp import physical_ms
+from elanus.nodes.coordinator.status.warnings import of_condition, of_nodes, of_processes
 from elanus.nodes.protocols.contracts import (
     Coordinator,
     NodeStatus,
@@ -55,9 +57,16 @@ from elanus.nodes.protocols.contracts import (
     ShardStatus,
     Streaming,
 )
+from elanus.nodes.protocols.monitoring import ProcessReport
 from elanus.nodes.protocols.transport import Transport
 
 CALL_S_MAX = 3.0
+_NO_REPORT = StatusWarning(
+    severity=CRITICAL,
+    kind="no_coordinator",
+    message="no coordinator reports, so collections, jobs and requests are not shown",
+    advice="This is normal for seconds during a failover. If it lasts, start one with `elanus run coordinator`.",
+)
 
 
 class NodeReport(msgspec.Struct, kw_only=True):
@@ -204,41 +213,62 @@ class _StatusCollector:
 
 
 def warnings(nodes: Iterable[NodeReport], now_ms: int) -> list[str]:
-    """Return warnings for the operator, each once, prefixed by the affected nodes."""
-    concerned: dict[str, list[str]] = {}
+    """Return the processes' own warnings, each once, prefixed by the affected nodes."""
+    reports = {}
     for one in nodes:
-        for warning in () if one.process is None else _warnings(one.process, now_ms):
-            concerned.setdefault(warning, []).append(f"{one.record.role} {one.record.node_id}")
-    return [f"{', '.join(names)}: {warning}" for warning, names in concerned.items()]
+        if (process := one.process) is not None:
+            open_address = process.client_address if process.lets_everybody_in else ""
+            own = tuple(process_warnings(None, process.certificates, now_ms, open_address))
+            reports[one.record.node_id] = ProcessReport(node=_node_summary(one), mode="cluster", warnings=own)
+    return [one.message for one in of_processes(reports)]
 
 
-def _warnings(process: ProcessStatus, now_ms: int) -> Iterable[str]:
-    yield from certificate_expiry.warnings(process.certificates, now_ms)
-    if process.lets_everybody_in:
-        yield f"anyone who can reach {process.client_address} can read and delete all data: see docs/guides/security.md"
+def _node_summary(one: NodeReport) -> NodeSummary:
+    process, loaded = one.process, one.held
+    state = "silent" if process is None else process.fault or "ready"
+    return NodeSummary(
+        id=one.record.node_id,
+        roles=(one.record.role,),
+        state="leaving" if one.record.draining else state,
+        leader=one.leads,
+        up_s=0 if process is None else process.up_s,
+        memory=MemoryUse(used_bytes=0 if process is None else process.resident_bytes),
+        segments=0 if loaded is None else len(loaded.segments),
+        segment_bytes=0 if loaded is None else loaded.memory_bytes,
+    )
+
+
+def _without_coordinator(report: ClusterReport) -> StatusReport:
+    """Return as much of the coordinator's report as the meta store and the nodes know."""
+    nodes = tuple(map(_node_summary, report.nodes))
+    shard_counts = Counter(pchannel_of(one.vchannel) for one in report.shards)
+    channels = tuple(
+        ChannelSummary(name=one.name, owner=one.owner, shards=shard_counts[one.name]) for one in report.channels
+    )
+    own = (StatusWarning(kind="process", message=one, advice="") for one in report.warnings)
+    found = (_NO_REPORT, *map(of_condition, report.conditions), *of_nodes(nodes, channels), *own)
+    return StatusReport(health="unavailable", warnings=found, nodes=nodes, channels=channels)
 
 
 # --- formatting -----------------------------------------------------------------------------------------------------
 def text(report: ClusterReport) -> str:
-    """Format the report as tables."""
-    parts = [f"cluster {report.cluster_id}\n", table(_NODE_HEAD, (_node_row(one) for one in report.nodes))]
-    channels = ((one.name, str(one.owner or "none"), str(one.term)) for one in report.channels)
-    parts.append(table(("channel", "owner", "term"), channels))
-    parts.append(table(_SHARD_HEAD, (_shard_row(one) for one in report.shards)))
+    """Format the report as `elanus status SERVER` does, followed by the locations."""
     locations = sorted(
         (segment, one.record.node_id) for one in report.nodes if one.held for segment in one.held.segments
     )
-    parts.append(table(("segment", "on query node"), ((str(segment), str(node)) for segment, node in locations)))
-    parts.append(table(("etcd", "version", "file", "writes end at"), (_member_row(one) for one in report.etcd)))
-    parts.append(table(("node", "certificate", "expires"), _certificate_rows(report.nodes)))
-    if report.store is not None:
-        parts += [collections_and_jobs(report.store), memory_table(report.store.nodes)]
-        parts += [
-            f"{one.severity}: {one.message}\n" for one in report.store.warnings if one.kind not in _SHOWN_OTHERWISE
-        ]
-    parts += [f"{one.line()}\n" for one in report.conditions]
-    parts += [f"warning: {one.warning}\n" for one in report.etcd if one.warning]
-    parts += [f"warning: {one}\n" for one in report.warnings]
+    addresses = (
+        (str(one.record.node_id), one.record.location, "" if one.process is None else one.process.client_address)
+        for one in report.nodes
+    )
+    parts = (
+        status_text(f"cluster {report.cluster_id}", report.store or _without_coordinator(report)),
+        table(("node", "address", "clients"), addresses),
+        table(_SHARD_HEAD, map(_shard_row, report.shards)),
+        table(("segment", "on query node"), ((str(segment), str(node)) for segment, node in locations)),
+        table(("etcd", "version", "file", "writes end at"), map(_member_row, report.etcd)),
+        table(("node", "certificate", "expires"), _certificate_rows(report.nodes)),
+        "".join(f"warning: {one.warning}\n" for one in report.etcd if one.warning),
+    )
     return "\n".join(part for part in parts if part)
 
 
@@ -247,29 +277,10 @@ def json(report: ClusterReport) -> str:
     return msgspec.json.format(msgspec.json.encode(report), indent=2).decode() + "\n"
 
 
-_SHOWN_OTHERWISE = (*ConditionKind, "certificate", "open_port", "node_silent", "channel_unowned")
-_NODE_HEAD = ("node", "role", "state", "up", "memory", "segments", "address", "clients")
 _SHARD_HEAD = (
-    *("shard", "collection", "owner", "manifest", "served", "growing rows", "growing bytes", "unflushed"),
+    *("shard", "collection", "owner", "term", "manifest", "served", "growing rows", "growing bytes", "unflushed"),
     "followers (behind)",
 )
-
-
-def _node_row(one: NodeReport) -> tuple[str, ...]:
-    process = one.process
-    state = "silent" if process is None else process.fault or ("active" if one.leads else "ready")
-    if one.record.draining:
-        state = "leaving"
-    return (
-        str(one.record.node_id),
-        one.record.role,
-        state,
-        "" if process is None else f"{process.up_s:.0f} s",
-        "" if process is None else f"{process.resident_bytes / 2**20:.0f} MiB",
-        "" if one.held is None else f"{len(one.held.segments)} ({one.held.memory_bytes / 2**20:.0f} MiB)",
-        one.record.location,
-        "" if process is None else process.client_address,
-    )
 
 
 def _shard_row(one: ShardReport) -> tuple[str, ...]:
@@ -279,6 +290,7 @@ def _shard_row(one: ShardReport) -> tuple[str, ...]:
         one.vchannel,
         one.collection,
         str(one.owner or "none"),
+        str(one.term),
         str(one.manifest_version),
         served,
         "" if status is None else str(sum(status.row_counts.values())),

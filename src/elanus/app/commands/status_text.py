@@ -17,14 +17,18 @@ _SPANS: Final = ((86400, "d"), (3600, "h"), (60, "min"))
 def status_text(target: str, report: StatusReport, earlier: StatusReport | None = None) -> str:
     """Format the whole report. Requests count from the `earlier` report, or else from the start."""
     totals = report.totals
-    head = (
-        f"{target}: {report.health} (Elanus {report.version}, {report.mode})\n"
-        f"{totals.collections:,} collections, {totals.rows:,} rows, {size(totals.disk_bytes)} in files, "
-        f"{size(totals.growing_bytes)} unflushed\n"
+    release = f" (Elanus {report.version}, {report.mode})" if report.version else ""
+    head = f"{target}: {report.health}{release}\n"
+    if is_complete := report.health != "unavailable":
+        head += (
+            f"{totals.collections:,} collections, {totals.rows:,} rows, {size(totals.disk_bytes)} in files, "
+            f"{size(totals.growing_bytes)} unflushed\n"
+        )
+    warnings = "".join(
+        f"{one.severity}: {one.message}\n" + f"  {one.advice}\n" * bool(one.advice) for one in report.warnings
     )
-    warnings = "".join(f"{one.severity}: {one.message}\n  {one.advice}\n" for one in report.warnings)
     channels = (
-        (one.name, str(one.owner or "none"), str(one.shards), size(one.wal_bytes), one.pinned_by)
+        (one.name, str(one.owner or "none"), str(one.shards), size(one.wal_bytes) if is_complete else "", one.pinned_by)
         for one in report.channels
     )
     parts = (

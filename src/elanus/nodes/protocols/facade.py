@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from elanus.base.compat import MemberAlias
 from elanus.base.errors import check
 
 
-def bind_calls(role: object, protocol: type, services: Sequence[object]) -> None:
-    """Give `role` each call of `protocol`, bound to the service whose class defines it.
+def bind_calls(
+    role: object, protocol: type, services: Sequence[object], functions: Mapping[str, object] | None = None
+) -> None:
+    """Give `role` each call of `protocol`, bound to the service whose class defines it, or from `functions`.
 
-    Raises InvariantError unless exactly one service defines each call."""
+    Raises InvariantError unless each call is defined exactly once."""
     for name, _ in inspect.getmembers(protocol, inspect.iscoroutinefunction):
-        defining = [service for service in services if _defines(type(service), name)]
+        defining = [getattr(service, name) for service in services if _defines(type(service), name)]
+        defining += [functions[name]] if functions and name in functions else []
         check(len(defining) == 1, f"{len(defining)} services define {protocol.__name__}.{name}")
-        setattr(role, name, getattr(defining[0], name))
+        setattr(role, name, defining[0])
 
 
 def _defines(service: type, name: str) -> bool:

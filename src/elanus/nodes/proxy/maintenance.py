@@ -1,12 +1,9 @@
-"""Serves flushes, compactions and statistics about a collection's segments."""
+"""Serves flushes and statistics about a collection's segments."""
 
 from __future__ import annotations
 
 from elanus.model.requests import (
     CollectionRequest,
-    CompactionState,
-    CompactReply,
-    CompactRequest,
     FlushedCollection,
     FlushRequest,
     FlushStateRequest,
@@ -24,7 +21,7 @@ from elanus.nodes.proxy.writes.flush import Flusher
 
 
 class Maintenance:
-    """The calls that seal, compact and count segments."""
+    """The calls that seal and count segments."""
 
     def __init__(self, coordinator: Coordinator, cache: CollectionCache, flusher: Flusher) -> None:
         self._coordinator = coordinator
@@ -47,17 +44,6 @@ class Maintenance:
     async def partition_row_count(self, request: PartitionRequest) -> int:
         check_collection(request)
         return await self._flusher.partition_row_count(request)
-
-    async def compact(self, request: CompactRequest) -> CompactReply:
-        check_collection(request)
-        return await self._coordinator.compact(resolve_database(request))
-
-    async def compaction_state(self, compaction_id: int) -> CompactionState:
-        return await self._coordinator.compaction_state(compaction_id)
-
-    async def compaction_tasks(self, request: CollectionRequest) -> CompactionState:
-        check_collection(request)
-        return await self._coordinator.compaction_tasks(resolve_database(request))
 
     async def list_segments(self, request: CollectionRequest) -> tuple[SegmentInfo, ...]:
         if not request.collection_id:

@@ -15,7 +15,6 @@ from elanus.model.status import (
     CRITICAL,
     LogLevel,
     RequestCounts,
-    SegmentList,
     SettingList,
     SlowQueryList,
     StatusReport,
@@ -24,7 +23,6 @@ from elanus.model.status import (
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.cache import CollectionCache
-from elanus.nodes.proxy.ddl.names import check_collection, resolve_database
 
 REPORT_S_MAX: Final = 5.0
 """How long a status request waits for the coordinator, which is less than a failover may take."""
@@ -64,10 +62,6 @@ class MonitoringCalls:
             nodes=(own.node,),
             requests=RequestCounts(methods=own.requests),
         )
-
-    async def segment_list(self, request: CollectionRequest) -> SegmentList:
-        check_collection(request)
-        return await self._coordinator.segment_list(resolve_database(request))
 
     async def slow_query_list(self, request: CollectionRequest) -> SlowQueryList:
         queries = await self._coordinator.slow_queries()

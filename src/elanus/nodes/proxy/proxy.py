@@ -30,15 +30,12 @@ from elanus.nodes.proxy.admission import CallAdmission
 from elanus.nodes.proxy.backups import StoredFiles
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.ddl.access import AccessCalls
-from elanus.nodes.proxy.ddl.aliases import AliasDdl
 from elanus.nodes.proxy.ddl.collections import CollectionDdl
 from elanus.nodes.proxy.ddl.databases import DatabaseDdl
 from elanus.nodes.proxy.ddl.file_resources import FileResources
-from elanus.nodes.proxy.ddl.imports import ImportCalls
+from elanus.nodes.proxy.ddl.forwarding import FORWARDED, forward
 from elanus.nodes.proxy.ddl.indexes import IndexDdl
 from elanus.nodes.proxy.ddl.partitions import PartitionDdl
-from elanus.nodes.proxy.ddl.resource_groups import ResourceGroupCalls
-from elanus.nodes.proxy.ddl.snapshots import SnapshotCalls
 from elanus.nodes.proxy.explain.service import Explainer
 from elanus.nodes.proxy.maintenance import Maintenance
 from elanus.nodes.proxy.monitoring import MonitoringCalls
@@ -56,7 +53,7 @@ from elanus.quotas.rates import NO_LIMITS, QuotaLimits
 
 
 class Proxy(Frontend, ProxyCache):
-    """Serves clients. Each call of `Frontend` is bound to the one service that defines it.
+    """Serves clients. Each call of `Frontend` is bound to the one service that defines it, or is forwarded.
 
     `streaming_nodes` maps node ids to streaming nodes and may change while the proxy runs. `objects` enables the
     backup API and file resources. `monitor` is that of the proxy's process.
@@ -97,12 +94,8 @@ class Proxy(Frontend, ProxyCache):
             DatabaseDdl(coordinator),
             CollectionDdl(coordinator, cache, services, flusher, self.file_resources),
             PartitionDdl(coordinator, cache),
-            AliasDdl(coordinator),
             IndexDdl(coordinator, cache),
             AccessCalls(runtime, coordinator),
-            ResourceGroupCalls(coordinator),
-            ImportCalls(coordinator),
-            SnapshotCalls(coordinator),
             self._writer,
             Upserter(runtime, routes, ids, reader),
             reads,
@@ -110,7 +103,7 @@ class Proxy(Frontend, ProxyCache):
             Maintenance(coordinator, cache, flusher),
             ServerStatus(coordinator, routes, self._admission),
         )
-        bind_calls(self, Frontend, parts)
+        bind_calls(self, Frontend, parts, {name: forward(coordinator, name) for name in FORWARDED})
 
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection from the cache (0: all collections)."""

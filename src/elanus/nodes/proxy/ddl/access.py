@@ -10,7 +10,7 @@ from elanus.access.changes import ChangePassword, CreateRole, CreateUser, Descri
 from elanus.access.errors import PrivilegeGroupNameError, WrongPasswordError
 from elanus.access.grants import ChangeGroup, CreateGroup
 from elanus.access.passwords import check_password, check_user_name, hash_password, matches
-from elanus.access.policy import Policy, User
+from elanus.access.policy import User
 from elanus.access.restore import PolicyChange, RestorePolicy
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import BadParameterError
@@ -29,9 +29,6 @@ class AccessCalls:
         self._runtime = runtime
         self._coordinator = coordinator
         self._passwords = asyncio.Lock()
-
-    async def policy(self) -> Policy:
-        return await self._coordinator.policy()
 
     async def change_policy(self, request: PolicyChange) -> None:
         if isinstance(request, CreateRole):

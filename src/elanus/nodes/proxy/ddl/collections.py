@@ -23,7 +23,6 @@ from elanus.model.requests import (
     CollectionRequest,
     CreateCollectionRequest,
     FlushRequest,
-    ListCollectionsRequest,
     RenameCollectionRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE
@@ -100,9 +99,6 @@ class CollectionDdl:
         schema = with_shown_defaults(entry.schema, entry.timezone)
         return msgspec.structs.replace(entry.view.description, schema=schema)
 
-    async def list_collections(self, request: ListCollectionsRequest) -> tuple[CollectionReply, ...]:
-        return await self._coordinator.list_collections(resolve_database(request))
-
     async def rename_collection(self, request: RenameCollectionRequest) -> None:
         check_known_name(request)
         check_collection_name(request.new_name)
@@ -154,7 +150,3 @@ class CollectionDdl:
         await self._coordinator.change_schema(resolve_database(checked))
         if comes:  # Compaction backfills the outputs, but only in sealed segments.
             await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
-
-    async def truncate_collection(self, request: CollectionRequest) -> None:
-        check_collection(request)
-        await self._coordinator.truncate_collection(resolve_database(request))

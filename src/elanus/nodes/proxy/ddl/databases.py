@@ -22,7 +22,6 @@ from elanus.nodes.proxy.ddl.properties import (
     check_any_properties,
     check_cipher_unchanged,
 )
-from elanus.quotas.storage import StoredSize
 
 
 class DatabaseDdl:
@@ -41,12 +40,6 @@ class DatabaseDdl:
         if request.database == DEFAULT_DATABASE:
             raise RequestError("can not drop default database")
         await self._coordinator.drop_database(request)
-
-    async def list_databases(self) -> tuple[DatabaseReply, ...]:
-        return await self._coordinator.list_databases()
-
-    async def stored_sizes(self) -> tuple[StoredSize, ...]:
-        return await self._coordinator.stored_sizes()
 
     async def describe_database(self, request: DatabaseRequest) -> DatabaseReply:
         name = request.database or DEFAULT_DATABASE

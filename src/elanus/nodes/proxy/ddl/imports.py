@@ -1,12 +1,11 @@
-"""The proxy's bulk import calls, with Milvus's error messages."""
+"""Validates bulk imports, with Milvus's error messages."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from elanus.model.errors import ImportFailedError, UnsupportedError
-from elanus.model.imports import WAIT_FOR_INDEX, ImportJobReply, ImportJobsRequest, ImportRequest, timeout_s_of
-from elanus.nodes.protocols.contracts import Coordinator
+from elanus.model.imports import WAIT_FOR_INDEX, ImportRequest, timeout_s_of
 from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
 from elanus.objects import paths
 from elanus.rows.files import kind_of
@@ -26,38 +25,28 @@ IDLE_OPTIONS: Final = {
 """Options that are accepted only with these values, which match the default behaviour."""
 
 
-class ImportCalls:
-    """Validates bulk imports and reports their jobs."""
-
-    def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
-
-    async def begin_import(self, request: ImportRequest) -> int:
-        check_collection(request)
-        if request.partition:
-            check_partition_name(request.partition)
-        if not request.groups or not all(request.groups):
-            raise ImportFailedError("unexpected file type, files=[]")
-        if len(request.groups) > FILES_MAX:
-            raise ImportFailedError(
-                f"The max number of import files should not exceed {FILES_MAX}, but got {len(request.groups)}"
-            )
-        names = [name for group in request.groups for name in group]
-        if sum(len(text.encode()) for text in (*names, *request.options.values())) > NAME_BYTES_MAX:
-            raise ImportFailedError(f"the names of the files and the options have more than {NAME_BYTES_MAX} bytes")
-        for group in request.groups:
-            kind_of(group)
-        unknown = next((name for name in names if paths.imported(name) is None), None)
-        if unknown is not None:
-            raise ImportFailedError(
-                f"{unknown} is not a file to import: give a path in the server's object store, without hidden parts"
-            )
-        _check_options(request)
-        return await self._coordinator.begin_import(request)
-
-    async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]:
-        check_collection(request, names_one=False)
-        return await self._coordinator.import_jobs(request)
+def check_import(request: ImportRequest) -> None:
+    """Validate the files and options of a bulk import."""
+    check_collection(request)
+    if request.partition:
+        check_partition_name(request.partition)
+    if not request.groups or not all(request.groups):
+        raise ImportFailedError("unexpected file type, files=[]")
+    if len(request.groups) > FILES_MAX:
+        raise ImportFailedError(
+            f"The max number of import files should not exceed {FILES_MAX}, but got {len(request.groups)}"
+        )
+    names = [name for group in request.groups for name in group]
+    if sum(len(text.encode()) for text in (*names, *request.options.values())) > NAME_BYTES_MAX:
+        raise ImportFailedError(f"the names of the files and the options have more than {NAME_BYTES_MAX} bytes")
+    for group in request.groups:
+        kind_of(group)
+    unknown = next((name for name in names if paths.imported(name) is None), None)
+    if unknown is not None:
+        raise ImportFailedError(
+            f"{unknown} is not a file to import: give a path in the server's object store, without hidden parts"
+        )
+    _check_options(request)
 
 
 def _check_options(request: ImportRequest) -> None:

@@ -10,14 +10,14 @@ from elanus.index.errors import IndexParameterError, IndexTypeNotServedError
 from elanus.index.registry import ignored_build_parameters, validate_definition
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.index import NESTED, path_in
-from elanus.model.requests import CreateIndexRequest, IndexReply, IndexRequest
+from elanus.model.requests import CreateIndexRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.isolation import check_isolated_index
-from elanus.nodes.proxy.ddl.names import check_collection, check_index_name, check_known_name, resolve_database
+from elanus.nodes.proxy.ddl.names import check_index_name, check_known_name, resolve_database
 from elanus.rows.schema import validate_added_field
 
 
@@ -77,7 +77,7 @@ def _default_name(entry: CollectionEntry, field: FieldSchema, path: tuple[str, .
 
 
 class IndexDdl:
-    """Creates, describes and drops indexes."""
+    """Creates indexes."""
 
     def __init__(self, coordinator: Coordinator, cache: CollectionCache) -> None:
         self._coordinator = coordinator
@@ -87,11 +87,3 @@ class IndexDdl:
         check_known_name(request)
         entry = await self._cache.get(request)
         await self._coordinator.create_index(resolve_database(checked_index(entry, request)))
-
-    async def describe_index(self, request: IndexRequest) -> tuple[IndexReply, ...]:
-        check_collection(request)
-        return await self._coordinator.describe_index(resolve_database(request))
-
-    async def drop_index(self, request: IndexRequest) -> None:
-        check_collection(request)
-        await self._coordinator.drop_index(resolve_database(request))

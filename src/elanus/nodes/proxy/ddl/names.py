@@ -40,6 +40,13 @@ def check_collection(request: CollectionRequest, *, names_one: bool = True) -> N
         check_collection_name(request.collection)
 
 
+def check_resource_group_name(name: str) -> None:
+    """Validate the name of a new resource group."""
+    fault = name_fault("resource group", name) if name else "resource group name couldn't be empty"
+    if fault:
+        raise BadParameterError(f"Invalid resource group name {name}. {fault}")
+
+
 def check_alias(name: str) -> None:
     """Validate an alias, by the rules for collection names."""
     if not name:

@@ -44,7 +44,7 @@ WRAPPERS = {
     "faiss": ("index/",),
     "sqlite3": ("meta/sqlite.py",),
     "pymilvus": ("exchange/", "client/", "app/embedded.py", "app/commands/"),
-    "rich": ("app/commands/demo.py", "app/commands/tables.py"),
+    "rich": ("app/commands/demo.py", "app/commands/index_wait.py", "app/commands/tables.py"),
     "uvloop": ("base/platform/",),
     "numba": ("base/jit.py", "base/native/compiler.py"),
     "llvmlite": ("base/native/compiler.py", "index/native/simd.py"),
@@ -130,6 +130,7 @@ PLATFORM_EXEMPT = {
 LAZY_IMPORTS = {
     "base/jit.py": {"numba"},
     "app/embedded.py": {"pymilvus", "grpc"},
+    "app/commands/index_wait.py": {"pymilvus", "rich"},
     "app/commands/tables.py": {"pymilvus", "rich"},
     "exchange/delimited.py": {"charset_normalizer"},
     "exchange/lancedb_chroma.py": {"chromadb", "lancedb"},

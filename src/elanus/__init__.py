@@ -2,21 +2,21 @@
 
 `elanus.connect("./demo.db")` returns a `pymilvus.MilvusClient` for a local directory or a server's URL, and
 `elanus.connect_async` an `AsyncMilvusClient`. `elanus.address("./demo.db")` returns a directory's URI for libraries
-that create their own client. `elanus serve` runs a server. `elanus.write` and `elanus.read` transfer pandas, Polars
-or Arrow tables to and from any Milvus server.
+that create their own client, and `elanus.stop` ends the process that serves it. `elanus serve` runs a server.
+`elanus.write` and `elanus.read` transfer pandas, Polars or Arrow tables to and from any Milvus server.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from elanus.app.embedded import address, connect, connect_async
+from elanus.app.embedded import address, connect, connect_async, stop
 from elanus.base import compat
 
 if TYPE_CHECKING:
     from elanus.exchange import read, write
 
 __version__ = "0.1.0"
-__all__ = ["__version__", "address", "connect", "connect_async", "read", "write"]
+__all__ = ["__version__", "address", "connect", "connect_async", "read", "stop", "write"]
 
 compat.install()
 

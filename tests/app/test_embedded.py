@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pymilvus
 import pytest
@@ -28,8 +29,11 @@ import elanus
 from elanus.app import embedded_link
 from elanus.app.cli import main
 from elanus.app.commands import tables
-from elanus.app.embedded_endpoint import runtime_directory
+from elanus.app.embedded_endpoint import join_helper, runtime_directory
+from elanus.app.server.data_directory import lock_directory
+from elanus.app.server.embedded_jobs import SILENT_CPU_S_MAX, STALL_S, ProgressWatch
 from elanus.base.errors import ElanusError, InUseError, StorageError
+from elanus.base.process.directory_lock import DirectoryLock
 from elanus.exchange import bulk_import, file_readers
 
 pytestmark = pytest.mark.slow
@@ -115,6 +119,89 @@ def test_rows_persist_after_embedded_server_exits(folder: Path) -> None:
     client = elanus.connect(folder)
     assert count(client) == 10
     assert helper_pid(folder) != pid
+    client.close()
+
+
+def write_vectors(client: Any, row_count: int) -> None:
+    index = client.prepare_index_params("vector", index_type="IVF_FLAT", metric_type="L2", params={"nlist": 8})
+    schema = client.create_schema().add_field("id", pymilvus.DataType.INT64, is_primary=True)
+    schema.add_field("vector", pymilvus.DataType.FLOAT_VECTOR, dim=128)
+    client.create_collection(f"rows{row_count}", schema=schema, index_params=index)
+    vectors = np.random.default_rng(1).random((row_count, 128), np.float32)
+    elanus.write(client, f"rows{row_count}", {"id": np.arange(row_count), "vector": vectors})
+
+
+def test_helper_indexes_a_long_wal_before_it_exits(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ELANUS_EMBEDDED_FINISH_JOBS", "true")
+    client = elanus.connect(folder)
+    write_vectors(client, 3000)
+    write_vectors(client, 10)
+    pid = helper_pid(folder)
+    client.close()
+    assert eventually(lambda: is_gone(pid))
+    assert len(list(folder.rglob("index-*"))) == len(list(folder.rglob("vector-*"))) == 1
+
+
+def test_helper_does_not_bring_a_removed_directory_back(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ELANUS_EMBEDDED_FINISH_JOBS", "true")
+    client = elanus.connect(folder)
+    write_vectors(client, 3000)
+    pid = helper_pid(folder)
+    shutil.rmtree(folder)
+    client.close()
+    assert eventually(lambda: is_gone(pid)) and not folder.exists()
+
+
+def test_helper_waits_only_for_jobs_that_progress() -> None:
+    def stalls_at(state: Callable[[int], int], cpu_share: float) -> int | None:
+        watch = ProgressWatch()
+        return next((now for now in range(5000) if watch.is_stalled(state(now), now, cpu_share * now)), None)
+
+    assert stalls_at(lambda now: now // 20, 0) is None
+    assert stalls_at(lambda now: now // 600, 1) is None
+    assert stalls_at(lambda _: 0, 0.001) == STALL_S + 1
+    assert stalls_at(lambda now: now % 2, 0) == STALL_S + 2
+    assert stalls_at(lambda _: 0, 1) == SILENT_CPU_S_MAX + STALL_S + 1
+
+
+def test_stop_ends_the_helper_unless_another_process_uses_it(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ELANUS_EMBEDDED_IDLE_EXIT_S", "600")
+    assert not elanus.stop(folder) and not folder.exists()
+    client = elanus.connect(folder)
+    elanus.address(folder)
+    make_notes(client)
+    client.insert("notes", rows(0, 10))
+    joined = join_helper(runtime_directory(os.path.realpath(folder)))
+    assert joined is not None
+    with joined[0], pytest.raises(InUseError, match="has clients"):
+        elanus.stop(folder)
+    assert elanus.stop(folder)
+    DirectoryLock.acquire(str(folder)).release()
+    assert not elanus.stop(folder)
+    assert count(client) == 10
+    client.close()
+
+
+def test_helper_without_a_client_gives_way(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ELANUS_EMBEDDED_IDLE_EXIT_S", "600")
+    client = elanus.connect(folder)
+    with pytest.raises(InUseError, match="has clients"):
+        lock_directory(str(folder))
+    client.close()
+    lock_directory(str(folder)).release()
+    elanus.connect(folder).close()
+    main(["check", str(folder)])
+    assert not elanus.stop(folder)
+
+
+@pytest.mark.parametrize("flags", [(), ("--no-wait",)])
+def test_import_ends_flushed_and_indexed(folder: Path, tmp_path: Path, flags: tuple[str, ...]) -> None:
+    table = tmp_path / "notes.jsonl"
+    table.write_text("".join(json.dumps(row) + "\n" for row in rows(0, 1500)))
+    client = elanus.connect(folder)
+    main(["import", str(table), "--to", str(folder), "--yes", *flags])
+    index = client.describe_index("notes", "vector")
+    assert index["total_rows"] == 1500 and (flags or index["state"] == "Finished")
     client.close()
 
 

@@ -152,3 +152,28 @@ def test_clean_stops_and_single_deaths_do_not_add_up() -> None:
             assert await client.count() == 3
 
     run(scenario, parts=journaled)
+
+
+@pytest.mark.parametrize("is_attended_again", [False, True])
+def test_deaths_count_only_while_the_process_is_attended(is_attended_again: bool) -> None:
+    made: list[Roles] = []
+
+    def parts(context: ProcessContext) -> Roles:
+        made.append(journaled(context))
+        return made[-1]
+
+    async def scenario(world: World) -> None:
+        with Trap(DataNode, "build") as trap:
+            await flushed(world, ROW_COUNT, "IVF_FLAT")
+            for attempt in (1, 2):
+                while trap.entries < attempt:
+                    await world.sleep(0.5)
+                made[-1].set_unattended(True)
+                made[-1].set_unattended(not is_attended_again)
+                await trap.spring(world)
+        await world.restart()
+        await world.sleep(30)
+        (index,) = await world.proxy.describe_index(IndexRequest(collection="c"))
+        assert index.state is (IndexStatus.FAILED if is_attended_again else IndexStatus.FINISHED)
+
+    run(scenario, parts=parts)

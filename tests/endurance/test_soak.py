@@ -87,9 +87,9 @@ def _disabled(owner: object, name: str, result: object = None) -> Callable[[pyte
 def _no_age_limit(patch: pytest.MonkeyPatch) -> None:
     flush_later = FlushPolicy._flush_later
 
-    async def only_when_idle(self: Any, shard: Any) -> None:
+    async def only_when_idle(self: Any, shard: Any, *ages_s: float) -> None:
         self._limits = msgspec.structs.replace(self._limits, log_age_s_max=NEVER)
-        await flush_later(self, shard)
+        await flush_later(self, shard, *ages_s)
 
     patch.setattr(FlushPolicy, "_flush_later", only_when_idle)
 

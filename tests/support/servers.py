@@ -133,9 +133,13 @@ _start_helper = embedded_link.start_helper
 
 
 def start_helper(directory: str, socket_dir: str, verdict: int) -> None:
-    """Start the embedded server through the fork server; replaces `elanus.app.embedded_link.start_helper`."""
+    """Start the embedded server through the fork server; replaces `elanus.app.embedded_link.start_helper`.
+
+    Unless a test asks for it, the helper finishes no jobs, which would compete with later tests.
+    """
+    environment = {"ELANUS_EMBEDDED_FINISH_JOBS": "false", **os.environ}
     if forked.serves(os.environ):
-        forked.Forked([forked.HELPER, directory, socket_dir], verdict, os.environ).stdout.close()
+        forked.Forked([forked.HELPER, directory, socket_dir], verdict, environment).stdout.close()
     else:
         _start_helper(directory, socket_dir, verdict)
 

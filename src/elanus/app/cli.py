@@ -64,6 +64,10 @@ SERVE = (
     "Ctrl-C or SIGTERM stops it after in-flight calls finish. Settings come from the defaults, the "
     "--config file, ELANUS_* variables and these options, each overriding the previous."
 )
+STOP = (
+    "Stop the helper process that serves an embedded store, so that its directory can be copied or removed. "
+    "Fails while the store has a client."
+)
 DEMO = "Start a server, load 7,000 Debian packages, and run semantic searches on them, with and without filters."
 LIST = "List every setting with its default, bounds and environment variable."
 
@@ -103,6 +107,7 @@ def parser() -> argparse.ArgumentParser:
     top.add_argument("--version", action="version", version=version, help="show the version and exit")
     commands = top.add_subparsers(metavar="COMMAND", required=True)
     _add_serve(commands.add_parser("serve", help="run a standalone server", description=SERVE))
+    _add_stop(commands.add_parser("stop", help="stop the helper process of an embedded store", description=STOP))
     cluster_args.add(commands)
     migrate_args.add(commands)
     backup_args.add(commands)
@@ -121,6 +126,15 @@ def parser() -> argparse.ArgumentParser:
 def _add_serve(command: argparse.ArgumentParser) -> None:
     flags.add(command, *FLAGS)
     command.set_defaults(action=_serve)
+
+
+def _add_stop(command: argparse.ArgumentParser) -> None:
+    command.add_argument("directory", metavar="DIR", help="the directory that was passed to elanus.connect")
+    command.set_defaults(action=_stop)
+
+
+def _stop(args: argparse.Namespace) -> None:
+    sys.stdout.write("The helper has stopped.\n" if elanus.stop(args.directory) else "No helper is running.\n")
 
 
 def _add_demo(command: argparse.ArgumentParser) -> None:

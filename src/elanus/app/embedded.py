@@ -3,8 +3,9 @@
 `elanus.address("./demo.db")` returns a URI for the same store, for libraries that create their own client.
 
 A helper process (`app.server.embedded_server`) serves the directory to this user alone. The first client starts it,
-further clients from any process join it, and it exits ten seconds after the last one. This module is the client
-side and runs in the user's process: it is synchronous, imports `pymilvus` on first use, and never imports the server.
+further clients from any process join it, and it exits after the last one, once it has finished its index builds. This
+module is the client side and runs in the user's process: it is synchronous, imports `pymilvus` on first use, and never
+imports the server.
 
 Each client has an `embedded_link.HelperLink`, so that its next call restarts a helper that was killed. Direct
 connections check the link when they are opened (`client.connector`), and `Reviver` does before every gRPC call.
@@ -29,7 +30,8 @@ import weakref
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from elanus.app.embedded_link import HelperLink, keep_serving, link_to
+from elanus.app.embedded_endpoint import stop_helper
+from elanus.app.embedded_link import HelperLink, keep_serving, leave_helper, link_to, store_directory
 from elanus.base.errors import ElanusError, OutcomeUnknownError, UnavailableError
 from elanus.client.idempotence import is_idempotent, unknown_outcome_text
 
@@ -50,7 +52,7 @@ def connect(path: str | os.PathLike[str], **options: Any) -> ElanusClient:
     """Return a `pymilvus.MilvusClient` for the directory `path`, which is created if missing, or for a server's URL.
 
     `options` are passed to MilvusClient (`token`, `db_name`, …). Any number of processes may connect to one
-    directory, and all see the same data. Close or drop the client to let the helper process exit.
+    directory, and all see the same data. Close or drop the client to let the helper process exit, or call `stop`.
 
     Raises InUseError if a server other than a helper holds the directory, or StorageError if it is unusable.
     """
@@ -133,6 +135,20 @@ def address(path: str | os.PathLike[str]) -> str:
     Raises InUseError if a server other than a helper holds the directory, or StorageError if it is unusable.
     """
     return keep_serving(link_to(path))
+
+
+def stop(path: str | os.PathLike[str]) -> bool:
+    """Stop the helper process of the directory `path`, so that it can be copied or removed. Return whether one ran.
+
+    Returns once the helper has exited. No acknowledged write is lost, and an unfinished index build starts again with
+    the next helper. The calling process's own clients are disconnected; their next call starts a new helper. A URI from
+    `address` stops working until `address` is called again.
+
+    Raises InUseError if another process has a client.
+    """
+    directory = store_directory(path)
+    leave_helper(directory)
+    return stop_helper(directory)
 
 
 class Reviver:

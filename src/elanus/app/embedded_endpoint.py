@@ -19,10 +19,12 @@ import contextlib
 import hashlib
 import os
 import socket
+import time
 from typing import Final, NamedTuple
 
-from elanus.base.errors import StorageError
+from elanus.base.errors import InUseError, StorageError
 from elanus.base.platform import SYSTEM
+from elanus.base.process.directory_lock import LOCK_FILE_NAME
 
 SERVER_SOCKET: Final = "s"
 PRESENCE_SOCKET: Final = "p"
@@ -33,7 +35,13 @@ GREETING: Final = b"elanus\n"
 """The helper's reply to a presence connection that it has counted."""
 RESPONSE_S_MAX: Final = 10.0
 """Either side of a new presence connection speaks within this time."""
-_PORT_BYTES_MAX: Final = 16
+STOP: Final = b"stop\n"
+"""Sent on a presence connection, asks the helper to exit. It closes the connection, or replies `HAS_CLIENTS`."""
+HAS_CLIENTS: Final = b"clients\n"
+STOP_S_MAX: Final = 120.0
+"""How long a stop waits, also for a helper that is still replaying its WAL."""
+STOP_POLL_S: Final = 0.02
+_NUMBER_BYTES_MAX: Final = 16
 
 # The status lines of a starting helper.
 READY: Final = "elanus-helper: ready"
@@ -92,7 +100,7 @@ def join_helper(runtime_dir: str) -> tuple[socket.socket, HelperEndpoint] | None
     Returns None if no helper is listening. Raises TimeoutError if one is, but does not answer.
     """
     address: str | tuple[str, int]
-    if (port := _presence_port(runtime_dir)) and (endpoint := stored_endpoint(runtime_dir)):
+    if (port := _number_if_locked(f"{runtime_dir}/{PRESENCE_FILE}")) and (endpoint := stored_endpoint(runtime_dir)):
         presence, address = socket.socket(), (LOOPBACK, port)
     elif SYSTEM.has_unix_sockets:
         presence, address = socket.socket(socket.AF_UNIX), f"{runtime_dir}/{PRESENCE_SOCKET}"
@@ -112,17 +120,48 @@ def join_helper(runtime_dir: str) -> tuple[socket.socket, HelperEndpoint] | None
     return None
 
 
-def _presence_port(runtime_dir: str) -> int:
-    """Return the loopback port on which a live helper counts its clients, or 0."""
+def stop_helper(directory: str) -> bool:
+    """Make the helper of a store exit at once, and wait until it has. Return whether there was one.
+
+    Raises InUseError if it has a client or does not exit.
+    """
+    runtime_dir = runtime_directory(SYSTEM.canonical_path(directory))
+    lock_path, deadline = f"{runtime_dir}/{LOCK_FILE_NAME}", time.monotonic() + STOP_S_MAX
+    pid = _number_if_locked(lock_path)
+    if pid in (0, os.getpid()):
+        return False
+    while _number_if_locked(lock_path) == pid:
+        if refusal := _request_stop(runtime_dir) or ("does not exit" if time.monotonic() > deadline else ""):
+            raise InUseError(f"{directory} is in use by process {pid}, the helper of elanus.connect, which {refusal}")
+        time.sleep(STOP_POLL_S)
+    return True
+
+
+def _request_stop(runtime_dir: str) -> str:
+    """Ask a listening helper to exit. Return why it will not, or an empty string."""
     try:
-        descriptor = SYSTEM.open(f"{runtime_dir}/{PRESENCE_FILE}", os.O_RDONLY)
+        if joined := join_helper(runtime_dir):
+            with joined[0] as presence, contextlib.suppress(ConnectionError):
+                presence.settimeout(RESPONSE_S_MAX)
+                presence.sendall(STOP)
+                if presence.recv(len(HAS_CLIENTS)):
+                    return "has clients: close them first"
+    except TimeoutError:
+        return "does not answer"
+    return ""
+
+
+def _number_if_locked(path: str) -> int:
+    """Return the port or process id in a file that a live helper has locked, or else 0."""
+    try:
+        descriptor = SYSTEM.open(path, os.O_RDONLY)
     except FileNotFoundError:
         return 0
     try:
         SYSTEM.lock(descriptor, wait=False, shared=True)
         SYSTEM.unlock(descriptor)
     except BlockingIOError:
-        return int(os.read(descriptor, _PORT_BYTES_MAX) or 0)
+        return int(os.read(descriptor, _NUMBER_BYTES_MAX) or 0)
     finally:
         os.close(descriptor)
     return 0

@@ -12,6 +12,7 @@ import selectors
 import socket
 import threading
 import time
+import weakref
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
@@ -41,6 +42,7 @@ _SERVER_ADDRESS = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://|(?:https?|tcp|grpc|uni
 
 _addressed: dict[tuple[int, str], HelperLink] = {}
 _addressed_lock = threading.Lock()
+_links: weakref.WeakSet[HelperLink] = weakref.WeakSet()
 
 
 def keep_serving(link: HelperLink) -> str:
@@ -56,9 +58,9 @@ def keep_serving(link: HelperLink) -> str:
 
 
 def _keep_alive(link: HelperLink) -> None:
-    """Restart the helper whenever it exits, for the life of this process."""
+    """Restart the helper whenever it exits, until the link is closed."""
     backoff = Backoff(None, REVIVAL_PAUSE_S, REVIVAL_PAUSE_S_MAX)
-    while True:
+    while not link.is_closed:
         try:
             link.ensure()
             link.wait_gone()
@@ -66,6 +68,18 @@ def _keep_alive(link: HelperLink) -> None:
         except ElanusError:
             # The directory is locked by another server or unusable; the library's calls fail meanwhile.
             time.sleep(backoff.next_s())
+
+
+def leave_helper(directory: str) -> None:
+    """Disconnect this process from the helper of a canonical directory, and stop restarting it for `keep_serving`."""
+    with _addressed_lock:
+        for key, link in list(_addressed.items()):
+            if link.directory == directory and key[0] == os.getpid():
+                del _addressed[key]
+                link.close(wakes_waiter=True)
+    for link in list(_links):
+        if link.directory == directory:
+            link.drop()
 
 
 def link_to(path: str | os.PathLike[str]) -> HelperLink:
@@ -112,19 +126,20 @@ class HelperLink:
     """A client's connection to its helper's presence socket. Starts helpers as needed. Thread-safe."""
 
     def __init__(self, directory: str, socket_dir: str) -> None:
-        self._directory = directory
+        self.directory = directory
         self._socket_dir = socket_dir
         self._lock = threading.Lock()
         self._presence: socket.socket | None = None
         self._launched: Launch | None = None
-        self._closed = False
+        self.is_closed = False
         self._endpoint: HelperEndpoint | None = None
+        _links.add(self)
 
     @property
     def endpoint(self) -> HelperEndpoint:
         """The helper's Milvus service. It is known after `ensure`, and never changes."""
         if self._endpoint is None:
-            raise UnavailableError(f"the helper of {self._directory} has not started yet")
+            raise UnavailableError(f"the helper of {self.directory} has not started yet")
         return self._endpoint
 
     @property
@@ -142,7 +157,7 @@ class HelperLink:
         with self._lock:
             self._presence = self._connect_and_greet()
             if self._presence is None:
-                self._launched = Launch(self._directory, self._socket_dir)
+                self._launched = Launch(self.directory, self._socket_dir)
 
     def ensure(self) -> None:
         """Wait until a helper is running, which takes a microsecond if it already is.
@@ -150,7 +165,7 @@ class HelperLink:
         Raises UnavailableError, InUseError or StorageError if none can be started.
         """
         with self._lock:
-            if self._closed:
+            if self.is_closed:
                 raise UnavailableError("this client is closed")
             if self._presence is not None and is_open(self._presence):
                 return
@@ -170,10 +185,13 @@ class HelperLink:
         with self._lock:
             self._disconnect()
 
-    def close(self) -> None:
-        """Stop counting as a client, permanently."""
+    def close(self, *, wakes_waiter: bool = False) -> None:
+        """Stop counting as a client, permanently. `wakes_waiter` ends `wait_gone`, also in forked processes."""
         with self._lock:
-            self._closed = True
+            self.is_closed = True
+            if wakes_waiter and self._presence is not None:
+                with suppress(OSError):
+                    self._presence.shutdown(socket.SHUT_RDWR)
             self._disconnect()
 
     def _disconnect(self) -> None:
@@ -189,7 +207,7 @@ class HelperLink:
             presence = None if self._launched else self._connect_and_greet()
             if presence is not None:
                 return presence
-            launched, self._launched = self._launched or Launch(self._directory, self._socket_dir), None
+            launched, self._launched = self._launched or Launch(self.directory, self._socket_dir), None
             verdict = launched.verdict(deadline)
             if verdict.startswith(REFUSED):
                 raise InUseError(verdict.removeprefix(REFUSED))
@@ -197,23 +215,23 @@ class HelperLink:
                 raise StorageError(verdict.removeprefix(UNUSABLE))
             silent_deaths += not verdict
             if verdict not in (READY, BUSY, "") or silent_deaths > SILENT_DEATHS_MAX:
-                raise UnavailableError(f"the helper of {self._directory} did not start: {verdict or 'it was killed'}")
+                raise UnavailableError(f"the helper of {self.directory} did not start: {verdict or 'it was killed'}")
             if verdict != READY:
                 time.sleep(backoff.next_s())
-        raise UnavailableError(f"the helper of {self._directory} did not start within {START_S_MAX:.0f} s")
+        raise UnavailableError(f"the helper of {self.directory} did not start within {START_S_MAX:.0f} s")
 
     def _connect_and_greet(self) -> socket.socket | None:
         """Return a presence connection that the helper has counted, or None if no helper is listening."""
         try:
             joined = join_helper(self._socket_dir)
         except TimeoutError:
-            raise UnavailableError(f"the helper of {self._directory} is alive but does not answer") from None
+            raise UnavailableError(f"the helper of {self.directory} is alive but does not answer") from None
         if joined is None:
             return None
         presence, endpoint = joined
         if self._endpoint not in (None, endpoint):
             presence.close()
-            raise UnavailableError(f"the helper of {self._directory} had to move to another address; connect again")
+            raise UnavailableError(f"the helper of {self.directory} had to move to another address; connect again")
         self._endpoint = endpoint
         return presence
 

@@ -6,7 +6,8 @@ After `DEATHS_MAX` deaths the job fails instead of running. Markers are not sync
 all that matters here.
 
 The process may have died of something else. So a job with one death runs again only after a pause, and never at the
-same time as another such job of its node. A job that ends, even with an error, clears its record.
+same time as another such job of its node. A job that ends, even with an error, clears its record. A process that
+expects to be killed, such as an embedded store's helper without a client, suspends the journal.
 
 WAL replay has too many steps for a marker each. It appends to a trail file instead, before and after each record, and
 the next start turns an unfinished last step into a marker.
@@ -44,6 +45,9 @@ class CrashJournal:
         self._runtime = runtime
         self._directory = directory
         self._probation = asyncio.Lock()
+        self._is_suspended = False
+        self._markers: set[str] = set()
+        """The markers of the running jobs, which exist unless the journal is suspended."""
         self._deaths: dict[str, list[str]] = {}
         """Markers that earlier processes left, by the digest of their subject."""
         for name in runtime.files.list(directory) if directory else ():
@@ -98,7 +102,9 @@ class CrashJournal:
         if is_suspect:
             await self._runtime.clock.sleep(PROBATION_S)
         async with self._probation if is_suspect else nullcontext():
-            markers = self._mark(subjects)
+            markers = self._marker_names(subjects)
+            self._markers.update(markers)
+            self._mark(markers)
             try:
                 yield
             except Exception:
@@ -107,22 +113,30 @@ class CrashJournal:
             else:
                 self.forget(subjects)
             finally:
-                self._remove(markers)
+                self._markers.difference_update(markers)
+                if not self._is_suspended:
+                    self._remove(markers)
+
+    def set_suspended(self, is_suspended: bool) -> None:
+        """Set whether a death from now on is not counted against the jobs that run then."""
+        if is_suspended != self._is_suspended:
+            self._is_suspended = is_suspended
+            (self._remove if is_suspended else self._mark)(sorted(self._markers))
 
     def forget(self, subjects: Sequence[str]) -> None:
         """Clear the deaths that were counted for these subjects."""
         for subject in subjects:
             self._remove(self._deaths.pop(_digest(subject), ()))
 
-    def _mark(self, subjects: Sequence[str]) -> list[str]:
+    def _marker_names(self, subjects: Sequence[str]) -> list[str]:
+        return [f"{_digest(one)}-{self._runtime.random.token()}" for one in subjects] if self._directory else []
+
+    def _mark(self, markers: Sequence[str]) -> None:
         """Create the markers. A disk that takes none must not keep the job from running."""
-        markers: list[str] = []
-        if self._directory:
+        if not self._is_suspended:
             with suppress(DiskFullError, StorageError):
-                for subject in subjects:
-                    markers.append(f"{_digest(subject)}-{self._runtime.random.token()}")
-                    self._create(markers[-1]).close()
-        return markers
+                for name in markers:
+                    self._create(name).close()
 
     def _create(self, name: str) -> AppendFile:
         if not self._runtime.files.exists(self._directory):
@@ -130,8 +144,8 @@ class CrashJournal:
         return self._runtime.files.create(f"{self._directory}/{name}")
 
     def _remove(self, markers: Sequence[str]) -> None:
-        with suppress(DiskFullError, StorageError):
-            for name in markers:
+        for name in markers:
+            with suppress(DiskFullError, StorageError):
                 self._runtime.files.remove(f"{self._directory}/{name}")
 
 

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import Any
 
+import msgspec
 import pytest
 
+from elanus.app.server.roles import ProcessContext, Roles
 from elanus.meta.records import SHARDS
 from elanus.model.requests import FlushedCollection, FlushRequest, FlushStateRequest
-from elanus.testing.harness.standalone import World
-from tests.nodes.node_calls import Client, rows
+from elanus.testing.harness.standalone import Options, World
+from tests.nodes.node_calls import Client, rows, run
 
 
 async def _flush(client: Client) -> FlushedCollection:
@@ -78,3 +81,26 @@ def test_concurrent_flushes_on_one_channel_do_not_conflict(composed: Any) -> Non
         assert [event.line() for event in world.process.events.recent("flush.failed")] == []
 
     composed(scenario, pchannel_count=1)
+
+
+@pytest.mark.parametrize("keeps_writing", [False, True])
+def test_flush_timers_survive_restarts(keeps_writing: bool) -> None:
+    """No process lives as long as the idle limit or the WAL's age limit, which are both 100 s."""
+
+    def parts(context: ProcessContext) -> Roles:
+        log = msgspec.structs.replace(context.settings.log, age_s_max=100.0 if keeps_writing else 3600.0)
+        return Roles(replace(context, settings=msgspec.structs.replace(context.settings, log=log)))
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows([0]))
+        for number in range(1, 5):
+            assert await _growing_rows(world) > 0
+            if keeps_writing:
+                await client.insert(rows([number]))
+            await world.restart()
+            await world.sleep(30)
+        assert await _growing_rows(world) == 0
+
+    run(scenario, Options(growing_idle_s=100.0), parts=parts)

@@ -16,7 +16,7 @@ import msgspec
 from elanus.app.admin.store_migration import PrintLine, Stores, TransferError, TransferReport, transfer
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_log, open_meta, open_objects
-from elanus.app.server.data_directory import META_NAME, check_directory, lock_directory
+from elanus.app.server.data_directory import META_NAME, check_directory, lock_directory, take_lock
 from elanus.app.server.process import Host
 from elanus.app.server.standalone import Standalone
 from elanus.base.platform import SYSTEM
@@ -79,7 +79,7 @@ async def _local(host: Host, directory: str, lock: DirectoryLock) -> Stores:
 async def _was_moved(settings: Settings, directory: str) -> bool:
     """Return whether an earlier promotion has already marked the directory as moved."""
     host = Host(settings)
-    lock = DirectoryLock.acquire(directory)
+    lock = take_lock(directory)
     try:
         meta = await open_sqlite(host.runtime, f"{directory}/{META_NAME}")
         moved = await fetch(meta, PromotionRecord, PROMOTED)

@@ -23,12 +23,11 @@ from elanus.app.commands.backup import backup_directory
 from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.config.store_urls import open_meta, open_objects
-from elanus.app.server.data_directory import META_NAME
+from elanus.app.server.data_directory import META_NAME, take_lock
 from elanus.app.server.process import Host
 from elanus.base.errors import CorruptedError, InUseError
 from elanus.base.limits import MIB
 from elanus.base.platform import SYSTEM
-from elanus.base.process.directory_lock import DirectoryLock
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.records import NODES
 from elanus.meta.store import MetaStore
@@ -147,7 +146,7 @@ async def _take(runtime: Runtime, args: argparse.Namespace) -> AsyncIterator[_Ta
     if not any(runtime.files.exists(f"{directory}/{name}") for name in (META_NAME, "objects")):
         raise SettingsError(f"{args.store} holds no store: name a data directory, or add --meta for a cluster")
     try:
-        lock = DirectoryLock.acquire(directory)
+        lock = take_lock(directory)
     except InUseError as error:
         raise InUseError(f"{error.message} (`elanus check` also takes the URL of a running server)") from error
     try:

@@ -46,6 +46,7 @@ def add(commands: Any) -> None:
     command.add_argument("--embed", metavar="COLUMN", help="embed this text column with a local model")
     command.add_argument("--words", metavar="COLUMN", help="index this text column for full-text search (BM25)")
     command.add_argument("--skip-bad", metavar="FILE", help="write invalid rows to this file and continue")
+    command.add_argument("--no-wait", action="store_true", help="return before the rows are indexed")
     command.add_argument("--encoding", default="", help="encoding of text files, such as cp1252 (default: detected)")
     command.add_argument("--separator", default="", help="field separator (default: detected)")
     command.add_argument("--decimal", choices=(".", ","), help="decimal mark, as in 1.5 or 1,5 (default: detected)")

@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 import pyarrow as pa
 
 from elanus.app.commands.bucket_files import downloaded, is_in_bucket, uploaded
+from elanus.app.commands.index_wait import flush_and_index
 from elanus.app.embedded import connect
 from elanus.app.embedded_link import store_directory
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
@@ -208,6 +209,7 @@ def _copy_database(args: argparse.Namespace, location: str, database: str, sizes
             with _progress(f"Copying {_full_name(database, name)}", size) as progress:
                 count = copy_collection(source, target, name, new_name, progress)
             _print_progress(f"{count:,} rows are in {_full_name(database, new_name)}.")
+            flush_and_index(target, new_name, waits=not args.no_wait)
 
 
 def _full_name(database: str, name: str) -> str:
@@ -250,6 +252,7 @@ def _import_to(
     )
     if bad.count:
         _print_progress(f"{bad.count:,} rows are in {args.skip_bad} instead, each with its problem.")
+    flush_and_index(client, proposal.collection, waits=not args.no_wait)
 
 
 def _shown(proposal: Proposal, found: SurveyResult, sources: Sequence[TableSource], *, is_there: bool = False) -> str:

@@ -445,8 +445,12 @@ class EmbeddedSettings(Section, frozen=True, kw_only=True):
 
     idle_exit_s: Annotated[
         float,
-        Meta(ge=0.0, le=86400.0, description="Seconds after its last client disconnects at which the helper exits."),
+        Meta(ge=0.0, le=86400.0, description="Seconds for which the helper waits for another client after its last."),
     ] = 10.0
+    finish_jobs: Annotated[
+        bool,
+        Meta(description="Flush a long WAL and finish index builds and compactions before the helper exits."),
+    ] = True
     loopback: Annotated[
         bool,
         Meta(description="Listen on a loopback port with a secret instead of a Unix socket, as always on Windows."),

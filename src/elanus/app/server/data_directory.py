@@ -7,9 +7,11 @@ its data look lost, so Elanus rejects them.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import Final
 
-from elanus.base.errors import StorageError
+from elanus.app.embedded_endpoint import stop_helper
+from elanus.base.errors import InUseError, StorageError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
 
@@ -22,7 +24,16 @@ _SQLITE_MAGIC: Final = b"SQLite format 3\0"
 def lock_directory(directory: str) -> DirectoryLock:
     """Lock a data directory, creating it if missing. Raises InUseError, or StorageError as `check_directory` does."""
     check_directory(directory)
-    return DirectoryLock.acquire(directory, make=True)
+    return take_lock(directory, make=True)
+
+
+def take_lock(directory: str, *, make: bool = False) -> DirectoryLock:
+    """Lock a directory like `DirectoryLock.acquire`. An embedded store's helper that has no client gives way."""
+    with suppress(InUseError):
+        return DirectoryLock.acquire(directory, make=make)
+    with suppress(StorageError):  # Without a usable runtime directory, this user has no helper.
+        stop_helper(directory)
+    return DirectoryLock.acquire(directory, make=make)
 
 
 def is_of_milvus_lite(path: str) -> bool:

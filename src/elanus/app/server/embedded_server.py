@@ -6,14 +6,17 @@ describes the files in `socket_dir`.
 Until it serves, standard error is a pipe to the client that started it. One line on it reports the startup status:
 `READY`, `BUSY` (another helper has the directory, or is about to) or `REFUSED` with the reason.
 
+Without a client, the helper is unattended (`Roles.set_unattended`) and exits at once on request. After
+`embedded.idle_exit_s` it finishes its jobs (`embedded_jobs`) and exits. Until then it accepts new clients.
+
 Races:
 
 1. Two clients start two helpers. LOCK decides; the loser reports `BUSY`, and its client joins the winner.
 2. A client connects while the helper is exiting. The listener is closed first, and a client counts only once it is
    greeted; one that only the kernel accepted reads end-of-file and starts over.
 3. A killed helper left its sockets behind. They are removed only while holding LOCK.
-4. The data directory was deleted or replaced while its helper was idle. The next client is not greeted, the helper
-   exits immediately, and the client starts a new one on the current directory.
+4. The data directory was deleted or replaced while its helper was idle. It exits without finishing its jobs. A
+   client that comes first is not greeted, and starts a new helper on the current directory.
 5. Another program took the loopback port while no helper ran. Clients may have sent it the secret, so the next helper
    takes a new port and a new secret.
 """
@@ -26,14 +29,15 @@ import os
 import secrets
 import socket
 import sys
+import traceback
 from collections.abc import AsyncIterator
-from functools import partial
 
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings
 from elanus.app.embedded_endpoint import (
     BUSY,
     GREETING,
+    HAS_CLIENTS,
     LOOPBACK,
     PRESENCE_FILE,
     PRESENCE_SOCKET,
@@ -41,11 +45,14 @@ from elanus.app.embedded_endpoint import (
     REFUSED,
     RESPONSE_S_MAX,
     SERVER_SOCKET,
+    STOP,
     UNUSABLE,
     HelperEndpoint,
     store_endpoint,
     stored_endpoint,
 )
+from elanus.app.server.embedded_jobs import finish_jobs
+from elanus.app.server.roles import AllRoles
 from elanus.app.server.serve import ServerAddresses, ServerHooks, leave, run
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError, InUseError
@@ -54,6 +61,7 @@ from elanus.base.process.directory_lock import DirectoryLock
 
 LOG_FILE = "log"
 SECRET_BYTES = 24
+DIRECTORY_POLL_S = 0.1
 
 
 def main(data: str, socket_dir: str) -> None:
@@ -61,7 +69,7 @@ def main(data: str, socket_dir: str) -> None:
     os.umask(0o077)
     SYSTEM.use_utf8_output()
     try:
-        lock = DirectoryLock.acquire(socket_dir)
+        DirectoryLock.acquire(socket_dir)  # until the process has ended, which `stop_helper` waits for
     except InUseError:
         _report_status(BUSY)
         return
@@ -69,8 +77,6 @@ def main(data: str, socket_dir: str) -> None:
         _run(data, socket_dir)
     except ElanusError as error:
         _report_status(f"{REFUSED if isinstance(error, InUseError) else UNUSABLE}{error.message}")
-    finally:
-        lock.release()
     leave(0)
 
 
@@ -90,11 +96,7 @@ def _run(data: str, socket_dir: str) -> None:
         flags["server.host"], flags["server.port"] = LOOPBACK, port
     chosen = settings.load(environment=os.environ, flags=flags)
     presence = Presence(chosen, socket_dir, token)
-    run(
-        partial(Standalone.start, token=token, mode="embedded"),
-        chosen,
-        ServerHooks(presence.announce, presence.until_idle),
-    )
+    run(presence.start_server, chosen, ServerHooks(presence.announce, presence.until_idle))
 
 
 def _port_and_token(socket_dir: str) -> tuple[int, str]:
@@ -107,19 +109,26 @@ def _port_and_token(socket_dir: str) -> tuple[int, str]:
 
 
 class Presence:
-    """Counts clients by their open connections, and ends the server after `embedded.idle_exit_s` without any."""
+    """Counts clients by their open connections, and ends the server when it has neither clients nor jobs."""
 
     def __init__(self, chosen: Settings, socket_dir: str, token: str = "") -> None:
         """With a `token`, listen on a loopback port and count only the clients that send it."""
         self._token = token
-        self._idle_exit_s = chosen.embedded.idle_exit_s
+        self._settings = chosen.embedded
+        self._roles: AllRoles | None = None
         self._socket_dir = socket_dir
         self._data = chosen.storage.data
         self._served: tuple[int, int] | None = None
         self._path = f"{socket_dir}/{PRESENCE_SOCKET}"
         self._clients = 0
         self._idle = asyncio.Event()
-        self._timer: asyncio.TimerHandle | None = None
+        self._leaving: asyncio.Task[None] | None = None
+
+    async def start_server(self, chosen: Settings) -> Standalone:
+        """Start the server whose clients are counted."""
+        server = await Standalone.start(chosen, token=self._token, mode="embedded")
+        self._roles = server.roles
+        return server
 
     def announce(self, running: ServerAddresses) -> None:
         """Record a loopback endpoint. READY is reported only once clients can be counted."""
@@ -133,7 +142,11 @@ class Presence:
             self._arm()
             _report_status(READY)
             _redirect_to_log(f"{self._socket_dir}/{LOG_FILE}")
-            await self._idle.wait()
+            try:
+                await self._idle.wait()
+            finally:
+                self._idle.set()
+                self._disarm()
 
     @contextlib.asynccontextmanager
     async def _on_unix_socket(self) -> AsyncIterator[None]:
@@ -170,31 +183,61 @@ class Presence:
             writer.close()
 
     async def _client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._idle.is_set() or _identity(self._data) != self._served:
+        if self._idle.is_set() or self._is_directory_gone():
             self._idle.set()
             writer.close()
             return
         self._clients += 1
         self._disarm()
+        self._set_unattended(False)
         try:
             writer.write(GREETING)
-            with contextlib.suppress(OSError):
-                while await reader.read(64):
-                    pass
+            with contextlib.suppress(OSError, EOFError):
+                if await reader.readexactly(len(STOP)) == STOP:
+                    self._stop_unless_used(writer)
         finally:
             self._clients -= 1
             if not self._clients:
                 self._arm()
             writer.close()
 
+    def _stop_unless_used(self, requester: asyncio.StreamWriter) -> None:
+        if self._clients > 1:
+            requester.write(HAS_CLIENTS)
+        else:
+            self._idle.set()
+
+    def _is_directory_gone(self) -> bool:
+        return _identity(self._data) != self._served
+
+    def _set_unattended(self, is_unattended: bool) -> None:
+        if self._roles is not None:
+            self._roles.set_unattended(is_unattended)
+
     def _arm(self) -> None:
         self._disarm()
-        self._timer = asyncio.get_running_loop().call_later(self._idle_exit_s, self._idle.set)
+        self._set_unattended(True)
+        if not self._idle.is_set():
+            self._leaving = asyncio.create_task(self._leave())
 
     def _disarm(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        if self._leaving is not None:
+            self._leaving.cancel()
+            self._leaving = None
+
+    async def _leave(self) -> None:
+        """Wait for another client, finish the jobs, and end the server, even if that fails. A client cancels this."""
+        await asyncio.sleep(self._settings.idle_exit_s)
+        if self._roles is not None and self._settings.finish_jobs and not self._is_directory_gone():
+            finishing = asyncio.create_task(finish_jobs(self._roles))
+            try:
+                while not finishing.done() and not self._is_directory_gone():
+                    await asyncio.wait([finishing], timeout=DIRECTORY_POLL_S)
+            finally:
+                finishing.cancel()
+            if finishing.done() and (error := finishing.exception()):
+                traceback.print_exception(error)
+        self._idle.set()
 
 
 def _identity(directory: str) -> tuple[int, int] | None:

@@ -95,7 +95,7 @@ def no_boundary(role: object, protocol: type[T]) -> T:
 class AllRoles:
     """All roles, wired up in one process. They serve once the coordinator leads (`Roles.elect_sole_coordinator`).
 
-    `known_coordinator` is the coordinator as its callers see it.
+    `known_coordinator` is the coordinator as its callers see it. For `set_unattended`, see `Roles`.
     """
 
     streaming: StreamingNode
@@ -104,6 +104,7 @@ class AllRoles:
     coordinator: CoordinatorRole
     proxy: Proxy
     known_coordinator: Coordinator
+    set_unattended: Callable[[bool], None] = lambda _: None
 
 
 class Roles:
@@ -122,6 +123,13 @@ class Roles:
             TokenizerAllowlist.allowed = parse_origins(context.settings.models.tokenizers)
         except ValueError as error:
             raise SettingsError(f"a setting of models is wrong: {error}") from error
+        self._crash_journals: list[CrashJournal] = []
+
+    def set_unattended(self, is_unattended: bool) -> None:
+        """Set whether the process runs without a user: it then calls no model, and its death counts against no job."""
+        self.services.models.is_paused = is_unattended
+        for journal in self._crash_journals:
+            journal.set_suspended(is_unattended)
 
     @cached_property
     def services(self) -> Services:
@@ -179,7 +187,9 @@ class Roles:
 
     def data(self) -> DataNode:
         context = self.context
-        return self.data_kind(context.runtime, context.objects, context.building_threads, self.services)
+        node = self.data_kind(context.runtime, context.objects, context.building_threads, self.services)
+        self.monitor.built_rows = node.built_rows
+        return node
 
     def journaled(self, node: DataNode) -> Data:
         """Return the data node as the coordinator is to call it: with its jobs recorded in the crash journal."""
@@ -187,7 +197,8 @@ class Roles:
 
     def _crash_journal(self, role: str) -> CrashJournal:
         directory = self.context.crash_directory
-        return CrashJournal(self.context.runtime, directory and f"{directory}/{role}")
+        self._crash_journals.append(CrashJournal(self.context.runtime, directory and f"{directory}/{role}"))
+        return self._crash_journals[-1]
 
     def proxy(
         self, coordinator: Coordinator, streaming: Mapping[int, Streaming], retry_timeout_s: float = RETRY_DEADLINE_S
@@ -273,7 +284,7 @@ class Roles:
         streaming.connect(known_coordinator, known_query)
         proxy = self.proxy(known_coordinator, known_streaming)
         known_proxies[node_id] = boundary(proxy, ProxyCache)
-        return AllRoles(streaming, query, data, coordinator, proxy, known_coordinator)
+        return AllRoles(streaming, query, data, coordinator, proxy, known_coordinator, self.set_unattended)
 
     async def elect_sole_coordinator(self, node_id: int, coordinator: CoordinatorRole) -> SoleLeadership:
         """Elect the sole coordinator and return once everything is served.

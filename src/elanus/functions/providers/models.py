@@ -31,7 +31,7 @@ from elanus.functions.providers.query_cache import QueryEmbeddingCache
 from elanus.functions.providers.responses import Scores, Vectors, as_scores, as_vectors, checked_scores, checked_vectors
 from elanus.functions.providers.retries import ProviderCalls, run_bounded
 from elanus.model.columns import NUMPY_DTYPES
-from elanus.model.errors import RequestError
+from elanus.model.errors import FunctionUnavailableError, RequestError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 
@@ -54,6 +54,7 @@ class _ModelContext:
     query_cache: QueryEmbeddingCache
     at_once: int
     finished: QueryEmbeddingCache
+    is_paused: Callable[[], bool] = bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +87,8 @@ class Embedder:
             key = (self.identity, are_queries, hashlib.sha256(msgspec.msgpack.encode(batch)).digest())
             found = finished.find(key)
             if found is None:
+                if self.context.is_paused():
+                    raise FunctionUnavailableError("an embedded store calls no model while it has no client")
                 found = await self.call(batch, are_queries)
                 finished.keep(key, found, "")
             vectors[part] = found
@@ -153,12 +156,15 @@ class Models:
         self._allowance = allowance or ProviderPolicy()
         self._calls = ProviderCalls(runtime, within_s, calls_max)
         self._local = LocalModels(runtime)
+        self.is_paused = False
+        """Whether embedding fails as unavailable, so that background work costs nothing while no user is there."""
         # One request gets half of the call slots, so that a large insert does not block searches.
         self._remote_context = _ModelContext(
             runtime.compute,
             QueryEmbeddingCache(budget=runtime.memory),
             max(1, calls_max // 2),
             QueryEmbeddingCache(FINISHED_BYTES_MAX, runtime.memory),
+            lambda: self.is_paused,
         )
         self._local_context = replace(self._remote_context, at_once=1)
 

@@ -17,6 +17,7 @@ from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.runtime.thread_pools import run_in_threads
 from elanus.index.compiled.vamana import Adjacency, VamanaParams, link, link_back, thin
 from elanus.index.contract import Bytes, Floats, Rows
+from elanus.index.progress import report_progress
 from elanus.index.scan.faiss_kernels import library, threads_set
 
 ALPHA: Final = 1.2
@@ -142,6 +143,7 @@ def build_graph(points: Floats, degree: int, list_size: int, threads: int) -> Ad
         _set_edges(graph, batch, out)
         _add_back(points, graph, shape, _back_edges(batch, out), threads)
         done += len(batch)
+        report_progress(done / count)
         size = min(2 * size, BATCH_MAX, max(64, int(count * BATCH_SHARE)))
     bounds = np.linspace(0, count, threads + 1).astype(int)
     run_in_threads([_bound(thin, points, graph, shape, *span) for span in _spans(bounds)])

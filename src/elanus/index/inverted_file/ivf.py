@@ -22,6 +22,7 @@ from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, Sear
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, Declaration
 from elanus.index.file import Effort, Trailer, map_faiss, read_trailer, write
 from elanus.index.parameters import IntegerParameter, Parameter, Setting
+from elanus.index.progress import report_progress
 from elanus.index.scan.faiss_kernels import faiss_metric, library, selector, threads_set
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quiet_clustering, training_rows
 from elanus.index.vectors import normalize
@@ -111,6 +112,7 @@ class IvfType(Declaration):
         lists.cp.seed = TRAIN_SEED
         lists.cp.spherical = metric is Metric.COSINE
         index.train(training_rows(values, max(count, self.training_rows_min(trailer.params))))
+        report_progress(0.5)
         if len(values):
             index.add(values)
         return index

@@ -13,6 +13,7 @@ from elanus.base.runtime.thread_pools import run_in_threads
 from elanus.index.contract import Floats, Rows
 from elanus.index.native.graph import KERNEL, SCRATCH_BYTES_MIN, link_fields, new_scratch, storage_fields
 from elanus.index.native.structs import BYTES, PATH_LEVELS, Graph, Insertion
+from elanus.index.progress import report_progress
 from elanus.index.scan.faiss_kernels import library, run_build_step
 from elanus.model.types import Metric
 
@@ -45,6 +46,7 @@ class _Build:
 
     def __init__(self, index: Any, values: Floats, fields: dict[str, float], levels: np.ndarray, threads: int) -> None:
         self._values, self._levels, self._threads = values, levels, threads
+        self._inserted = 0
         self._ef = min(index.hnsw.efConstruction, len(values))
         self._locks, self._terms = np.zeros(len(values), np.uint8), np.empty(len(values), np.float32)
         stored = storage_fields(index.storage)
@@ -74,7 +76,15 @@ class _Build:
         arrays = {"graph": self._graph, "levels": self._levels, "locks": self._locks, "rows": rows}
         addresses = {name: address_of(array) for name, array in arrays.items()}
         insertion = Insertion.packed(**addresses, count=len(rows), chunk=chunk, ef=self._ef, paths=paths)
+        if not paths:
+            before, taken = self._inserted, insertion.view(np.int64)[:1]
+            self._inserted += len(rows)
+            report_progress(partial(_share_inserted, before, taken, len(rows), len(self._values)))
         run_build_step(partial(run_in_threads, [partial(_take_rows, insertion)] * self._threads), self._values)
+
+
+def _share_inserted(before: int, taken: np.ndarray, round_rows: int, row_count: int) -> float:
+    return (before + min(int(taken[0]), round_rows)) / row_count
 
 
 def _lay_out_levels(links: Any, row_count: int) -> tuple[np.ndarray, Rows]:

@@ -39,6 +39,8 @@ class ProcessMonitor:
         self.describe = describe
         self.requests = requests
         self.settings = settings
+        self.built_rows: Callable[[], dict[int, int]] = dict
+        """The progress of the data node's builds, if the process has one."""
         self.recall: Callable[[], tuple[IndexRecall, ...]] = tuple
         """A proxy registers its measurements here when it is created."""
 
@@ -56,6 +58,7 @@ class ProcessMonitor:
             node=replace(report.node, memory=memory, log_level=self.log_level),
             warnings=(*report.warnings, *_memory_warnings(memory)),
             requests=self.requests(),
+            built_rows=self.built_rows(),
         )
 
     async def own_slow_queries(self) -> tuple[SlowQuery, ...]:

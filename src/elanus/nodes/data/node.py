@@ -24,6 +24,7 @@ from elanus.functions.schema_functions import SchemaFunctions
 from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import Bytes, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
+from elanus.index.progress import BuildProgress
 from elanus.index.registry import build, build_scalar, file_version, find_index_type, resolve
 from elanus.index.vectors import OwnVectors, as_float32
 from elanus.model.channel import Position
@@ -67,11 +68,28 @@ class DataNode:
         self._long, self._short = asyncio.Semaphore(1), asyncio.Semaphore(1)
         self._memory = TaskMemory(runtime.clock, runtime.memory)
         self._importer = Importer(runtime, objects, self._services, self._memory, threads)
+        self._builds: dict[BuildProgress, BuildTask] = {}
+
+    def built_rows(self) -> dict[int, int]:
+        """Return, by index id, about how many rows the running builds have indexed."""
+        rows: dict[int, int] = {}
+        for progress, task in self._builds.items():
+            index_id = task.definition.index_id
+            rows[index_id] = rows.get(index_id, 0) + int(progress.share() * task.entry.row_count)
+        return rows
 
     def _slot(self, estimated_s: float) -> asyncio.Semaphore:
         return self._short if is_short(estimated_s) else self._long
 
     async def build(self, task: BuildTask) -> IndexFile:
+        progress = BuildProgress()
+        self._builds[progress] = task
+        try:
+            return await self._build(task, progress)
+        finally:
+            del self._builds[progress]
+
+    async def _build(self, task: BuildTask, progress: BuildProgress) -> IndexFile:
         field = task.schema.field_by_id(task.definition.field_id)
         check(field is not None, f"no field {task.definition.field_id}")
         assert field is not None
@@ -82,7 +100,7 @@ class DataNode:
         async with self._slot(build_s(task.entry, field)), self._memory.reserve(Consumer.BUILDS, needed_bytes, scratch):
             has_nulls = False
             if field.data_type.is_vector:
-                parts, has_nulls = await self._vector_parts(task, field, resolved, in_place=in_place)
+                parts, has_nulls = await self._vector_parts(task, field, resolved, progress, in_place=in_place)
             else:
                 parts = await self._scalar_parts(task, field)
             directory = paths.directory_of(task.entry.scalars.key)
@@ -101,7 +119,7 @@ class DataNode:
         )
 
     async def _vector_parts(
-        self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex, *, in_place: bool
+        self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex, progress: BuildProgress, *, in_place: bool
     ) -> tuple[Sequence[memoryview], bool]:
         """Build a vector index. Return the file's parts and whether any vector is null."""
         file = task.entry.vectors[field.field_id]
@@ -110,7 +128,8 @@ class DataNode:
             vectors, non_null = await self._own_vectors(file)
         else:
             vectors, non_null = await self._stored_vectors(file, field)
-        parts = await self._runtime.compute.run_background(build, resolved, vectors, self._threads, non_null)
+        compute = self._runtime.compute
+        parts = await compute.run_background(progress.run, build, resolved, vectors, self._threads, non_null)
         if isinstance(vectors, MultiVectors):
             non_null = vectors.non_null
         return parts, non_null is not None

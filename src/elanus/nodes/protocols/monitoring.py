@@ -27,12 +27,16 @@ from elanus.nodes.protocols.call_traits import idempotent, reads
 
 
 class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What a process knows about itself. `mode` is `standalone`, `embedded` or `cluster`."""
+    """What a process knows about itself. `mode` is `standalone`, `embedded` or `cluster`.
+
+    `built_rows`: by index id, about how many rows its running builds have indexed.
+    """
 
     node: NodeSummary = NodeSummary()
     mode: str = ""
     warnings: tuple[StatusWarning, ...] = ()
     requests: dict[str, MethodCounts] = {}
+    built_rows: dict[int, int] = {}
 
 
 class ShardUsage(msgspec.Struct, frozen=True, kw_only=True):

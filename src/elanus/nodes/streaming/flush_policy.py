@@ -2,7 +2,7 @@
 
 - Segment size: the growing segment is full, or the shard buffers too many deletes.
 - Churn: most rows of the growing segment are replaced or deleted, and every search still scans them.
-- Time: the shard is idle, or has pinned the WAL for too long.
+- Time: the shard is idle, or has pinned the WAL for too long. After a replay, both count from the records' timestamps.
 - WAL size: the shard pins too much of its channel's WAL, however little of that is its own.
 - Memory: growing rows exceed their share of the budget, or the server is short of memory. The largest segments of any
   collection go first, as with RocksDB's write buffer manager.
@@ -18,6 +18,7 @@ from typing import Final
 
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.model.timestamp import physical_ms
 from elanus.nodes.streaming.flush_scheduler import FlushScheduler
 from elanus.nodes.streaming.limits import GROWING_SHARE_FLUSH, StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
@@ -54,15 +55,16 @@ class FlushPolicy:
         self._timers: dict[Shard, Job] = {}
         """One for every shard that pins the WAL, which includes all that have growing rows."""
 
-    def written(self, owned: OpenChannel, shards: Sequence[Shard]) -> None:
-        """Apply the rules after these shards of a channel were written or replayed."""
+    def written(self, owned: OpenChannel, shards: Sequence[Shard], *, replayed: bool = False) -> None:
+        """Apply the rules after these shards of a channel were written or `replayed`."""
         for shard in shards:
             if not shard.pins_log or shard.quarantine:
                 continue
             if self._is_full(shard) or self._is_mostly_hidden(shard):
                 self._scheduler.flush(shard)
             if shard not in self._timers:
-                self._timers[shard] = self._runtime.tasks.spawn(self._flush_later(shard), name=f"idle {shard.vchannel}")
+                timer = self._flush_later(shard, *self._ages_s(shard) if replayed else ())
+                self._timers[shard] = self._runtime.tasks.spawn(timer, name=f"idle {shard.vchannel}")
         self._bound_wal(owned)
         self._bound_memory()
 
@@ -81,14 +83,28 @@ class FlushPolicy:
         return shard.hidden_rows >= max(self._limits.hidden_rows_min, shard.active.row_count // 2)
 
     # --- time -------------------------------------------------------------------------------------------------------
-    async def _flush_later(self, shard: Shard) -> None:
-        """Flush once the shard is idle, and at the latest when the WAL's age limit is reached."""
+    def _ages_s(self, shard: Shard) -> tuple[float, float]:
+        """Return the ages of the shard's newest record and of its oldest unflushed one."""
+        deletes = shard.deletes.parts_between(shard.manifest.flushed_through, shard.last_position)
+        oldest = min(
+            shard.last_timestamp,
+            *(segment.timestamp_min for segment in shard.growing()),
+            *(int(part.timestamps[0]) for part in deletes[:1] if len(part)),
+        )
+        now_ms = self._runtime.clock.now_ms()
+        return max(0, now_ms - physical_ms(shard.last_timestamp)) / 1000, max(0, now_ms - physical_ms(oldest)) / 1000
+
+    async def _flush_later(self, shard: Shard, idle_s: float = 0.0, pinned_s: float = 0.0) -> None:
+        """Flush once the shard is idle, and at the latest when the WAL's age limit is reached.
+
+        The shard has been idle for `idle_s` already, and has pinned the WAL for `pinned_s`.
+        """
         clock, seen = self._runtime.clock, None
-        left_s = self._limits.log_age_s_max
+        left_s = self._limits.log_age_s_max - pinned_s
         while shard.pins_log and seen != shard.last_position and left_s > 0:
-            seen, pause_s = shard.last_position, min(self._limits.growing_idle_s, left_s)
+            seen, pause_s = shard.last_position, min(max(0.0, self._limits.growing_idle_s - idle_s), left_s)
             await clock.sleep(pause_s)
-            left_s -= pause_s
+            left_s, idle_s = left_s - pause_s, 0.0
         del self._timers[shard]
         if shard.pins_log:
             self._scheduler.unpin(shard, shard.last_position)

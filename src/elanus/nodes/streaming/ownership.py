@@ -102,7 +102,7 @@ class ChannelOwnership:
             else:
                 await self._open(owned, term)
             self._channels[pchannel] = owned
-            self._policy.written(owned, list(owned.channel.shards.values()))
+            self._policy.written(owned, list(owned.channel.shards.values()), replayed=True)
             if owned.channel.deferred:
                 self._storage.runtime.tasks.spawn(self._recover_in_background(owned), name=f"recover {pchannel}")
 
@@ -112,7 +112,7 @@ class ChannelOwnership:
         if owned is not None and owned.channel.deferred:
             shard = await self._recovery.load_shard(owned.channel, vchannel)
             if shard is not None:
-                self._policy.written(owned, [shard])
+                self._policy.written(owned, [shard], replayed=True)
 
     async def _recover_in_background(self, owned: OpenChannel) -> None:
         """Recover a channel's deferred shards one by one, retrying those that fail, and then truncate its WAL."""

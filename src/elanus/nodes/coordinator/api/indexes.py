@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+from typing import Final
+
 import msgspec
 
+from elanus.base.errors import ElanusError
 from elanus.index.registry import check_index_properties
 from elanus.meta.records import Collection
 from elanus.model.errors import (
@@ -24,6 +28,11 @@ from elanus.model.types import IndexStatus
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.alter import alter_properties
+from elanus.nodes.coordinator.status.collections import pending_after
+from elanus.nodes.protocols.monitoring import ProcessMonitoring
+
+PROGRESS_CALL_S_MAX: Final = 0.5
+"""The running builds of a data node that takes longer to answer count as not begun."""
 
 
 class IndexService(Service):
@@ -129,6 +138,8 @@ async def index_reply(leader: Leader, record: Collection, index: IndexDefinition
             if leader.background.needs_index(record, entry, index):
                 pending += entry.row_count
                 reason = reason or leader.background.build_failure(entry.segment_id, index.index_id)
+    if pending and leader.background.works_on(record.collection_id):
+        pending = pending_after(pending, await _built_rows(leader, index))
     return IndexReply(
         index_id=index.index_id,
         name=index.name,
@@ -140,3 +151,17 @@ async def index_reply(leader: Leader, record: Collection, index: IndexDefinition
         state=IndexStatus.FAILED if reason else IndexStatus.IN_PROGRESS if pending else IndexStatus.FINISHED,
         fail_reason=reason,
     )
+
+
+async def _built_rows(leader: Leader, index: IndexDefinition) -> int:
+    """Return about how many rows the running builds of an index have indexed."""
+
+    async def request(monitor: ProcessMonitoring) -> int:
+        try:
+            report = await leader.tasks.timeout(PROGRESS_CALL_S_MAX, monitor.process_report())
+        except (ElanusError, TimeoutError):
+            return 0
+        return report.built_rows.get(index.index_id, 0)
+
+    peers = leader.peers
+    return sum(await asyncio.gather(*(request(peers.monitors[one]) for one in peers.data if one in peers.monitors)))

@@ -29,7 +29,7 @@ from elanus.model.status import (
 from elanus.nodes.coordinator.api.base import DdlRunner, Service
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.status import warnings
-from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums
+from elanus.nodes.coordinator.status.collections import CollectionStatus, NodeCounts, SealedSums, summed_built_rows
 from elanus.nodes.coordinator.status.recall import recall_report
 from elanus.nodes.protocols.contracts import NodeStatus
 from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage, WalUsage
@@ -61,6 +61,7 @@ class StoreMonitor(Service):
             self._call_proxies(),
         )
         counts = await self._counts(wals, loaded)
+        counts.built.update(summed_built_rows(reports.values()))
         records = self._records()
         collections = [CollectionStatus(leader, record, counts, self._sums) for record in records]
         for vchannel in self._sums.keys() - leader.placement.shards.keys():

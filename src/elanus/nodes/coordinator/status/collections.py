@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -12,15 +12,30 @@ from elanus.model.channel import pchannel_of
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.status import CollectionSummary, JobSummary, SegmentSummary, StatusWarning
 from elanus.nodes.coordinator.leader import Leader
-from elanus.nodes.protocols.monitoring import ShardUsage
+from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage
 
 
 @dataclass(frozen=True, slots=True)
 class NodeCounts:
-    """What only the nodes know: unflushed data by vchannel, and the deleted rows of loaded segments by their id."""
+    """What only the nodes know.
+
+    `growing`: unflushed data by vchannel. `deleted`: the deleted rows of loaded segments by their id. `built`: the rows
+    that running builds have indexed, by index id.
+    """
 
     growing: Mapping[str, ShardUsage] = field(default_factory=dict)
     deleted: Mapping[int, int] = field(default_factory=dict)
+    built: Counter[int] = field(default_factory=Counter)
+
+
+def summed_built_rows(reports: Iterable[ProcessReport]) -> Counter[int]:
+    """Return the rows that the running builds of all processes have indexed, by index id."""
+    return sum((Counter(report.built_rows) for report in reports), Counter[int]())
+
+
+def pending_after(pending_rows: int, built_rows: int) -> int:
+    """Return the rows that running builds have yet to index. At least one is pending until the builds are committed."""
+    return max(min(pending_rows, 1), pending_rows - built_rows)
 
 
 class SealedSums(NamedTuple):
@@ -119,9 +134,11 @@ class CollectionStatus:
         tasks = Counter(self._leader.background.tasks_of(self._record.collection_id))
         if tasks[True, True] or tasks[True, False] or (summary.unindexed_rows and not self._build_failure()):
             total = summary.indexed_rows + summary.unindexed_rows
-            detail = f"{summary.indexed_rows:,} of {total:,} sealed rows are indexed"
+            built = max((self._counts.built[one.index_id] for one in self._record.built_indexes), default=0)
+            indexed = total - pending_after(summary.unindexed_rows, built)
+            detail = f"{indexed:,} of {total:,} sealed rows are indexed"
             waiting = max(0, sum(len(one.lacking) for one in self._sealed) - tasks[True, True])
-            yield self._job("index", tasks[True, True], waiting, summary.indexed_rows / max(1, total), detail)
+            yield self._job("index", tasks[True, True], waiting, indexed / max(1, total), detail)
         if tasks[False, True] or tasks[False, False]:
             detail = f"{summary.sealed_segments:,} sealed segments"
             yield self._job("compaction", tasks[False, True], tasks[False, False], None, detail)

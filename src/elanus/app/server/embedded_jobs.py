@@ -1,0 +1,94 @@
+"""The work that an embedded store's helper finishes before it exits, so that a store of short scripts gets indexed.
+
+It flushes the shards that are slow to replay, and waits for index builds, compactions and bulk imports, which run on
+low-priority threads. What it leaves undone starts again with the next helper.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Hashable
+from contextlib import suppress
+from typing import Final
+
+from elanus.app.server.roles import AllRoles
+from elanus.base.errors import ElanusError
+from elanus.base.limits import MIB
+from elanus.model.status import StatusReport
+
+FLUSH_BYTES_MIN: Final = MIB
+"""A shard that pins less WAL replays in milliseconds, and a flush would only leave a tiny segment to merge."""
+POLL_S: Final = 0.25
+STALL_S: Final = 30.0
+"""The helper gives up after this long without progress."""
+COMPUTING_CPU_S_MIN: Final = 0.5
+"""This much CPU time on other threads counts as progress, since not every step of a build reports its own."""
+SILENT_CPU_S_MAX: Final = 900.0
+"""But only up to this much in a row: the job may be in an endless loop, or fail and start again."""
+_AWAITED_JOBS: Final = ("index", "compaction", "import")
+
+
+async def finish_jobs(roles: AllRoles) -> None:
+    """Flush what is worth it, and return once no job is left or none progresses. Cancelling this stops no job."""
+    watch = ProgressWatch()
+    while True:
+        flushing = await _flushing_shards(roles)
+        report = await roles.known_coordinator.status_report()
+        flushing += await _start_flushes(roles, report)
+        if not flushing and not any(job.kind in _AWAITED_JOBS for job in report.jobs):
+            return
+        if watch.is_stalled(_state(report), time.monotonic(), time.process_time() - time.thread_time()):
+            return
+        await asyncio.sleep(POLL_S)
+
+
+async def _flushing_shards(roles: AllRoles) -> int:
+    """Count the shards that are being flushed, and bring the coordinator up to date with the others' manifests."""
+    leader, count = roles.coordinator.leader, 0
+    for vchannel in [one for stored in leader.catalog.collections.values() for one in stored.record.vchannels]:
+        with suppress(ElanusError):  # A quarantined or dropped shard has no work to finish.
+            status, known = await roles.streaming.status(vchannel), leader.placement.shards.get(vchannel)
+            count += status.is_sealing
+            if known is None or known.manifest.version < status.manifest_version:
+                await leader.placement.shard(vchannel)
+    return count
+
+
+async def _start_flushes(roles: AllRoles, report: StatusReport) -> int:
+    """Flush the shards with a long WAL, and those whose index builds may wait for their growing rows. Count them."""
+    unindexed = {int(one.id) for one in report.collections if one.unindexed_rows}
+    usage, count = await roles.streaming.wal_usage(), 0
+    for shard in roles.streaming.shards():
+        pinned = usage.shards.get(shard.vchannel)
+        if pinned is None or shard.quarantine:
+            continue
+        if pinned.wal_bytes >= FLUSH_BYTES_MIN or (pinned.rows and shard.manifest.collection_id in unindexed):
+            with suppress(ElanusError):
+                await roles.streaming.flush(shard.vchannel)
+                count += 1
+    return count
+
+
+def _state(report: StatusReport) -> Hashable:
+    """Return a value that changes with each committed file, and with each percent of a job."""
+    percents = (round(100 * (job.progress or 0)) for job in report.jobs if job.kind in _AWAITED_JOBS)
+    return report.totals.segments, report.totals.disk_bytes, *percents
+
+
+class ProgressWatch:
+    """Tells work that progresses from work that hangs or repeats itself."""
+
+    def __init__(self) -> None:
+        self._seen: set[Hashable] = set()
+        self._progressed_s = self._progressed_cpu_s = self._changed_cpu_s = 0.0
+
+    def is_stalled(self, state: Hashable, now_s: float, cpu_s: float) -> bool:
+        """Return whether there was no progress for `STALL_S`: no new `state`, and no growth of `cpu_s`."""
+        is_new = state not in self._seen
+        if is_new:
+            self._seen.add(state)
+            self._changed_cpu_s = cpu_s
+        if is_new or self._progressed_cpu_s + COMPUTING_CPU_S_MIN <= cpu_s <= self._changed_cpu_s + SILENT_CPU_S_MAX:
+            self._progressed_s, self._progressed_cpu_s = now_s, cpu_s
+        return now_s - self._progressed_s > STALL_S

@@ -136,6 +136,7 @@ LAZY_IMPORTS = {
     "exchange/lancedb_chroma.py": {"chromadb", "lancedb"},
     "exchange/importing.py": {"pymilvus"},
     "exchange/client.py": {"pymilvus", "grpc"},
+    "exchange/array_files.py": {"h5py"},
     "exchange/workbooks.py": {"python_calamine", "openpyxl"},
     "functions/providers/http.py": {"urllib3"},
     "functions/providers/google_account.py": {"google", "urllib3"},

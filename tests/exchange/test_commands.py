@@ -10,6 +10,7 @@ import pytest
 from pymilvus import MilvusClient
 
 from elanus.app.cli import main
+from elanus.exchange.analyzer_choice import ANALYZERS
 from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
@@ -126,3 +127,61 @@ def test_migrating_a_whole_server(
         assert sorted(message.splitlines()) == ["3 rows are in cinema.films.", "3 rows are in whole_server."]
     finally:
         other.kill()
+
+
+def test_bad_vectors_are_reported_before_anything_is_written(
+    server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path, bad = tmp_path / "chunks.csv", tmp_path / "bad.csv"
+    path.write_text('id,embedding\n1,"[1, 2]"\n2,\n3,"[3, 4]"\n4,"[nan, 1]"\n')
+    assert "line 3, column embedding" in run(capsys, "import", str(path), "--to", server.uri, "--dry-run")[1]
+    for target in (server.uri, str(tmp_path / "new.db")):
+        assert "line 5, column embedding" in fails(capsys, "import", str(path), "--to", target, "--yes")
+    assert not client.has_collection("chunks") and not (tmp_path / "new.db").exists()
+    run(capsys, "import", str(path), "--to", server.uri, "--yes", "--skip-bad", str(bad), "--metric", "L2")
+    assert [row["id"] for row in client.query("chunks", "id > 0", consistency_level="Strong")] == [1, 3]
+    assert len(bad.read_text().splitlines()) == 2
+    assert client.describe_index("chunks", "embedding")["metric_type"] == "L2"
+
+
+def test_the_preview_checks_required_fields(
+    server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    client.create_collection("pictures", dimension=2, vector_field_name="picture")
+    path = tmp_path / "pictures.csv"
+    path.write_text("id,body\n1,first note\n")
+    assert "pictures requires picture" in fails(capsys, "import", str(path), "--to", server.uri, "--dry-run")
+    path.write_text('id,embedding\n1,"[1, 2]"\n')
+    assert 'from = "embedding"' in run(capsys, "import", str(path), "--to", server.uri, "--yes")[0]
+    assert client.get("pictures", 1, consistency_level="Strong")[0]["picture"] == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "text", "query"),
+    [
+        ("english", (), "A shark attacks the town", "sharks"),
+        ("chinese", (), "一条鲨鱼袭击了海滨小镇", "鲨鱼"),
+        ("german", ("--analyzer", "german"), "Haie, Katzen", "katze"),
+    ],
+)
+def test_words_are_found_with_the_named_analyzer(
+    server: LocalServer,
+    client: MilvusClient,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    name: str,
+    options: tuple[str, ...],
+    text: str,
+    query: str,
+) -> None:
+    path = tmp_path / f"{name}.csv"
+    path.write_text(f'id,plot\n1,"{text}"\n2,x\n', encoding="utf-8")
+    shown, _ = run(capsys, "import", str(path), "--to", server.uri, "--yes", "--words", "plot", *options)
+    assert f"uses the {name} analyzer" in shown
+    (hits,) = client.search(name, [query], filter=f'text_match(plot, "{query}")', consistency_level="Strong")
+    assert [hit["id"] for hit in hits] == [1]
+
+
+def test_every_offered_analyzer_works(client: MilvusClient) -> None:
+    for name in ANALYZERS.keys() - {"korean"}:  # Its dictionary cannot be installed beside the Japanese one.
+        assert client.run_analyzer("Linux!", ANALYZERS[name]).tokens == ["linux"], name

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,10 +13,17 @@ import pyarrow as pa
 
 from elanus.console import demo, worker
 from elanus.exchange import proposal as proposals
+from elanus.exchange.analyzer_choice import ANALYZERS
 from elanus.exchange.file_readers import TableSource, TextFileOptions, open_source
-from elanus.exchange.importing import BadRowsError, fitted_batches, metric_for
-from elanus.exchange.proposal import EMBEDDED, FAULTS_SHOWN, MODEL, MODEL_DIMENSION, WORDS, FieldProposal, Proposal
-from elanus.exchange.table_detection import RowFault
+from elanus.exchange.importing import (
+    BadRowsError,
+    RowCheck,
+    check_rows,
+    fitted_batches,
+    metric_for,
+    text_search_parameters,
+)
+from elanus.exchange.proposal import EMBEDDED, MODEL, MODEL_DIMENSION, WORDS, FieldProposal, Proposal
 from elanus.exchange.writing import write_requests
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
@@ -45,21 +52,22 @@ class ImportJob:
         else:
             name, requested = proposals.collection_name([body.file_name]), [body.decimal, body.dates]
             proposal = proposals.propose(name, found, sources, requested, proposals.TextColumns())
-        if schema is not None:
-            existing = decode(schema, CollectionSchema)
+        existing = None if schema is None else decode(schema, CollectionSchema)
+        if existing is not None:
             proposal = proposals.adapt_proposal(existing, proposal, keeps_names=not sources[0].is_text)
-        faults = _Faults()
-        row_count = found.row_count
-        if schema is not None or body.proposal is not None or not proposals.has_proved(found, proposal, sources):
-            row_count = sum(batch.num_rows for batch in fitted_batches(sources, proposal, faults.add))
+        proposals.require_columns(proposal, found, existing)
+        is_proved = schema is None and body.proposal is None and proposals.has_proved(found, proposal, sources)
+        checked = RowCheck(found.row_count) if is_proved else check_rows(sources, proposal, lambda _: None)
         self._batches = lambda: fitted_batches(sources, proposal, lambda _: None)
         review = FileReview(
             proposal=msgspec.to_builtins(proposal),
             examples={name: list(values) for name, values in proposals.examples_of(proposal, found).items()},
             notes=proposals.notes_on(proposal, found, sources, is_there=schema is not None),
-            row_count=row_count,
-            fault_count=faults.count,
-            faults=faults.first,
+            row_count=checked.row_count,
+            fault_count=checked.fault_count,
+            faults=list(checked.faults),
+            analyzers=list(ANALYZERS),
+            suggested_analyzers=proposals.suggest_analyzers(proposal, found),
         )
         has_keys = any(field.key and not field.auto for field in proposal.fields.values())
         return ImportPlan(review, collection_body(proposal) if schema is None else None, has_keys)
@@ -89,24 +97,12 @@ class ImportJob:
         return next(self._requests, b"")
 
 
-class _Faults:
-    """The number of invalid rows, and descriptions of the first ones."""
-
-    def __init__(self) -> None:
-        self.count = 0
-        self.first: list[str] = []
-
-    def add(self, faults: Sequence[RowFault]) -> None:
-        self.count += len(faults)
-        self.first += map(str, faults[: FAULTS_SHOWN - len(self.first)])
-
-
 def collection_body(proposal: Proposal) -> b.CreateCollectionBody:
     """Return the REST request for the collection that `exchange.importing.make_collection` creates with a client."""
     declared = {name: field for name, field in proposal.fields.items() if not field.undeclared}
-    fields = [_field_body(name, field, is_analyzed=name == proposal.words) for name, field in declared.items()]
+    fields = [_field_body(name, field, text_search_parameters(proposal, name)) for name, field in declared.items()]
     indexes = [
-        b.IndexBody(field_name=name, index_type="AUTOINDEX", metric_type=metric_for(field.data_type))
+        b.IndexBody(field_name=name, index_type="AUTOINDEX", metric_type=metric_for(field))
         for name, field in declared.items()
         if field.data_type.is_vector
     ]
@@ -126,14 +122,14 @@ def collection_body(proposal: Proposal) -> b.CreateCollectionBody:
     return b.CreateCollectionBody(collection_name=proposal.collection, schema=schema, index_params=indexes)
 
 
-def _field_body(name: str, field: FieldProposal, *, is_analyzed: bool) -> b.FieldBody:
+def _field_body(name: str, field: FieldProposal, text_search: dict[str, Any]) -> b.FieldBody:
     is_array = field.data_type is DataType.ARRAY
     element = DataType[field.element.upper()] if is_array else DataType.NONE
     params = {
         "max_length": DataType.VARCHAR in (field.data_type, element) and field.max_length,
         "max_capacity": is_array and field.max_capacity,
         "dim": field.dim,
-        "enable_analyzer": is_analyzed,
+        **text_search,
     }
     return b.FieldBody(
         field_name=name,

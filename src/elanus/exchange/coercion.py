@@ -13,7 +13,8 @@ import pyarrow.compute as pc
 from elanus.base.limits import JSON_BYTES_MAX, TEXT_BYTES_MAX
 from elanus.exchange.proposal import PLACEHOLDER, FieldProposal, Proposal
 from elanus.exchange.table_detection import RowFault, TableChunk
-from elanus.exchange.value_parsing import ParseConventions, ParsedColumn, convert, documents, trim
+from elanus.exchange.value_parsing import ParseConventions, ParsedColumn, convert, documents, flag_rows, trim
+from elanus.exchange.vector_inference import holds_numbers
 from elanus.model.columns import Mask
 from elanus.model.schema import DYNAMIC_FIELD_NAME
 from elanus.model.types import DataType
@@ -21,6 +22,11 @@ from elanus.rows.schema import INTEGER_RANGES
 
 _VALUE_SHOWN: Final = 60
 _KEYS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
+_ELEMENT_RANGES: Final = {
+    DataType.FLOAT16_VECTOR: (-65504, 65504),
+    DataType.INT8_VECTOR: (-128, 127),
+    DataType.BINARY_VECTOR: (0, 255),
+}
 _BYTES_MAX: Final = {DataType.JSON: JSON_BYTES_MAX, DataType.TEXT: TEXT_BYTES_MAX}
 
 
@@ -42,7 +48,7 @@ def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_j
             continue
         source = field.source or name
         array = chunk.columns.get(source)
-        if name == PLACEHOLDER and array is None:
+        if name.rstrip("_") == PLACEHOLDER and array is None:
             columns[name] = pa.FixedSizeListArray.from_arrays(
                 pa.array(np.zeros(rows * field.dim, np.float32)), field.dim
             )
@@ -112,7 +118,7 @@ def _problems(
     if needs_text:
         found.append((is_absent, "there is no text to embed"))
     elif not field.nullable and (field.key or not kind.is_string):
-        found.append((is_absent, "a value is required"))
+        found.append((is_absent, "the vector is missing" if kind.is_vector else "a value is required"))
     if pa.types.is_null(values.type):
         return found
     if kind.is_string or kind is DataType.JSON:
@@ -124,9 +130,27 @@ def _problems(
     elif kind is DataType.ARRAY and _is_list(values.type):
         lengths = pc.list_value_length(values)
         found.append((_is(pc.greater, lengths, field.max_capacity), f"more than {field.max_capacity} values"))
-    elif kind.is_vector and kind is not DataType.SPARSE_FLOAT_VECTOR and _is_list(values.type):
+    elif kind is DataType.SPARSE_FLOAT_VECTOR and pa.types.is_struct(values.type):
+        found += _number_problems(kind, pc.struct_field(values, "values"))
+    elif kind.is_vector and _is_list(values.type):
         width = field.dim // 8 if kind is DataType.BINARY_VECTOR else field.dim
-        found.append((_is(pc.not_equal, pc.list_value_length(values), width), f"expected a vector of {width} numbers"))
+        lengths = np.asarray(pc.fill_null(pc.list_value_length(values), width))
+        for length in np.unique(lengths[lengths != width]).tolist():
+            found.append((lengths == length, f"expected a vector of {width} numbers, not {length}"))
+        found += _number_problems(kind, values)
+    return found
+
+
+def _number_problems(kind: DataType, lists: pa.Array) -> list[tuple[Mask, str]]:
+    """Check the numbers of vectors as they will be stored."""
+    numbers = lists.flatten().cast(pa.float32(), safe=False).to_numpy(zero_copy_only=False)
+    found = [(flag_rows(lists, ~np.isfinite(numbers)), "the vector has a null, NaN or infinite number")]
+    if kind in _ELEMENT_RANGES:
+        low, high = _ELEMENT_RANGES[kind]
+        is_wrong = (numbers < low) | (numbers > high)
+        if kind is not DataType.FLOAT16_VECTOR:
+            is_wrong |= np.floor(numbers) != numbers
+        found.append((flag_rows(lists, is_wrong), f"the vector has a number that a {kind.label} cannot hold"))
     return found
 
 
@@ -146,6 +170,9 @@ def _convert_typed(field: FieldProposal, array: pa.Array, spelling: ParseConvent
     is_text = pa.types.is_large_string(array.type)
     if pa.types.is_null(array.type):
         return _all_valid(array)
+    is_dense = kind.is_vector and kind not in (DataType.SPARSE_FLOAT_VECTOR, DataType.ARRAY_OF_VECTOR)
+    if is_dense and not is_text and not (_is_list(array.type) and holds_numbers(array.type)):
+        array, is_text = pa.array([_document(value) for value in array.to_pylist()], pa.large_string()), True
     if kind.is_string and not is_text:
         texts = array.cast(pa.large_string()) if not pa.types.is_nested(array.type) else None
         return _all_valid(texts or pa.array([_document(value) for value in array.to_pylist()], pa.large_string()))

@@ -6,12 +6,13 @@ Typed columns are normalized to a few types: booleans, numbers, strings, timesta
 
 from __future__ import annotations
 
+import base64
 import gzip
 import json
 import mmap
 import os
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain
@@ -20,14 +21,20 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.ipc
 
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.core_reservation import available_cores
+from elanus.exchange.array_files import ARRAY_EXTENSIONS, open_arrays
 from elanus.exchange.delimited import UnreadableError, blocks_of, find_dialect, find_encoding, open_bytes
+from elanus.exchange.dimension_columns import join_dimensions
+from elanus.exchange.json_tables import batch_of, encode_documents, rows_of_document
 from elanus.exchange.lancedb_chroma import stored_table
+from elanus.exchange.shards import Shard, find_shards
 from elanus.exchange.table_detection import Block, Layout, TableChunk, find_layout, split_chunks
 from elanus.exchange.value_parsing import first_rounded
+from elanus.exchange.vector_inference import VECTOR_NAME
 from elanus.exchange.workbooks import read_sheet
 from elanus.rows.from_arrow import SPARSE_TYPE
 from elanus.rows.from_json import WrittenValueError
@@ -42,6 +49,11 @@ _SHEETS: Final = (".xlsx", ".xlsm", ".xls", ".ods")
 _PARQUET: Final = (".parquet", ".pq")
 _ARROW: Final = (".arrow", ".feather", ".ipc")
 _OBJECTS: Final = (".json", ".geojson", ".jsonl", ".ndjson")
+_SHARDS: Final = (*_PARQUET, *_ARROW, *_OBJECTS, ".csv", ".tsv", *ARRAY_EXTENSIONS, *_SHEETS)
+_UNSUPPORTED: Final = re.compile(
+    r"\.(pkl|pickle|pt|pth|safetensors|faiss|index|bin|fbin|u8bin|mat|orc|avro|sqlite3?|db|zip|tar|tgz|7z|bz2|xz|zst|pdf|docx)$"
+)
+"""Binary formats that would otherwise be taken for text in an unknown encoding."""
 
 
 class TextFileOptions(NamedTuple):
@@ -56,7 +68,8 @@ class TableSource(NamedTuple):
 
     Each call of `read` starts from the beginning. `is_text` means that all values are untyped text. `notes` lists what
     was skipped, and is complete after a full read. `is_json` means that the format distinguishes documents from
-    strings, so no string is parsed as JSON.
+    strings, so no string is parsed as JSON. `metric` is the vectors' metric, if the file names one. `array_rows` is the
+    number of rows of a file of arrays.
     """
 
     path: str
@@ -65,6 +78,8 @@ class TableSource(NamedTuple):
     read: Callable[[], Iterator[TableChunk]]
     notes: list[str]
     is_json: bool = False
+    metric: str = ""
+    array_rows: int = 0
 
 
 @contextmanager
@@ -80,25 +95,67 @@ def _reading(path: str) -> Iterator[None]:
         raise UnreadableError(f"{path} cannot be read: {error or type(error).__name__}") from error
 
 
-def open_source(path: str, choices: TextFileOptions) -> TableSource:
-    """Open a file in the format that its extension names. Raises UnreadableError or OSError, also while it is read."""
+def open_sources(paths: Sequence[str], choices: TextFileOptions) -> list[list[TableSource]]:
+    """Open each path, which may be a directory of shards. Rows that get numbers are numbered across all files."""
+    found: list[list[TableSource]] = []
+    first_id = 0
+    for path in paths:
+        is_sharded = os.path.isdir(path) and stored_table(path) is None
+        shards, notes = find_shards(path, _SHARDS) if is_sharded else ([Shard(path, {})], [])
+        found.append([])
+        for shard in shards:
+            source = _with_partition(open_source(shard.path, choices, first_id), shard.partition)
+            first_id += source.array_rows
+            found[-1].append(source)
+        found[-1][0].notes.extend(notes)
+    return found
+
+
+def _with_partition(source: TableSource, partition: Mapping[str, str | None]) -> TableSource:
+    """Add a constant column for each value in the file's path. In a typed file, whole numbers are integers."""
+
+    def constant(value: str | None, count: int) -> pa.Array:
+        is_integer = not source.is_text and re.fullmatch(r"0|-?[1-9][0-9]{0,17}", value or "")
+        return pa.repeat(int(value) if value and is_integer else pa.scalar(value, pa.large_string()), count)
+
+    def read() -> Iterator[TableChunk]:
+        for chunk in source.read():
+            added = {name: constant(value, len(chunk.lines)) for name, value in partition.items()}
+            yield chunk._replace(columns={**added, **chunk.columns})
+
+    return source._replace(read=read) if partition else source
+
+
+def open_source(path: str, choices: TextFileOptions, first_id: int = 0) -> TableSource:
+    """Open a file in the format that its extension names. Raises UnreadableError or OSError, also while it is read.
+
+    The rows of a lone matrix are numbered from `first_id`.
+    """
     with _reading(path):
-        source = _open(path, choices)
+        source = _open(path, choices, first_id)
 
     def read() -> Iterator[TableChunk]:
         with _reading(path):
-            yield from source.read()
+            yield from join_dimensions(source.read(), partial(_note, source.notes))
 
     return source._replace(read=read)
 
 
-def _open(path: str, choices: TextFileOptions) -> TableSource:
+def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
     notes: list[str] = []
     name = path.lower().removesuffix(".gz")
     if (batches := stored_table(path)) is not None:
         return TableSource(path, False, False, lambda: _read_chunks(batches()), [])
-    if not os.path.isfile(path):
+    if not os.path.exists(path):
         raise UnreadableError(f"{path}: there is no such file")
+    if unsupported := _UNSUPPORTED.search(name):
+        raise UnreadableError(f"{path}: {unsupported[0]} files are not supported; save it as {', '.join(_SHARDS)}")
+    if name.endswith((*ARRAY_EXTENSIONS, *_PARQUET, *_ARROW, *_SHEETS)) and name != path.lower():
+        raise UnreadableError(f"{path}: only text files may be gzipped; decompress it first")
+    if name.endswith(ARRAY_EXTENSIONS) or os.path.isdir(path):
+        table = open_arrays(path, first_id)
+        source = TableSource(path, False, False, lambda: _read_chunks(table.batches()), table.notes)
+        return source._replace(metric=table.metric, array_rows=table.row_count)
     if name.endswith(_PARQUET):
         return TableSource(path, False, False, lambda: _read_chunks(_parquet(path)), [])
     if name.endswith(_ARROW):
@@ -152,9 +209,31 @@ def _read_chunks(batches: Iterator[pa.RecordBatch]) -> Iterator[TableChunk]:
     """Convert record batches to chunks. Their line numbers are 1-based row numbers."""
     start = 1
     for batch in batches:
-        columns = {name: plain_column(column) for name, column in zip(batch.schema.names, batch.columns, strict=True)}
+        columns = {name: _plain(name, column) for name, column in zip(batch.schema.names, batch.columns, strict=True)}
+        if len(columns) < batch.num_columns:
+            twice = next(name for name in columns if batch.schema.names.count(name) > 1)
+            raise ValueError(f"two columns are named {twice}")
         yield TableChunk(columns, np.arange(start, start + batch.num_rows))
         start += batch.num_rows
+
+
+def _plain(name: str, column: pa.Array) -> pa.Array:
+    """Normalize a column. Vectors that are stored as bytes become base64, and batches of one vector are unwrapped."""
+    kind = column.type
+    is_bytes = pa.types.is_binary(kind) or pa.types.is_large_binary(kind) or pa.types.is_fixed_size_binary(kind)
+    if is_bytes:
+        try:
+            column.cast(pa.large_binary()).cast(pa.large_string())
+        except pa.ArrowInvalid:
+            if not VECTOR_NAME.search(name):
+                raise ValueError(f"the column {name} holds bytes that are not UTF-8 text") from None
+            return pa.array([value and base64.b64encode(value) for value in column.to_pylist()], pa.large_string())
+    column = plain_column(column)
+    if VECTOR_NAME.search(name) and pa.types.is_large_list(column.type) and pa.types.is_nested(column.type.value_type):
+        is_batch = not pa.types.is_struct(column.type.value_type)
+        if is_batch and pc.all(pc.equal(pc.list_value_length(column), 1)).as_py():
+            return plain_column(pc.list_element(column, 0))
+    return column
 
 
 def _parquet(path: str) -> Iterator[pa.RecordBatch]:
@@ -185,10 +264,10 @@ def _objects(path: str, are_lines: bool, encoding: str, notes: list[str]) -> Ite
         found = json_objects_of(data, are_lines=are_lines and not is_list, decode=partial(_object, notes))
         first, second = next(found, []), next(found, None)
         if len(first) == 1 and second is None and not are_lines and not is_list:
-            first = _rows_within(first[0]) or first
+            first = rows_of_document(path, first[0], partial(_note, notes))
         for rows in chain([first, second or []], found):
             for start in range(0, len(rows), _BATCH_ROWS):
-                yield _batch(rows[start : start + _BATCH_ROWS])
+                yield batch_of(rows[start : start + _BATCH_ROWS])
     except WrittenValueError as error:
         raise UnreadableError(f"{path}: {error.message} (the first row is 0)") from None
 
@@ -222,41 +301,17 @@ def _note(notes: list[str], text: str) -> None:
         notes.append(text)
 
 
-def _rows_within(found: dict[str, Any]) -> list[dict[str, Any]] | None:
-    """Return the rows inside a file's single top-level object, if it has exactly one list of objects."""
-    lists = [value for value in found.values() if isinstance(value, list) and value and isinstance(value[0], dict)]
-    return lists[0] if len(lists) == 1 and all(isinstance(one, dict) for one in lists[0]) else None
-
-
-def _batch(rows: Sequence[dict[str, Any]]) -> pa.RecordBatch:
-    names = dict.fromkeys(name for row in rows for name in row)
-    return pa.RecordBatch.from_arrays([_values([row.get(name) for row in rows]) for name in names], names=list(names))
-
-
-def _values(values: list[Any]) -> pa.Array:
-    """Convert JSON values to an Arrow array, or to JSON documents if they are objects or of mixed types."""
-    kinds = set(map(type, values))
-    if dict not in kinds and not {bool, float} <= kinds:  # Arrow would turn true into 1.0.
-        try:
-            return pa.array(values)
-        except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError):
-            pass
-    return _encode(values)
-
-
-def _encode(values: list[Any]) -> pa.Array:
-    return pa.array([None if value is None else msgspec.json.encode(value) for value in values], pa.large_binary())
-
-
 def plain_column(array: pa.Array) -> pa.Array:
     """Normalize a column to one of the types listed in the module docstring."""
     if pa.types.is_dictionary(array.type):
         array = array.dictionary_decode()
+    if isinstance(array.type, pa.FixedShapeTensorType):
+        array = array.storage
     kind = array.type
     if pa.types.is_struct(kind) and {part.name for part in kind} == {part.name for part in SPARSE_TYPE}:
         return array
     if pa.types.is_struct(kind) or pa.types.is_map(kind):
-        return _encode([dict(one) if isinstance(one, list) else one for one in array.to_pylist()])
+        return encode_documents([dict(one) if isinstance(one, list) else one for one in array.to_pylist()])
     if pa.types.is_decimal(kind):
         texts = array.cast(pa.large_string())
         values = texts.cast(pa.float64())

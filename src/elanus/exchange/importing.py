@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from importlib.metadata import version
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError
+from elanus.exchange.analyzer_choice import ANALYZERS
 from elanus.exchange.bulk_import import bulk_import_batches
 from elanus.exchange.coercion import fit
 from elanus.exchange.file_readers import TableSource
 from elanus.exchange.proposal import (
     EMBEDDED,
+    FAULTS_SHOWN,
     MODEL,
     MODEL_DIMENSION,
     WORDS,
@@ -37,9 +39,16 @@ def has_later_types() -> bool:
     return int(version("pymilvus").partition(".")[0]) >= 3
 
 
-def metric_for(vector_type: DataType) -> str:
+def metric_for(field: FieldProposal) -> str:
     """Return the metric with which an imported vector field is indexed."""
-    return _METRICS.get(vector_type, "COSINE")
+    return field.metric or _METRICS.get(field.data_type, "COSINE")
+
+
+def text_search_parameters(proposal: Proposal, name: str) -> dict[str, Any]:
+    """Return the parameters that give the field full-text search and `text_match`, if it is to have them."""
+    if name != proposal.words:
+        return {}
+    return {"enable_analyzer": True, "enable_match": True, "analyzer_params": ANALYZERS[proposal.analyzer]}
 
 
 def make_collection(client: Any, proposal: Proposal) -> None:
@@ -54,10 +63,10 @@ def make_collection(client: Any, proposal: Proposal) -> None:
             continue
         if field.data_type.name not in kinds.__members__:
             raise ProposalError(f"the installed pymilvus has no type {field.data_type.name}; try a later version")
-        more: dict[str, Any] = {"enable_analyzer": True} if name == proposal.words else {}
+        more = text_search_parameters(proposal, name)
         schema.add_field(name, kinds[field.data_type.name], **_parameters(field), **more)
         if field.data_type.is_vector:
-            indexes.add_index(name, index_type="AUTOINDEX", metric_type=metric_for(field.data_type))
+            indexes.add_index(name, index_type="AUTOINDEX", metric_type=metric_for(field))
     if proposal.words:
         schema.add_field(WORDS, kinds.SPARSE_FLOAT_VECTOR)
         schema.add_function(pymilvus.Function("count_words", pymilvus.FunctionType.BM25, [proposal.words], [WORDS]))
@@ -93,6 +102,30 @@ def fitted_batches(
             if faults:
                 on_faults(faults)
             yield batch
+
+
+class RowCheck(NamedTuple):
+    """The number of valid rows, the number of invalid ones, and descriptions of the first of those."""
+
+    row_count: int
+    fault_count: int = 0
+    faults: Sequence[str] = ()
+
+
+def check_rows(sources: Sequence[TableSource], proposal: Proposal, progress: Callable[[int], None]) -> RowCheck:
+    """Convert every row without writing it."""
+    first: list[str] = []
+    row_count = fault_count = 0
+
+    def count(faults: Sequence[RowFault]) -> None:
+        nonlocal fault_count
+        fault_count += len(faults)
+        first.extend(map(str, sorted(faults, key=lambda fault: fault.line)[: FAULTS_SHOWN - len(first)]))
+
+    for batch in fitted_batches(sources, proposal, count):
+        row_count += batch.num_rows
+        progress(row_count + fault_count)
+    return RowCheck(row_count, fault_count, first)
 
 
 def fill(

@@ -9,6 +9,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.json_tables import batch_of, chroma_rows
 
 BATCH_ROWS: Final = 1000
 _CHROMA: Final = "chroma.sqlite3"
@@ -75,11 +76,8 @@ def _chroma_batches(collection: Any) -> Iterator[pa.RecordBatch]:
     while (page := collection.get(limit=BATCH_ROWS, offset=start, include=["documents", "embeddings", "metadatas"]))[
         "ids"
     ]:
-        metadata = [one or {} for one in page["metadatas"]]
-        keys = dict.fromkeys(key for one in metadata for key in one)
-        columns: dict[str, Any] = {key: pa.array([one.get(key) for one in metadata]) for key in keys}
-        columns |= {"id": pa.array(page["ids"]), "document": pa.array(page["documents"], pa.string())}
+        batch = batch_of(chroma_rows({**page, "embeddings": None}))
         if page["embeddings"] is not None:
-            columns["embedding"] = pa.array(list(page["embeddings"]), pa.list_(pa.float32()))
-        yield pa.RecordBatch.from_pydict(columns)
+            batch = batch.append_column("embedding", pa.array(list(page["embeddings"]), pa.list_(pa.float32())))
+        yield batch
         start += len(page["ids"])

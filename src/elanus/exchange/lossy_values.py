@@ -34,7 +34,6 @@ class Sign(Enum):
     """A kind of value that matters for the choice of a type."""
 
     EXPONENT_CODE = auto()
-    LARGE_ELEMENT = auto()
     NANOSECONDS = auto()
     CLEAR_BOOLEAN = auto()
     NULL_WORD = auto()
@@ -44,7 +43,6 @@ _PATTERNS: Final = {
     DataType.BOOL: (Sign.CLEAR_BOOLEAN, r"(?i)^(true|false|yes)$"),
     DataType.DOUBLE: (Sign.EXPONENT_CODE, r"^\d+[eE]\d+$"),  # Programs write a point or a sign: 1.2E4, 1e+16.
     DataType.TIMESTAMPTZ: (Sign.NANOSECONDS, r":\d\d[.,]\d{6}0*[1-9]"),
-    DataType.FLOAT_VECTOR: (Sign.LARGE_ELEMENT, r"[\[ ,]-?\d{8,}[\] ,]"),
 }
 
 
@@ -93,8 +91,6 @@ class LossyValues:
             return f"{first[Sign.EXPONENT_CODE]}, which looks like a code"
         if kind is DataType.DOUBLE and spelling.decimal in self._rounded:
             return f"{self._rounded[spelling.decimal]}, which has more digits than a number can hold"
-        if kind is DataType.FLOAT_VECTOR and Sign.LARGE_ELEMENT in first:
-            return f"{first[Sign.LARGE_ELEMENT]}, which has more digits than a vector can hold"
         return self._merged(spelling.decimal) if kind is DataType.DOUBLE else ""
 
     def _merged(self, decimal: str) -> str:

@@ -19,11 +19,13 @@ import pyarrow.compute as pc
 
 from elanus.base.errors import ElanusError
 from elanus.base.limits import JSON_BYTES_MAX
+from elanus.exchange.analyzer_choice import ANALYZERS, STANDARD, choose_analyzer, describe_choice
 from elanus.exchange.file_readers import TableSource
+from elanus.exchange.json_tables import list_names
 from elanus.exchange.table_detection import UNNAMED, RowFault
 from elanus.exchange.type_inference import KEY_NAME, ColumnSurvey, ColumnType, choose_spelling
 from elanus.exchange.value_parsing import DateOrder, ParseConventions
-from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
+from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.names import FIRST_CHARACTER, KEYWORDS
 
@@ -48,7 +50,8 @@ class FieldProposal(
 ):
     """A proposed field.
 
-    `source` is its column, if the names differ. An `undeclared` one goes into the dynamic field.
+    `source` is its column, if the names differ. An `undeclared` one goes into the dynamic field. `metric` is that of
+    a vector's index, if it is not the default.
     """
 
     type: str
@@ -62,6 +65,7 @@ class FieldProposal(
     undeclared: bool = False
     max_length: int = TEXT_BYTES_MAX
     max_capacity: int = 4096
+    metric: str = ""
 
     @property
     def data_type(self) -> DataType:
@@ -70,7 +74,7 @@ class FieldProposal(
 
 
 class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A proposed collection. `words` is the text field for full-text search; `embed` is the one to embed."""
+    """A proposed collection. `words` is the text field that `analyzer` indexes; `embed` is the one to embed."""
 
     collection: str
     fields: dict[str, FieldProposal]
@@ -78,6 +82,7 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     dates: DateOrder = DateOrder.DAY_FIRST
     words: str = ""
     embed: str = ""
+    analyzer: str = STANDARD
 
     @property
     def spelling(self) -> ParseConventions:
@@ -118,6 +123,8 @@ def convert_proposal(members: Mapping[str, Any]) -> Proposal:
     if missing or found.decimal not in (".", ","):
         wrong = f"no field {min(missing)}" if missing else "a decimal mark other than . and ,"
         raise ProposalError(f"the import schema has {wrong}")
+    if found.analyzer not in ANALYZERS:
+        raise ProposalError(f"unknown analyzer {found.analyzer}; the analyzers are {', '.join(ANALYZERS)}")
     keys = [name for name, field in found.fields.items() if field.key]
     if len(keys) != 1:
         raise ProposalError(f"one field is the key, and here there are {len(keys)}")
@@ -128,7 +135,7 @@ def format_proposal(proposal: Proposal, examples: Mapping[str, Sequence[str]], n
     """Format the proposal as TOML, with example values of each field in comments."""
     lines = [f"# {_one_line(note)}" for note in notes]
     plain = {"collection": proposal.collection, "decimal": proposal.decimal, "dates": str(proposal.dates)}
-    roles = {"words": proposal.words, "embed": proposal.embed}
+    roles = {"words": proposal.words, "analyzer": proposal.words and proposal.analyzer, "embed": proposal.embed}
     lines += [f"{name} = {_toml(value)}" for name, value in (plain | {k: v for k, v in roles.items() if v}).items()]
     lines += ["", "[fields]"]
     heads = {
@@ -216,15 +223,17 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
 
 def collection_name(paths: Sequence[str]) -> str:
     """Derive a collection name from the first file's name."""
-    stem = os.path.basename(paths[0]).removesuffix(".gz").rpartition(".")[0] or os.path.basename(paths[0])
+    name = os.path.basename(os.path.abspath(paths[0]))
+    stem = name.removesuffix(".gz").rpartition(".")[0] or name
     return field_names([stem])[stem]
 
 
 class TextColumns(NamedTuple):
-    """The columns that the user chose to embed and to index for full-text search; empty for no choice."""
+    """The user's choice of the column to embed, the column for full-text search and its analyzer; empty for none."""
 
     embed: str = ""
     words: str = ""
+    analyzer: str = ""
 
 
 def propose(
@@ -235,8 +244,11 @@ def propose(
     texts: TextColumns,
     *,
     has_later_types: bool = True,
+    metric: str = "",
 ) -> Proposal:
     """Propose a collection for these rows. Without `has_later_types`, it uses no type that needs Milvus 3.
+
+    `metric` is for the dense vectors, and defaults to the one that the files name.
 
     Raises UnreadableError if a number or date is ambiguous, and ProposalError if one of `texts` is not a text
     column.
@@ -250,6 +262,8 @@ def propose(
     if DYNAMIC_FIELD_NAME in kinds and kinds[DYNAMIC_FIELD_NAME].data_type is DataType.JSON:
         names[DYNAMIC_FIELD_NAME] = DYNAMIC_FIELD_NAME
     fields = {names[name]: _field(name, names[name], one, found.columns[name]) for name, one in kinds.items()}
+    metric = metric or next((source.metric for source in sources if source.metric), "")
+    fields = {name: msgspec.structs.replace(one, metric=metric) if one.dim else one for name, one in fields.items()}
     key = next((names[name] for name in _key_order(kinds) if _is_key(kinds[name], found.columns[name])), "")
     if key:
         fields = {key: msgspec.structs.replace(fields[key], key=True), **{k: v for k, v in fields.items() if k != key}}
@@ -263,42 +277,91 @@ def propose(
             fields[_free(PLACEHOLDER, fields)] = FieldProposal("FLOAT_VECTOR", dim=2)
     for name in filter(None, (embedded, words)):
         fields[name] = msgspec.structs.replace(fields[name], nullable=False)
-    return Proposal(collection, fields, spelling.decimal, spelling.dates, words, embedded)
+    proposal = Proposal(collection, fields, spelling.decimal, spelling.dates, words, embedded)
+    if texts.analyzer and not words:
+        raise ProposalError("--analyzer is for full-text search: name its column with --words")
+    analyzer = texts.analyzer or (suggest_analyzers(proposal, found)[words] if words else STANDARD)
+    return convert_proposal(msgspec.to_builtins(msgspec.structs.replace(proposal, analyzer=analyzer)))
+
+
+def _surveys(proposal: Proposal, found: SurveyResult) -> dict[str, ColumnSurvey]:
+    """Return the column of each field that is read from the files."""
+    sources = {name: field.source or name for name, field in proposal.fields.items() if not field.auto}
+    return {name: found.columns[source] for name, source in sources.items() if source in found.columns}
+
+
+def suggest_analyzers(proposal: Proposal, found: SurveyResult) -> dict[str, str]:
+    """Return the analyzer that suits each text field."""
+    surveys = _surveys(proposal, found).items()
+    return {
+        name: choose_analyzer(column.sample) for name, column in surveys if proposal.fields[name].data_type.is_string
+    }
 
 
 def has_proved(found: SurveyResult, proposal: Proposal, sources: Sequence[TableSource]) -> bool:
     """Return whether the survey behind this proposal has shown that every row can be imported."""
+    surveys = _surveys(proposal, found).items()
+    vectors = [column for name, column in surveys if proposal.fields[name].data_type.is_vector]
+    if any(column.has_nulls or not column.vectors.is_regular for column in vectors):
+        return False
     longest = max((column.longest for column in found.columns.values()), default=0)
     are_alike = len({source.is_text for source in sources}) == 1
     return are_alike and not found.fault_count and not proposal.embed and longest <= min(TEXT_BYTES_MAX, JSON_BYTES_MAX)
+
+
+def require_columns(proposal: Proposal, found: SurveyResult, schema: CollectionSchema | None = None) -> None:
+    """Raise ProposalError if the files lack a field that the proposal, or the existing collection, requires."""
+    filled = {*_surveys(proposal, found), *(name for name in proposal.fields if name.rstrip("_") == PLACEHOLDER)}
+    required = [name for name, field in proposal.fields.items() if not (field.nullable or field.auto)]
+    if schema is not None:
+        required = [field.struct_name or field.name for field in schema.fields if _is_required(field)]
+    if missing := [name for name in dict.fromkeys(required) if name not in filled]:
+        raise ProposalError(
+            f"{proposal.collection} requires {list_names(missing)}, but the columns are "
+            f"{list_names(list(found.columns))}. Add or rename a column, or name it with `from` in --schema"
+        )
+
+
+def _is_required(field: FieldSchema) -> bool:
+    is_filled = field.is_dynamic or field.is_function_output or field.auto_id
+    return not (is_filled or field.nullable or field.default is not None)
 
 
 def notes_on(
     proposal: Proposal, found: SurveyResult, sources: Sequence[TableSource], *, is_there: bool = False
 ) -> list[str]:
     """Return what the user should know before importing. `is_there` means that the collection exists."""
-    columns = {field.source or name for name, field in proposal.fields.items()}
-    left_out = [name for name in found.columns if name not in columns]
-    notes = [f"{source.path}: {note}" for source in sources for note in source.notes]
-    notes += [f"{proposal.collection} is there already; rows with the same keys are replaced"] if is_there else []
+    surveys = _surveys(proposal, found)
+    left_out = [name for name, column in found.columns.items() if column not in surveys.values()]
+    paths: dict[str, list[str]] = {}
+    for source in sources:
+        for note in source.notes:
+            paths.setdefault(note, []).append(source.path)
+    notes = [f"{list_names(files)}: {note}" for note, files in paths.items()]
+    notes += [f"{proposal.collection} exists already; rows with the same keys are replaced"] if is_there else []
     notes += [f"it has no field for {', '.join(left_out)}"] if left_out else []
-    notes += [note for column in found.columns.values() if (note := column.found(proposal.spelling).note)]
-    notes += [
-        f"{name} is not nullable, so its missing values become empty strings"
-        for name, field in proposal.fields.items()
-        if field.data_type.is_string and not (field.nullable or field.key or name == proposal.embed)
-        if (surveyed := found.columns.get(field.source or name)) and surveyed.has_nulls
-    ]
+    for name, field in proposal.fields.items():
+        column = surveys.get(name)
+        if column is None:
+            if name.rstrip("_") == PLACEHOLDER:
+                notes.append(f"{name} is a placeholder of zeros, because a collection must have a vector field")
+            elif not field.auto:
+                notes.append(f"there is no column {field.source or name}, so {name} is null")
+            continue
+        inferred = column.found(proposal.spelling)
+        is_overruled = inferred.data_type is DataType.VARCHAR and not field.data_type.is_string
+        notes += [inferred.note] if inferred.note and not is_overruled else []
+        is_filled = field.data_type.is_string and not (field.nullable or field.key or name == proposal.embed)
+        if is_filled and column.has_nulls:
+            notes.append(f"{name} is not nullable, so its missing values become empty strings")
+        if name == proposal.words:
+            notes.append(describe_choice(name, proposal.analyzer, column.sample))
     return notes
 
 
 def examples_of(proposal: Proposal, found: SurveyResult) -> dict[str, Sequence[str]]:
     """Return a few of each field's values, as they stand in the files."""
-    return {
-        name: found.columns[field.source or name].examples
-        for name, field in proposal.fields.items()
-        if (field.source or name) in found.columns
-    }
+    return {name: column.examples for name, column in _surveys(proposal, found).items()}
 
 
 def _field(column: str, name: str, found: ColumnType, survey: ColumnSurvey) -> FieldProposal:
@@ -373,10 +436,13 @@ def adapt_proposal(schema: CollectionSchema, guessed: Proposal, *, keeps_names: 
     """
     known = {field.name.lower(): field for field in schema.fields if not field.is_dynamic and not field.struct_name}
     structs = {struct.name for struct in schema.structs}
+    guesses = dict(guessed.fields)
+    if PLACEHOLDER in known:
+        guesses.setdefault(PLACEHOLDER, FieldProposal("FLOAT_VECTOR", dim=2))
+    matches = _match_fields(guesses, known)
     fields = {}
-    for name, guess in guessed.fields.items():
-        column = guess.source or name
-        field = known.get(column.strip().lower()) or known.get(name.lower())
+    for name, guess in guesses.items():
+        column, field = guess.source or name, matches[name]
         if field is None:
             if column in structs:
                 fields[column] = FieldProposal("JSON", nullable=True)
@@ -399,3 +465,18 @@ def adapt_proposal(schema: CollectionSchema, guessed: Proposal, *, keeps_names: 
             changed = {name: value for name, value in limits.items() if value != getattr(guess, name)}
             fields[field.name] = msgspec.structs.replace(fields[field.name], **changed)
     return msgspec.structs.replace(guessed, collection=schema.name, fields=fields, words="", embed="")
+
+
+def _match_fields(
+    guesses: Mapping[str, FieldProposal], known: Mapping[str, FieldSchema]
+) -> dict[str, FieldSchema | None]:
+    """Match by name. The only vector column left over goes to the only vector field left over, if it fits."""
+    matches = {
+        name: known.get((guess.source or name).strip().lower()) or known.get(name.lower())
+        for name, guess in guesses.items()
+    }
+    columns = [name for name, guess in guesses.items() if guess.dim and not matches[name] and name != PLACEHOLDER]
+    fields = [one for one in known.values() if one.dimension and _is_required(one) and one not in matches.values()]
+    if len(columns) == len(fields) == 1 and guesses[columns[0]].dim == fields[0].dimension:
+        matches[columns[0]] = fields[0]
+    return matches

@@ -24,6 +24,7 @@ UNNAMED: Final = "column_"
 EMPTY_STRING: Final = "\ud800"
 """Marks a quoted empty cell in a verbatim file. No decoded text contains this character."""
 _TOTALS: Final = re.compile(r"(grand |sub)?totals?|sums?|summe|gesamt|insgesamt|total général|totale|average", re.I)
+_NUMBERED_COLUMNS_MIN: Final = 8
 _YEAR: Final = re.compile(r"(1[89]|20)\d\d")
 
 
@@ -103,14 +104,19 @@ def _shown(cells: Iterable[str | None]) -> str:
 
 
 def _is_header(cells: Sequence[str]) -> bool:
-    """Return whether a row looks like a header: no cell parses as a value, except years."""
+    """Return whether a row looks like a header: no cell parses as a value, except years and pandas's 0, 1, 2, …."""
+    numbers = [cell for cell in cells if cell.isdecimal()]
+    if len(numbers) >= _NUMBERED_COLUMNS_MIN and numbers == [str(number) for number in range(len(numbers))]:
+        return not any(_is_value(cell) for cell in cells if cell and not cell.isdecimal())
     values = [cell for cell in cells if cell and not _YEAR.fullmatch(cell)]
     return bool(values) and not any(map(_is_value, values))
 
 
 def _is_value(cell: str) -> bool:
     text = trim(pa.array([cell], pa.large_string()))
-    kinds = (DataType.DOUBLE, DataType.TIMESTAMPTZ, DataType.BOOL, DataType.JSON)
+    kinds = [DataType.DOUBLE, DataType.TIMESTAMPTZ, DataType.BOOL, DataType.JSON]
+    if "." in cell:  # Without a fraction, a list of numbers may be a name, such as "2023 2024".
+        kinds.append(DataType.FLOAT_VECTOR)
     return any(convert(kind, text, ParseConventions()).values.null_count == 0 for kind in kinds)
 
 

@@ -19,20 +19,26 @@ import pyarrow.compute as pc
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.lossy_values import AmbiguousValue, LossyValues
 from elanus.exchange.value_parsing import DateOrder, ParseConventions, convert
+from elanus.exchange.vector_inference import VECTOR_NUMBERS_MIN as VECTOR_NUMBERS_MIN
+from elanus.exchange.vector_inference import VectorSurvey
 from elanus.model.types import DataType
 from elanus.rows.schema import INTEGER_RANGES
 
 EXAMPLES: Final = 3
-VECTOR_NUMBERS_MIN: Final = 8
-"""Shorter lists of numbers are arrays, unless the column's name suggests a vector."""
+SAMPLE_TEXTS_MAX, _SAMPLE_TEXTS_PER_CHUNK, _SAMPLE_CHARACTERS = 1024, 128, 200
 KEY_NAME: Final = re.compile(r"_?(id|key|pk|uuid|guid)|.*(_id|Id|ID|_key| id)", re.ASCII)
 """Column names that suggest a primary key."""
 _DECIMALS: Final = (".", ",")
 _ORDERS: Final = (DateOrder.DAY_FIRST, DateOrder.MONTH_FIRST)
 _ELEMENTS: Final = (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.VARCHAR)
 """The array element types. Lists of anything else, such as objects, become JSON."""
-_FLOAT_EXACT_MAX, _DOUBLE_EXACT_MAX = 1 << 24, 1 << 53
-"""Every integer up to these is exact as a float32 and as a float64."""
+_DOUBLE_EXACT_MAX: Final = 1 << 53
+"""Every integer up to this is exact as a float64."""
+_QUANTITY: Final = (
+    r"^[-+(~<>≈]?\s?(?:[A-Z]{0,3}\p{Sc}|[A-Z]{3}\s|USD|EUR|GBP|CHF|kr\.?)?\s?[-+(]?"
+    r"(?:\d+(?:[.,'\p{Zs}]\d{2,3})*(?:[.,]\d+)?|\.\d+)\p{Zs}?(?:\p{Sc}|%|°?\pL{1,3}\.?|[.,]?-)?\)?$"
+)
+"""A number that may have a currency, a unit, leading zeros, or an accountant's parentheses."""
 _HOPELESS: Final = 100
 """A type that has matched no value is abandoned after this many mismatches."""
 
@@ -41,7 +47,6 @@ _INTERPRETATIONS: Final[tuple[Interpretation, ...]] = (
     (DataType.BOOL, ParseConventions()),
     *((kind, ParseConventions(decimal)) for kind in (DataType.INT64, DataType.DOUBLE) for decimal in _DECIMALS),
     *((DataType.TIMESTAMPTZ, ParseConventions(dates=order)) for order in _ORDERS),
-    (DataType.FLOAT_VECTOR, ParseConventions()),
     (DataType.JSON, ParseConventions()),
 )
 _RIVALS: Final = tuple(
@@ -72,7 +77,7 @@ class ColumnSurvey:
         self.has_text = False
         """Whether any text is more than a null marker."""
         self.longest = 0
-        """Size of the longest text in bytes."""
+        """Size of the longest text, JSON document or string in a list, in bytes."""
         self.text_bytes = self.text_count = 0
         self.are_whole = True
         """Whether all floats are whole numbers. Programs write integer keys that way once a column has had a null."""
@@ -89,6 +94,11 @@ class ColumnSurvey:
         self.retained: list[pa.Array] = []
         self.is_verbatim = False
         """The column is from a CSV file in the format of `elanus export`."""
+        self.sample: list[str] = []
+        """The beginnings of some texts, from which their language is guessed."""
+        self.vectors = VectorSurvey(name)
+        self._quantity_count = 0
+        self._first_quantity: AmbiguousValue | None = None
         self._lossy = LossyValues(name)
         self._largest_integer = 0
         """The largest magnitude among typed integers, also those inside lists."""
@@ -106,12 +116,17 @@ class ColumnSurvey:
             self.text_count += pc.sum(pc.greater(lengths, 0)).as_py()
         if not len(present):
             return
+        lines = lines[np.asarray(array.is_valid())]
+        self.vectors.see(present, lines, is_text=is_text)
         if pa.types.is_large_string(array.type):
             self.has_strings |= is_json
-            self._try_ways(present, lines[np.asarray(array.is_valid())])
+            self._try_ways(present, lines)
+            self._see_texts(present, lines)
         if not is_text:
             self.types.add(array.type)
             numbers = present.flatten() if pa.types.is_large_list(array.type) else present
+            if pa.types.is_large_binary(numbers.type) or pa.types.is_string(numbers.type):
+                self.longest = max(self.longest, pc.max(pc.binary_length(numbers)).as_py() or 0)
             if pa.types.is_integer(numbers.type):
                 extremes = pc.min_max(numbers).as_py().values()
                 self._largest_integer = max(self._largest_integer, *(abs(one or 0) for one in extremes))
@@ -123,6 +138,15 @@ class ColumnSurvey:
             elif pa.types.is_floating(array.type):
                 self.are_whole &= bool(pc.all(pc.equal(pc.floor(present), present)).as_py())
         self.count += len(present)
+
+    def _see_texts(self, present: pa.Array, lines: npt.NDArray[np.int64]) -> None:
+        if len(self.sample) < SAMPLE_TEXTS_MAX:
+            spread = present[:: -(-len(present) // _SAMPLE_TEXTS_PER_CHUNK)]
+            self.sample += pc.utf8_slice_codeunits(spread, 0, _SAMPLE_CHARACTERS).to_pylist()
+        positions = np.flatnonzero(np.asarray(pc.match_substring_regex(present, _QUANTITY)))
+        self._quantity_count += len(positions)
+        if len(positions) and self._first_quantity is None:
+            self._first_quantity = AmbiguousValue(int(lines[positions[0]]), present[positions[0]].as_py())
 
     def _try_ways(self, present: pa.Array, lines: npt.NDArray[np.int64]) -> None:
         results = {}
@@ -138,9 +162,7 @@ class ColumnSurvey:
                 position = int(np.argmax(is_wrong))
                 first = first or AmbiguousValue(int(lines[position]), present[position].as_py())
                 self.wrong[way] = (count + int(is_wrong.sum()), first)
-            elif way[0] is DataType.FLOAT_VECTOR:
-                self.widths |= set(pc.unique(pc.list_value_length(found.values.drop_null())).to_pylist())
-            if not is_wrong.any():
+            else:
                 self._lossy.see(present, lines, way, found)
             self.has_nulls |= not is_wrong.any() and found.values.null_count > 0
         for one, other in _RIVALS:
@@ -174,18 +196,23 @@ class ColumnSurvey:
 
     def found(self, spelling: ParseConventions) -> ColumnType:
         """Return the column's type under these parsing conventions."""
-        if self.types:
-            return self._found_typed(spelling)
+        found = self._found_typed(spelling) if self.types else self._found_in_text(spelling)
+        kind = found.data_type
+        if kind not in (DataType.VARCHAR, DataType.JSON, DataType.ARRAY):
+            return found
+        if dimension := self.vectors.dimension(is_list=kind is DataType.ARRAY):
+            return ColumnType(DataType.FLOAT_VECTOR, dimension, note=self.vectors.guess())
+        if objection := self.vectors.objection(is_nested=kind is not DataType.VARCHAR):
+            word = "text" if kind is DataType.VARCHAR else kind.name
+            return found._replace(note=f"{self.name} is {word}, not vectors: {objection}")
+        return found
+
+    def _found_in_text(self, spelling: ParseConventions) -> ColumnType:
         if not self.has_text:
             return ColumnType(DataType.VARCHAR)
         for kind in (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.TIMESTAMPTZ):
             if self._fits(_way(kind, spelling)):
                 return self._convert(kind, spelling)
-        is_vector = (
-            self._fits((DataType.FLOAT_VECTOR, ParseConventions())) and len(self.widths) == 1 and min(self.widths) > 1
-        )
-        if is_vector and not self._lossy.loss(DataType.FLOAT_VECTOR, spelling):
-            return ColumnType(DataType.FLOAT_VECTOR, min(self.widths))
         if self._fits((DataType.JSON, ParseConventions())):
             return self._convert(DataType.JSON, spelling)
         return ColumnType(DataType.VARCHAR, note=self._near_miss(spelling))
@@ -208,6 +235,8 @@ class ColumnSurvey:
             count, first = self.wrong[_way(kind, spelling)]
             if first is not None and 2 * count <= self.count:
                 return f"{self.name} is text, not {word}: line {first.line} has {first.value[:40]!r}"
+        if 2 * self._quantity_count >= self.count:
+            return f"{self.name} is text, not numbers, so it sorts and filters as text: {self._first_quantity}"
         return ""
 
     def _found_typed(self, spelling: ParseConventions) -> ColumnType:
@@ -228,23 +257,14 @@ class ColumnSurvey:
             if not self.has_strings and self._fits((DataType.JSON, ParseConventions())):
                 return self._convert(DataType.JSON, spelling)
             are_numbers = self._fits(_way(DataType.DOUBLE, spelling))
-            return ColumnType(kind, note=f"{self.name} has numbers, but as texts" if are_numbers else "")
+            note = f"{self.name} has numbers, but as texts" if are_numbers else self._near_miss(spelling)
+            return ColumnType(kind, note=note)
         if kind is not DataType.ARRAY:
             return ColumnType(kind)
         elements = {_kind_of(one.value_type) for one in self.types} - {DataType.NONE}
         if elements == {DataType.INT64, DataType.DOUBLE} and self._largest_integer <= _DOUBLE_EXACT_MAX:
             elements = {DataType.DOUBLE}
         element = elements.pop() if len(elements) == 1 else DataType.JSON
-        is_named = any(word in self.name.lower() for word in ("vec", "emb"))
-        width = min(self.widths) if len(self.widths) == 1 else 0
-        is_vector = is_named or (width >= VECTOR_NUMBERS_MIN and not self.has_null_elements)
-        if (
-            element in (DataType.INT64, DataType.DOUBLE)
-            and width > 1
-            and is_vector
-            and self._largest_integer <= _FLOAT_EXACT_MAX
-        ):
-            return ColumnType(DataType.FLOAT_VECTOR, width)
         if element not in _ELEMENTS or max(self.widths, default=0) > 4096:
             return ColumnType(DataType.JSON)
         return ColumnType(DataType.ARRAY, element=element)

@@ -5,6 +5,7 @@ A text that does not parse is flagged, never coerced.
 
 from __future__ import annotations
 
+import base64
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -74,8 +75,21 @@ _DATES: Final = {
     DateOrder.DAY_FIRST: r"^(?P<day>\d{1,2})[-/](?P<month>\d{1,2})[-/](?P<year>\d{4})" + _TIME,
     DateOrder.MONTH_FIRST: r"^(?P<month>\d{1,2})[-/](?P<day>\d{1,2})[-/](?P<year>\d{4})" + _TIME,
 }
-_FLOAT: Final = r"[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"
-_VECTOR: Final = rf"^\[\s*{_FLOAT}(?:(?:\s*,\s*|\s+){_FLOAT})*\s*\]$"
+_FLOAT: Final = r"(?:[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?|(?i:[-+]?(?:nan|inf|infinity)))"
+_BETWEEN: Final = r"\s*[,;|]\s*|\s+"
+_VECTOR: Final = rf"^\[\s*(?:{_FLOAT}(?:(?:{_BETWEEN}){_FLOAT})*)?\s*\]$"
+_UNWRAPPINGS: Final = (
+    (r'(?s)^"(.*)"$', r"\1"),
+    (r"(?:np|numpy)\.\w+\(([^()\[]*)\)", r"\1"),  # NumPy's scalars
+    (r"(?s)^(?:[\w.]*(?:array|[tT]ensor|Vector))\((\[.*\])[^\[\]]*\)$", r"\1"),  # with dtype= or device=
+    (r"(?s)^(?:c?\((.*)\)|\{(.*)\})$", r"[\1\2]"),  # tuples, R, PostgreSQL's arrays
+    (r"(?s)^\[\s*(\[[^\[\]]*\])\s*\]$", r"\1"),  # a batch of one vector
+    (rf"(?s)^({_FLOAT}(?:{_BETWEEN})[^\[\]]*)$", r"[\1]"),  # no brackets
+    (r"(?i)\b(?:none|null)\b", "nan"),
+)
+"""Replacements that turn the other ways of writing a vector into a list in square brackets."""
+BASE64: Final = r"^(?:[A-Za-z0-9+/]{16}){2,}(?:[A-Za-z0-9+/]{6}==|[A-Za-z0-9+/]{11}=)?$"
+"""Six or more 4-byte numbers in base64, as OpenAI's API returns them."""
 _ANY: Final = msgspec.json.Decoder()
 
 
@@ -230,15 +244,46 @@ def _part(texts: pa.Array) -> npt.NDArray[np.int64]:
 
 
 def vectors(texts: pa.Array) -> ParsedColumn:
-    """Parse lists of numbers: `[0.1, 0.2]`, or `[0.1 2.]` as NumPy prints them."""
+    """Parse lists of numbers as JSON, Python, NumPy, PyTorch, R and PostgreSQL write them, or float32 in base64.
+
+    The lists may be empty, differ in length, and have numbers that are not finite.
+    """
     is_valid = _matches(texts, _VECTOR)
-    inner = pc.utf8_trim(_only(texts, is_valid), characters="[] \n")
-    parts = pc.split_pattern(pc.replace_substring_regex(inner, r"\s*,\s*|\s+", ","), ",")
+    if not is_valid.all():
+        texts = _unwrap_vectors(texts)
+        is_valid = _matches(texts, _VECTOR)
+    inner = pc.utf8_trim(_only(texts, is_valid), characters="[] \t\r\n")
+    is_empty = np.asarray(pc.fill_null(pc.equal(inner, ""), False))
+    parts = pc.split_pattern(pc.replace_substring_regex(_only(inner, ~is_empty), _BETWEEN, ","), ",")
     floats = pc.cast(parts.flatten(), pa.float32())
     lengths = np.asarray(pc.fill_null(pc.list_value_length(parts), 0), np.int64)
     offsets = pa.array(np.concatenate(([0], np.cumsum(lengths))))
-    nulls = parts.is_null() if parts.null_count else None
+    nulls = inner.is_null() if inner.null_count else None
     return ParsedColumn(pa.LargeListArray.from_arrays(offsets, floats, mask=nulls), is_valid)
+
+
+def _unwrap_vectors(texts: pa.Array) -> pa.Array:
+    is_base64 = pc.fill_null(pc.match_substring_regex(texts, BASE64), False)
+    decoded = [
+        str(np.frombuffer(base64.b64decode(text), "<f4").tolist()) for text in texts.filter(is_base64).to_pylist()
+    ]
+    texts = pc.replace_with_mask(texts, is_base64, pa.array(decoded, texts.type))
+    # Prose is not worth the replacements.
+    is_candidate = pc.fill_null(
+        pc.match_substring_regex(texts, r"(?i)^[\w.\"]{0,16}[\[{(]|^\"?(?:[-+.\d]|nan|inf)"), False
+    )
+    candidates = texts.filter(is_candidate)
+    for pattern, replacement in _UNWRAPPINGS:
+        candidates = pc.replace_substring_regex(candidates, pattern, replacement)
+    return pc.replace_with_mask(texts, is_candidate, candidates)
+
+
+def flag_rows(lists: pa.Array, is_flagged: Mask) -> Mask:
+    """Return the mask of the lists that have a flagged element. `is_flagged` is parallel to `lists.flatten()`."""
+    ends = np.cumsum(np.asarray(pc.fill_null(pc.list_value_length(lists), 0)))
+    rows = np.zeros(len(lists), np.bool_)
+    rows[np.searchsorted(ends, np.flatnonzero(is_flagged), side="right")] = True
+    return rows
 
 
 def documents(texts: pa.Array, *, is_any: bool = False, is_verbatim: bool = False) -> ParsedColumn:

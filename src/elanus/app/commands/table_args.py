@@ -11,9 +11,9 @@ from elanus.app.config.settings import TOKEN_VARIABLE
 
 IMPORT: Final = (
     "Import tables into a collection: CSV and other delimited text, spreadsheets, JSON, Parquet, Arrow, "
-    "LanceDB, Chroma. Types, names, primary key and vectors are inferred from all rows, and nothing is "
-    "written until you confirm. Whole collections can be copied from a Milvus server or a store of "
-    "milvus-lite."
+    "NPY, NPZ, fvecs, HDF5, directories of such files, LanceDB, Chroma. Types, names, primary key and vectors "
+    "are inferred from all rows, and nothing is written until you confirm. Whole collections can be copied "
+    "from a Milvus server or a store of milvus-lite."
 )
 EXPORT: Final = (
     "Export a collection's current rows to a Parquet, JSON Lines or CSV file, chosen by the file's extension."
@@ -40,11 +40,17 @@ def add(commands: Any) -> None:
     )
     command.add_argument("--yes", action="store_true", help="don't ask")
     command.add_argument(
-        "--dry-run", action="store_true", help="only print the proposed schema, in the format of --schema"
+        "--dry-run", action="store_true", help="check the rows and print the schema, in the format of --schema"
     )
     command.add_argument("--schema", metavar="FILE", help="use this schema file, as printed by --dry-run")
     command.add_argument("--embed", metavar="COLUMN", help="embed this text column with a local model")
     command.add_argument("--words", metavar="COLUMN", help="index this text column for full-text search (BM25)")
+    command.add_argument(
+        "--analyzer", metavar="NAME", default="", help="analyzer for --words, such as english (default: by the text)"
+    )
+    command.add_argument(
+        "--metric", choices=("COSINE", "L2", "IP"), help="metric of the vectors (default: the file's, or COSINE)"
+    )
     command.add_argument("--skip-bad", metavar="FILE", help="write invalid rows to this file and continue")
     command.add_argument("--no-wait", action="store_true", help="return before the rows are indexed")
     command.add_argument("--encoding", default="", help="encoding of text files, such as cp1252 (default: detected)")

@@ -11,7 +11,8 @@ import shlex
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -27,10 +28,9 @@ from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.copying import copy_collection
 from elanus.exchange.exporting import export
-from elanus.exchange.file_readers import TableSource, TextFileOptions, open_source
-from elanus.exchange.importing import BadRowsError, fill, fitted_batches, has_later_types, make_collection
+from elanus.exchange.file_readers import TableSource, TextFileOptions, open_sources
+from elanus.exchange.importing import BadRowsError, check_rows, fill, fitted_batches, has_later_types, make_collection
 from elanus.exchange.proposal import (
-    FAULTS_SHOWN,
     Proposal,
     SurveyResult,
     TextColumns,
@@ -42,11 +42,12 @@ from elanus.exchange.proposal import (
     notes_on,
     propose,
     read_proposal,
+    require_columns,
     survey,
 )
 from elanus.exchange.reading import read
 from elanus.exchange.table_detection import RowFault
-from elanus.model.schema import DEFAULT_DATABASE
+from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema
 
 CONNECT_S_MAX: Final = 30.0
 BULK_IMPORT_ROWS_MIN: Final = 250_000
@@ -123,11 +124,18 @@ def run_import(args: argparse.Namespace) -> None:
         _copy(args, stores[0])
         return
     with downloaded(args.files) as locations:
-        choices = TextFileOptions(args.encoding, args.separator)
-        _take_in(args, [open_source(locations[path], choices)._replace(path=path) for path in args.files])
+        opened = open_sources([locations[path] for path in args.files], TextFileOptions(args.encoding, args.separator))
+        sources = [
+            source._replace(path=path) if is_in_bucket(path) else source
+            for path, shards in zip(args.files, opened, strict=True)
+            for source in shards
+        ]
+        _take_in(args, sources)
 
 
 def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
+    if args.skip_bad and os.path.realpath(args.skip_bad) in (os.path.realpath(source.path) for source in sources):
+        raise ElanusError(f"--skip-bad would overwrite {args.skip_bad}: name a new file for the invalid rows")
     with _progress("Reading") as progress:
         found = survey(sources, progress)
     if not found.row_count:
@@ -136,13 +144,25 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
     if args.schema:
         proposal = read_proposal(Path(args.schema).read_text(encoding="utf-8-sig"))
     else:
-        name, texts = args.into or collection_name(args.files), TextColumns(args.embed or "", args.words or "")
-        proposal = propose(name, found, sources, requested, texts, has_later_types=has_later_types())
-    if args.dry_run and not os.path.exists(args.to) and "://" not in args.to:
-        sys.stdout.write(_shown(proposal, found, sources))
-        return
-    with _client(args.to, args.token, args.database) as client:
-        _import_to(client, args, sources, found, proposal)
+        name = args.into or collection_name(args.files)
+        texts = TextColumns(args.embed or "", args.words or "", args.analyzer)
+        proposal = propose(
+            name, found, sources, requested, texts, has_later_types=has_later_types(), metric=args.metric or ""
+        )
+    with ExitStack() as stack:
+        # Connecting creates a data directory, so a new one waits until there is something to write.
+        connect_once = cache(lambda: stack.enter_context(_client(args.to, args.token, args.database)))
+        schema = None
+        if ("://" in args.to or os.path.exists(args.to)) and connect_once().has_collection(proposal.collection):
+            schema, _ = MilvusServer(connect_once()).describe(proposal.collection)
+            proposal = _adapt(args, sources, proposal, schema)
+        row_count = _review(args, sources, found, proposal, schema)
+        if args.dry_run:
+            return
+        if not args.yes and not _agrees(f"Write {row_count:,} rows to {args.to}?"):
+            _print_progress("Nothing was written.")
+            return
+        _import_to(connect_once(), args, sources, proposal, row_count, is_there=schema is not None)
 
 
 def _is_store(path: str) -> bool:
@@ -216,27 +236,58 @@ def _full_name(database: str, name: str) -> str:
     return f"{database}.{name}" if database else name
 
 
-def _import_to(
-    client: Any, args: argparse.Namespace, sources: Sequence[TableSource], found: SurveyResult, proposal: Proposal
-) -> None:
-    is_there = client.has_collection(proposal.collection)
-    if is_there:
-        if args.embed or args.words:
-            option = "--embed" if args.embed else "--words"
-            raise ElanusError(f"{proposal.collection} is there already: {option} is for a new collection, see --into")
-        is_of_programs = not args.schema and not any(source.is_text for source in sources)
-        schema, _ = MilvusServer(client).describe(proposal.collection)
-        proposal = adapt_proposal(schema, proposal, keeps_names=is_of_programs)
-    sys.stdout.write(_shown(proposal, found, sources, is_there=is_there))
+def _adapt(
+    args: argparse.Namespace, sources: Sequence[TableSource], proposal: Proposal, schema: CollectionSchema
+) -> Proposal:
+    """Adapt the proposal to the existing collection. Raises ElanusError if an option needs a new one."""
+    for option in ("embed", "words", "analyzer", "metric"):
+        if getattr(args, option):
+            raise ElanusError(f"{proposal.collection} exists already: --{option} is for a new collection, see --into")
+    is_of_programs = not args.schema and not any(source.is_text for source in sources)
+    return adapt_proposal(schema, proposal, keeps_names=is_of_programs)
+
+
+def _review(
+    args: argparse.Namespace,
+    sources: Sequence[TableSource],
+    found: SurveyResult,
+    proposal: Proposal,
+    schema: CollectionSchema | None,
+) -> int:
+    """Print the proposal, check the rows, and return the number of valid ones. `schema` is an existing collection's.
+
+    Raises ProposalError if a required column is missing, and BadRowsError if invalid rows would stop the import.
+    """
+    require_columns(proposal, found, schema)
+    notes = notes_on(proposal, found, sources, is_there=schema is not None)
+    sys.stdout.write(format_proposal(proposal, examples_of(proposal, found), notes))
     sys.stdout.flush()
-    if args.dry_run:
-        return
-    row_count = found.row_count
-    if is_there or args.schema or not has_proved(found, proposal, sources):
-        row_count -= _check(sources, proposal, row_count, is_skipping=args.skip_bad is not None)
-    if not args.yes and not _agrees(f"Write {row_count:,} rows to {args.to}?"):
-        _print_progress("Nothing was written.")
-        return
+    if schema is None and not args.schema and has_proved(found, proposal, sources):
+        return found.row_count
+    with _progress("Checking", found.row_count) as progress:
+        row_count, fault_count, faults = check_rows(sources, proposal, progress)
+    if fault_count:
+        more = [f"… and {fault_count - len(faults):,} more"] if fault_count > len(faults) else []
+        report = "\n".join([f"{fault_count:,} of {row_count + fault_count:,} rows cannot be imported:", *faults, *more])
+        if args.skip_bad is None:
+            report += (
+                "\nNothing was written. Fix them, change the types with --schema, or skip them with --skip-bad FILE"
+            )
+            if not args.dry_run:
+                raise BadRowsError(report)
+        _print_progress(report)
+    return row_count
+
+
+def _import_to(
+    client: Any,
+    args: argparse.Namespace,
+    sources: Sequence[TableSource],
+    proposal: Proposal,
+    row_count: int,
+    *,
+    is_there: bool,
+) -> None:
     if not is_there:
         make_collection(client, proposal)
     began_s = time.monotonic()
@@ -253,36 +304,6 @@ def _import_to(
     if bad.count:
         _print_progress(f"{bad.count:,} rows are in {args.skip_bad} instead, each with its problem.")
     flush_and_index(client, proposal.collection, waits=not args.no_wait)
-
-
-def _shown(proposal: Proposal, found: SurveyResult, sources: Sequence[TableSource], *, is_there: bool = False) -> str:
-    return format_proposal(
-        proposal, examples_of(proposal, found), notes_on(proposal, found, sources, is_there=is_there)
-    )
-
-
-def _check(sources: Sequence[TableSource], proposal: Proposal, row_count: int, *, is_skipping: bool) -> int:
-    """Validate all rows and count the invalid ones. Raises BadRowsError with the first few, unless skipping."""
-    faults: list[RowFault] = []
-    count = seen = 0
-
-    def take(found: Sequence[RowFault]) -> None:
-        nonlocal count
-        count += len(found)
-        faults.extend(found[: FAULTS_SHOWN - len(faults)])
-
-    with _progress("Checking", row_count) as progress:
-        for batch in fitted_batches(sources, proposal, take):
-            seen += batch.num_rows
-            progress(seen)
-    if count and not is_skipping:
-        more = f"\n… and {count - len(faults):,} more" if count > len(faults) else ""
-        listed = "\n".join(str(fault) for fault in faults)
-        raise BadRowsError(
-            f"{count:,} rows cannot be taken, and nothing was written:\n{listed}{more}\nFix them, change "
-            "the types with --schema, or skip them with --skip-bad FILE"
-        )
-    return row_count - seen
 
 
 def _agrees(question: str) -> bool:

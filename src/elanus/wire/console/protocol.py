@@ -52,7 +52,10 @@ class MapBody(b.CollectionBody, frozen=True, kw_only=True):
 
 # --- replies --------------------------------------------------------------------------------------------------------
 class FileReview(b.Members, frozen=True, kw_only=True):
-    """How a file would be imported. `rowCount` counts the valid rows, and `faults` describes the first invalid ones."""
+    """How a file would be imported. `rowCount` counts the valid rows, and `faults` describes the first invalid ones.
+
+    `analyzers` lists the choices for the proposal's `analyzer`, and `suggestedAnalyzers` has one for each text field.
+    """
 
     proposal: dict[str, Any]
     examples: dict[str, list[str]]
@@ -60,6 +63,8 @@ class FileReview(b.Members, frozen=True, kw_only=True):
     row_count: int
     fault_count: int
     faults: list[str]
+    analyzers: list[str] = []
+    suggested_analyzers: dict[str, str] = {}
 
 
 class ImportSummary(b.Members, frozen=True, kw_only=True):

@@ -125,7 +125,7 @@ async function userCard({ can, signal, user }, userName, allRoles) {
   const roles = await call("users/describe", { userName }, { signal });
   const offered = allRoles.filter((name) => name !== "public" && !roles.includes(name));
   const addRole = () => {
-    const role = select(offered);
+    const role = select([["", "Choose a role"], ...offered], "", { required: true });
     const action = () =>
       call("users/grant_role", { userName, roleName: role.value }).then(() => `${userName} has the role ${role.value}`);
     openForm({ title: `Add a role to ${userName}`, content: [labelled("Role", role)], submit: "Add role", action });

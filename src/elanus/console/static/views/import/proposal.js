@@ -7,7 +7,7 @@ import { h } from "../../lib/dom.js";
 
 /**
  * @typedef {{type: string, from?: string, key?: boolean, auto?: boolean, nullable?: boolean, dim?: number, element?: string}} FieldProposal
- * @typedef {{collection: string, fields: Record<string, FieldProposal>, words: string, embed: string}} Proposal
+ * @typedef {{collection: string, fields: Record<string, FieldProposal>, words: string, embed: string, analyzer: string}} Proposal
  * @typedef {object} Review
  * @property {Proposal} proposal
  * @property {Record<string, string[]>} examples
@@ -15,6 +15,8 @@ import { h } from "../../lib/dom.js";
  * @property {number} rowCount
  * @property {number} faultCount
  * @property {string[]} faults
+ * @property {string[]} analyzers
+ * @property {Record<string, string>} suggestedAnalyzers
  */
 
 const SCALARS = [
@@ -38,7 +40,7 @@ const DENSE = ["FLOAT_VECTOR", "FLOAT16_VECTOR", "BFLOAT16_VECTOR", "INT8_VECTOR
  * @param {Review} review
  * @param {boolean} isFixed
  */
-export function proposalEditor({ proposal, examples }, isFixed) {
+export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyzers }, isFixed) {
   const name = input({ value: proposal.collection, required: true, disabled: isFixed });
   const rows = Object.entries(proposal.fields).map(([original, field]) => {
     const column = field.from || original;
@@ -60,9 +62,15 @@ export function proposalEditor({ proposal, examples }, isFixed) {
   const texts = rows.filter(({ field }) => ["VARCHAR", "TEXT"].includes(field.type)).map((row) => row.original);
   const words = select([["", "None"], ...texts], proposal.words);
   const embed = select([["", "None"], ...texts], proposal.embed);
+  const analyzer = select(analyzers, proposal.analyzer, { disabled: !proposal.words });
+  words.onchange = () => {
+    analyzer.value = suggestedAnalyzers[words.value] ?? "standard";
+    analyzer.disabled = !words.value;
+  };
   const settings = [
     labelled("Collection", name),
     !isFixed && labelled("Full-text search on", words, "Ranked by BM25"),
+    !isFixed && labelled("Analyzer", analyzer, "Splits the text into words"),
     !isFixed && labelled("Semantic search on", embed, "Needs elanus[models] on the server"),
   ];
   /** @param {(typeof rows)[number]} row */
@@ -101,6 +109,7 @@ export function proposalEditor({ proposal, examples }, isFixed) {
       collection: name.value.trim(),
       fields: edited,
       words: renamed(words.value),
+      analyzer: analyzer.value,
       embed: renamed(embed.value),
     };
   }

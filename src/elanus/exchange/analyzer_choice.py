@@ -1,0 +1,80 @@
+"""The analyzers that an import offers for full-text search, and the choice of one from a sample of the texts."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from importlib.util import find_spec
+from typing import Any, Final
+
+STANDARD: Final = "standard"
+_FUNCTION_WORDS: Final = {
+    "english": "the and of to is with for that this are from was it",
+    "german": "der die das und ist mit für ein eine nicht von den im auf zu",
+    "french": "le les et est une des du pour dans avec qui sur au à pas",
+    "spanish": "el los las y es del por con una para que su al",
+    "italian": "il gli della che è per con di non sono nel una",
+    "portuguese": "o os não uma com do da em para que é dos ao",
+    "dutch": "het een van en voor niet op zijn dat met naar",
+    "russian": "и в не на что с по это как из для",
+}
+"""Frequent words of the languages that have a stemmer here."""
+ANALYZERS: Final[dict[str, dict[str, Any]]] = {
+    STANDARD: {"type": STANDARD},
+    **{
+        language: {"tokenizer": STANDARD, "filter": ["lowercase", {"type": "stemmer", "language": language}]}
+        for language in _FUNCTION_WORDS
+    },
+    "english": {"type": "english"},
+    "chinese": {"tokenizer": "jieba", "filter": ["cnalphanumonly", "lowercase"]},
+    "japanese": {"tokenizer": {"type": "lindera", "dict_kind": "ipadic"}, "filter": ["removepunct", "lowercase"]},
+    "korean": {"tokenizer": {"type": "lindera", "dict_kind": "ko-dic"}, "filter": ["removepunct", "lowercase"]},
+    "icu": {"tokenizer": "icu", "filter": ["removepunct", "lowercase"]},
+}
+"""The `analyzer_params` for each name."""
+_UNSPACED_SCRIPTS: Final = (
+    ("japanese", re.compile("[\u3040-\u30ff]")),
+    ("korean", re.compile("[\uac00-\ud7a3]")),
+    ("icu", re.compile("[\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff]")),  # Thai, Lao, Burmese, Khmer
+    ("chinese", re.compile("[\u3400-\u9fff]")),
+)
+"""Scripts whose words the standard tokenizer cannot find. Japanese has Chinese characters too, so it comes first."""
+_SCRIPT_SHARE_MIN: Final = 0.05
+_FUNCTION_WORD_SHARE_MIN: Final = 0.08
+_ASCII_SHARE_MIN: Final = 0.99
+
+
+def choose_analyzer(texts: Sequence[str]) -> str:
+    """Return the name of the best analyzer for these texts among those that are installed here."""
+    best = _best_analyzer(texts)
+    if best not in ("japanese", "korean", "icu"):
+        return best
+    return "icu" if find_spec("icu4py") else "chinese" if best == "japanese" else STANDARD
+
+
+def describe_choice(field: str, analyzer: str, texts: Sequence[str]) -> str:
+    """Return the note that names a field's analyzer, and a better one if the texts need it."""
+    best = _best_analyzer(texts)
+    note = f"full-text search on {field} uses the {analyzer} analyzer"
+    if best == analyzer or best not in dict(_UNSPACED_SCRIPTS):
+        return f"{note}; --analyzer chooses another"
+    extra = "" if best == "chinese" else f", which needs the extra `{best}` on the server"
+    return f"{note}; this text is better served by --analyzer {best}{extra}"
+
+
+def _best_analyzer(texts: Sequence[str]) -> str:
+    words = re.findall(r"[^\W\d_]+", " ".join(texts).lower())
+    letters = "".join(words)
+    if not letters:
+        return STANDARD
+    for name, script in _UNSPACED_SCRIPTS:
+        if len(script.findall(letters)) >= _SCRIPT_SHARE_MIN * len(letters):
+            return name
+    counts = Counter(words)
+    scores = {language: sum(counts[word] for word in common.split()) for language, common in _FUNCTION_WORDS.items()}
+    language = max(scores, key=scores.__getitem__)
+    if scores[language] >= _FUNCTION_WORD_SHARE_MIN * len(words):
+        return language
+    # Titles and keywords have few function words.
+    return "english" if len(letters.encode("ascii", "ignore")) >= _ASCII_SHARE_MIN * len(letters) else STANDARD

@@ -223,7 +223,7 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
 
 def collection_name(paths: Sequence[str]) -> str:
     """Derive a collection name from the first file's name."""
-    name = os.path.basename(os.path.abspath(paths[0]))
+    name = os.path.basename(os.path.normpath(paths[0]))
     stem = name.removesuffix(".gz").rpartition(".")[0] or name
     return field_names([stem])[stem]
 

@@ -25,6 +25,7 @@ from elanus.app.embedded import connect
 from elanus.app.embedded_link import store_directory
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
 from elanus.base.errors import ElanusError
+from elanus.base.platform import SYSTEM
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.copying import copy_collection
 from elanus.exchange.exporting import export
@@ -134,7 +135,7 @@ def run_import(args: argparse.Namespace) -> None:
 
 
 def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
-    if args.skip_bad and os.path.realpath(args.skip_bad) in (os.path.realpath(source.path) for source in sources):
+    if args.skip_bad and SYSTEM.absolute_path(args.skip_bad) in (SYSTEM.absolute_path(one.path) for one in sources):
         raise ElanusError(f"--skip-bad would overwrite {args.skip_bad}: name a new file for the invalid rows")
     with _progress("Reading") as progress:
         found = survey(sources, progress)

@@ -102,7 +102,7 @@ def collection_body(proposal: Proposal) -> b.CreateCollectionBody:
     declared = {name: field for name, field in proposal.fields.items() if not field.undeclared}
     fields = [_field_body(name, field, text_search_parameters(proposal, name)) for name, field in declared.items()]
     indexes = [
-        b.IndexBody(field_name=name, index_type="AUTOINDEX", metric_type=metric_for(field))
+        b.IndexBody(field_name=name, index_type="AUTOINDEX", metric_type=field.metric or metric_for(field.data_type))
         for name, field in declared.items()
         if field.data_type.is_vector
     ]

@@ -39,9 +39,9 @@ def has_later_types() -> bool:
     return int(version("pymilvus").partition(".")[0]) >= 3
 
 
-def metric_for(field: FieldProposal) -> str:
-    """Return the metric with which an imported vector field is indexed."""
-    return field.metric or _METRICS.get(field.data_type, "COSINE")
+def metric_for(vector_type: DataType) -> str:
+    """Return the default metric of an imported vector field."""
+    return _METRICS.get(vector_type, "COSINE")
 
 
 def text_search_parameters(proposal: Proposal, name: str) -> dict[str, Any]:
@@ -66,7 +66,7 @@ def make_collection(client: Any, proposal: Proposal) -> None:
         more = text_search_parameters(proposal, name)
         schema.add_field(name, kinds[field.data_type.name], **_parameters(field), **more)
         if field.data_type.is_vector:
-            indexes.add_index(name, index_type="AUTOINDEX", metric_type=metric_for(field))
+            indexes.add_index(name, index_type="AUTOINDEX", metric_type=field.metric or metric_for(field.data_type))
     if proposal.words:
         schema.add_field(WORDS, kinds.SPARSE_FLOAT_VECTOR)
         schema.add_function(pymilvus.Function("count_words", pymilvus.FunctionType.BM25, [proposal.words], [WORDS]))

@@ -56,7 +56,8 @@ export async function render({ query, signal }) {
     }
   }
 
-  const formats = "CSV, JSON, JSON Lines, Parquet, Arrow, Excel, NumPy, fvecs or HDF5. Types, keys and vectors are detected.";
+  const formats =
+    "CSV, JSON, JSON Lines, Parquet, Arrow, Excel, NumPy, fvecs or HDF5. Types, keys and vectors are detected.";
   const dropped = takeDroppedFile();
   if (dropped) read(dropped);
   else

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from elanus.model.channel import Position
 from elanus.objects.store import Content, ObjectStore, buffers
-from elanus.wal.log import Confirm, Extent, Follower, Log, LogWriter, PlacingWriter, SharedLog, StoredAt
+from elanus.wal.log import Confirm, Extent, Follower, Log, LogWriter, PlacingWriter, ProvingWriter, SharedLog, StoredAt
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
@@ -80,6 +80,10 @@ class _RecordingWriter:
         for offset, record in enumerate(records):
             self._history.note(self._pchannel, first._replace(offset=offset), bytes(memoryview(record)))
         return first
+
+    async def is_unfenced(self) -> bool:
+        """Delegate to the wrapped writer if it is a `ProvingWriter`."""
+        return isinstance(self._writer, ProvingWriter) and await self._writer.is_unfenced()
 
     def stored_at(self, position: Position) -> StoredAt | None:
         """Delegate to the wrapped writer if it is a `PlacingWriter`."""

@@ -116,6 +116,15 @@ class PlacingWriter(Protocol):
         ...
 
 
+@runtime_checkable
+class ProvingWriter(LogWriter, Protocol):
+    """A writer that can tell, without appending, that it has no successor."""
+
+    async def is_unfenced(self) -> bool:
+        """Return True only if no higher term had finished opening the log before this call."""
+        ...
+
+
 class Log(Protocol):
     """The WAL of all pchannels of one store."""
 

@@ -97,6 +97,9 @@ class MemoryWriter:
         await self._queue.wait_idle()
         self._queue.end(StorageError(f"the log of term {self._term} is closed"))
 
+    async def is_unfenced(self) -> bool:
+        return self._channel.claimed == self._term
+
     async def fence(self, term: int) -> None:
         """Reject further writes and wait until none is in flight."""
         self._queue.end(FencedError(f"term {self._term} was fenced by term {term}"))

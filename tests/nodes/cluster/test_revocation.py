@@ -7,10 +7,12 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Any, cast
 
+import msgspec
 import pytest
 
 from elanus.access.changes import CreateUser, DropUser
 from elanus.access.policy import ADMIN, User
+from elanus.app.config.settings import AccessSettings, Settings
 from elanus.app.server.roles import Roles
 from elanus.base.errors import ElanusError, ReplyLostError, UnavailableError
 from elanus.nodes.coordinator.api import rbac
@@ -207,3 +209,21 @@ def test_resumed_proxy_does_not_use_stale_policy() -> None:
             frozen.rights()
 
     play_cluster(scenario, OPTIONS, seed=7)
+
+
+@pytest.mark.parametrize("keeps", [False, True])
+def test_policy_outlives_etcd_only_if_the_operator_says_so(keeps: bool) -> None:
+    class Options(ClusterOptions, frozen=True, kw_only=True):
+        def settings(self) -> Settings:
+            access = AccessSettings(enabled=True, keep_stale_policy=keeps)
+            return msgspec.structs.replace(super().settings(), access=access)
+
+    async def scenario(world: ClusterWorld) -> None:
+        await change(world, CreateUser(user=ADA))
+        await world.sleep(3)
+        for name in world.members:
+            world.cut(name, "meta")
+        await world.sleep(POLICY_TTL_S + 1)
+        assert allows(proxies(world)["proxy 1"]) == keeps
+
+    play_cluster(scenario, Options(streaming=1, query=1))

@@ -33,6 +33,7 @@ from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask, SegmentLoad, ShardWrite
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
+from elanus.nodes.streaming.timestamp_allocator import LAG_S_MAX
 from elanus.objects import paths
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, Member, play_cluster
 from elanus.testing.invariants import check_all
@@ -240,7 +241,7 @@ def test_write_waiting_for_timestamps_survives_wal_reopen(clustered: Callable[..
         await client.insert(rows(range(5)))
         name, node = await owned(world)
         coordinator = world.members["coordinator 1"].meta
-        await world.sleep(60)
+        await world.sleep(LAG_S_MAX + 1)
         coordinator.withhold()
         writing = asyncio.ensure_future(client.insert(rows(range(5, 8))))
         await world.sleep(0.5)
@@ -461,7 +462,7 @@ async def owners_of(world: ClusterWorld) -> list[StoredRecord[Pchannel]]:
     return [stored(Pchannel, item) for item in items if item.key.endswith("/owner")]
 
 
-def test_without_coordinator_reads_continue_and_writes_last_one_timestamp_window(
+def test_without_coordinator_reads_continue_and_writes_last_until_timestamps_lag_too_far(
     clustered: Callable[..., None],
 ) -> None:
     async def scenario(world: ClusterWorld) -> None:
@@ -477,6 +478,8 @@ def test_without_coordinator_reads_continue_and_writes_last_one_timestamp_window
         for level in ConsistencyLevel:
             if level is not ConsistencyLevel.CUSTOMIZED:
                 assert await client.ids(consistency=Consistency(level=level)) == list(range(12))
+        await client.upsert(rows([11]))
+        await world.sleep(LAG_S_MAX)
         await refused(client.insert(rows([12])), UnavailableError, "no timestamps")
         await world.join("coordinator")
         await world.sleep(4)

@@ -32,6 +32,9 @@ class _Time:
     def now_ms(self) -> int:
         return self.ms
 
+    def monotonic_s(self) -> float:
+        return 0.0
+
     async def allocate_timestamps(self) -> Range:
         return Range(compose(self.oracle_ms), compose(self.oracle_ms + WINDOW_MS))
 

@@ -170,6 +170,13 @@ class AccessSettings(Section, frozen=True, kw_only=True):
             "when root's password is lost."
         ),
     ] = False
+    keep_stale_policy: Annotated[
+        bool,
+        Meta(
+            description="Whether a cluster's proxy goes on with its last policy while it cannot reach the coordinator "
+            "or etcd is down, instead of rejecting all calls after 25 seconds. It may then honour a revoked privilege."
+        ),
+    ] = False
 
 
 class StorageSettings(Section, frozen=True, kw_only=True):

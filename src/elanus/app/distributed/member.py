@@ -125,6 +125,7 @@ class ClusterProcess:
         cluster = self._context.settings.cluster
         retry_timeout_s = cluster.patience_s or cluster.lease_s + TAKE_OVER_S_MAX
         self.proxy = self._roles.proxy(self._active(retry_timeout_s), peers.streaming, retry_timeout_s)
+        self.proxy.access.outlives_refresh = self._context.settings.access.keep_stale_policy
         return {ProxyCache: self.proxy}
 
     async def _announce(self) -> None:

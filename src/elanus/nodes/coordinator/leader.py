@@ -19,8 +19,6 @@ from elanus.base.errors import (
     Action,
     ElanusError,
     FencedError,
-    ReplyLostError,
-    UnavailableError,
 )
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
@@ -40,6 +38,7 @@ from elanus.nodes.coordinator.balance.channel_assignment import ChannelAssigner
 from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.election import Leadership
+from elanus.nodes.coordinator.enforcement.cache_invalidation import CacheInvalidator
 from elanus.nodes.coordinator.enforcement.disk_quotas import DiskQuotas
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
@@ -126,7 +125,8 @@ class Leader:
         )
         self.imports = ImportJobRunner(context, self.catalog, self.placement, self.ids, workers, limits.background)
         self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.ddl_lock, self.term)
-        self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.invalidate)
+        self.caches = CacheInvalidator(context, peers)
+        self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.caches.announce)
         self.pins = FilePins(context, self.guard, self.collector, self.ddl_lock, self.mark)
         self.quarantine = Quarantine(context, self.catalog, self.guard, self.mark)
         self._scrub = limits.scrub
@@ -251,13 +251,15 @@ class Leader:
 
     async def _channel_moved(self, pchannel: str, node_id: int) -> None:
         """Resend targets and invalidate proxy caches after a channel's delegators have changed."""
-        for collection_id, known in list(self.catalog.collections.items()):
+        moved = []
+        for collection_id, known in self.catalog.collections.items():
             vchannels = [one for one in known.record.vchannels if pchannel_of(one) == pchannel]
             if vchannels:
                 for vchannel in vchannels:
                     self.placement.forget_delegator(vchannel, node_id)
                 self.mark(collection_id)
-                await self.invalidate(collection_id)
+                moved.append(collection_id)
+        await self.caches.announce(*moved)
 
     async def _follow_pointers(self) -> None:
         seen: dict[str, int] = {}
@@ -385,7 +387,7 @@ class Leader:
         )
         if self._serving_followers.get(collection.collection_id, ((),) * len(serving)) != serving:
             self._serving_followers[collection.collection_id] = serving
-            await self.invalidate(collection.collection_id)
+            await self.caches.announce(collection.collection_id)
 
     async def _retry_later(self, collection_id: int, unsettled: _RetryState, pause_s: float) -> None:
         await self.context.runtime.clock.sleep(max(pause_s, unsettled.backoff.next_s()))
@@ -394,12 +396,5 @@ class Leader:
         self._placement_loop.wake()
 
     async def invalidate(self, collection_id: int) -> None:
-        """Invalidate the collection in every proxy's cache.
-
-        An unreachable proxy has either left or will notice from the errors that its stale calls cause.
-        """
-        for proxy in list(self.peers.proxies.values()):
-            try:
-                await proxy.invalidate(collection_id)
-            except (UnavailableError, ReplyLostError) as error:
-                self.context.events.info("proxy.not_told", error=error.message)
+        """Evict the collection from every proxy's cache, and wait for all of them."""
+        await self.caches.invalidate(collection_id)

@@ -348,6 +348,7 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     Insert: `batch` with `partition_ids`, int64 of shape (rows,). Delete: `delete_keys`, in `delete_partition_id` or in
     all partitions (0). Upsert: both, with the deletes taking effect just before the inserts. `guard_timestamp` is a
     partial upsert's read timestamp: the write fails with `WriteConflictError` if one of its keys was written since.
+    `may_lag`: no TTL counts from the record's timestamp, so it may be behind the clock while no coordinator responds.
     """
 
     vchannel: str
@@ -357,6 +358,7 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     delete_keys: Column | None = None
     delete_partition_id: int = 0
     guard_timestamp: int | None = None
+    may_lag: bool = False
 
 
 class WriteReply(msgspec.Struct, frozen=True):
@@ -603,7 +605,7 @@ WHOLE_LIMIT: Final = 1_000_000
 
 
 class ProxyCache(Protocol):
-    """Keeps a proxy's caches current. The coordinator waits for all proxies before it acknowledges a change."""
+    """Keeps a proxy's caches current. The coordinator calls all proxies before it acknowledges a change."""
 
     @idempotent
     async def invalidate(self, collection_id: int) -> None:

@@ -3,11 +3,12 @@
 Once a revocation has returned, no proxy honours the revoked privilege. The coordinator pushes each change to the
 proxies before replying. An unreachable proxy may be partitioned, or paused and about to resume. So a proxy trusts its
 policy only for `POLICY_TTL_S` after its last refresh, and the coordinator waits that long for proxies that do not
-respond.
+respond. With `outlives_refresh`, the operator has given up that guarantee for proxies that are unreachable.
 """
 
 from __future__ import annotations
 
+from math import isfinite
 from typing import Final
 
 from elanus.access.authorize import Authorizer
@@ -31,6 +32,8 @@ class PolicyCache:
         self._privileges = Authorizer(self._policy)
         self._refreshed_s = float("-inf")
         """When the last successful refresh was sent; later revocations may be unknown here."""
+        self.outlives_refresh = False
+        """Whether a policy that was fetched once stays in force while refreshes fail."""
 
     def take(self, policy: Policy) -> None:
         """Adopt this policy unless a newer one is already known."""
@@ -39,7 +42,8 @@ class PolicyCache:
 
     def rights(self) -> Authorizer:
         """Return the current privileges. Raises UnavailableError if the cached policy has expired."""
-        if self._clock.monotonic_s() - self._refreshed_s > self._stale_s_max:
+        is_expired = self._clock.monotonic_s() - self._refreshed_s > self._stale_s_max
+        if is_expired and not (self.outlives_refresh and isfinite(self._refreshed_s)):
             raise UnavailableError(
                 f"this proxy has not heard from the coordinator for {self._stale_s_max:.0f} s and cannot "
                 "check privileges: try again, or find out why the coordinator does not answer"

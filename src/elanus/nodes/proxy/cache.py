@@ -1,6 +1,6 @@
 """The proxy's collection cache, keyed by database and name (or alias), or by id.
 
-Entries are fetched from the coordinator on a miss and evicted by its invalidations, which it awaits before a DDL call
+Entries are fetched from the coordinator on a miss and evicted by its invalidations, which it sends before a DDL call
 returns. A description requested before an invalidation may arrive after it. It is returned to its caller, whose request
 preceded the DDL reply, but is not cached; `_generation` detects this race.
 """

@@ -83,7 +83,7 @@ from elanus.nodes.streaming.usage import GrowingUsage, LogMeter
 from elanus.nodes.streaming.write_conflicts import TouchedKeys
 from elanus.objects import paths
 from elanus.segment.growing import APPEND_BYTE_US
-from elanus.wal.log import LogWriter
+from elanus.wal.log import LogWriter, ProvingWriter
 from elanus.wal.records import encode_record
 
 if TYPE_CHECKING:
@@ -107,6 +107,10 @@ class _Pending:
         request = self.write or self.change
         assert request is not None
         return request.vchannel
+
+    @property
+    def may_lag(self) -> bool:
+        return self.write is None or self.write.may_lag
 
 
 class WriteAdmission(Protocol):
@@ -209,6 +213,16 @@ class Channel:
             self._closed_by = UnavailableError(f"{self.pchannel} is being reopened")
         if self._in_flight is not None:
             await self._in_flight.wait()
+
+    async def unfenced_term(self) -> int:
+        """Return the term if the WAL proves that no other owner had opened it before this call.
+
+        Raises UnavailableError otherwise.
+        """
+        writer = self._writer
+        if not isinstance(writer, ProvingWriter) or not await writer.is_unfenced():
+            raise UnavailableError(f"the WAL of {self.pchannel} does not prove that this node is still its owner")
+        return writer.term
 
     def follow(self) -> None:
         """Become a follower, which applies the owner's records and rejects writes."""
@@ -335,9 +349,13 @@ class Channel:
                 self._idle.set()
 
     async def _append_some(self) -> None:
+        lags = False
         if self._writer is not None:
             try:
-                await self.stamps.reserve(LOG_BATCH_RECORDS_MAX)
+                if self.log_is_shared:
+                    lags = await self.stamps.reserve_or_lag(LOG_BATCH_RECORDS_MAX, self._runtime.tasks)
+                else:
+                    await self.stamps.reserve(LOG_BATCH_RECORDS_MAX)
             except ElanusError as error:
                 full = isinstance(error, DiskFullError)
                 self._refuse_all(error if full else UnavailableError(f"no timestamps: {error.message}"))
@@ -346,7 +364,7 @@ class Channel:
         if writer is None:
             self._refuse_all(self._closed_by.copy())
             return
-        batch = [pending for pending in self._take_batch() if self._admit(pending)]
+        batch = [pending for pending in self._take_batch() if self._admit(pending, lags=lags)]
         if not batch:
             return
         self._in_flight = asyncio.Event()
@@ -404,8 +422,11 @@ class Channel:
                 touched.add(write)
         return batch
 
-    def _admit(self, pending: _Pending) -> bool:
+    def _admit(self, pending: _Pending, *, lags: bool) -> bool:
         """Run every check that can reject a request, since none may be skipped once timestamped."""
+        if lags and not pending.may_lag:
+            settle(pending.reply, UnavailableError("no timestamps: the coordinator does not respond"))
+            return False
         try:
             with isolate_errors(self._runtime.tasks, "admission of a write"):
                 if pending.write is not None:

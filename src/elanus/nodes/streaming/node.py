@@ -126,6 +126,8 @@ class StreamingNode:
         channel = Channel(runtime, pchannel, self._coordinator, self, log_is_shared=isinstance(self._log, SharedLog))
         channel.skipped_records = self._limits.skipped_records
         term_check = TermCheck(runtime.clock, lambda: self._ownership.current_term(channel))
+        if channel.log_is_shared:
+            term_check.add_fallback(runtime.tasks, channel.unfenced_term)
         delegator = Delegator(runtime, channel, term_check, self._nodes, self._execution, self._interims)
         delegator.segment_ratio = self._limits.segment_ratio
         return OpenChannel(channel, delegator, term_check)

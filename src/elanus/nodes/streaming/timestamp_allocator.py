@@ -4,19 +4,29 @@ The window ends below the oracle's persisted bound, so timestamps never repeat. 
 owners: a new owner raises it above everything in the manifests and the replay before it requests a window.
 
 The local clock may differ from the coordinator's by any amount. It is ignored while it is ahead of the window.
+
+A window has 786 million timestamps. So if the clock has left it and no coordinator grants another, the owner can count
+on within it. Such timestamps are as unique and ordered as any, but *lag* behind the time, so a row whose TTL counts
+from its timestamp must not get one.
 """
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
-from elanus.base.errors import UnavailableError, check
-from elanus.base.runtime.interfaces import Clock
+from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError, UnavailableError, check
+from elanus.base.runtime.interfaces import Clock, Tasks
+from elanus.base.runtime.tasks import create_detached_future, settle_by
 from elanus.model.timestamp import compose
 from elanus.nodes.protocols.contracts import Coordinator, Range
 
 _FAR_AHEAD: Final = compose(24 * 60 * 60 * 1000)
 """Assumed upper bound on clock skew within a cluster: one day."""
+RENEWAL_WAIT_S: Final = 0.25
+"""How long writes that may lag wait for a new window."""
+LAG_S_MAX: Final = 300.0
+"""A window that was granted longer ago is not counted on in."""
 
 
 class TimestampAllocator:
@@ -28,6 +38,10 @@ class TimestampAllocator:
         self._last = 0
         self._window = Range(0, 0)
         self._clock_limit = 0
+        self._granted_s = float("-inf")
+        self._renewal: asyncio.Future[None] | None = None
+        self._wait_until_s: float | None = None
+        """Set while the window is overdue: until when writes wait for a new one."""
 
     @property
     def last(self) -> int:
@@ -50,11 +64,42 @@ class TimestampAllocator:
         """Ensure that `count` timestamps can be drawn now, renewing the window if it is exhausted."""
         if self._soonest(self._clock_timestamp()) + count >= self._window.end:
             await self._renew()
-            check(
-                self._soonest(0) + count < self._window.end,
-                "timestamp window ends below the channel's floor",
-            )
+            check(self._has_room(count), "timestamp window ends below the channel's floor")
         self._clock_limit = self._window.end - count
+
+    async def reserve_or_lag(self, count: int, tasks: Tasks) -> bool:
+        """Like `reserve`, but count on in the old window if a new one is late. Return whether timestamps lag."""
+        now_s = self._clock.monotonic_s()
+        is_overdue = self._soonest(self._clock_timestamp()) + count >= self._window.end
+        if is_overdue and self._has_room(count) and now_s - self._granted_s <= LAG_S_MAX:
+            is_renewed = await self._try_renewal(tasks)
+            if self._has_room(count):  # A read may have raised the floor meanwhile.
+                self._clock_limit = self._window.end - count
+                return not is_renewed
+        await self.reserve(count)
+        return False
+
+    def _has_room(self, count: int) -> bool:
+        return self._soonest(0) + count < self._window.end
+
+    async def _try_renewal(self, tasks: Tasks) -> bool:
+        """Renew the window in the background, and return whether that succeeded soon. Writes wait once per outage."""
+        now_s = self._clock.monotonic_s()
+        if self._wait_until_s is None:
+            self._wait_until_s = now_s + RENEWAL_WAIT_S
+        if self._renewal is None or self._renewal.done():
+            self._renewal = create_detached_future()
+            tasks.spawn(settle_by(self._renewal, self._renew()), name="renew timestamps")
+        if now_s < self._wait_until_s:
+            try:
+                await tasks.timeout(self._wait_until_s - now_s, _shielded(self._renewal))
+            except TimeoutError:
+                pass
+            except ElanusError as error:
+                if error.action not in TRANSIENT_ACTIONS:
+                    self._wait_until_s = None
+                    raise
+        return self._wait_until_s is None
 
     async def reach(self, timestamp: int) -> None:
         """Confirm that the oracle has passed `timestamp`. Raises UnavailableError if it has not."""
@@ -65,6 +110,7 @@ class TimestampAllocator:
 
     async def _renew(self) -> None:
         window = await self._coordinator.allocate_timestamps()
+        self._granted_s, self._wait_until_s = self._clock.monotonic_s(), None
         if window.end > self._window.end:  # otherwise a later request's reply arrived first
             self._window = window
 
@@ -83,3 +129,7 @@ class TimestampAllocator:
 
     def _soonest(self, at_least: int) -> int:
         return max(self._last + 1, self._window.first, at_least)
+
+
+async def _shielded(outcome: asyncio.Future[None]) -> None:
+    await asyncio.shield(outcome)

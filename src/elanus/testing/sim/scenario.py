@@ -57,6 +57,10 @@ class VirtualCluster:
         """A proxy, for `testing.client.Client`."""
         return self._site.proxy
 
+    def proxy_at(self, name: str) -> Frontend:
+        """Return the proxy on this host."""
+        return self._site.proxies()[self.shape.addresses().index(name)]
+
     def rights(self) -> dict[str, Authorizer]:
         """Return the privileges that each proxy would enforce now. Requires `simulate(controls_access=True)`."""
         return self.shape.rights()

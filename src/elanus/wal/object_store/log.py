@@ -99,6 +99,14 @@ class ObjectWriter:
         await self._window.wait_idle()
         self._window.end(StorageError(f"the log of term {self.term} is closed"))
 
+    async def is_unfenced(self) -> bool:
+        key = self.bound
+        while (slot := await self._slots.get(key)) is not None:
+            if slot.is_fence:
+                return False
+            key = slot.next
+        return await self._slots.truncated() <= key
+
     def _settled(self, batch: LogBatch) -> None:
         self._end = Position(self.term, batch.sequence, len(batch.records) - 1)
         self.bound = Key(self.term, batch.sequence + 1)

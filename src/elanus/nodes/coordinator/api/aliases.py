@@ -45,7 +45,7 @@ class AliasDdl(Service):
                 )
             alias = Alias(database_id=database.database_id, name=request.alias, collection_id=record.collection_id)
             await self.ddl.commit(create(alias), record.collection_id)
-            await self.ddl.changed(record.collection_id)
+            await self.ddl.announce(record.collection_id)
 
     @uninterrupted
     async def alter_alias(self, request: AliasRequest) -> None:

@@ -64,5 +64,5 @@ class Backups(Service):
             await leader.ddl.begin(intent_id, RestoreCollections(record.restore_id, file), finishing + access)
             await leader.catalog.refresh()
             for collection_id in record.collection_ids:
-                await self.ddl.changed(collection_id)
+                await self.ddl.announce(collection_id)
             await self._access.push_policy()

@@ -73,15 +73,15 @@ class DdlRunner:
         finally:
             self.lock.release()
 
-    async def replace(self, collection_id: int, **changes: object) -> None:
-        """Store a collection record with these fields changed."""
+    async def replace(self, collection_id: int, *, is_addition: bool = False, **changes: object) -> None:
+        """Store a collection record with these fields changed. An addition is only announced."""
         leader = self.leader
         stored = leader.catalog.collections[collection_id]
         changes.setdefault("updated_timestamp", await leader.oracle.next())
         changed = msgspec.structs.replace(stored.record, **changes)
         check_size(changed)
         await self.commit(replace(stored, changed), collection_id)
-        await self.changed(collection_id)
+        await (self.announce if is_addition else self.changed)(collection_id)
 
     async def commit(self, transaction: Transaction, collection_id: int | None = None) -> None:
         """Log a transaction in the WAL of the collection that it concerns, commit it, and read its records back.
@@ -108,6 +108,11 @@ class DdlRunner:
         """Invalidate the proxies' caches of a collection and schedule its reconciliation."""
         self.leader.mark(collection_id)
         await self.leader.invalidate(collection_id)
+
+    async def announce(self, collection_id: int) -> None:
+        """Like `changed`, but do not wait for a slow proxy. Only for changes that a stale proxy notices by an error."""
+        self.leader.mark(collection_id)
+        await self.leader.caches.announce(collection_id)
 
 
 class Service:

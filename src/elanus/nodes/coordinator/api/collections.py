@@ -118,7 +118,7 @@ class CollectionDdl(Service):
             check_size(collection)
             intent_id = (await leader.ids.allocate(1)).first
             await leader.ddl.begin(intent_id, CreateCollection(collection))
-            await self.ddl.changed(collection.collection_id)
+            await self.ddl.announce(collection.collection_id)
 
     async def _new_collection(self, request: CreateCollectionRequest, database_id: int) -> Collection:
         leader = self.leader
@@ -161,7 +161,7 @@ class CollectionDdl(Service):
                 )
             intent_id = (await leader.ids.allocate(1)).first
             await leader.ddl.begin(intent_id, DropCollection(collection.collection_id))
-            await self.ddl.changed(collection.collection_id)
+            await self.ddl.announce(collection.collection_id)
             await self._access.push_policy()
 
     @uninterrupted
@@ -229,7 +229,7 @@ class CollectionDdl(Service):
         load = self._views.preset_load(new, self.leader.catalog.database_properties(record.database_id))
         if load is not None:
             await self._views.serve(load)
-        await self.ddl.replace(record.collection_id, properties=properties, **changes)
+        await self.ddl.replace(record.collection_id, is_addition=False, properties=properties, **changes)
 
     @uninterrupted
     async def add_field(self, request: AddFieldRequest) -> None:

@@ -54,6 +54,7 @@ class IndexService(Service):
             definition = msgspec.structs.replace(definition, index_id=(await leader.ids.allocate(1)).first)
             await self.ddl.replace(
                 record.collection_id,
+                is_addition=True,
                 indexes=(*record.indexes, definition),
                 updated_timestamp=record.updated_timestamp,
             )

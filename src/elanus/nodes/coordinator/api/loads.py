@@ -67,7 +67,7 @@ class QueryViews(Service):
             leader.placement.expect(new.collection_id)
             await self.ddl.commit(create_or_replace(old, new), new.collection_id)
         for new in loads:
-            await self.ddl.changed(new.collection_id)
+            await self.ddl.announce(new.collection_id)
 
     def preset_load(self, record: Collection, of_database: Mapping[str, str]) -> LoadRecord | None:
         """Return the load record that results from changed collection or database properties.
@@ -108,7 +108,7 @@ class QueryViews(Service):
                 await self.ddl.commit(replace(old, changed), record.collection_id)
             else:
                 await self.ddl.commit(remove(old), record.collection_id)
-            await self.ddl.changed(record.collection_id)
+            await self.ddl.announce(record.collection_id)
         await leader.reconcile(record.collection_id)
 
     async def _soon(self, collection_id: int) -> None:

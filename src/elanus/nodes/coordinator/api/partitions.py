@@ -36,7 +36,7 @@ class PartitionDdl(Service):
             partition = PartitionInfo(ids.first, request.partition, await leader.oracle.next())
             check_size(msgspec.structs.replace(record, partitions=(*record.partitions, partition)))
             await leader.ddl.begin(ids.first + 1, CreatePartition(record.collection_id, partition))
-            await self.ddl.changed(record.collection_id)
+            await self.ddl.announce(record.collection_id)
 
     @uninterrupted
     async def drop_partition(self, request: PartitionRequest) -> None:

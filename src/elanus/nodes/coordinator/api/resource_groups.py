@@ -116,7 +116,7 @@ class ResourceGroups(Service):
             for number in there[-count:]:
                 groups[number] = target
             await self.ddl.commit(replace(old, old.record.with_replicas(tuple(groups))), record.collection_id)
-            await self.ddl.changed(record.collection_id)
+            await self.ddl.announce(record.collection_id)
 
     async def _configure(self, configs: Configs, moved: tuple[str, str, int] | None = None) -> None:
         """Store all group configurations and reassign nodes. `moved` is (source group, target group, node count)."""

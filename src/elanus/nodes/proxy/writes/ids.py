@@ -14,6 +14,8 @@ from elanus.rows.defaults import as_keys
 from elanus.rows.routing import Shards, shards_of
 
 ID_BLOCK: Final = 10_000
+ID_BLOCK_MAX: Final = 1 << 30
+"""Blocks double up to this size, so that a busy proxy rarely needs one just while no coordinator is active."""
 DRAW_ROUNDS_MAX: Final = 64
 
 
@@ -23,12 +25,14 @@ class IdSource:
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
         self._block = Range(0, 0)
+        self._block_size = ID_BLOCK
 
     async def draw(self, count: int) -> Column:
         """Return `count` new ascending ids, int64 of shape (count,)."""
         if self._block.end - self._block.first < count:
             # A concurrent call may have fetched a block meanwhile. Keep the larger one; ids are plentiful.
-            block = await self._coordinator.allocate_ids(max(count, ID_BLOCK))
+            block = await self._coordinator.allocate_ids(max(count, self._block_size))
+            self._block_size = min(2 * self._block_size, ID_BLOCK_MAX)
             if block.end - block.first > self._block.end - self._block.first:
                 self._block = block
             else:

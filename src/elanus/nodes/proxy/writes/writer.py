@@ -190,16 +190,19 @@ def row_partitions(entry: CollectionEntry, batch: Batch, partition_id: int) -> S
 
 def insert_records(entry: CollectionEntry, batch: Batch, partitions: Shards, shards: Shards) -> list[ShardWrite]:
     """Build one record per shard that gets rows. With a single shard, the batch is not copied."""
-    version = entry.schema.version
+    version, may_lag = entry.schema.version, not entry.ttl_ms
     if len(entry.shards) == 1:
         whole = entry.shards[0].vchannel
-        return [ShardWrite(vchannel=whole, schema_version=version, batch=batch, partition_ids=partitions)]
+        return [
+            ShardWrite(vchannel=whole, schema_version=version, batch=batch, partition_ids=partitions, may_lag=may_lag)
+        ]
     return [
         ShardWrite(
             vchannel=entry.shards[shard].vchannel,
             schema_version=version,
             batch=batch.take(rows),
             partition_ids=partitions[rows],
+            may_lag=may_lag,
         )
         for shard, rows in rows_by_shard(shards, len(entry.shards))
     ]
@@ -213,6 +216,7 @@ def delete_records(entry: CollectionEntry, keys: Column, scope: int) -> list[Sha
             schema_version=entry.schema.version,
             delete_keys=keys.take(rows[start : start + DELETE_KEYS_MAX]),
             delete_partition_id=scope,
+            may_lag=True,
         )
         for shard, rows in rows_by_shard(shards_of(keys, len(entry.shards)), len(entry.shards))
         for start in range(0, len(rows), DELETE_KEYS_MAX)
@@ -230,6 +234,7 @@ def upsert_record(
         partition_ids=row_partitions(entry, batch, partition_id),
         delete_keys=victims,
         delete_partition_id=partition_id,
+        may_lag=not entry.ttl_ms,
     )
 
 

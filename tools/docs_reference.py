@@ -11,8 +11,9 @@ import ast
 import inspect
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from importlib import import_module
+from itertools import groupby
 from pathlib import Path
 
 import msgspec
@@ -26,7 +27,9 @@ from elanus.base import limits
 from elanus.base.errors import ElanusError
 from elanus.http.limits import HttpLimits
 from elanus.index import parameters, registry
+from elanus.model import properties
 from elanus.wire import rpc_table
+from elanus.wire.proto import request_fields
 from elanus.wire.rest import elanus_paths, paths, version1
 
 REFERENCE = Path(__file__).resolve().parents[1] / "docs" / "reference"
@@ -187,6 +190,21 @@ def errors() -> str:
     return table(("Code", "Error", "Meaning", "Action"), rows)
 
 
+def rejected_properties() -> str:
+    """List the property keys that are rejected."""
+    return names(properties.REJECTED)
+
+
+def harmless_options() -> str:
+    """List the properties and the fields of gRPC requests that are accepted without effect."""
+
+    def by_reason(kind: str, reasons: Mapping[str, str]) -> str:
+        groups = groupby(reasons, reasons.__getitem__)
+        return table((kind, "Why it is harmless"), ((names(keys), reason) for reason, keys in groups))
+
+    return f"{by_reason('Property', properties.HARMLESS)}\n\n{by_reason('Field of a request', request_fields.HARMLESS)}"
+
+
 def fixed_limits() -> str:
     """List the limits that no setting changes."""
     http = HttpLimits()
@@ -262,6 +280,8 @@ PARTS: dict[str, Callable[[], str]] = {
         metrics,
         errors,
         fixed_limits,
+        rejected_properties,
+        harmless_options,
         calls,
         privilege_groups,
     )

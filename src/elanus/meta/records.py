@@ -404,6 +404,7 @@ class ImportJob(CatalogRecord, frozen=True, kw_only=True):
     row_count: int = 0
     size_bytes: int = 0
     reason: str = ""
+    idempotency_key: str = ""
 
     @property
     def key(self) -> str:

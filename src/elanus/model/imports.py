@@ -40,11 +40,15 @@ class ImportState(StrEnum):
 
 
 class ImportRequest(CollectionRequest, frozen=True, kw_only=True):
-    """A request to import these files. `options` uses Milvus's keys."""
+    """A request to import these files. `options` uses Milvus's keys.
+
+    If the collection has a job with the same non-empty `idempotency_key`, that job is returned and none is started.
+    """
 
     groups: Groups
     partition: str = ""
     options: dict[str, str] = {}
+    idempotency_key: str = ""
 
 
 class ImportJobsRequest(CollectionRequest, frozen=True, kw_only=True):

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from elanus.base.lru import LruCache
+from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY, is_enabled
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY
 
@@ -20,6 +21,7 @@ class RowRules:
 
     __slots__ = (
         "allows_provided_ids",
+        "computed_names",
         "dynamic",
         "fields",
         "fillable",
@@ -40,5 +42,12 @@ class RowRules:
         self.partition_key = schema.partition_key
         self.timezone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
         self.allows_provided_ids = properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false").lower() == "true"
+        self.computed_names = computed_names(schema, properties)
         self.layouts: LruCache[object, Sequence[FieldSchema]] = LruCache(LAYOUTS_MAX)
         """Cache of `validate_request`: the fields of the column names that writes have sent."""
+
+
+def computed_names(schema: CollectionSchema, properties: Mapping[str, str]) -> frozenset[str]:
+    """Return the names of the function outputs that a write must leave out."""
+    may_supply = is_enabled(properties, SUPPLIED_OUTPUTS_PROPERTY)
+    return frozenset(one.name for one in schema.fields if (one.holds_terms if may_supply else one.is_function_output))

@@ -47,13 +47,13 @@ def _validate_fields(rules: RowRules, request: InsertRequest, is_upsert: bool) -
     if not is_upsert:
         _check_surplus(rules, sent)
     _check_primary(rules, sent, is_upsert=is_upsert)
-    accepted = sum(1 for field in rules.schema.fields if not field.is_function_output)
+    accepted = len(rules.fields) - len(rules.computed_names)
     if len(sent) > accepted:
         raise BadParameterError("more fieldData has pass in", expected=accepted, actual=len(sent))
     for name in sent:
         if name not in rules.fields:
             raise RequestError(f"fieldName {name} not exist in collection schema")
-        if rules.fields[name].is_function_output:
+        if name in rules.computed_names:
             raise BadParameterError(f"field {name} is filled by a function: leave it out")
     return [rules.fields[name] for name in sent]
 
@@ -76,7 +76,7 @@ def _check_surplus(rules: RowRules, sent: Mapping[str, IncomingField]) -> None:
     """Reject more columns than there are input fields. An auto id counts only if clients may supply it."""
     allows_ids = rules.allows_provided_ids or not rules.primary.auto_id
     accepted = sum(
-        not field.is_function_output and (allows_ids or not field.is_primary) for field in rules.schema.fields
+        field.name not in rules.computed_names and (allows_ids or not field.is_primary) for field in rules.schema.fields
     )
     if len(sent) > accepted:
         raise BadParameterError("more fieldData has pass in", expected=accepted, actual=len(sent))

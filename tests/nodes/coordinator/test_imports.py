@@ -17,7 +17,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.limits import META_VALUE_BYTES_MAX, REASON_LENGTH_MAX
 from elanus.meta.catalog import fetch_all
 from elanus.meta.records import SHARDS, ShardPointer, decode
-from elanus.model.errors import ImportFailedError, PartitionNotFoundError, UnsupportedError
+from elanus.model.errors import BadParameterError, ImportFailedError, PartitionNotFoundError, UnsupportedError
 from elanus.model.imports import (
     WAIT_FOR_INDEX,
     ImportJobReply,
@@ -121,6 +121,24 @@ def test_writes_after_import_start_take_precedence() -> None:
         await client.compact()
         assert (await _ended(world, job_id)).state is ImportState.COMPLETED
         assert await client.values() == {2: 9, 3: 9, **dict.fromkeys(range(4, 40), 1)}
+
+    _play(scenario)
+
+
+def test_a_repeated_idempotency_key_starts_no_second_import() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await _put(world, "import/a.json", rows(range(10)))
+        first, concurrent = await asyncio.gather(*(_begin(world, "import/a.json", idempotency_key="a") for _ in "12"))
+        await world.crash()
+        await _ended(world, first)
+        assert await _begin(world, "import/a.json", idempotency_key="a") == first == concurrent
+        assert await client.count() == 10
+        await _ended(world, await _begin(world, "import/a.json", idempotency_key="b"))
+        assert await client.count() == 20
+        for key in ("x" * 257, "caf\xe9", "a\tb"):
+            await refused(_begin(world, "import/a.json", idempotency_key=key), BadParameterError, "idempotency key")
 
     _play(scenario)
 

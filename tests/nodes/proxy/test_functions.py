@@ -17,9 +17,12 @@ from elanus.functions.contract import FieldFunction, Services
 from elanus.functions.registry import KINDS
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, FunctionUnavailableError, RequestError
-from elanus.model.requests import CreateCollectionRequest, SearchRequest
+from elanus.model.properties import SKIP_FUNCTION_CHECK_PROPERTY, SUPPLIED_OUTPUTS_PROPERTY
+from elanus.model.requests import CollectionRequest, CreateCollectionRequest, SearchRequest
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
+from elanus.wire.rest.caller import UnwritableRowsError
+from elanus.wire.rest.rows import columns_of
 from tests.nodes.proxy.fake_roles import Bench
 from tests.nodes.proxy.requests import (
     ID,
@@ -214,3 +217,27 @@ def test_function_is_probed_before_collection_is_created(lengths: Lengths) -> No
         CreateCollectionRequest(schema=msgspec.structs.replace(schema_of(ID, TEXT, VECTOR), name="other"))
     )
     expect(make, "the trial got no answer", FunctionUnavailableError.code)
+
+
+def test_a_property_lets_writes_supply_outputs(lengths: Lengths) -> None:
+    async def main() -> None:
+        bench = Bench()
+        await collection(bench, schema_of(ID, TEXT, VECTOR), properties={SUPPLIED_OUTPUTS_PROPERTY: "true"})
+        await bench.proxy.insert(insert(ids([1]), texts(["a"]), sent_vectors([[7, 7]])))
+        await bench.proxy.upsert(insert(ids([2]), texts(["bb"]), sent_vectors([[8, 8]])))
+        assert lengths.asked == 0
+        await bench.proxy.insert(insert(ids([3]), texts(["ccc"])))
+        assert await stored(bench) == {1: [7, 7], 2: [8, 8], 3: [3, 0]}
+
+        described = await bench.proxy.describe_collection(CollectionRequest(collection="c"))
+        row = {"id": 4, "text": "d", "vector": [9, 9]}
+        assert len(columns_of(described.schema, [row], partial=False, properties=described.properties)) == 3
+        with pytest.raises(UnwritableRowsError, match="filled by a function"):
+            columns_of(described.schema, [row], partial=False)
+
+    asyncio.run(main())
+
+
+def test_a_property_skips_the_trial_call(lengths: Lengths) -> None:
+    lengths.asked = -1
+    asyncio.run(collection(Bench(), schema_of(ID, TEXT, VECTOR), properties={SKIP_FUNCTION_CHECK_PROPERTY: "true"}))

@@ -98,6 +98,17 @@ def test_imports(rest: RestClient) -> None:
         assert rest.ask(path, jobId=job_id)["code"] == 10
 
 
+def test_idempotency_key(rest: RestClient) -> None:
+    def send(path: str, **body: object) -> Any:
+        sent = json.dumps({"collectionName": "once", **body}).encode()
+        return json.loads(rest.send("POST", f"/v2/vectordb/{path}", sent, Idempotency_Key="batch 3")[1])
+
+    rest.data("collections/create", collectionName="once", dimension=2)
+    first, second = (send("jobs/import/create", files=[["missing.parquet"]]) for _ in range(2))
+    assert first == second and first["code"] == 0
+    assert send("entities/insert", data=[{"id": 1, "vector": [1, 2]}])["code"] == 10
+
+
 def test_resource_groups(rest: RestClient) -> None:
     default = "__default_resource_group"
     labels = {"node_labels": [{"key": "disk", "value": "fast"}]}

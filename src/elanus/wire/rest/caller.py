@@ -99,6 +99,7 @@ class RestCaller:
     make: Make = _table_only
     workers: WorkerPool | None = None
     """Runs the console's jobs; None if the console is turned off."""
+    idempotency_key: str = ""
 
     def database_of(self, body: Any) -> str:
         """Return the body's database, or else the header's."""

@@ -46,6 +46,8 @@ async def schema_of(caller: RestCaller, body: b.CollectionBody) -> CollectionSch
 
 # --- writes ---------------------------------------------------------------------------------------------------------
 async def insert(caller: RestCaller, body: b.InsertBody) -> Any:
+    if caller.idempotency_key:
+        raise UnsupportedError("the header Idempotency-Key on an insert; an upsert is safe to repeat")
     reply = await caller.perform("Insert", await _rows(caller, body))
     return RestResponse(data={"insertCount": reply.insert_count, "insertIds": _keys(caller, reply)}, cost=0)
 
@@ -70,9 +72,12 @@ async def _rows(caller: RestCaller, body: b.InsertBody) -> InsertRequest:
         request = msgspec.structs.replace(
             request, partial_update=body.partial_update, updates=updates_of(body), condition=condition_of(body)
         )
-    schema = await schema_of(caller, body)
+    described = await caller.describe(body)
+    schema, properties = described.schema, described.properties
     meant = prepare_path_updates(schema, request.updates, rows)
-    fields = await caller.converted(caller.body_bytes, lambda: columns_of(schema, meant, partial=request.is_partial))
+    fields = await caller.converted(
+        caller.body_bytes, lambda: columns_of(schema, meant, partial=request.is_partial, properties=properties)
+    )
     return msgspec.structs.replace(request, fields=fields)
 
 

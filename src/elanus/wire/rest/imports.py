@@ -34,6 +34,7 @@ async def create(caller: RestCaller, body: ImportBody) -> Any:
         partition=body.partition_name,
         groups=tuple(map(tuple, body.files)),
         options={key: text(value) for key, value in body.options.items()},
+        idempotency_key=caller.idempotency_key,
     )
     return {"jobId": str(await caller.perform("Import", request))}
 

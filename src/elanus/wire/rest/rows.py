@@ -18,6 +18,7 @@ from elanus.model.requests import IncomingField, OutgoingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows import from_json
+from elanus.rows.rules import computed_names
 from elanus.wire.rest.caller import UnwritableRowsError
 
 _ELEMENTS: Final = {
@@ -35,7 +36,11 @@ _ELEMENTS: Final = {
 
 # --- into columns ---------------------------------------------------------------------------------------------------
 def columns_of(
-    schema: CollectionSchema, rows: Sequence[Mapping[str, Any]], *, partial: bool
+    schema: CollectionSchema,
+    rows: Sequence[Mapping[str, Any]],
+    *,
+    partial: bool,
+    properties: Mapping[str, str] | None = None,
 ) -> tuple[IncomingField, ...]:
     """Convert JSON rows to columns. Raises UnwritableRowsError (1804) if a row does not fit the schema."""
     try:
@@ -43,7 +48,10 @@ def columns_of(
     except from_json.WrittenValueError as error:
         raise UnwritableRowsError(error.message) from error
     sent = {one.name: one.column for one in columns}
+    computed = computed_names(schema, properties or {})
     for field in schema.fields:
+        if field.name in computed and field.name in sent:
+            raise UnwritableRowsError(f"field {field.name} is filled by a function: leave it out")
         fault = _fault(field, sent.get(field.name), partial=partial)
         if fault:
             raise UnwritableRowsError(fault)
@@ -58,8 +66,6 @@ def _fault(field: FieldSchema, column: Column | None, *, partial: bool) -> str:
         if is_optional or is_generated or field.element_nullable or partial:
             return ""
         return f"the rows have no field {field.struct_name or field.name}"
-    if field.is_function_output:
-        return f"field {field.name} is filled by a function: leave it out"
     if column.valid is not None and not is_optional:
         return f"field {field.name} is not nullable, and row {int(np.argmin(column.valid))} has null"
     if isinstance(column.values, np.ndarray) and column.values.ndim == 2 and column.values.shape[1] != field.width:

@@ -33,6 +33,7 @@ from elanus.nodes.coordinator.metadata.ddl import check_size
 S = TypeVar("S", bound="Service")
 Q = TypeVar("Q")
 A = TypeVar("A")
+R = TypeVar("R")
 Call = Callable[[S, Q], Coroutine[Any, Any, None]]
 
 
@@ -127,15 +128,15 @@ class Service:
         return self.ddl.leader
 
 
-async def run_shielded(leader: Leader, steps: Coroutine[Any, Any, None], name: str) -> None:
+async def run_shielded(leader: Leader, steps: Coroutine[Any, Any, R], name: str) -> R:
     """Run `steps` in a separate task and wait for it; cancelling the caller only ends the wait."""
-    outcome: asyncio.Future[None] = create_detached_future()
+    outcome: asyncio.Future[R] = create_detached_future()
 
     async def take() -> None:
         try:
             with isolate_errors(leader.tasks, name):
-                await steps
-            settle(outcome, None)
+                result = await steps
+            settle(outcome, result)
         except ElanusError as error:
             if isinstance(error, UnforeseenError):
                 leader.step_down()
@@ -145,7 +146,7 @@ async def run_shielded(leader: Leader, steps: Coroutine[Any, Any, None], name: s
     await job.wait()
     if not outcome.done():
         raise OutcomeUnknownError(f"{name}: the coordinator stopped")
-    outcome.result()
+    return outcome.result()
 
 
 def uninterrupted(call: Call[S, Q]) -> Call[S, Q]:

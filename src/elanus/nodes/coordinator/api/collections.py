@@ -18,6 +18,7 @@ from elanus.model.errors import (
     RequestError,
 )
 from elanus.model.index import IndexDefinition
+from elanus.model.properties import DESCRIPTION_PROPERTY
 from elanus.model.requests import (
     AddFieldRequest,
     AlterPropertiesRequest,
@@ -60,7 +61,6 @@ from elanus.nodes.coordinator.metadata.ddl_intents import (
 )
 from elanus.nodes.protocols.contracts import CollectionView
 
-DESCRIPTION_PROPERTY: Final = "collection.description"
 PARTITION_KEY_PARTITIONS: Final = 16
 MAX_COLLECTIONS: Final = "database.max.collections"
 """The database property that limits its number of collections."""

@@ -16,15 +16,20 @@ class BulkImport(Service):
 
     async def begin_import(self, request: ImportRequest) -> int:
         """Start an import job and return its id."""
-        job_id = (await self.leader.ids.allocate(1)).first
-        await run_shielded(self.leader, self._begin(request, job_id), "begin_import")
+        new_id = (await self.leader.ids.allocate(1)).first
+        job_id = await run_shielded(self.leader, self._begin(request, new_id), "begin_import")
         await self.leader.imports.wait_marked(job_id)
         return job_id
 
-    async def _begin(self, request: ImportRequest, job_id: int) -> None:
+    async def _begin(self, request: ImportRequest, job_id: int) -> int:
         async with self.ddl.exclusive():
             leader = self.leader
             collection = leader.catalog.collection(request).record
+            if (
+                earlier_id := leader.imports.job_with_key(collection.collection_id, request.idempotency_key)
+            ) is not None:
+                await leader.confirm()
+                return earlier_id
             by_key = collection.schema.partition_key is not None
             partition = request.partition or ("" if by_key else DEFAULT_PARTITION)
             if by_key and partition:
@@ -41,6 +46,7 @@ class BulkImport(Service):
                 partition_ids=numbered_partitions(ids) if by_key else (ids[partition],),
                 groups=request.groups,
                 options=request.options,
+                idempotency_key=request.idempotency_key,
                 created_ms=leader.context.runtime.clock.now_ms(),
             )
             try:
@@ -48,6 +54,7 @@ class BulkImport(Service):
             except OutcomeUnknownError:
                 leader.step_down()  # The next leader resumes the job if it was stored.
                 raise
+            return job_id
 
     @confirmed
     async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]:

@@ -18,6 +18,7 @@ from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.meta.catalog import elected
 from elanus.meta.manifests import CommitResult, EditRefusal, ShardEdit
 from elanus.meta.records import Collection, CollectionState
+from elanus.model.properties import AUTO_COMPACTION_PROPERTY, is_enabled
 from elanus.model.segment import Manifest
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -133,6 +134,10 @@ class BackgroundTasks:
     async def commit(self, edit: ShardEdit) -> CommitResult | EditRefusal:
         """Commit an edit as the leader."""
         return await self.context.manifests.commit((edit,), (self.guard,))
+
+    def compacts(self, collection: Collection) -> bool:
+        """Return whether the collection is compacted automatically."""
+        return self.limits.compacts and is_enabled(collection.properties, AUTO_COMPACTION_PROPERTY, default=True)
 
     def purge_ms(self) -> int:
         """Return the time before which deleted and expired rows may be purged; pinned reads cannot see them."""

@@ -108,6 +108,12 @@ class ImportJobRunner:
             not one.record.state.is_over for one in self._jobs.values() if one.record.collection_id == collection_id
         )
 
+    def job_with_key(self, collection_id: int, idempotency_key: str) -> int | None:
+        """Return the id of the collection's job that was started with this key, if it is still known."""
+        jobs = (one.record for one in self._jobs.values() if idempotency_key)
+        same = (job for job in jobs if (job.collection_id, job.idempotency_key) == (collection_id, idempotency_key))
+        return next((job.job_id for job in same), None)
+
     async def begin(self, collection: Collection, job: ImportJob, definitions: DdlLog) -> None:
         """Store the job and start it. After an OutcomeUnknownError, the next leader starts it if it was stored."""
         await self._forget_old()

@@ -93,7 +93,9 @@ class IndexBuilds:
     def _may_wait(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
         age_s = (self._runtime.clock.now_ms() - physical_ms(entry.timestamp_max)) / 1000
         lasts_s = build_s(entry, _field(collection, definition))
-        return self._limits.compacts and should_delay_build(entry, self._tasks.merged_bytes_max, age_s, lasts_s)
+        return self._tasks.compacts(collection) and should_delay_build(
+            entry, self._tasks.merged_bytes_max, age_s, lasts_s
+        )
 
     async def _run(
         self,

@@ -114,7 +114,7 @@ class Merges:
                 self._start(collection, merge)
             replaced |= merge.segment_ids
         replaced |= self.manual.in_passes(manifest)
-        if not self._limits.compacts:
+        if not self._tasks.compacts(collection):
             return MergePlan(replaced, msgspec.structs.replace(manifest, segments=()), False)
         builds = self._tasks.of(collection.collection_id, TaskKind.BUILD)
         building = {segment_id for task in builds for segment_id in task.segment_ids}

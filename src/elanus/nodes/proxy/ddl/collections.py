@@ -15,6 +15,7 @@ from elanus.model.errors import (
     CollectionNotFoundError,
     DeniedError,
 )
+from elanus.model.properties import SKIP_FUNCTION_CHECK_PROPERTY, is_enabled
 from elanus.model.requests import (
     AddFieldRequest,
     AlterPropertiesRequest,
@@ -25,7 +26,7 @@ from elanus.model.requests import (
     FlushRequest,
     RenameCollectionRequest,
 )
-from elanus.model.schema import DEFAULT_DATABASE
+from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.nodes.protocols.contracts import Coordinator, denials
 from elanus.nodes.proxy.admission import is_denied
@@ -76,8 +77,12 @@ class CollectionDdl:
         fields = tuple([await self._files.resolved_field(field) for field in request.schema.fields])
         request = msgspec.structs.replace(request, schema=msgspec.structs.replace(request.schema, fields=fields))
         checked = checked_creation(request, zone)
-        await SchemaFunctions(checked.schema, self._services).try_out()
+        await self._try_functions(checked.schema, checked.properties)
         await self._coordinator.create_collection(resolve_database(checked))
+
+    async def _try_functions(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
+        if not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY):
+            await SchemaFunctions(schema, self._services).try_out()
 
     async def _properties_of(self, database: str) -> Mapping[str, str]:
         """Return a database's properties; empty if it does not exist."""
@@ -129,7 +134,7 @@ class CollectionDdl:
         entry = await self._cache.fetch(request)
         changed = with_changed_function(entry.schema, request, entry.indexes.keys())
         if request.function is not None:
-            await SchemaFunctions(changed, self._services).try_out()
+            await self._try_functions(changed, entry.view.description.properties)
         await self._coordinator.change_function(resolve_database(request))
         # Compaction backfills the outputs, but only in sealed segments.
         await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
@@ -146,7 +151,7 @@ class CollectionDdl:
         schema = changed_schema(entry.schema, checked.change, entry.view.description.properties)
         comes = isinstance(checked.change, AddFunctionField)
         if comes:
-            await SchemaFunctions(schema, self._services).try_out()
+            await self._try_functions(schema, entry.view.description.properties)
         await self._coordinator.change_schema(resolve_database(checked))
         if comes:  # Compaction backfills the outputs, but only in sealed segments.
             await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))

@@ -9,8 +9,9 @@ import msgspec
 from elanus.base.limits import SHARD_COUNT_MAX
 from elanus.functions.schema import with_outputs_marked
 from elanus.model.errors import RequestError
+from elanus.model.properties import DESCRIPTION_PROPERTY, is_enabled
 from elanus.model.requests import CreateCollectionRequest
-from elanus.model.schema import CONSISTENCY_PROPERTY, CollectionSchema
+from elanus.model.schema import CONSISTENCY_PROPERTY, DYNAMIC_FIELD_PROPERTY, CollectionSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.proxy.ddl.isolation import check_isolation
 from elanus.nodes.proxy.ddl.names import check_collection_name
@@ -28,11 +29,17 @@ def checked_creation(request: CreateCollectionRequest, zone: str) -> CreateColle
     if request.shard_count > SHARD_COUNT_MAX:
         raise RequestError(f"maximum shards's number should be limited to {SHARD_COUNT_MAX}")
     check_collection_properties(request.properties)
+    properties = {TIMEZONE_PROPERTY: zone} | request.properties
+    schema = msgspec.structs.replace(
+        schema,
+        description=properties.pop(DESCRIPTION_PROPERTY, schema.description),
+        enable_dynamic_field=is_enabled(properties, DYNAMIC_FIELD_PROPERTY, default=schema.enable_dynamic_field),
+    )
+    properties.pop(DYNAMIC_FIELD_PROPERTY, None)
     check_isolation(request.properties, schema)
     check_schema(schema)
     check_expiry(request.properties, schema)
     schema = with_outputs_marked(schema)
-    properties = {TIMEZONE_PROPERTY: zone} | request.properties
     level = ConsistencyLevel.named(properties.pop(CONSISTENCY_PROPERTY, ""))
     return msgspec.structs.replace(
         request,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from elanus.model.errors import ImportFailedError, UnsupportedError
+from elanus.model.errors import BadParameterError, ImportFailedError, UnsupportedError
 from elanus.model.imports import WAIT_FOR_INDEX, ImportRequest, timeout_s_of
 from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
 from elanus.objects import paths
@@ -14,6 +14,7 @@ FILES_MAX: Final = 1024
 """Maximum file groups per request."""
 NAME_BYTES_MAX: Final = 512 * 1024
 """Maximum total size of a request's file names and options."""
+IDEMPOTENCY_KEY_BYTES_MAX: Final = 256
 SERVED_OPTIONS: Final = frozenset(("timeout", "sep", "nullkey", WAIT_FOR_INDEX))
 IDLE_OPTIONS: Final = {
     "auto_commit": "true",
@@ -47,6 +48,9 @@ def check_import(request: ImportRequest) -> None:
             f"{unknown} is not a file to import: give a path in the server's object store, without hidden parts"
         )
     _check_options(request)
+    key = request.idempotency_key
+    if len(key) > IDEMPOTENCY_KEY_BYTES_MAX or not (key.isascii() and key.isprintable()):
+        raise BadParameterError(f"an idempotency key has at most {IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII bytes")
 
 
 def _check_options(request: ImportRequest) -> None:

@@ -1,8 +1,4 @@
-"""Validation of collection and field properties.
-
-Unknown keys are stored and returned, as in Milvus. Unsupported keys that would change the meaning of requests are
-rejected.
-"""
+"""Validation of collection and field properties. `model.properties` lists the keys that are rejected."""
 
 from __future__ import annotations
 
@@ -13,6 +9,12 @@ from elanus.base.limits import ARRAY_CAPACITY_MAX, VARCHAR_BYTES_MAX
 from elanus.base.parse_int import parse_int64
 from elanus.model.errors import BadParameterError, CollectionLoadedError, UnsupportedError
 from elanus.model.index import WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
+from elanus.model.properties import (
+    AUTO_COMPACTION_PROPERTY,
+    REJECTED,
+    SKIP_FUNCTION_CHECK_PROPERTY,
+    SUPPLIED_OUTPUTS_PROPERTY,
+)
 from elanus.model.recall import TARGET_RECALL, parse_target
 from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.schema import CONSISTENCY_PROPERTY, DYNAMIC_FIELD_PROPERTY, CollectionSchema
@@ -30,15 +32,12 @@ _BOOLEAN_KEYS: Final = (
     ALLOW_INSERT_AUTO_ID_PROPERTY,
     "partitionkey.isolation",
     "rls.enabled",
+    AUTO_COMPACTION_PROPERTY,
+    DYNAMIC_FIELD_PROPERTY,
+    SKIP_FUNCTION_CHECK_PROPERTY,
+    SUPPLIED_OUTPUTS_PROPERTY,
 )
 _COUNT_KEYS: Final = ("collection.replica.number", "database.replica.number", "database.max.collections")
-_UNSERVED_KEYS: Final = {
-    "cipher.enabled": "true",
-    "namespace.enabled": "true",
-    "query_mode": "large_topk",
-    "rls.enabled": "true",
-}
-"""Unsupported properties, each with the value that is rejected."""
 _CIPHER_KEYS: Final = frozenset({"cipher.enabled", "cipher.ezID", "cipher.key"})
 _FIELD_KEYS: Final = ("max_length", "max_capacity", "mmap.enabled", "field.description")
 _INDEX_KEYS: Final = ("mmap.enabled", "indexoffsetcache.enabled", "warmup")
@@ -47,13 +46,13 @@ _HELD_KEYS: Final = ("mmap.enabled", "lazyload.enabled")
 
 def check_collection_properties(properties: Mapping[str, str]) -> None:
     """Reject invalid values and unsupported properties."""
+    for key in _BOOLEAN_KEYS:
+        _check_boolean(key, properties)
     check_any_properties(properties)
     if TTL_PROPERTY in properties:
         _check_ttl(properties[TTL_PROPERTY])
     if TARGET_RECALL in properties:
         parse_target(properties[TARGET_RECALL])
-    for key in _BOOLEAN_KEYS:
-        _check_boolean(key, properties)
     for key in WARMUP_DEFAULTS:
         _check_warmup(key, properties)
     level = properties.get(CONSISTENCY_PROPERTY, "Strong")
@@ -67,10 +66,9 @@ def check_any_properties(properties: Mapping[str, str]) -> None:
         count = parse_int64(properties.get(key, "0"))
         if count is None or count < 0:
             raise BadParameterError(f"invalid {key} value: {properties[key]}, expected: a whole number")
-    for key, value in _UNSERVED_KEYS.items():
-        provided = properties.get(key, "")
-        if provided.lower() == value:
-            raise UnsupportedError(f"property {key}={provided}")
+    for key, accepted in REJECTED.items():
+        if properties.get(key, "").lower() not in accepted:
+            raise UnsupportedError(f"property {key}={properties[key]}")
     if TIMEZONE_PROPERTY in properties:
         check_timezone(properties[TIMEZONE_PROPERTY])
 
@@ -124,7 +122,6 @@ def check_alteration(request: AlterPropertiesRequest) -> None:
     if "replicate.id" in request.properties:
         raise BadParameterError("can't set the replicate.id property")
     check_cipher_unchanged(request.properties, request.delete_keys)
-    _check_boolean(DYNAMIC_FIELD_PROPERTY, request.properties)
     check_collection_properties(request.properties)
 
 

@@ -124,7 +124,7 @@ test-newest: test-older-client
 
 test-older-client: $(READY_OLDER) ## Client-facing tests with pymilvus 2.6 in the server, in the client and in both; part of `make ci`
 	@ELANUS_OTHER_CLIENT=$(OLDER) $(PY) -m pytest $(WORKERS) -m "not extended" tests/clients
-	@ELANUS_OTHER_CLIENT=$(PY) $(OLDER) -m pytest $(WORKERS) -m "not extended" tests/client tests/clients tests/wire tests/bad_input tests/reads tests/access/test_gate_table.py
+	@ELANUS_OTHER_CLIENT=$(PY) $(OLDER) -m pytest $(WORKERS) -m "not extended" tests/client tests/clients tests/wire tests/bad_input tests/reads tests/access/test_authorization_matrix.py
 
 test-versions: $(READY_DEV) ## Smoke-test every feature with the lowest and the newest versions of all dependencies; part of `make ci`
 	@$(PY) tools/check_environments.py lowest newest

@@ -33,7 +33,7 @@ GROUPS = {
         "tests/portability/test_loopback.py",
         "tests/objects/test_objects_conformance.py::test_case",
         "tests/meta/test_conformance.py::test_case",
-        "tests/wal/test_suite.py::test_file_on_the_real_disk",
+        "tests/wal/test_conformance.py::test_file_on_the_real_disk",
         "tests/wal/test_kill.py",
         "tests/app/test_stored.py::test_a_store_opens_with_all_acknowledged_rows[2]",
     ],

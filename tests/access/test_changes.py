@@ -25,7 +25,7 @@ from elanus.access.grants import (
     CreateGroup,
     DropGroup,
     GrantFilter,
-    found_grants,
+    select_grants,
     with_renamed,
     without_collection,
 )
@@ -42,7 +42,7 @@ PRIVILEGE_NAMES = [*PRIVILEGES, *GROUPS, *CUSTOM, "All", "*", "Unheard"]
 
 def after(policy: Policy, *changes: Any) -> Policy:
     for change in changes:
-        policy = change.applied(policy)
+        policy = change.apply(policy)
     return policy
 
 
@@ -126,14 +126,14 @@ def test_policy_stays_consistent_under_random_changes() -> None:
         for _ in range(60):
             try:
                 change = random_change(rng)
-                old, policy = policy, change.applied(policy)
+                old, policy = policy, change.apply(policy)
                 assert revokes_access(change) or not somebody_lost(old, policy)
                 done += 1
             except ElanusError as error:
                 assert error.action is Action.FIX_REQUEST
                 refused += 1
             check_whole(policy)
-        again = RestorePolicy(backup=policy).applied(FIRST_POLICY)
+        again = RestorePolicy(backup=policy).apply(FIRST_POLICY)
         assert {one.name for one in again.users} == {one.name for one in policy.users}
         assert set(again.grants) == {*policy.grants, *FIRST_POLICY.grants}
         assert again.groups == policy.groups
@@ -172,32 +172,32 @@ def test_policy_stays_consistent_under_random_changes() -> None:
 )
 def test_refusals(change: Any, text: str) -> None:
     with pytest.raises(ElanusError) as raised:
-        change.applied(READER)
+        change.apply(READER)
     assert raised.value.message.startswith(text)
 
 
 def test_password_change_requires_old_password() -> None:
     change = ChangePassword(user="ada", old_hash="$2b$x", password_hash="$2b$y", modified_ms=5)
     assert "$2b$" not in repr(change)
-    changed = change.applied(READER)
+    changed = change.apply(READER)
     assert [one.password_hash for one in changed.users if one.name == "ada"] == ["$2b$y"]
     with pytest.raises(ElanusError, match="old password not correct for ada: not authenticated"):
-        ChangePassword(user="ada", old_hash="$2b$x", password_hash="$2b$z", modified_ms=6).applied(changed)
+        ChangePassword(user="ada", old_hash="$2b$x", password_hash="$2b$z", modified_ms=6).apply(changed)
 
 
 def test_role_with_grants_is_dropped_only_by_force() -> None:
-    policy = ChangeGrant(grant=grant("Search")).applied(READER)
+    policy = ChangeGrant(grant=grant("Search")).apply(READER)
     with pytest.raises(ElanusError, match="Use REVOKE API"):
-        DropRole(role="reader").applied(policy)
-    gone = DropRole(role="reader", forced=True).applied(policy)
+        DropRole(role="reader").apply(policy)
+    gone = DropRole(role="reader", forced=True).apply(policy)
     assert gone.grants == FIRST_POLICY.grants
     assert [one.roles for one in gone.users if one.name == "ada"] == [()]
 
 
 def test_both_grant_apis_manage_the_same_grants() -> None:
-    wide = ChangeWideGrant(role="reader", privilege="Search", collection="books").applied(READER)
-    assert wide.grants == ChangeGrant(grant=grant("Search")).applied(wide).grants
-    assert ChangeGrant(grant=grant("Search"), revokes=True).applied(wide).grants == READER.grants
+    wide = ChangeWideGrant(role="reader", privilege="Search", collection="books").apply(READER)
+    assert wide.grants == ChangeGrant(grant=grant("Search")).apply(wide).grants
+    assert ChangeGrant(grant=grant("Search"), revokes=True).apply(wide).grants == READER.grants
 
 
 def test_privilege_group_expands_to_its_members() -> None:
@@ -213,9 +213,9 @@ def test_privilege_group_expands_to_its_members() -> None:
     assert not privileges.allows("ada", "Query", "default", "books")
     assert not privileges.allows("ada", "Search", "default", "films")
     with pytest.raises(ElanusError, match=r"privilege group \[mine\] is used by role \[reader\]"):
-        DropGroup(name="mine").applied(policy)
+        DropGroup(name="mine").apply(policy)
     with pytest.raises(ElanusError, match="same level"):
-        ChangeGroup(name="mine", privileges=("CreateDatabase",)).applied(policy)
+        ChangeGroup(name="mine", privileges=("CreateDatabase",)).apply(policy)
 
 
 def test_grants_follow_their_collection() -> None:
@@ -230,17 +230,17 @@ def test_grants_follow_their_collection() -> None:
 def test_grants_are_found_by_database_and_object() -> None:
     requested = (grant("Search"), grant("Insert", name="films"), grant("Query", name="*", database="*"))
     policy = after(READER, *(ChangeGrant(grant=one) for one in (*requested, grant("Search", database="shop"))))
-    assert found_grants(policy, GrantFilter(role="reader")) == requested
-    assert found_grants(policy, GrantFilter(role="reader", object_name="films")) == requested[1:2]
-    assert len(found_grants(policy, GrantFilter(role="reader", database="*"))) == 4
+    assert select_grants(policy, GrantFilter(role="reader")) == requested
+    assert select_grants(policy, GrantFilter(role="reader", object_name="films")) == requested[1:2]
+    assert len(select_grants(policy, GrantFilter(role="reader", database="*"))) == 4
     with pytest.raises(ElanusError, match="not found the role"):
-        found_grants(policy, GrantFilter(role="nobody"))
+        select_grants(policy, GrantFilter(role="nobody"))
 
 
 def test_policy_restore_is_atomic() -> None:
     policy = after(READER, ChangeGrant(grant=grant("Search")), CreateGroup(name="mine"))
-    again = RestorePolicy(backup=policy).applied(FIRST_POLICY)
+    again = RestorePolicy(backup=policy).apply(FIRST_POLICY)
     assert (again.users, again.roles, again.groups) == (policy.users, policy.roles, policy.groups)
     assert set(again.grants) == set(policy.grants)
     with pytest.raises(ElanusError, match="already exists"):
-        RestorePolicy(backup=policy).applied(policy)
+        RestorePolicy(backup=policy).apply(policy)

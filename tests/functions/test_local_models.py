@@ -102,7 +102,7 @@ def test_model_can_embed_queries_differently_and_return_int8() -> None:
 
 def test_scores() -> None:
     async def work(models: Models) -> np.ndarray:
-        judge = models.judge({"provider": "LOCAL", "model_name": "overlap"})
+        judge = models.reranker({"provider": "LOCAL", "model_name": "overlap"})
         return await judge.scores(["abc", "x"], [3, 1], pa.array(["ab", "c", "", "xyz"]))
 
     assert with_models(work)[0].tolist() == [2, 1, 0, 1]

@@ -239,7 +239,7 @@ def test_scores(provider: str) -> None:
         params = {"provider": provider, "model_name": "m", "endpoint": server.origin, "max_client_batch_size": "2"}
 
         async def work(models: Models) -> np.ndarray:
-            return await models.judge(params).scores(queries, counts, pa.array(texts))
+            return await models.reranker(params).scores(queries, counts, pa.array(texts))
 
         scores = with_models(work, server.origin, environment=ENVIRONMENT)[0]
         assert len(server.calls) == 3

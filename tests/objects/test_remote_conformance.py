@@ -31,7 +31,7 @@ from elanus.testing.conformance.objects import (
     CASES,
     Case,
     Step,
-    an_object_may_be_named_as_a_folder_is,
+    a_key_may_be_a_prefix_of_another,
     check_history,
     histories,
 )
@@ -104,7 +104,7 @@ async def opened(runtime: Runtime, url: str, retry_timeout: StoreTimeouts | None
 
 @pytest.mark.parametrize("case", CASES, ids=case_name)
 def test_case(url: str, case: Case, lists_below_objects: bool) -> None:
-    if case is an_object_may_be_named_as_a_folder_is and not lists_below_objects:
+    if case is a_key_may_be_a_prefix_of_another and not lists_below_objects:
         pytest.skip("MinIO lists nothing below an object")
 
     async def scenario(runtime: Runtime) -> None:

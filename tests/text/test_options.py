@@ -16,7 +16,7 @@ from elanus.model.schema import FieldSchema
 from elanus.text.analyzer import make_analyzer
 from elanus.text.errors import AnalyzerError
 from elanus.text.fields import field_analyzer
-from elanus.text.files import packed
+from elanus.text.files import compress_files
 from tests.support.servers import LocalServer
 
 FILES = {
@@ -147,9 +147,9 @@ def test_a_file_that_an_earlier_release_ignored_stays_ignored() -> None:
 
 def test_files_must_be_utf8_and_fit_the_schema() -> None:
     with pytest.raises(AnalyzerError, match="words is not UTF-8 at byte 3"):
-        packed({"words": "café".encode("cp1252")})
+        compress_files({"words": "café".encode("cp1252")})
     with pytest.raises(AnalyzerError, match="may have 448 KiB"):
-        packed({"words": random.Random(0).randbytes(400_000).hex().encode()})
+        compress_files({"words": random.Random(0).randbytes(400_000).hex().encode()})
 
 
 @pytest.mark.slow

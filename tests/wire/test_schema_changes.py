@@ -16,7 +16,7 @@ from elanus.model.schema_changes import (
     DropField,
     DropFunctionField,
 )
-from elanus.wire.convert.schema_changes import changed, struct_added
+from elanus.wire.convert.schema_changes import decode_add_struct, decode_alter_schema
 from elanus.wire.proto import writer
 from elanus.wire.proto.messages import messages
 
@@ -25,7 +25,7 @@ INT64, SPARSE, ARRAY = 5, 104, 22
 
 def sent(**action: Any) -> Any:
     request = messages().AlterCollectionSchemaRequest(collection_name="c", action=action)
-    return changed(request.SerializeToString(), "d")
+    return decode_alter_schema(request.SerializeToString(), "d")
 
 
 def test_each_action_is_decoded() -> None:
@@ -70,7 +70,7 @@ def test_an_array_of_structs() -> None:
     request = messages().AddCollectionStructFieldRequest(
         collection_name="c", struct_array_field_schema={"name": "s", "fields": [part], "nullable": True}
     )
-    change = struct_added(request.SerializeToString(), "").change
+    change = decode_add_struct(request.SerializeToString(), "").change
     assert isinstance(change, AddStruct)
     assert [(one.name, one.nullable) for one in change.parts] == [("s[x]", True)]
 
@@ -102,4 +102,4 @@ def test_invalid_actions_are_rejected(action: dict[str, Any], text: str) -> None
 def test_unknown_protocol_field_is_rejected() -> None:
     later = writer.chunk(3, b"x") + writer.chunk(5, writer.chunk(2, writer.chunk(1, b"x") + writer.chunk(99, b"later")))
     with pytest.raises(ElanusError, match="field 99 of DropRequest"):
-        changed(later, "")
+        decode_alter_schema(later, "")

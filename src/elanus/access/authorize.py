@@ -33,7 +33,7 @@ class Authorizer:
 
     def __init__(self, policy: Policy) -> None:
         groups = {group.name: group.privileges for group in policy.groups}
-        meaning = cache(partial(_meaning, custom=groups))
+        meaning = cache(partial(_expand_grant, custom=groups))
         by_role: dict[str, list[Grant]] = {}
         for grant in policy.grants:
             by_role.setdefault(grant.role, []).append(grant)
@@ -104,7 +104,7 @@ class _ExpandedGrant(NamedTuple):
     is_shown: bool
 
 
-def _meaning(name: str, object_type: str, custom: Mapping[str, Iterable[str]]) -> _ExpandedGrant:
+def _expand_grant(name: str, object_type: str, custom: Mapping[str, Iterable[str]]) -> _ExpandedGrant:
     """Expand a granted name.
 
     A single privilege whose object type is not Collection does not make collections visible, even if it concerns them

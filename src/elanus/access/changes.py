@@ -1,4 +1,4 @@
-"""Changes to users and roles. Each change's `applied` returns the new policy or raises an error."""
+"""Changes to users and roles. Each change's `apply` returns the new policy or raises an error."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class CreateUser(msgspec.Struct, frozen=True, kw_only=True):
 
     user: User
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         return with_users(policy, (self.user,))
 
 
@@ -35,7 +35,7 @@ class ChangePassword(msgspec.Struct, frozen=True, kw_only=True):
     def __repr__(self) -> str:
         return f"ChangePassword({self.user!r})"
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         old = user_of(policy, self.user)
         if old is None or old.password_hash != self.old_hash:
             raise WrongPasswordError(self.user)
@@ -55,7 +55,7 @@ class DescribeUser(msgspec.Struct, frozen=True, kw_only=True):
     description: str
     modified_ms: int
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         old = user_of(policy, self.user)
         if old is None:
             raise UserNotFoundError
@@ -69,7 +69,7 @@ class DropUser(msgspec.Struct, frozen=True, kw_only=True):
 
     user: str
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         if self.user == ROOT:
             raise BuiltInError("root user cannot be deleted")
         return msgspec.structs.replace(policy, users=tuple(one for one in policy.users if one.name != self.user))
@@ -80,7 +80,7 @@ class CreateRole(msgspec.Struct, frozen=True, kw_only=True):
 
     role: Role
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         return with_roles(policy, (self.role,))
 
 
@@ -90,7 +90,7 @@ class DescribeRole(msgspec.Struct, frozen=True, kw_only=True):
     role: str
     description: str
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         if not has_role(policy, self.role):
             raise RoleNotFoundError
         described = (
@@ -106,7 +106,7 @@ class DropRole(msgspec.Struct, frozen=True, kw_only=True):
     role: str
     forced: bool = False
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         if self.role in DEFAULT_ROLES:
             raise BuiltInError(f"the role[{self.role}] is a default role, which can't be dropped")
         if not has_role(policy, self.role):
@@ -127,7 +127,7 @@ class GiveRole(msgspec.Struct, frozen=True, kw_only=True):
     user: str
     role: str
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         if not has_role(policy, self.role):
             raise RoleNotFoundError
         user = user_of(policy, self.user)
@@ -143,7 +143,7 @@ class TakeRole(msgspec.Struct, frozen=True, kw_only=True):
     user: str
     role: str
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         if not has_role(policy, self.role):
             raise RoleNotFoundError
         user = user_of(policy, self.user)

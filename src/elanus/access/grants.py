@@ -1,4 +1,4 @@
-"""Changes to grants and privilege groups. Each change's `applied` returns the new policy or raises an error."""
+"""Changes to grants and privilege groups. Each change's `apply` returns the new policy or raises an error."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class ChangeGrant(msgspec.Struct, frozen=True, kw_only=True):
     grant: Grant
     revokes: bool = False
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         if not has_role(policy, self.grant.role):
             raise RoleNotFoundError
         check_grant(self.grant, groups_of(policy))
@@ -40,11 +40,11 @@ class ChangeWideGrant(msgspec.Struct, frozen=True, kw_only=True):
     grantor: str = ROOT
     revokes: bool = False
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         if not has_role(policy, self.role):
             raise RoleNotFoundError
         if self.privilege != ANY:
-            _check_reach(self, groups_of(policy))
+            _check_scope(self, groups_of(policy))
         about = PRIVILEGES.get(self.privilege)
         grant = Grant(
             role=self.role,
@@ -62,7 +62,7 @@ class CreateGroup(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         if self.name in PRIVILEGES or self.name in GROUPS or self.name == ALL:
             raise BadParameterError(
                 f"privilege group name [{self.name}] is defined by built in privileges or privilege groups in system"
@@ -77,7 +77,7 @@ class DropGroup(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         _refuse_built_in(self.name)
         user = next((grant.role for grant in policy.grants if grant.privilege == self.name), None)
         if user is not None:
@@ -97,7 +97,7 @@ class ChangeGroup(msgspec.Struct, frozen=True, kw_only=True):
     privileges: tuple[str, ...]
     removes: bool = False
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         _refuse_built_in(self.name)
         groups = groups_of(policy)
         if self.name not in groups:
@@ -150,21 +150,21 @@ def check_grant(grant: Grant, groups: Mapping[str, Iterable[str]]) -> None:
         raise RequestError(f"not found the privilege name[{name}] of the object type[{grant.object_type}]")
 
 
-def _check_reach(requested: ChangeWideGrant, groups: Mapping[str, Iterable[str]]) -> None:
+def _check_scope(requested: ChangeWideGrant, groups: Mapping[str, Iterable[str]]) -> None:
     """Require the grant's scope to be wide enough for the privilege, or for the widest level in a group."""
     members = PRIVILEGES if requested.privilege == ALL else members_of(requested.privilege, groups)
     if members is None:
         raise RequestError(f"not found the privilege name[{requested.privilege}]")
     levels = {PRIVILEGES[one].level for one in members}
     if PrivilegeLevel.CLUSTER in levels and (requested.database, requested.collection) != (ANY, ANY):
-        _refuse_reach("dbName and collectionName should be *", PrivilegeLevel.CLUSTER, requested.privilege)
+        _refuse_scope("dbName and collectionName should be *", PrivilegeLevel.CLUSTER, requested.privilege)
     if PrivilegeLevel.DATABASE in levels and requested.collection != ANY:
-        _refuse_reach("collectionName should be *", PrivilegeLevel.DATABASE, requested.privilege)
+        _refuse_scope("collectionName should be *", PrivilegeLevel.DATABASE, requested.privilege)
     if requested.database == ANY and requested.collection != ANY:
-        _refuse_reach("collectionName should be * where dbName is *", PrivilegeLevel.COLLECTION, requested.privilege)
+        _refuse_scope("collectionName should be * where dbName is *", PrivilegeLevel.COLLECTION, requested.privilege)
 
 
-def _refuse_reach(rule: str, level: PrivilegeLevel, privilege: str) -> None:
+def _refuse_scope(rule: str, level: PrivilegeLevel, privilege: str) -> None:
     raise BadParameterError(f"{rule} for the {level} level privilege: {privilege}")
 
 
@@ -190,7 +190,7 @@ class GrantFilter(msgspec.Struct, frozen=True, kw_only=True):
     grantor: str = ""
 
 
-def found_grants(policy: Policy, requested: GrantFilter) -> tuple[Grant, ...]:
+def select_grants(policy: Policy, requested: GrantFilter) -> tuple[Grant, ...]:
     """Return the matching grants. A grant on all databases matches every database."""
     if not has_role(policy, requested.role):
         raise RoleNotFoundError

@@ -39,13 +39,13 @@ class RestorePolicy(msgspec.Struct, frozen=True, kw_only=True):
 
     backup: Policy
 
-    def applied(self, policy: Policy) -> Policy:
+    def apply(self, policy: Policy) -> Policy:
         new_roles = tuple(role for role in self.backup.roles if role.name not in DEFAULT_ROLES)
         new_users = tuple(user for user in self.backup.users if user.name != ROOT)
         policy = with_users(with_roles(policy, new_roles), new_users)
         for group in self.backup.groups:
-            policy = CreateGroup(name=group.name).applied(policy)
-            policy = ChangeGroup(name=group.name, privileges=group.privileges).applied(policy)
+            policy = CreateGroup(name=group.name).apply(policy)
+            policy = ChangeGroup(name=group.name, privileges=group.privileges).apply(policy)
         roles, groups = {role.name for role in policy.roles}, groups_of(policy)
         if not roles.issuperset(role for user in self.backup.users for role in user.roles):
             raise RoleNotFoundError

@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 from threadpoolctl import threadpool_limits
 
 from elanus.console import worker
-from elanus.console.layout import layout
+from elanus.console.projection import layout
 from elanus.console.reduction import Matrix, SparseMatrix, normalize, principal_components, term_weights
 from elanus.model.requests import QueryReply
 from elanus.model.types import DataType

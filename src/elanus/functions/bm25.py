@@ -25,7 +25,7 @@ from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 from elanus.text.analyzer import Analyzer, as_texts
-from elanus.text.fields import analysis_waits, field_analyzer, is_analyzed, multi_analyzer_of
+from elanus.text.fields import analysis_blocks, field_analyzer, is_analyzed, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_analysis, run_first_analysis
 from elanus.text.multi_analyzer import MultiAnalyzer
 from elanus.text.tokens import Tokens
@@ -78,7 +78,7 @@ class TermCounter:
 
     @cached_property
     def _waits(self) -> bool:
-        return analysis_waits(self._text)
+        return analysis_blocks(self._text)
 
     async def try_out(self) -> None:
         """Build the analyzer, which validates its parameters."""

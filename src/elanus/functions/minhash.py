@@ -29,7 +29,7 @@ from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 from elanus.text.analyzer import as_texts
-from elanus.text.fields import analysis_waits, field_analyzer, multi_analyzer_of
+from elanus.text.fields import analysis_blocks, field_analyzer, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_analysis, run_first_analysis
 from elanus.text.splitting import Utf8
 
@@ -84,7 +84,7 @@ class SignatureMaker:
 
     @cached_property
     def _waits(self) -> bool:
-        return self._signing.are_words and analysis_waits(self._text)
+        return self._signing.are_words and analysis_blocks(self._text)
 
     async def try_out(self) -> None:
         """Build the analyzer, which validates its parameters."""

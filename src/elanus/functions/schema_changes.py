@@ -29,9 +29,9 @@ from elanus.model.schema_changes import (
 from elanus.model.ttl import TTL_FIELD_PROPERTY
 from elanus.rows.names import SYSTEM_FIELD_NAMES
 from elanus.rows.schema import check_schema
-from elanus.rows.structs import counting_part
+from elanus.rows.structs import counting_subfield
 from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, with_shown_defaults
-from elanus.text.fields import deciding_field
+from elanus.text.fields import analyzer_selector_field
 
 CAPACITY: Final = "max_capacity"
 
@@ -175,7 +175,7 @@ def _check_role(schema: CollectionSchema, field: FieldSchema, properties: Mappin
     others = [part for part in schema.fields_of(field.struct_name) if part is not field] if field.struct_name else []
     if field.struct_name and not others:
         raise BadParameterError(f"cannot drop the last sub-field of struct array field: {field.name}")
-    if others and all(counting_part(schema, part) is not None for part in others):
+    if others and all(counting_subfield(schema, part) is not None for part in others):
         raise BadParameterError(
             f"cannot drop {field.name}: this sub-field determines the element count of rows written before "
             "the other sub-fields were added"
@@ -187,7 +187,7 @@ def _check_role(schema: CollectionSchema, field: FieldSchema, properties: Mappin
 def _read_by(schema: CollectionSchema, function: FunctionSchema) -> set[str]:
     """Return the names of the function's inputs and of the fields that select their analyzer."""
     inputs = [field for field in schema.fields if field.name in function.input_field_names]
-    return {*function.input_field_names, *filter(None, map(deciding_field, inputs))}
+    return {*function.input_field_names, *filter(None, map(analyzer_selector_field, inputs))}
 
 
 def _keeps_a_vector(schema: CollectionSchema, gone: Sequence[FieldSchema]) -> bool:

@@ -86,7 +86,7 @@ class HttpResponse:
 Respond: TypeAlias = Callable[[HttpRequest], Awaitable[HttpResponse]]
 
 
-async def nothing_here(request: HttpRequest) -> HttpResponse:
+async def not_found(request: HttpRequest) -> HttpResponse:
     """Respond with 404. This is the default for a gRPC-only server."""
     return HttpResponse(404, ((b"content-type", b"text/plain"),), b"this port speaks gRPC\n")
 
@@ -97,6 +97,6 @@ class Site:
 
     methods: Mapping[bytes, Method] = field(default_factory=dict)
     """The gRPC methods by path: `/package.Service/Method`."""
-    respond: Respond = nothing_here
+    respond: Respond = not_found
     has_direct_protocol: bool = True
     """Whether a client may upgrade to the protocol of `direct.py`."""

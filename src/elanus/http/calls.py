@@ -128,7 +128,7 @@ class ConnectionCalls:
             return content
         encoding = next((value for name, value in exchange.headers if name == b"grpc-encoding"), b"")
         try:
-            plain = grpc.decompressed(content, encoding, self._host.limits.request_bytes_max)
+            plain = grpc.decompress(content, encoding, self._host.limits.request_bytes_max)
         except ValueError as error:
             raise GrpcError(grpc.Status.RESOURCE_EXHAUSTED, str(error)) from error
         if plain is None:

@@ -29,11 +29,11 @@ def subject_of(certificate: Mapping[str, Any]) -> str:
     An example is `CN=reader,O=Example`. gRPC's own server calls this `x509_subject`.
     """
     return ",".join(
-        "+".join(f"{_SHORT.get(name, name)}={_SPECIAL.sub(_escaped, value)}" for name, value in reversed(part))
+        "+".join(f"{_SHORT.get(name, name)}={_SPECIAL.sub(_escape, value)}" for name, value in reversed(part))
         for part in reversed(certificate.get("subject", ()))
     )
 
 
-def _escaped(found: re.Match[str]) -> str:
+def _escape(found: re.Match[str]) -> str:
     char = found[0]
     return f"\\{char}" if " " <= char <= "~" else "".join(f"\\{byte:02X}" for byte in char.encode())

@@ -106,7 +106,7 @@ def settings(payload: bytes) -> list[tuple[int, int]]:
     ]
 
 
-def unpadded(payload: bytes) -> bytes:
+def strip_padding(payload: bytes) -> bytes:
     """Strip the pad length and padding from a payload."""
     if not payload or payload[0] >= len(payload):
         raise ConnectionFault(Code.PROTOCOL, "a frame's padding exceeds its payload")

@@ -52,7 +52,7 @@ def split(parts: Sequence[bytes]) -> tuple[bytes, bytes]:
 
 def error_trailers(status: Status, message: str) -> Headers:
     """Return the trailers of a failed call."""
-    return ((b"grpc-status", b"%d" % status), (b"grpc-message", _escaped(message.encode())))
+    return ((b"grpc-status", b"%d" % status), (b"grpc-message", _escape(message.encode())))
 
 
 def trailers_only_response(status: Status, message: str) -> Headers:
@@ -61,7 +61,7 @@ def trailers_only_response(status: Status, message: str) -> Headers:
     return (*_HEAD, *accepted, *error_trailers(status, message))
 
 
-def _escaped(text: bytes) -> bytes:
+def _escape(text: bytes) -> bytes:
     return b"".join(bytes((byte,)) if byte in _PLAIN else b"%%%02X" % byte for byte in text)
 
 
@@ -71,7 +71,7 @@ def seconds_of(timeout: bytes) -> float | None:
     return int(digits) * unit if unit and digits.isdigit() and len(digits) <= 8 else None
 
 
-def decompressed(message: bytes, encoding: bytes, bytes_max: int) -> bytes | None:
+def decompress(message: bytes, encoding: bytes, bytes_max: int) -> bytes | None:
     """Decompress a message; return None if the encoding is unknown.
 
     Raises ValueError if the message is corrupt or expands beyond `bytes_max`.

@@ -189,10 +189,10 @@ def _text(block: bytes, at: int) -> tuple[bytes, int]:
     if end > len(block):
         raise HeaderError("a string extends past the end of its header block")
     text = block[at:end]
-    return (_uncoded(text) if is_coded else text), end
+    return (_decode_huffman(text) if is_coded else text), end
 
 
-def _uncoded(text: bytes) -> bytes:
+def _decode_huffman(text: bytes) -> bytes:
     known = _texts.get(text)
     if known is None:
         known = decode_huffman(text)
@@ -203,10 +203,10 @@ def _uncoded(text: bytes) -> bytes:
 
 def encode_headers(headers: Headers) -> bytes:
     """Encode headers as non-indexed literals without Huffman coding. `:status` must come first."""
-    return b"".join(b"\0" + _sized(name) + _sized(value) for name, value in headers)
+    return b"".join(b"\0" + _length_prefixed(name) + _length_prefixed(value) for name, value in headers)
 
 
-def _sized(text: bytes) -> bytes:
+def _length_prefixed(text: bytes) -> bytes:
     length = len(text)
     if length < 0x7F:
         return bytes((length,)) + text

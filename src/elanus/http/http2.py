@@ -261,7 +261,7 @@ class Http2Connection(asyncio.Protocol):
             if not number:
                 raise ConnectionFault(Code.PROTOCOL, "a DATA frame on stream 0")
             if flags & frames.PADDED:
-                plain = frames.unpadded(payload)
+                plain = frames.strip_padding(payload)
                 self._replenish_window(number, len(payload) - len(plain))
                 payload = plain
             self._data(flags, number, payload)
@@ -350,7 +350,7 @@ class Http2Connection(asyncio.Protocol):
         if not number & 1:
             raise ConnectionFault(Code.PROTOCOL, "client streams must have odd numbers")
         if flags & frames.PADDED:
-            payload = frames.unpadded(payload)
+            payload = frames.strip_padding(payload)
         if flags & frames.PRIORITISED:
             frames.check_priority(number, payload[:5])
             payload = payload[5:]

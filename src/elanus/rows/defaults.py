@@ -30,7 +30,7 @@ def complete(schema: CollectionSchema, columns: Mapping[str, Column], row_count:
     for field in schema.fields:
         column = columns.get(field.name)
         if column is None and field.struct_name in structs:
-            column = missing_part(schema, field, columns)
+            column = missing_subfield(schema, field, columns)
         if column is None:
             if (field.is_primary and field.auto_id) or field.is_function_output:
                 continue
@@ -62,7 +62,7 @@ def filler_bytes(field: FieldSchema) -> int:
     return fixed_bytes(field) or _OFFSET_BYTES + (len(default) if isinstance(default, bytes) else 0)
 
 
-def missing_part(schema: CollectionSchema, part: FieldSchema, columns: Mapping[str, Column]) -> Column:
+def missing_subfield(schema: CollectionSchema, part: FieldSchema, columns: Mapping[str, Column]) -> Column:
     """Return null elements for an omitted sub-field. Raises BadParameterError if they are not nullable."""
     if not part.element_nullable:
         raise BadParameterError(f"fieldSchema({part.name}) has no corresponding fieldData pass in")

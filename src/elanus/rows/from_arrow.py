@@ -47,7 +47,7 @@ def table_columns(schema: CollectionSchema, table: pa.RecordBatch) -> tuple[Inco
         if name in fields:
             columns.append(table_column(fields[name], array))
         elif name in structs:
-            columns += [_part(field, array) for field in schema.fields_of(name)]
+            columns += [_subfield(field, array) for field in schema.fields_of(name)]
         elif not _PANDAS_INDEX.fullmatch(name):
             others[name] = array
     if schema.dynamic is None:
@@ -102,7 +102,7 @@ def _column(field: FieldSchema, array: pa.Array) -> Column | None:
     if kind is DataType.GEOMETRY and _is_bytes(provided):
         return from_arrow(array.cast(pa.large_binary()))
     if kind is DataType.TIMESTAMPTZ:
-        return _times(array)
+        return _timestamps(array)
     if kind is DataType.JSON:
         return _documents(array)
     if kind is DataType.ARRAY and _is_list(provided):
@@ -134,7 +134,7 @@ def _is_list(arrow_type: pa.DataType) -> bool:
     )
 
 
-def _times(array: pa.Array) -> Column | None:
+def _timestamps(array: pa.Array) -> Column | None:
     """Convert to microseconds, or to text if there is no time zone, so that the collection's zone applies."""
     arrow_type = array.type
     if pa.types.is_integer(arrow_type):
@@ -158,7 +158,7 @@ def _documents(array: pa.Array) -> Column:
     return from_arrow(pa.array(documents, pa.large_binary()))
 
 
-def _part(field: FieldSchema, array: pa.Array) -> IncomingField:
+def _subfield(field: FieldSchema, array: pa.Array) -> IncomingField:
     """Extract one sub-field from a list-of-structs column."""
     name = field.part_name
     if not _is_list(array.type) or not pa.types.is_struct(array.type.value_type):

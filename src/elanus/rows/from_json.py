@@ -42,7 +42,7 @@ def columns_of(
     With `partial`, for a partial upsert, fields that no row has are omitted. With `takes_meta`, undeclared keys may
     also be nested in a `$meta` object, as in import files.
     """
-    rows = _with_parts(schema, rows)
+    rows = _with_subfields(schema, rows)
     fields = [field for field in schema.fields if not field.is_dynamic]
     unknown = set().union(*rows) - {field.name for field in fields}
     columns = []
@@ -86,7 +86,7 @@ def _undeclared(row: Mapping[str, Any], unknown: Set[str], takes_meta: bool) -> 
     return msgspec.json.encode(found)
 
 
-def _with_parts(schema: CollectionSchema, rows: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
+def _with_subfields(schema: CollectionSchema, rows: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
     """Split each row's struct arrays into one list per sub-field, keyed by the sub-field's full name."""
     for struct in schema.structs:
         parts = schema.fields_of(struct.name)
@@ -208,7 +208,7 @@ def _scalars(kind: DataType, values: list[Any]) -> Any:
     if kind is DataType.JSON:
         return pa.array([_document(value) for value in values], pa.large_binary())
     if kind is DataType.BOOL:
-        return np.array([_truth(value) for value in values], "?")
+        return np.array([_boolean(value) for value in values], "?")
     if kind.is_integer:
         bounds = np.iinfo(NUMPY_DTYPES[kind])
         whole = [value if type(value) is int else int(str(value)) for value in values]
@@ -220,7 +220,7 @@ def _scalars(kind: DataType, values: list[Any]) -> Any:
     return np.array([float(value) for value in values], NUMPY_DTYPES[kind])
 
 
-def _truth(value: Any) -> bool:
+def _boolean(value: Any) -> bool:
     found = value if isinstance(value, bool) else _TRUTHS.get(str(value).lower())
     if found is None:
         raise ValueError("no truth")

@@ -31,10 +31,10 @@ def check_structs(schema: CollectionSchema) -> None:
         if len({part.name for part in parts}) < len(parts):
             raise BadParameterError("duplicated field name")
         for part in parts:
-            _check_part(part, struct)
+            _check_subfield(part, struct)
 
 
-def _check_part(part: FieldSchema, struct: StructSchema) -> None:
+def _check_subfield(part: FieldSchema, struct: StructSchema) -> None:
     name = part.part_name
     check_field_name(name)
     if part.data_type not in PART_TYPES:
@@ -50,7 +50,7 @@ def _check_part(part: FieldSchema, struct: StructSchema) -> None:
         raise RequestError(f"field {name} in a struct array cannot be a key, have an auto id or have a default")
 
 
-def counting_part(schema: CollectionSchema, part: FieldSchema) -> FieldSchema | None:
+def counting_subfield(schema: CollectionSchema, part: FieldSchema) -> FieldSchema | None:
     """Return an original sub-field whose element counts give the nulls of `part` in rows that predate it.
 
     Returns None if `part` was created with its struct or is not a sub-field.

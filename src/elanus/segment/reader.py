@@ -17,7 +17,7 @@ from elanus.model.elements import all_null
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.ttl import Expiry
 from elanus.model.types import DataType
-from elanus.rows.structs import counting_part
+from elanus.rows.structs import counting_subfield
 from elanus.segment.deletes import Timestamps
 from elanus.segment.pk_index import Key, KeyBound
 from elanus.segment.virtual_columns import VirtualColumn
@@ -111,7 +111,7 @@ def backfill_column(
     schema: CollectionSchema, field: FieldSchema, row_count: int, column_of: Callable[[int], Column | None]
 ) -> Column:
     """Return the column for rows written before the field existed. `column_of` returns their stored columns."""
-    like = counting_part(schema, field)
+    like = counting_subfield(schema, field)
     if like is None:
         return VirtualColumn(missing_column(field, 1), row_count)
     return all_null(field, like, column_of(like.field_id) or missing_column(like, row_count))

@@ -26,9 +26,9 @@ from elanus.text.filters import (
     stop,
     stop_list,
 )
-from elanus.text.grpc_tokenizer import remote
+from elanus.text.grpc_tokenizer import remote_tokenizer
 from elanus.text.languages import language_identifier
-from elanus.text.parameters import Parameters, decoded, words
+from elanus.text.parameters import Parameters, decode_parameters, words
 from elanus.text.splitting import SHORT_BYTES
 from elanus.text.tokenizers import STANDARD, WHITESPACE, Tokenizer, char_group
 from elanus.text.tokens import Tokens, check_expansion
@@ -102,13 +102,15 @@ def make_analyzer(parameters: Parameters | str | None = None) -> Analyzer:
 
     Equal parameters return the same object. Raises AnalyzerError if they are invalid.
     """
-    return _cached_analyzer(msgspec.json.encode(decoded(parameters), order="deterministic").decode())
+    return _cached_analyzer(msgspec.json.encode(decode_parameters(parameters), order="deterministic").decode())
 
 
 @lru_cache(maxsize=ANALYZERS_MAX)
 def _cached_analyzer(parameters: str) -> Analyzer:
-    described = decoded(parameters)
-    tokenizer, filters = _whole(described) if "type" in described or not described else _custom(described)
+    described = decode_parameters(parameters)
+    tokenizer, filters = (
+        _builtin_analyzer(described) if "type" in described or not described else _custom_analyzer(described)
+    )
     return Analyzer(tokenizer, filters, parameters)
 
 
@@ -124,7 +126,7 @@ _WHOLE: Final[Mapping[str, Callable[[], tuple[Tokenizer, list[TokenFilter]]]]] =
 }
 
 
-def _whole(described: Parameters) -> tuple[Tokenizer, list[TokenFilter]]:
+def _builtin_analyzer(described: Parameters) -> tuple[Tokenizer, list[TokenFilter]]:
     """Build a named analyzer, with optional extra stop words."""
     kind = described.get("type", "standard")
     if not isinstance(kind, str):
@@ -139,7 +141,7 @@ def _whole(described: Parameters) -> tuple[Tokenizer, list[TokenFilter]]:
     return tokenizer, [*filters, stop(stop_words)] if stop_words else filters
 
 
-def _custom(described: Parameters) -> tuple[Tokenizer, list[TokenFilter]]:
+def _custom_analyzer(described: Parameters) -> tuple[Tokenizer, list[TokenFilter]]:
     """Build a custom analyzer from a tokenizer and an ordered list of filters."""
     if "tokenizer" not in described:
         raise AnalyzerError("tokenizer name or type must be set")
@@ -161,7 +163,7 @@ _TOKENIZERS: Final[Mapping[str, Callable[[Parameters], Tokenizer]]] = {
     "icu": icu,
     "thai": thai,
     "language_identifier": lambda parameters: language_identifier(parameters, make_analyzer),
-    "grpc": remote,
+    "grpc": remote_tokenizer,
 }
 _DESCRIBED_ONLY: Final = frozenset(("lindera", "char_group", "language_identifier", "grpc"))
 

@@ -19,9 +19,9 @@ from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.model.columns import Rows
 from elanus.text.characters import alphanumeric
 from elanus.text.errors import AnalyzerError
-from elanus.text.optional_imports import library
+from elanus.text.optional_imports import import_optional
 from elanus.text.parameters import Parameters, words
-from elanus.text.splitting import BLOCK_BYTES, Utf8, byte_spans, cut_out
+from elanus.text.splitting import BLOCK_BYTES, Utf8, byte_spans, extract_spans
 from elanus.text.tokenizers import Tokenizer
 from elanus.text.tokens import FilteredTerms, Tokens, concatenate_tokens, dictionary_encode_terms
 
@@ -73,7 +73,9 @@ def _of_bytes(texts: pa.Array, counts: Sequence[int], spans: Rows, positions: Ro
     text = Utf8.of(texts)
     offsets = np.cumsum([0, *counts])
     first_bytes = repeat_in_chunks(text.offsets[:-1], np.array(counts, np.int64))
-    numbers, terms = dictionary_encode_terms(cut_out(text.data, first_bytes + spans[:, 0], first_bytes + spans[:, 1]))
+    numbers, terms = dictionary_encode_terms(
+        extract_spans(text.data, first_bytes + spans[:, 0], first_bytes + spans[:, 1])
+    )
     starts, ends = spans.astype(np.int32).T
     firsts, lasts = positions.astype(np.int32).T
     return Tokens(terms, numbers, firsts, lasts - firsts, starts, ends, offsets)
@@ -113,7 +115,7 @@ def jieba(parameters: Parameters) -> Tokenizer:
 @lru_cache(maxsize=JIEBA_DICTIONARIES_MAX)
 def _jieba(entries: tuple[tuple[str, int | None], ...], simplifies: bool) -> Any:
     """Build a dictionary of words and frequencies. A word without a frequency gets one that keeps it whole."""
-    rjieba = library("rjieba", "rjieba", "the tokenizer jieba")
+    rjieba = import_optional("rjieba", "rjieba", "the tokenizer jieba")
     is_default = any(word in _JIEBA_OWN for word, _ in entries)
     dictionary = rjieba.Jieba() if is_default else rjieba.Jieba.empty()
     for word, frequency in entries:
@@ -137,7 +139,7 @@ def _simplify(text: str) -> str:
 
 @cache
 def _simplified_characters() -> dict[int, str]:
-    convert = library("opencc", "opencc", f"the jieba dictionary {EXTENDED_DICTIONARY}").OpenCC("t2s").convert
+    convert = import_optional("opencc", "opencc", f"the jieba dictionary {EXTENDED_DICTIONARY}").OpenCC("t2s").convert
     codes = range(0x3400, 0xA000)
     converted = convert("\n".join(map(chr, codes))).split("\n")
     return {code: one for code, one in zip(codes, converted, strict=True) if len(one) == 1 and ord(one) != code}
@@ -154,7 +156,7 @@ def lindera(parameters: Parameters) -> Tokenizer:
     if kind not in _LINDERA_PACKAGES:
         raise AnalyzerError(f"unsupported lindera dict type: {kind}")
     package = _LINDERA_PACKAGES[kind]
-    builder = library("lindera", package, f"the lindera dictionary {kind}").TokenizerBuilder()
+    builder = import_optional("lindera", package, f"the lindera dictionary {kind}").TokenizerBuilder()
     decomposes = parameters.get("mode") == "decompose"
     builder.set_mode("decompose" if decomposes else "normal")
     builder.set_dictionary(f"embedded://{kind}")
@@ -186,7 +188,7 @@ def lindera(parameters: Parameters) -> Tokenizer:
 # --- any script -----------------------------------------------------------------------------------------------------
 def icu(parameters: Parameters) -> Tokenizer:
     """Build a tokenizer that splits at Unicode word boundaries, keeping spaces and punctuation as tokens."""
-    breaker = library("icu4py.breakers", "icu4py", "the tokenizer icu").WordBreaker
+    breaker = import_optional("icu4py.breakers", "icu4py", "the tokenizer icu").WordBreaker
 
     def tokenize(texts: pa.Array) -> Tokens:
         lines = texts.to_pylist()

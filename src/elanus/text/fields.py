@@ -48,13 +48,13 @@ def _multi_analyzer(parameters: str, files: str) -> MultiAnalyzer:
     return make_multi_analyzer(with_files(parameters, files, is_multi=True))
 
 
-def deciding_field(field: FieldSchema) -> str:
+def analyzer_selector_field(field: FieldSchema) -> str:
     """Return the name of the field that selects each row's analyzer, or an empty string."""
     several = multi_analyzer_of(field)
     return "" if several is None else several.by_field
 
 
-def analysis_waits(field: FieldSchema) -> bool:
+def analysis_blocks(field: FieldSchema) -> bool:
     """Return whether analyzing the field's texts calls a remote server."""
     return is_analyzed(field) and (multi_analyzer_of(field) or field_analyzer(field)).waits
 
@@ -88,7 +88,7 @@ def _check_analyzer(field: FieldSchema, schema: CollectionSchema) -> None:
         raise BadParameterError(f"multi analyzer now only support for bm25, but now field {field.name} enable match")
     if "analyzer_params" in field.type_params:
         raise BadParameterError(f"field {field.name} analyzer params should be none if has multi analyzer params")
-    decider = deciding_field(field)
+    decider = analyzer_selector_field(field)
     found = schema.field(decider)
     if found is None:
         raise BadParameterError(f"multi analyzer dependent field {decider} not exist in collection {schema.name}")

@@ -17,7 +17,7 @@ from elanus.base.limits import KIB, MIB
 from elanus.text.dictionaries import DICTIONARY_LINES
 from elanus.text.errors import AnalyzerError
 from elanus.text.options import Component, components
-from elanus.text.parameters import decoded
+from elanus.text.parameters import decode_parameters
 
 FILE_BYTES_MAX: Final = 4 * MIB
 """Limit on the total size of one analyzer's files."""
@@ -59,7 +59,7 @@ def file_references(found: Iterable[Component]) -> list[FileReference]:
     return list(references)
 
 
-def packed(files: Mapping[str, bytes]) -> str:
+def compress_files(files: Mapping[str, bytes]) -> str:
     """Compress files, by resource name, for the schema. Raises AnalyzerError if they are too large or not UTF-8."""
     texts = {}
     for name, content in sorted(files.items()):
@@ -81,7 +81,7 @@ def with_files(parameters: str, files: str, *, is_multi: bool = False) -> str:
     if not files:
         return parameters
     texts = msgspec.json.decode(zlib.decompress(base64.b85decode(files)), type=dict[str, str])
-    described = decoded(parameters)
+    described = decode_parameters(parameters)
     for kind, options in components(described, is_multi=is_multi):
         name, target = _FILE_OPTIONS.get(kind, ("", ""))
         if name and name in options and isinstance(inline := options.get(target, []), list):

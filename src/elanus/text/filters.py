@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 from elanus.base.limits import TEXT_BYTES_MAX
 from elanus.text.characters import WHITE_SPACE
 from elanus.text.errors import AnalyzerError
-from elanus.text.optional_imports import library
+from elanus.text.optional_imports import import_optional
 from elanus.text.parameters import Parameters, words
 from elanus.text.patterns import compiled_pattern
 from elanus.text.synonyms import synonym_table
@@ -166,7 +166,7 @@ def stop_list(language: str) -> TokenFilter:
     """Build a filter that removes a language's stop words."""
     if language in STOP_LISTS:
         return by_tantivy(lambda library: library.stopword(language))
-    listed = library("stopwordsiso", "stopwordsiso", f"the list of {language} stop words").stopwords
+    listed = import_optional("stopwordsiso", "stopwordsiso", f"the list of {language} stop words").stopwords
     plain = pa.array(sorted(listed(MORE_STOP_LISTS[language])), pa.large_string())
     return predicate_filter(lambda terms: pc.invert(pc.is_in(terms, plain)), ("stopwordsiso",))
 
@@ -238,7 +238,7 @@ def _pinyin(parameters: Parameters) -> TokenFilter:
         chosen[name] = parameters.get(name, default)
         if not isinstance(chosen[name], bool):
             raise AnalyzerError(f"{name} must be a boolean value")
-    spoken = library("pypinyin", "pypinyin", "the filter pinyin").lazy_pinyin
+    spoken = import_optional("pypinyin", "pypinyin", "the filter pinyin").lazy_pinyin
 
     def forms(term: str) -> list[str]:
         sounds = spoken(term, errors="ignore")

@@ -47,7 +47,7 @@ class TokenizerAllowlist:
     allowed: frozenset[str] = frozenset()
 
 
-async def run_waiting(function: Callable[..., T], *arguments: Any) -> T:
+async def run_blocking(function: Callable[..., T], *arguments: Any) -> T:
     """Run a function that uses a remote analyzer, on threads that may block."""
     return await _THREADS.run(function, *arguments)
 
@@ -55,16 +55,16 @@ async def run_waiting(function: Callable[..., T], *arguments: Any) -> T:
 async def run_analysis(compute: Compute, waits: bool, cost_us: float, function: Callable[..., T], *arguments: Any) -> T:
     """Run a text analysis like `run_or_offload`, or on the blocking pool if the analyzer `waits`."""
     if waits:
-        return await run_waiting(function, *arguments)
+        return await run_blocking(function, *arguments)
     return await run_or_offload(compute, cost_us, function, *arguments)
 
 
 async def run_first_analysis(compute: Compute, waits: bool, function: Callable[..., T], *arguments: Any) -> T:
     """Run a text analysis that may have to load a dictionary, on a thread that may block."""
-    return await (run_waiting if waits else compute.run_io)(function, *arguments)
+    return await (run_blocking if waits else compute.run_io)(function, *arguments)
 
 
-def remote(parameters: Parameters) -> Tokenizer:
+def remote_tokenizer(parameters: Parameters) -> Tokenizer:
     """Build the tokenizer from `endpoint` and `parameters`. Raises AnalyzerError if they are invalid."""
     address, options = _address(parameters.get("endpoint")), b"".join(_options(parameters.get("parameters", [])))
     if "tls" in parameters:

@@ -130,7 +130,7 @@ def highlight_fragments(
                 f"the highlights would exceed {OUTPUT_BYTES_MAX // MIB} MiB: "
                 "use shorter tags, or fewer or smaller fragments"
             )
-        found.append([_written(text, span, marks, how) for span, marks in fragments])
+        found.append([_render_fragment(text, span, marks, how) for span, marks in fragments])
     return found
 
 
@@ -169,7 +169,7 @@ def _fragments(spans: deque[_Span], how: HighlightOptions) -> list[tuple[_Span, 
     return fragments
 
 
-def _written(text: str, fragment: _Span, marks: Sequence[_Span], how: HighlightOptions) -> str:
+def _render_fragment(text: str, fragment: _Span, marks: Sequence[_Span], how: HighlightOptions) -> str:
     parts, at = [], fragment.start
     for number, mark in enumerate(marks):
         before, after = how.pre_tags[number % len(how.pre_tags)], how.post_tags[number % len(how.post_tags)]

@@ -11,8 +11,8 @@ import pyarrow.compute as pc
 
 from elanus.text.analyzer import Analyzer, as_texts, make_analyzer
 from elanus.text.errors import AnalyzerError
-from elanus.text.languages import DEFAULT, by_choice
-from elanus.text.parameters import Parameters, decoded
+from elanus.text.languages import DEFAULT, select_per_text
+from elanus.text.parameters import Parameters, decode_parameters
 from elanus.text.tokens import Tokens, dictionary_encode_terms
 
 
@@ -42,12 +42,12 @@ class MultiAnalyzer:
         provided = names if isinstance(names, pa.Array) else pa.array(names, pa.large_string())
         numbers, distinct = dictionary_encode_terms(pc.fill_null(provided, DEFAULT))
         analyzers = [self.analyzer(name) for name in distinct.to_pylist()]
-        return by_choice(as_texts(texts), numbers.astype(np.int64), analyzers or [self.analyzer(None)])
+        return select_per_text(as_texts(texts), numbers.astype(np.int64), analyzers or [self.analyzer(None)])
 
 
 def make_multi_analyzer(parameters: Parameters | str) -> MultiAnalyzer:
     """Build from `multi_analyzer_params`, given as a mapping or JSON. Raises AnalyzerError if they are invalid."""
-    described = decoded(parameters)
+    described = decode_parameters(parameters)
     if "by_field" not in described:
         raise AnalyzerError("multi analyzer params now must set by_field to specify with field decide analyzer")
     by_field = described["by_field"]

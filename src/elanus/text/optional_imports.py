@@ -19,7 +19,7 @@ _EXTRAS: Final = {
 }
 
 
-def library(module: str, package: str, what: str) -> Any:
+def import_optional(module: str, package: str, what: str) -> Any:
     """Import a module. Raises AnalyzerError, with install instructions, if its package is missing."""
     try:
         return import_module(module)

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from elanus.text.dictionaries import EXTENDED_DICTIONARY, LINDERA_MODES
 from elanus.text.errors import AnalyzerError
-from elanus.text.optional_imports import library
+from elanus.text.optional_imports import import_optional
 
 _KNOWN: Final = {
     "multi_analyzer": "by_field alias analyzers",
@@ -90,5 +90,5 @@ def ignored_options(component: Component) -> list[str]:
                     f"lindera tokenizer {name} is not supported: the dictionary comes from an installed package"
                 )
     if kind == "tokenizer jieba" and isinstance(options.get("dict"), list) and EXTENDED_DICTIONARY in options["dict"]:
-        library("opencc", "opencc", f"the jieba dictionary {EXTENDED_DICTIONARY}")
+        import_optional("opencc", "opencc", f"the jieba dictionary {EXTENDED_DICTIONARY}")
     return sorted(options.keys() - {"type", *_KNOWN[kind].split()}) if kind in _KNOWN else []

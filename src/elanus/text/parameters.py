@@ -12,7 +12,7 @@ from elanus.text.errors import AnalyzerError
 Parameters: TypeAlias = Mapping[str, Any]
 
 
-def decoded(parameters: Parameters | str | None) -> dict[str, Any]:
+def decode_parameters(parameters: Parameters | str | None) -> dict[str, Any]:
     """Decode the parameters to a plain dict; None and an empty string give an empty one."""
     if not parameters:
         return {}

@@ -100,7 +100,7 @@ def strings(data: npt.NDArray[np.uint8], lengths: npt.NDArray[Any]) -> pa.Array:
     return pa.LargeStringArray.from_buffers(len(lengths), pa.py_buffer(offsets), pa.py_buffer(data))
 
 
-def cut_out(data: npt.NDArray[np.uint8], starts: Rows, ends: Rows) -> pa.Array:
+def extract_spans(data: npt.NDArray[np.uint8], starts: Rows, ends: Rows) -> pa.Array:
     """Return the strings at these byte ranges, which may overlap."""
     lengths = ends - starts
     stops = np.cumsum(lengths)

@@ -158,11 +158,11 @@ _COLLECTIONS: Final = (
     ),
     Call(
         "AlterCollectionSchema", needs("AlterCollectionSchema", "collection"), Quota.COLLECTION,
-        schema_changes.changed, schema_changes.change, _constant(encode.status_only), mutates=True,
+        schema_changes.decode_alter_schema, schema_changes.apply_change, _constant(encode.status_only), mutates=True,
     ),
     Call(
         "AddCollectionStructField", needs("AddCollectionField", "collection"), Quota.COLLECTION,
-        schema_changes.struct_added, schema_changes.change, _done, mutates=True,
+        schema_changes.decode_add_struct, schema_changes.apply_change, _done, mutates=True,
     ),
     *(
         Call(
@@ -333,12 +333,12 @@ _RESOURCE_GROUPS: Final = (
     ),
     Call(
         "DropResourceGroup", needs("DropResourceGroup"), Quota.NONE,
-        partial(resource_groups.one, "DropResourceGroupRequest"),
+        partial(resource_groups.decode_group_name, "DropResourceGroupRequest"),
         lambda frontend, request: frontend.drop_resource_group(request), _done, mutates=True,
     ),
     Call(
         "DescribeResourceGroup", needs("DescribeResourceGroup"), Quota.NONE,
-        partial(resource_groups.one, "DescribeResourceGroupRequest"),
+        partial(resource_groups.decode_group_name, "DescribeResourceGroupRequest"),
         lambda frontend, request: frontend.describe_resource_group(request), _of_reply(resource_groups.description),
     ),
     Call(
@@ -425,15 +425,15 @@ _MAINTENANCE: Final = (
         handlers.loaded_segments, _of_reply(encode.loaded_segments),
     ),
     Call(
-        "Import", needs("Import", "collection"), Quota.IMPORT, imports.files,
+        "Import", needs("Import", "collection"), Quota.IMPORT, imports.decode_import,
         lambda frontend, request: frontend.begin_import(request), _of_reply(imports.import_response), mutates=True,
     ),
     Call(
-        "GetImportState", needs("GetImportProgress"), Quota.NONE, imports.job,
+        "GetImportState", needs("GetImportProgress"), Quota.NONE, imports.decode_job,
         lambda frontend, request: frontend.import_jobs(request), _of_reply(imports.state),
     ),
     Call(
-        "ListImportTasks", needs("ListImport", "collection"), Quota.NONE, imports.jobs,
+        "ListImportTasks", needs("ListImport", "collection"), Quota.NONE, imports.decode_jobs,
         lambda frontend, request: frontend.import_jobs(request), _of_reply(imports.states),
     ),
     Call(
@@ -448,16 +448,16 @@ _MAINTENANCE: Final = (
         "RunAnalyzer", DESCRIBE_IF_NAMED, Quota.NONE, run_analyzer.request, run_analyzer.analysis, run_analyzer.results,
     ),
     Call(
-        "AddFileResource", needs("AddFileResource"), Quota.NONE, file_resources.added,
+        "AddFileResource", needs("AddFileResource"), Quota.NONE, file_resources.decode_add,
         lambda frontend, request: frontend.add_file_resource(request), _done, mutates=True,
     ),
     Call(
-        "RemoveFileResource", needs("RemoveFileResource"), Quota.NONE, file_resources.removed,
+        "RemoveFileResource", needs("RemoveFileResource"), Quota.NONE, file_resources.decode_remove,
         lambda frontend, request: frontend.remove_file_resource(request), _done, mutates=True,
     ),
     Call(
         "ListFileResources", needs("ListFileResources"), Quota.NONE, decode.nothing,
-        lambda frontend, request: frontend.list_file_resources(), _of_reply(file_resources.listed),
+        lambda frontend, request: frontend.list_file_resources(), _of_reply(file_resources.encode_list),
     ),
     Call("GetVersion", ANYBODY, Quota.NONE, decode.nothing, handlers.nothing, _constant(encode.version)),
     Call(
@@ -475,36 +475,39 @@ _MAINTENANCE: Final = (
 
 _SNAPSHOTS: Final = (
     Call(
-        "CreateSnapshot", needs("CreateSnapshot", "collection"), Quota.NONE, snapshots.created,
+        "CreateSnapshot", needs("CreateSnapshot", "collection"), Quota.NONE, snapshots.decode_create,
         lambda frontend, request: frontend.create_snapshot(request), _done, mutates=True,
     ),
     Call(
-        "DropSnapshot", needs("DropSnapshot", "collection"), Quota.NONE, partial(snapshots.one, "DropSnapshotRequest"),
+        "DropSnapshot", needs("DropSnapshot", "collection"), Quota.NONE,
+        partial(snapshots.decode_snapshot, "DropSnapshotRequest"),
         lambda frontend, request: frontend.drop_snapshot(request), _done, mutates=True,
     ),
     Call(
         "DescribeSnapshot", needs("DescribeSnapshot", "collection"), Quota.NONE,
-        partial(snapshots.one, "DescribeSnapshotRequest"), snapshots.describe, _of_reply(snapshots.description),
+        partial(snapshots.decode_snapshot, "DescribeSnapshotRequest"), snapshots.describe,
+        _of_reply(snapshots.description),
     ),
     Call(
-        "ListSnapshots", needs("ListSnapshots", "collection"), Quota.NONE, snapshots.listed,
+        "ListSnapshots", needs("ListSnapshots", "collection"), Quota.NONE, snapshots.decode_list,
         lambda frontend, request: frontend.list_snapshots(request), _of_reply(snapshots.names),
     ),
     Call(
-        "PinSnapshotData", needs("PinSnapshotData"), Quota.NONE, snapshots.pinned,
+        "PinSnapshotData", needs("PinSnapshotData"), Quota.NONE, snapshots.decode_pin,
         lambda frontend, request: frontend.pin_snapshot(request), _of_reply(snapshots.pin), mutates=True,
     ),
     Call(
-        "UnpinSnapshotData", needs("UnpinSnapshotData"), Quota.NONE, snapshots.unpinned,
+        "UnpinSnapshotData", needs("UnpinSnapshotData"), Quota.NONE, snapshots.decode_unpin,
         lambda frontend, request: frontend.unpin_snapshot(request), _done, mutates=True,
     ),
     Call(
-        "RestoreSnapshot", needs("RestoreSnapshot", "collection", into="new_database"), Quota.NONE, snapshots.restored,
+        "RestoreSnapshot", needs("RestoreSnapshot", "collection", into="new_database"), Quota.NONE,
+        snapshots.decode_restore,
         lambda frontend, request: frontend.restore_snapshot(request), _of_reply(snapshots.restore_response),
         mutates=True,
     ),
     Call(
-        "ExportSnapshot", needs("ExportSnapshot"), Quota.NONE, snapshots.exported,
+        "ExportSnapshot", needs("ExportSnapshot"), Quota.NONE, snapshots.decode_export,
         lambda frontend, request: frontend.export_snapshot(request), _of_reply(snapshots.export_response), mutates=True,
     ),
     Call(
@@ -512,7 +515,7 @@ _SNAPSHOTS: Final = (
         lambda frontend, request: frontend.snapshot_export(request), _of_reply(snapshots.export_state),
     ),
     Call(
-        "RestoreExternalSnapshot", needs("RestoreExternalSnapshot"), Quota.NONE, snapshots.restored_external,
+        "RestoreExternalSnapshot", needs("RestoreExternalSnapshot"), Quota.NONE, snapshots.decode_restore_external,
         lambda frontend, request: frontend.restore_external_snapshot(request),
         _of_reply(snapshots.external_restore_response), mutates=True,
     ),
@@ -528,12 +531,12 @@ _SNAPSHOTS: Final = (
 
 _ACCESS: Final = (
     Call(
-        "CreateCredential", needs("CreateOwnership"), Quota.NONE, rbac.new_user,
+        "CreateCredential", needs("CreateOwnership"), Quota.NONE, rbac.decode_create_user,
         lambda frontend, request: frontend.create_user(request), _done, mutates=True,
         refuse=partial(rbac.refused, 0, 29),
     ),
     Call(
-        "UpdateCredential", needs("UpdateUser", "user"), Quota.NONE, rbac.changed_user,
+        "UpdateCredential", needs("UpdateUser", "user"), Quota.NONE, rbac.decode_update_user,
         lambda frontend, request: frontend.update_user(request), _done, mutates=True,
         refuse=partial(rbac.refused, 0, 30), sign=rbac.changed_by,
     ),
@@ -541,7 +544,7 @@ _ACCESS: Final = (
     Call("SelectUser", needs("SelectUser", "user"), Quota.NONE, rbac.user, _policy, rbac.users),
     Call("SelectRole", needs("SelectOwnership"), Quota.NONE, rbac.role, _policy, rbac.roles),
     Call(
-        "SelectGrant", needs("SelectOwnership"), Quota.NONE, rbac.grant_question,
+        "SelectGrant", needs("SelectOwnership"), Quota.NONE, rbac.decode_select_grants,
         rbac.find_grants, _of_reply(rbac.grants), refuse=partial(rbac.refused, 1, 42),
     ),
     Call(
@@ -549,16 +552,16 @@ _ACCESS: Final = (
         _policy, _of_reply(rbac.groups),
     ),
     Call("BackupRBAC", needs("BackupRBAC"), Quota.NONE, decode.nothing, _policy, _of_reply(rbac.backup)),
-    _policy_change("DeleteCredential", "DropOwnership", rbac.dropped_user, 31),
-    _policy_change("CreateRole", "CreateOwnership", rbac.new_role, 35),
-    _policy_change("AlterRole", "CreateOwnership", rbac.described_role, 1),
-    _policy_change("DropRole", "DropOwnership", rbac.dropped_role, 36),
+    _policy_change("DeleteCredential", "DropOwnership", rbac.decode_drop_user, 31),
+    _policy_change("CreateRole", "CreateOwnership", rbac.decode_create_role, 35),
+    _policy_change("AlterRole", "CreateOwnership", rbac.decode_alter_role, 1),
+    _policy_change("DropRole", "DropOwnership", rbac.decode_drop_role, 36),
     _policy_change("OperateUserRole", "ManageOwnership", rbac.user_role, 37),
-    _policy_change("OperatePrivilege", "ManageOwnership", rbac.changed_grant, 41, rbac.granted_by),
-    _policy_change("OperatePrivilegeV2", "ManageOwnership", rbac.changed_wide_grant, 41, rbac.granted_by),
-    _policy_change("CreatePrivilegeGroup", "CreatePrivilegeGroup", rbac.new_group, 58),
-    _policy_change("DropPrivilegeGroup", "DropPrivilegeGroup", rbac.dropped_group, 59),
-    _policy_change("OperatePrivilegeGroup", "OperatePrivilegeGroup", rbac.changed_group, 61),
+    _policy_change("OperatePrivilege", "ManageOwnership", rbac.decode_grant, 41, rbac.granted_by),
+    _policy_change("OperatePrivilegeV2", "ManageOwnership", rbac.decode_wide_grant, 41, rbac.granted_by),
+    _policy_change("CreatePrivilegeGroup", "CreatePrivilegeGroup", rbac.decode_create_group, 58),
+    _policy_change("DropPrivilegeGroup", "DropPrivilegeGroup", rbac.decode_drop_group, 59),
+    _policy_change("OperatePrivilegeGroup", "OperatePrivilegeGroup", rbac.decode_change_group, 61),
     _policy_change("RestoreRBAC", "RestoreRBAC", rbac.restore, 1),
 )  # fmt: skip
 

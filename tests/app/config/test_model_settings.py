@@ -70,5 +70,5 @@ def test_server_does_not_start_with_invalid_model_settings(tmp_path: Path) -> No
         LocalServer(tmp_path / "data", "--set", "models.addresses=here").wait_ready()
     code, output = caught.value.args
     assert code == 2
-    assert "a setting of models is wrong: 'here' is not a valid http or https address" in output
+    assert "a setting under models is invalid: 'here' is not a valid http or https address" in output
     assert "Traceback" not in output

@@ -29,6 +29,19 @@ def test_priority(tmp_path: Path) -> None:
     assert loaded.log.pchannel_count == 9
 
 
+def test_synonyms_work_in_every_source(tmp_path: Path) -> None:
+    config = tmp_path / "elanus.toml"
+    config.write_text("[wal]\npchannel_count = 2\nage_s_max = 7.0\n[log]\neager_shards_max = 5\n")
+    environment = {"ELANUS_LOG_AGE_S_MAX": "8", "ELANUS_CLUSTER_RETRY_TIMEOUT_S": "99"}
+    loaded = settings.load(str(config), environment, {"storage.export_locations": "file:///exports"})
+    assert (loaded.log.pchannel_count, loaded.log.age_s_max, loaded.log.eager_shards_max) == (2, 8, 5)
+    assert (loaded.cluster.patience_s, loaded.storage.places) == (99, "file:///exports")
+    tls = {"server.tls_ca": "ca.pem", "server.tls_certificate": "own.pem", "server.tls_key": "key.pem"}
+    assert settings.load(flags=tls).server.tls_authority == "ca.pem"
+    with pytest.raises(SettingsError, match=r"both wal\.bytes_max and log\.bytes_max"):
+        settings.load(flags={"wal.bytes_max": 1 << 20, "log.bytes_max": 1 << 21})
+
+
 def test_strings_are_parsed_as_numbers() -> None:
     loaded = settings.load(
         environment={"ELANUS_SERVER_STOP_GRACE_S": "1.5"},

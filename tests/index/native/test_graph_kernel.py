@@ -145,7 +145,7 @@ HNSW_CASES = [
 def test_kernel_conforms(case: conformance.IndexCase, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hnsw, "KERNEL_ROWS_MIN", 200)
     monkeypatch.setattr(conformance, "_FILES", {})
-    loaded(memoryview(conformance.built(case)))
+    loaded(memoryview(conformance.build_index(case)))
     for check in set(conformance.CHECKS) - {conformance.check_time, conformance.check_correlated}:
         check(case)
 

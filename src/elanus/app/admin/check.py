@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from elanus.app.server.data_directory import META_NAME
-from elanus.app.server.store_marks import TORN_REASON, StoreMarks, torn_batches
+from elanus.app.server.high_water_marks import TORN_REASON, StoreMarks, torn_batches
 from elanus.base.errors import CorruptedError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime

@@ -17,7 +17,7 @@ import tomllib
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Literal, get_type_hints
+from typing import Annotated, Any, Literal, get_type_hints
 
 import msgspec
 from msgspec import Meta
@@ -38,6 +38,14 @@ TOKEN_VARIABLE = "ELANUS_TOKEN"
 
 # Variables that are not settings: the embedded servers' socket directory, the config file, and a password and a token,
 # which must never be displayed.
+SYNONYMS = {
+    "wal.": "log.",
+    "cluster.retry_timeout_s": "cluster.patience_s",
+    "storage.export_locations": "storage.places",
+    "server.tls_ca": "server.tls_authority",
+    "cluster.tls_ca": "cluster.tls_authority",
+}
+"""Maps the further names of settings, and of a whole section, to their released names."""
 RESERVED_VARIABLES = frozenset({"ELANUS_RUNTIME_DIR", "ELANUS_CONFIG", ROOT_PASSWORD_VARIABLE, TOKEN_VARIABLE})
 
 # The variables that Kubernetes sets for each Service whose name starts with "elanus". The value distinguishes
@@ -493,12 +501,10 @@ class Setting(msgspec.Struct, frozen=True):
     bounds: str
     description: str
 
-    variable_prefix: ClassVar[str] = ENVIRONMENT_PREFIX
-
     @property
     def variable(self) -> str:
         """The environment variable that sets it."""
-        return self.variable_prefix + self.name.upper().replace(".", "_")
+        return _variable_of(self.name)
 
 
 @cache
@@ -528,7 +534,11 @@ def load(
         ("the command line", dict(flags or {})),
     )
     for where, values in sources:
-        for name, value in values.items():
+        spellings: dict[str, str] = {}
+        for spelling, value in values.items():
+            name = _synonyms().get(spelling, spelling)
+            if spellings.setdefault(name, spelling) != spelling:
+                raise SettingsError(f"{where} has both {spellings[name]} and {spelling}, which are the same setting")
             section, _, leaf = name.partition(".")
             tree.setdefault(section, {})[leaf] = value
             origin[name] = f"{config}" if where == "the file" else where
@@ -540,7 +550,7 @@ def load(
 def explain(name: str) -> str:
     """Describe the valid values of setting `name`: its type, bounds and default."""
     for setting in describe():
-        if setting.name == name:
+        if setting.name == _synonyms().get(name, name):
             bounds = f" {setting.bounds}" if setting.bounds else ""
             return f"{setting.kind}{bounds}, default {setting.default!r}"
     raise SettingsError(f"there is no setting {name!r}{_nearest(name)}")
@@ -577,11 +587,27 @@ def markdown() -> str:
             ]
             last = section
         values = f"{setting.kind} {setting.bounds}".strip().replace("|", "\\|")
-        lines.append(f"| `{setting.name}` | `{setting.default!r}` | {values} | {setting.description} |")
+        also = "".join(f" or `{synonym}`" for synonym, name in _synonyms().items() if name == setting.name)
+        lines.append(f"| `{setting.name}`{also} | `{setting.default!r}` | {values} | {setting.description} |")
     return "\n".join(lines) + "\n"
 
 
 # --- sources --------------------------------------------------------------------------------------------------------
+
+
+@cache
+def _synonyms() -> dict[str, str]:
+    """Return `SYNONYMS` with each section expanded into its settings."""
+    return {
+        synonym + setting.name.removeprefix(name): setting.name
+        for synonym, name in SYNONYMS.items()
+        for setting in describe()
+        if setting.name == name or (name.endswith(".") and setting.name.startswith(name))
+    }
+
+
+def _variable_of(name: str) -> str:
+    return ENVIRONMENT_PREFIX + name.upper().replace(".", "_")
 
 
 def _from_file(path: str) -> dict[str, Any]:
@@ -601,7 +627,8 @@ def _from_file(path: str) -> dict[str, Any]:
 
 
 def _from_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    names = {setting.variable: setting.name for setting in describe()}
+    spellings = (*(setting.name for setting in describe()), *_synonyms())
+    names = {_variable_of(name): name for name in spellings}
     values: dict[str, str] = {}
     for variable in sorted(environment):
         if not variable.startswith(ENVIRONMENT_PREFIX) or variable in RESERVED_VARIABLES:
@@ -635,7 +662,7 @@ def _leaf(name: str, value: object, kind: Any, origin: Mapping[str, str]) -> obj
         return msgspec.convert(value, kind, strict=not isinstance(value, str))
     except msgspec.ValidationError as error:
         raise SettingsError(
-            f"{name} = {value!r} (from {origin[name]}) is wrong: {error}; right is {explain(name)}"
+            f"{name} = {value!r} (from {origin[name]}) is invalid: {error}; expected {explain(name)}"
         ) from error
 
 
@@ -680,7 +707,7 @@ def _check_relations(settings: Settings) -> None:
     try:
         settings.quotas.limits()
     except ValueError as error:
-        raise SettingsError(f"a rate under quotas is wrong: {error}") from error
+        raise SettingsError(f"a rate under quotas is invalid: {error}") from error
 
 
 # --- description ----------------------------------------------------------------------------------------------------

@@ -122,7 +122,7 @@ class Roles:
             # Process-wide, like the cache of analyzers that it guards.
             TokenizerAllowlist.allowed = parse_origins(context.settings.models.tokenizers)
         except ValueError as error:
-            raise SettingsError(f"a setting of models is wrong: {error}") from error
+            raise SettingsError(f"a setting under models is invalid: {error}") from error
         self._crash_journals: list[CrashJournal] = []
 
     def set_unattended(self, is_unattended: bool) -> None:
@@ -138,7 +138,7 @@ class Roles:
         try:
             allowance = settings.allowance(os.environ)
         except ValueError as error:
-            raise SettingsError(f"a setting of models is wrong: {error}") from error
+            raise SettingsError(f"a setting under models is invalid: {error}") from error
         return Services(
             runtime, Models(runtime, allowance, settings.timeout_s, settings.calls_max), self.context.events
         )
@@ -256,7 +256,7 @@ class Roles:
         try:
             allowed = parse_locations(context.settings.storage.places)
         except StoreUrlError as error:
-            raise SettingsError(f"the setting storage.places is wrong: {error.message}") from error
+            raise SettingsError(f"the setting storage.places is invalid: {error.message}") from error
         locations = ExportLocations(context.objects, allowed, partial(open_location, context.runtime, os.environ))
         return CoordinatorContext(
             node_id,

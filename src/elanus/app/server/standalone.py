@@ -16,12 +16,12 @@ from elanus.app.server.access import is_unauthenticated
 from elanus.app.server.cluster_id import settle_cluster_id
 from elanus.app.server.data_directory import lock_directory
 from elanus.app.server.disk_reserve import HEADROOM_BYTES, REFILL_S, DiskReserve
+from elanus.app.server.high_water_marks import StoreMarks, torn_conditions
 from elanus.app.server.listener import open_listener
 from elanus.app.server.metrics import merge_pages
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.app.server.standalone_roles import NODE_ID, StandaloneRoles
-from elanus.app.server.store_marks import StoreMarks, torn_conditions
 from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.errors import CorruptedError
 from elanus.base.platform import SYSTEM
@@ -166,7 +166,7 @@ class Standalone:
             return self._host.failure()
         names = map(pchannel_name, range(self._settings.log.pchannel_count))
         closed = [name for name in names if not self.roles.streaming.is_open(name)]
-        return f"channels without a log: {', '.join(closed)}" if closed else ""
+        return f"the WAL is not open for the channels {', '.join(closed)}" if closed else ""
 
     def metrics(self) -> bytes:
         """Return the metrics as Prometheus text. Those of read workers have a `process` label and lag a little."""

@@ -56,7 +56,7 @@ class PairScores:
 
     def __call__(self, query: str, texts: Sequence[str]) -> Floats:
         """Return relevance scores, from about 10 for a text that answers the query to -11 for an unrelated one."""
-        return np.array([self._model.judge(query, text) for text in texts], np.float32)
+        return np.array([self._model.score_pair(query, text) for text in texts], np.float32)
 
 
 def download_model(repository: str) -> Path:
@@ -97,7 +97,7 @@ class MiniLM:
         mean = self._hidden(tokens, len(tokens)).mean(axis=0)
         return np.asarray(mean / np.linalg.norm(mean), dtype=np.float32)
 
-    def judge(self, query: str, text: str) -> float:
+    def score_pair(self, query: str, text: str) -> float:
         """Return the text's relevance to the query. If the pair is too long, the longer one is truncated."""
         first, second, free = self._numbers(query), self._numbers(text), PAIR_TOKENS_MAX - 3
         first = first[: max(free - len(second), (free + 1) // 2)]

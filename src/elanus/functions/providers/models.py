@@ -28,7 +28,14 @@ from elanus.functions.providers.batches import plan_batches, split_on_refusal
 from elanus.functions.providers.endpoint import ProviderConfig
 from elanus.functions.providers.local import BATCH, EMBEDDINGS, RERANKERS, LocalModels, Task
 from elanus.functions.providers.query_cache import QueryEmbeddingCache
-from elanus.functions.providers.responses import Scores, Vectors, as_scores, as_vectors, checked_scores, checked_vectors
+from elanus.functions.providers.responses import (
+    Scores,
+    Vectors,
+    as_scores,
+    as_vectors,
+    validate_scores,
+    validate_vectors,
+)
 from elanus.functions.providers.retries import ProviderCalls, run_bounded
 from elanus.model.columns import NUMPY_DTYPES
 from elanus.model.errors import FunctionUnavailableError, RequestError
@@ -197,11 +204,11 @@ class Models:
 
         async def call(texts: list[str], are_queries: bool) -> Vectors:
             task = Task(texts, are_queries=are_queries)
-            return await self._local.call(EMBEDDINGS, name, task, lambda vectors: checked_vectors(vectors, field))
+            return await self._local.call(EMBEDDINGS, name, task, lambda vectors: validate_vectors(vectors, field))
 
         return call
 
-    def judge(self, params: Mapping[str, str]) -> RerankModel:
+    def reranker(self, params: Mapping[str, str]) -> RerankModel:
         """Return the reranking model that the parameters configure. Raises RequestError if they are invalid."""
         provider = ranking_provider(params)
         if provider == LOCAL:
@@ -221,7 +228,7 @@ class Models:
         name = Parameters(params).text("model_name")
 
         async def call(query: str, texts: list[str]) -> Scores:
-            return await self._local.call(RERANKERS, name, Task(texts, query), checked_scores)
+            return await self._local.call(RERANKERS, name, Task(texts, query), validate_scores)
 
         return call
 

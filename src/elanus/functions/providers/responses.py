@@ -38,7 +38,7 @@ def as_vectors(rows: Sequence[msgspec.Raw], count: int, field: FieldSchema) -> V
     return _finite(vectors)
 
 
-def checked_vectors(vectors: Vectors, field: FieldSchema) -> Vectors:
+def validate_vectors(vectors: Vectors, field: FieldSchema) -> Vectors:
     """Validate a local model's vectors for the field. Raises RequestError or ValueError."""
     if vectors.ndim != 2:
         raise ValueError(f"an array of {vectors.ndim} dimensions, not a vector for each text")
@@ -62,7 +62,7 @@ def as_scores(judged: Sequence[tuple[int, float]], count: int) -> Scores:
     return _finite(scores)
 
 
-def checked_scores(scores: Scores) -> Scores:
+def validate_scores(scores: Scores) -> Scores:
     """Validate a local model's scores. Raises ValueError."""
     return _finite(scores.astype(np.float32).reshape(len(scores)))
 

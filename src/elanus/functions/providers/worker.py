@@ -36,7 +36,7 @@ class ModelWorker:
         return msgspec.msgpack.encode(ArrayReply(values.shape, values.dtype.str, values.tobytes()))
 
 
-def _embedded(model: Any, task: Task) -> Any:
+def _embed(model: Any, task: Task) -> Any:
     embed = getattr(model, "embed_queries", model) if task.are_queries else model
     return embed(task.texts)
 
@@ -45,7 +45,7 @@ def _rank(model: Any, task: Task) -> Any:
     return model(task.query, task.texts)
 
 
-_CALLS: Final[dict[str, Callable[[Any, Task], Any]]] = {EMBEDDINGS: _embedded, RERANKERS: _rank}
+_CALLS: Final[dict[str, Callable[[Any, Task], Any]]] = {EMBEDDINGS: _embed, RERANKERS: _rank}
 
 
 if __name__ == "__main__":

@@ -41,7 +41,7 @@ from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES, build_bytes, buil
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified, read_private_copy, write_file
 from elanus.objects.store import ObjectStore
-from elanus.rows.structs import counting_part
+from elanus.rows.structs import counting_subfield
 from elanus.segment.formats.files import ScalarFile, open_vectors
 from elanus.segment.formats.storage import SegmentDestination, fold_deletes, open_segment, read_texts, write_segment
 from elanus.segment.formats.text_files import TextLocatorColumn
@@ -147,7 +147,7 @@ class DataNode:
         return _indexable(column.values, field), column.valid
 
     async def _scalar_parts(self, task: BuildTask, field: FieldSchema) -> Sequence[memoryview]:
-        if counting_part(task.schema, field) is not None:  # its values may depend on other files
+        if counting_subfield(task.schema, field) is not None:  # its values may depend on other files
             segment = await open_segment(self._runtime, self._objects, task.entry, task.schema)
             return await self._runtime.compute.run_background(
                 lambda: build_scalar(task.definition, field, segment.column(field.field_id))

@@ -58,7 +58,7 @@ def appends_are_read_back_in_order(files: Files, directory: str) -> None:
     file.close()
 
 
-def a_gather_of_very_many_parts_is_whole(files: Files, directory: str) -> None:
+def a_vectored_write_of_many_buffers_is_complete(files: Files, directory: str) -> None:
     parts = [bytes([number % 251]) * (number % 90) for number in range(5000)]
     file = files.create(f"{directory}/a")
     file.gather(parts)
@@ -120,7 +120,7 @@ def a_rename_replaces(files: Files, directory: str) -> None:
     assert files.list(directory) == ["b"]
 
 
-def folders_are_made_with_their_parents(files: Files, directory: str) -> None:
+def directories_are_created_with_their_parents(files: Files, directory: str) -> None:
     files.make_directory(f"{directory}/x/y/z")
     files.make_directory(f"{directory}/x/y/z")
     _write(files, f"{directory}/x/y/b", b"")
@@ -150,7 +150,7 @@ def a_mapping_outlives_its_name(files: Files, directory: str) -> None:
     assert mapped.readonly
 
 
-def pieces_are_read_whole_and_counted(files: Files, directory: str) -> None:
+def chunks_are_read_whole_and_counted(files: Files, directory: str) -> None:
     _write(files, f"{directory}/a", b"0123456789")
     file = files.open(f"{directory}/a")
     buffers = [bytearray(3), bytearray(0), bytearray(10)]
@@ -163,13 +163,13 @@ def pieces_are_read_whole_and_counted(files: Files, directory: str) -> None:
     assert bytes(buffers[0]) == b"123"
 
 
-def a_lock_is_given_back(files: Files, directory: str) -> None:
+def a_lock_is_released(files: Files, directory: str) -> None:
     for _ in range(3):
         with suppress(KeyError), files.locked(f"{directory}/lock"):
             raise KeyError
 
 
-def a_closed_handle_is_dead(files: Files, directory: str) -> None:
+def a_closed_handle_rejects_calls(files: Files, directory: str) -> None:
     file = files.create(f"{directory}/a")
     file.append(b"x")
     file.close()
@@ -181,17 +181,17 @@ def a_closed_handle_is_dead(files: Files, directory: str) -> None:
 
 CASES: Final[list[Case]] = [
     appends_are_read_back_in_order,
-    a_gather_of_very_many_parts_is_whole,
+    a_vectored_write_of_many_buffers_is_complete,
     reads_stop_at_the_end,
     an_empty_file_maps_to_nothing,
     a_taken_name_is_refused,
     a_missing_name_is_refused,
     a_link_is_a_second_name,
     a_rename_replaces,
-    folders_are_made_with_their_parents,
+    directories_are_created_with_their_parents,
     only_an_empty_directory_is_removed,
     a_mapping_outlives_its_name,
-    pieces_are_read_whole_and_counted,
-    a_lock_is_given_back,
-    a_closed_handle_is_dead,
+    chunks_are_read_whole_and_counted,
+    a_lock_is_released,
+    a_closed_handle_rejects_calls,
 ]

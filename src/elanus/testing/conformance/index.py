@@ -143,7 +143,7 @@ def index_cases() -> Iterator[IndexCase]:
 _FILES: Final[dict[str, bytes]] = {}
 
 
-def built(case: IndexCase) -> bytes:
+def build_index(case: IndexCase) -> bytes:
     """Return the case's index file, cached."""
     if case.label not in _FILES:
         _FILES[case.label] = file_of(case)
@@ -155,15 +155,15 @@ def file_of(case: IndexCase, data: Data | None = None) -> bytes:
     return b"".join(registry.build(case.resolved, (data or case.data).buildable, 1))
 
 
-def opened(case: IndexCase) -> VectorIndex:
+def open_index(case: IndexCase) -> VectorIndex:
     """Load the case's index."""
-    return registry.load(memoryview(built(case)))
+    return registry.load(memoryview(build_index(case)))
 
 
 def check_search_and_effort(case: IndexCase) -> None:
     """Check that strong parameters reach the recall target and do no worse than weak ones, with correct scores."""
     data = case.data
-    index, scores = opened(case), data.scores(case.metric)
+    index, scores = open_index(case), data.scores(case.metric)
     assert (index.index_type, index.metric) == (case.index_type, case.metric)
     assert (index.row_count, index.dimension) == data.shape
     truth = reference_best(scores, K, case.metric)
@@ -181,8 +181,8 @@ def check_search_and_effort(case: IndexCase) -> None:
 def check_file(case: IndexCase) -> None:
     """Check that results are bit-identical across loads, memory-mapping and batching, and that damage is detected."""
     queries, column = case.data.queries, case.column
-    first, second = opened(case), opened(case)
-    assert first.size_bytes == len(built(case))
+    first, second = open_index(case), open_index(case)
+    assert first.size_bytes == len(build_index(case))
     one, two = (index.search(queries, K, None, case.strong) for index in (first, second))
     _assert_same_bits(one, two)
     with tempfile.TemporaryDirectory() as directory:
@@ -190,7 +190,7 @@ def check_file(case: IndexCase) -> None:
     batched = nearest(first, column, VectorSearch(queries, K, case.metric), K, case.strong)
     single = [nearest(first, column, VectorSearch(query[None, :], K, case.metric), K, case.strong) for query in queries]
     assert np.concatenate([found.scores for found in single]).tobytes() == batched.scores.tobytes()
-    for damaged in (b"", built(case)[:-1], built(case)[:-9] + b"?" * 9):
+    for damaged in (b"", build_index(case)[:-1], build_index(case)[:-9] + b"?" * 9):
         try:
             registry.load(memoryview(damaged))
         except CorruptedError:
@@ -201,7 +201,7 @@ def check_file(case: IndexCase) -> None:
 def _stored(case: IndexCase, directory: str) -> VectorIndex:
     """Save the index and open it as a query node does: memory-mapped, and for direct reads if it is disk-based."""
     path, files = f"{directory}/index", local_files()
-    Path(path).write_bytes(built(case))
+    Path(path).write_bytes(build_index(case))
     local = files.open(path) if registry.is_disk_index(case.index_type) else None
     return registry.load(files.map(path), local)
 
@@ -217,7 +217,7 @@ def check_time(case: IndexCase) -> None:
     Compares the minimum thread CPU time of alternating runs. Other load only lengthens runs, so it cannot make equally
     fast searches appear different.
     """
-    index, queries = opened(case), case.data.queries
+    index, queries = open_index(case), case.data.queries
     weak, strong = (index.cost_us(index.candidates(K, params), params) for params in (case.weak, case.strong))
     if strong < COST_RATIO_MIN * weak:
         return
@@ -247,7 +247,7 @@ def check_equals(case: IndexCase) -> None:
     first, count = ROWS // 3, 20
     query = data.query_of(first)
     scores = data.asking(query).scores(case.metric)
-    found = search_planned(opened(case), case.column, VectorSearch(query, 2 * count, case.metric, case.strong))
+    found = search_planned(open_index(case), case.column, VectorSearch(query, 2 * count, case.metric, case.strong))
     assert_well_formed(found, scores, 2 * count, case.metric)
     better = scores[0] > scores[0, first] if case.metric.larger_is_better else scores[0] < scores[0, first]
     if better.sum() == 0 and case.recall_min == RECALL_MIN:
@@ -259,7 +259,7 @@ def check_equals(case: IndexCase) -> None:
 def check_masks(case: IndexCase) -> None:
     """Check that the index itself returns only unmasked rows, for masks from empty to full."""
     data = case.data
-    index, scores = opened(case), data.scores(case.metric)
+    index, scores = open_index(case), data.scores(case.metric)
     random = np.random.default_rng(7)
     for share in (0.0, *SHARES):
         keep = random.random(ROWS) < share
@@ -281,7 +281,7 @@ def check_beyond(case: IndexCase) -> None:
     """Check k above the row count: the index pads its result, and the planner returns every row, best first."""
     data, k = case.data, ROWS + 7
     queries = data.queries[:3]
-    index, scores = opened(case), data.asking(queries).scores(case.metric)
+    index, scores = open_index(case), data.asking(queries).scores(case.metric)
     found = index.search(queries, k, None, case.strong)
     assert_well_formed(found, scores if index.scores_exactly else None, k, case.metric)
     planned = search_planned(index, case.column, VectorSearch(queries, k, case.metric, case.strong))
@@ -300,7 +300,7 @@ def check_correlated(case: IndexCase) -> None:
 
 
 def _subject(case: IndexCase) -> Subject:
-    return Subject(opened(case), case.data, case.column, case.weak, case.strong, case.recall_min >= RECALL_MIN)
+    return Subject(open_index(case), case.data, case.column, case.weak, case.strong, case.recall_min >= RECALL_MIN)
 
 
 CHECKS: Final = (

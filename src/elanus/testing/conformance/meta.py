@@ -147,7 +147,7 @@ async def revision_counts_changes(harness: MetaHarness) -> None:
     assert await keys(store) == ["b"]
 
 
-async def compares_decide(harness: MetaHarness) -> None:
+async def comparisons_guard_a_transaction(harness: MetaHarness) -> None:
     store = harness.store
     created = await put(store, "a", b"1")
     changed = await put(store, "a", b"2")
@@ -172,7 +172,7 @@ async def compares_decide(harness: MetaHarness) -> None:
     assert await keys(store) == ["c"]
 
 
-async def bounds_are_kept(harness: MetaHarness) -> None:
+async def limits_are_enforced(harness: MetaHarness) -> None:
     store = harness.store
     many = META_TRANSACTION_OPERATIONS_MAX
     assert (await store.transact((), [Put(f"{n:03}", b"") for n in range(many)])).succeeded
@@ -225,7 +225,7 @@ async def no_increment_is_lost(harness: MetaHarness) -> None:
     assert item is not None and item.value == b"32"
 
 
-async def cancelled_callers_leave_a_whole_store(harness: MetaHarness) -> None:
+async def cancelled_transactions_are_atomic(harness: MetaHarness) -> None:
     store = harness.store
     calls = [asyncio.ensure_future(store.transact((), (Put(f"a{n}", b""), Put(f"b{n}", b"")))) for n in range(6)]
     for number, call in enumerate(calls):
@@ -246,7 +246,7 @@ async def take(changes: AsyncIterator[WatchBatch], count: int) -> list[WatchBatc
     return [await anext(changes) for _ in range(count)]
 
 
-async def watch_tells_all_in_order(harness: MetaHarness) -> None:
+async def watch_reports_every_change_in_order(harness: MetaHarness) -> None:
     store = harness.store
     start = (await store.snapshot("")).revision
     await store.transact((), (Put("w/a", b"1"), Put("other", b""), Put("w/b", b"2")))
@@ -325,7 +325,7 @@ async def leased_keys_vanish(harness: MetaHarness) -> None:
     await store.keep_alive(other)
 
 
-async def kept_leases_live(harness: MetaHarness) -> None:
+async def renewed_leases_do_not_expire(harness: MetaHarness) -> None:
     store = harness.store
     lease = await store.grant(10 * harness.second_s)
     start = await put(store, "l", b"", lease)
@@ -352,7 +352,7 @@ async def revoked_leases_end_at_once(harness: MetaHarness) -> None:
     await store.revoke(lease)
 
 
-async def an_election_changes_hands(harness: MetaHarness) -> None:
+async def leadership_fails_over(harness: MetaHarness) -> None:
     store = harness.store
     first, second = await store.grant(5 * harness.second_s), await store.grant(50 * harness.second_s)
     won = await store.transact((absent("leader"),), (Put("leader", b"1", first),))
@@ -367,7 +367,7 @@ async def an_election_changes_hands(harness: MetaHarness) -> None:
 
 
 # --- closing --------------------------------------------------------------------------------------------------------
-async def closed_is_closed(harness: MetaHarness) -> None:
+async def a_closed_store_rejects_calls(harness: MetaHarness) -> None:
     store = harness.store
     lease = await store.grant(5 * harness.second_s)
     revision = await put(store, "a", b"", lease)
@@ -391,19 +391,19 @@ CASES: Final[tuple[Case, ...]] = (
     stores_and_removes,
     ranges_are_sorted_prefixes,
     revision_counts_changes,
-    compares_decide,
-    bounds_are_kept,
+    comparisons_guard_a_transaction,
+    limits_are_enforced,
     one_writer_wins,
     no_increment_is_lost,
-    cancelled_callers_leave_a_whole_store,
-    watch_tells_all_in_order,
+    cancelled_transactions_are_atomic,
+    watch_reports_every_change_in_order,
     watch_of_the_future_waits,
     a_list_and_its_watch_miss_nothing,
     leased_keys_vanish,
-    kept_leases_live,
+    renewed_leases_do_not_expire,
     revoked_leases_end_at_once,
-    an_election_changes_hands,
-    closed_is_closed,
+    leadership_fails_over,
+    a_closed_store_rejects_calls,
 )
 
 

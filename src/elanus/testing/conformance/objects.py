@@ -59,7 +59,7 @@ async def reads_ranges(store: ObjectStore) -> None:
     assert await store.get_range("k", 4, 0) == b""
 
 
-async def missing_is_told(store: ObjectStore) -> None:
+async def a_missing_object_raises_not_found(store: ObjectStore) -> None:
     await store.put("a/b", b"")
     for key in ("none", "a", "a/c", "a/b/c"):
         await raises(ObjectNotFoundError, store.get(key))
@@ -83,11 +83,11 @@ async def a_name_is_taken_once(store: ObjectStore) -> None:
     assert await store.get("a") == b"second"
 
 
-async def names_that_look_alike_stay_apart(store: ObjectStore) -> None:
+async def similar_keys_are_distinct(store: ObjectStore) -> None:
     await _keeps_names(store, ["a", "a.b", "a-b/c", "a0", "_", "-", "Z/z", "Z/z.y", "x.y.z"])
 
 
-async def an_object_may_be_named_as_a_folder_is(store: ObjectStore) -> None:
+async def a_key_may_be_a_prefix_of_another(store: ObjectStore) -> None:
     """Optional: Elanus never uses such keys, and MinIO lists nothing below an object."""
     await _keeps_names(store, ["a", "a/b", "a/b.c", "a/b/c", "a/object"])
 
@@ -100,7 +100,7 @@ async def _keeps_names(store: ObjectStore, names: Sequence[str]) -> None:
         assert await store.get(name) == name.encode()
 
 
-async def malformed_names_are_faults(store: ObjectStore) -> None:
+async def malformed_keys_are_rejected(store: ObjectStore) -> None:
     for key in ("", "/", "/a", "a/", "a//b", "..", "../a", "a/../b", ".a", "a/.b", "a.b/c", "é", "a b", "x" * 2000):
         for call in (store.put(key, b""), store.get(key), store.delete(key), store.stat(key), store.map(key)):
             await raises(InvariantError, call)
@@ -191,11 +191,11 @@ CASES: Final[tuple[Case, ...]] = (
     keeps_bytes,
     joins_buffers,
     reads_ranges,
-    missing_is_told,
+    a_missing_object_raises_not_found,
     a_name_is_taken_once,
-    names_that_look_alike_stay_apart,
-    an_object_may_be_named_as_a_folder_is,
-    malformed_names_are_faults,
+    similar_keys_are_distinct,
+    a_key_may_be_a_prefix_of_another,
+    malformed_keys_are_rejected,
     lists_by_prefix,
     mappings_outlive_names,
     local_files_hold_the_object,

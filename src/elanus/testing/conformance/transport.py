@@ -141,7 +141,7 @@ def _parcel(rows: int, dim: int) -> Parcel:
     return Parcel(name="ü", batch=Batch(rows, columns), counts={5: (1, 2), 6: ()})
 
 
-async def values_arrive_as_they_were(network: Network) -> None:
+async def values_round_trip(network: Network) -> None:
     _, server, client, postman = await _pair(network)
     for rows in (0, 1, 100):
         sent = _parcel(rows, 4)
@@ -172,7 +172,7 @@ async def errors_keep_their_class_and_text(network: Network) -> None:
     await _close(server, client)
 
 
-async def calls_run_side_by_side(network: Network) -> None:
+async def calls_run_concurrently(network: Network) -> None:
     _, server, client, postman = await _pair(network)
     started = asyncio.get_running_loop().time()
     await asyncio.gather(*(postman.wait(0.2) for _ in range(100)))
@@ -181,7 +181,7 @@ async def calls_run_side_by_side(network: Network) -> None:
     await _close(server, client)
 
 
-async def two_members_serve_apart(network: Network) -> None:
+async def two_members_serve_independently(network: Network) -> None:
     one, other, client = network.join(), network.join(), network.join()
     desks = Desk(), Desk()
     addresses = await one.serve({Postman: desks[0]}), await other.serve({Postman: desks[1]})
@@ -198,7 +198,7 @@ async def a_member_calls_itself(network: Network) -> None:
     await _close(member)
 
 
-async def what_is_not_offered_was_not_delivered(network: Network) -> None:
+async def an_unknown_call_is_not_delivered(network: Network) -> None:
     server, client = network.join(), network.join()
     address = await server.serve({Postman: Desk()})
     error = await raised(client.connect(address, Stranger).call())
@@ -231,7 +231,7 @@ async def a_successor_does_not_get_its_predecessors_calls(network: Network) -> N
     await _close(successor, client)
 
 
-async def a_write_goes_on_without_its_caller(network: Network) -> None:
+async def a_write_continues_after_its_caller_is_cancelled(network: Network) -> None:
     desk, server, client, postman = await _pair(network)
     running = asyncio.ensure_future(postman.wait(0.3))
     await until(lambda: desk.begun == 1)
@@ -256,16 +256,16 @@ async def _close(*members: Transport) -> None:
 
 
 CASES: Final[tuple[Case, ...]] = (
-    values_arrive_as_they_were,
+    values_round_trip,
     large_messages_pass_both_ways,
     errors_keep_their_class_and_text,
-    calls_run_side_by_side,
-    two_members_serve_apart,
+    calls_run_concurrently,
+    two_members_serve_independently,
     a_member_calls_itself,
-    what_is_not_offered_was_not_delivered,
+    an_unknown_call_is_not_delivered,
     a_member_that_left_was_not_reached,
     a_successor_does_not_get_its_predecessors_calls,
-    a_write_goes_on_without_its_caller,
+    a_write_continues_after_its_caller_is_cancelled,
     a_member_that_leaves_ends_what_it_began,
 )
 

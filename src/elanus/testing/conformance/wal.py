@@ -139,7 +139,7 @@ async def a_term_stays_taken_after_a_restart(harness: LogHarness) -> None:
         await raises(FencedError, harness.log.open(PCHANNEL, term, ORIGIN, confirmed))
 
 
-async def appends_in_flight_at_the_fence_tell_the_truth(harness: LogHarness) -> None:
+async def appends_in_flight_at_a_fence_report_their_true_outcome(harness: LogHarness) -> None:
     old = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
     flying = [asyncio.ensure_future(old.append([bytes([number])])) for number in range(20)]
     await asyncio.sleep(0)
@@ -207,7 +207,7 @@ async def a_refused_confirmation_changes_nothing(harness: LogHarness) -> None:
     assert await everything(harness.log) == entries(1, [[b"x", b"y"]])
 
 
-async def every_life_replays_all_before_it(harness: LogHarness) -> None:
+async def every_term_replays_all_earlier_terms(harness: LogHarness) -> None:
     expected: list[Entry] = []
     for term in range(1, 9):
         writer = await harness.log.open(PCHANNEL, term, ORIGIN, confirmed)
@@ -310,7 +310,7 @@ async def a_meta_store_older_than_the_log_is_refused(harness: LogHarness) -> Non
     assert [position.term for position, _ in await everything(harness.log)] == [1, 2, 3]
 
 
-async def a_closed_writer_is_silent(harness: LogHarness) -> None:
+async def a_closed_writer_appends_nothing(harness: LogHarness) -> None:
     writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
     flying = asyncio.ensure_future(writer.append([b"in flight"]))
     await asyncio.sleep(0)
@@ -323,7 +323,7 @@ async def a_closed_writer_is_silent(harness: LogHarness) -> None:
     assert await everything(harness.log) == entries(1, [[b"in flight"]])
 
 
-async def pchannels_are_strangers(harness: LogHarness) -> None:
+async def pchannels_are_independent(harness: LogHarness) -> None:
     one = await harness.log.open("elanus-dml_1", 1, ORIGIN, confirmed)
     two = await harness.log.open("elanus-dml_2", 1, ORIGIN, confirmed)
     await one.append([b"1"])
@@ -342,20 +342,20 @@ CASES: Final[list[Case]] = [
     a_cancelled_caller_leaves_its_batch_in_flight,
     a_higher_term_fences_a_lower,
     a_term_stays_taken_after_a_restart,
-    appends_in_flight_at_the_fence_tell_the_truth,
+    appends_in_flight_at_a_fence_report_their_true_outcome,
     a_term_that_was_never_opened_is_no_gap,
     a_slow_opener_that_was_superseded_never_serves,
     confirm_comes_after_the_fence,
     a_refused_confirmation_changes_nothing,
-    every_life_replays_all_before_it,
+    every_term_replays_all_earlier_terms,
     reading_begins_after_a_position,
     reading_needs_an_open_log,
     reading_while_appending_sees_a_prefix,
     truncation_keeps_all_at_and_above,
     a_log_older_than_the_meta_store_is_refused,
     a_meta_store_older_than_the_log_is_refused,
-    a_closed_writer_is_silent,
-    pchannels_are_strangers,
+    a_closed_writer_appends_nothing,
+    pchannels_are_independent,
 ]
 
 

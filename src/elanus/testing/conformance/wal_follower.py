@@ -53,7 +53,7 @@ async def following_begins_after_a_position(harness: LogHarness) -> None:
         await follower.close()
 
 
-async def a_follower_waits_for_what_comes(harness: LogHarness) -> None:
+async def a_follower_waits_for_new_records(harness: LogHarness) -> None:
     writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
     follower = _shared(harness).follow(PCHANNEL, ORIGIN)
     waiting = asyncio.ensure_future(follower.next())
@@ -65,7 +65,7 @@ async def a_follower_waits_for_what_comes(harness: LogHarness) -> None:
     await follower.close()
 
 
-async def a_follower_that_gave_up_waiting_misses_nothing(harness: LogHarness) -> None:
+async def a_cancelled_wait_misses_no_record(harness: LogHarness) -> None:
     writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
     follower = _shared(harness).follow(PCHANNEL, ORIGIN)
     found: list[Entry] = []
@@ -98,7 +98,7 @@ async def the_end_is_not_reached_before_all_was_returned(harness: LogHarness) ->
     await follower.close()
 
 
-async def a_follower_sees_all_or_is_told_of_truncation(harness: LogHarness) -> None:
+async def a_follower_sees_every_record_or_a_truncation_error(harness: LogHarness) -> None:
     writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
     batches = [[bytes([number])] for number in range(10)]
     for batch in batches:
@@ -113,7 +113,7 @@ async def a_follower_sees_all_or_is_told_of_truncation(harness: LogHarness) -> N
     await fresh.close()
 
 
-async def whoever_has_no_metadata_learns_how_to_open(harness: LogHarness) -> None:
+async def the_log_reports_its_extent_without_metadata(harness: LogHarness) -> None:
     assert await _shared(harness).extent(PCHANNEL) == (0, ORIGIN)
     expected: list[Entry] = []
     for term in (3, 5):
@@ -136,9 +136,9 @@ async def whoever_has_no_metadata_learns_how_to_open(harness: LogHarness) -> Non
 CASES: Final[list[Case]] = [
     a_follower_sees_all_terms_in_order_and_knows_the_end,
     following_begins_after_a_position,
-    a_follower_waits_for_what_comes,
-    a_follower_that_gave_up_waiting_misses_nothing,
+    a_follower_waits_for_new_records,
+    a_cancelled_wait_misses_no_record,
     the_end_is_not_reached_before_all_was_returned,
-    a_follower_sees_all_or_is_told_of_truncation,
-    whoever_has_no_metadata_learns_how_to_open,
+    a_follower_sees_every_record_or_a_truncation_error,
+    the_log_reports_its_extent_without_metadata,
 ]

@@ -57,7 +57,7 @@ def _verdict(outcome: Outcome) -> list[str]:
     done = outcome.score
     return [
         "",
-        f"seed {outcome.plan.seed}, {outcome.plan.shape}: {outcome.failure or 'every promise was kept'}",
+        f"seed {outcome.plan.seed}, {outcome.plan.shape}: {outcome.failure or 'no guarantee was violated'}",
         f"{sum(done.calls.values())} operations, {done.unknown} of unknown outcome, {done.refused} refused, "
         f"{sum(outcome.struck.values())} strikes of {len({fault for fault, _ in outcome.struck})} kinds of faults, "
         f"{outcome.virtual_s:.1f} virtual seconds, {outcome.steps} steps, trace {outcome.digest}",

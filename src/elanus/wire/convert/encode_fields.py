@@ -23,7 +23,7 @@ from elanus.model.requests import OutgoingField
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.wire.convert.decode_fields import ELEMENT_MEMBERS
-from elanus.wire.convert.schemas import part_name
+from elanus.wire.convert.schemas import subfield_name
 from elanus.wire.proto import writer
 from elanus.wire.proto.messages import messages
 
@@ -71,7 +71,7 @@ def encode_fields(fields: Sequence[OutgoingField], *, omits_nulls: bool = False)
         if "[" not in one.field.name:
             yield encode_field(one.field, one.column, omits_nulls=omits_nulls)
             continue
-        part = msgspec.structs.replace(one.field, name=part_name(one.field))
+        part = msgspec.structs.replace(one.field, name=subfield_name(one.field))
         encoded = encode_field(part, one.column, omits_nulls=omits_nulls)
         structs.setdefault(one.field.struct_name, []).extend(writer.wrap(1, encoded))
     for struct, parts in structs.items():

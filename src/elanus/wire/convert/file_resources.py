@@ -9,16 +9,16 @@ from elanus.wire.proto.messages import messages
 from elanus.wire.proto.parse import parse
 
 
-def added(data: bytes, database: str) -> FileResource:
+def decode_add(data: bytes, database: str) -> FileResource:
     message = parse("AddFileResourceRequest", data)
     return FileResource(message.name, message.path)
 
 
-def removed(data: bytes, database: str) -> FileResource:
+def decode_remove(data: bytes, database: str) -> FileResource:
     return FileResource(parse("RemoveFileResourceRequest", data).name)
 
 
-def listed(resources: Iterable[FileResource]) -> bytes:
+def encode_list(resources: Iterable[FileResource]) -> bytes:
     shown = [{"name": one.name, "path": one.path} for one in resources]
     data: bytes = messages().ListFileResourcesResponse(status={}, resources=shown).SerializeToString()
     return data

@@ -18,7 +18,7 @@ STATES: Final = {
 }
 
 
-def files(data: bytes, database: str) -> ImportRequest:
+def decode_import(data: bytes, database: str) -> ImportRequest:
     """Decode an Import request. All of its files form one group."""
     message = parse("ImportRequest", data)
     return ImportRequest(
@@ -30,12 +30,12 @@ def files(data: bytes, database: str) -> ImportRequest:
     )
 
 
-def job(data: bytes, database: str) -> ImportJobsRequest:
+def decode_job(data: bytes, database: str) -> ImportJobsRequest:
     """Decode a GetImportState request."""
     return ImportJobsRequest(database=database, job_id=parse("GetImportStateRequest", data).task)
 
 
-def jobs(data: bytes, database: str) -> ImportJobsRequest:
+def decode_jobs(data: bytes, database: str) -> ImportJobsRequest:
     """Decode a ListImportTasks request."""
     message = parse("ListImportTasksRequest", data)
     return ImportJobsRequest(

@@ -16,7 +16,7 @@ from elanus.access.grants import (
     CreateGroup,
     DropGroup,
     GrantFilter,
-    found_grants,
+    select_grants,
 )
 from elanus.access.passwords import is_hash
 from elanus.access.policy import ROOT, Grant, Policy, PrivilegeGroup, Role, User
@@ -43,7 +43,7 @@ def _password(encoded: str, user: str) -> str:
         raise RequestError(f"the password of {user} is not UTF-8 text in base64") from error
 
 
-def new_user(data: bytes, database: str) -> NewUserRequest:
+def decode_create_user(data: bytes, database: str) -> NewUserRequest:
     message = parse("CreateCredentialRequest", data)
     password = _password(message.password, message.username)
     return NewUserRequest(user=message.username, password=password, description=message.description)
@@ -55,7 +55,7 @@ def changed_by(request: PasswordRequest, caller: str) -> PasswordRequest:
     return msgspec.structs.replace(request, is_reset=is_reset)
 
 
-def changed_user(data: bytes, database: str) -> PasswordRequest:
+def decode_update_user(data: bytes, database: str) -> PasswordRequest:
     message = parse("UpdateCredentialRequest", data)
     return PasswordRequest(
         user=message.username,
@@ -65,7 +65,7 @@ def changed_user(data: bytes, database: str) -> PasswordRequest:
     )
 
 
-def dropped_user(data: bytes, database: str) -> DropUser:
+def decode_drop_user(data: bytes, database: str) -> DropUser:
     return DropUser(user=parse("DeleteCredentialRequest", data).username)
 
 
@@ -74,17 +74,17 @@ def user(data: bytes, database: str) -> UserRequest:
     return UserRequest(user=message.user.name, with_roles=message.include_role_info)
 
 
-def new_role(data: bytes, database: str) -> CreateRole:
+def decode_create_role(data: bytes, database: str) -> CreateRole:
     entity = parse("CreateRoleRequest", data).entity
     return CreateRole(role=Role(name=entity.name, description=entity.description))
 
 
-def described_role(data: bytes, database: str) -> DescribeRole:
+def decode_alter_role(data: bytes, database: str) -> DescribeRole:
     message = parse("AlterRoleRequest", data)
     return DescribeRole(role=message.role_name, description=message.description)
 
 
-def dropped_role(data: bytes, database: str) -> DropRole:
+def decode_drop_role(data: bytes, database: str) -> DropRole:
     message = parse("DropRoleRequest", data)
     return DropRole(role=message.role_name, forced=message.force_drop)
 
@@ -143,12 +143,12 @@ def _grant(entity: Any, database: str) -> Grant:
     )
 
 
-def changed_grant(data: bytes, database: str) -> ChangeGrant:
+def decode_grant(data: bytes, database: str) -> ChangeGrant:
     message = parse("OperatePrivilegeRequest", data)
     return ChangeGrant(grant=_grant(message.entity, database), revokes=message.type != _ADD)
 
 
-def changed_wide_grant(data: bytes, database: str) -> ChangeWideGrant:
+def decode_wide_grant(data: bytes, database: str) -> ChangeWideGrant:
     message = parse("OperatePrivilegeV2Request", data)
     return ChangeWideGrant(
         role=message.role.name,
@@ -167,7 +167,7 @@ def granted_by(request: ChangeGrant | ChangeWideGrant, user: str) -> ChangeGrant
     return msgspec.structs.replace(request, grant=msgspec.structs.replace(request.grant, grantor=user))
 
 
-def grant_question(data: bytes, database: str) -> GrantFilter:
+def decode_select_grants(data: bytes, database: str) -> GrantFilter:
     entity = parse("SelectGrantRequest", data).entity
     return GrantFilter(
         role=entity.role.name,
@@ -181,7 +181,7 @@ def grant_question(data: bytes, database: str) -> GrantFilter:
 
 async def find_grants(frontend: Frontend, question: GrantFilter) -> tuple[Grant, ...]:
     """Return the matching grants of a role, which must exist."""
-    return found_grants(await frontend.policy(), question)
+    return select_grants(await frontend.policy(), question)
 
 
 def _fill_grant(entity: Any, grant: Grant) -> None:
@@ -201,15 +201,15 @@ def grants(found: Sequence[Grant]) -> bytes:
 
 
 # --- groups ---------------------------------------------------------------------------------------------------------
-def new_group(data: bytes, database: str) -> CreateGroup:
+def decode_create_group(data: bytes, database: str) -> CreateGroup:
     return CreateGroup(name=parse("CreatePrivilegeGroupRequest", data).group_name)
 
 
-def dropped_group(data: bytes, database: str) -> DropGroup:
+def decode_drop_group(data: bytes, database: str) -> DropGroup:
     return DropGroup(name=parse("DropPrivilegeGroupRequest", data).group_name)
 
 
-def changed_group(data: bytes, database: str) -> ChangeGroup:
+def decode_change_group(data: bytes, database: str) -> ChangeGroup:
     message = parse("OperatePrivilegeGroupRequest", data)
     return ChangeGroup(
         name=message.group_name,

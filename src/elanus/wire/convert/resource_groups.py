@@ -33,7 +33,7 @@ def update(data: bytes, database: str) -> UpdateResourceGroupsRequest:
     return UpdateResourceGroupsRequest({name: _config(config) for name, config in message.resource_groups.items()})
 
 
-def one(request_name: str, data: bytes, database: str) -> ResourceGroupRequest:
+def decode_group_name(request_name: str, data: bytes, database: str) -> ResourceGroupRequest:
     """Decode a DropResourceGroup or DescribeResourceGroup request."""
     return ResourceGroupRequest(parse(request_name, data).resource_group)
 

@@ -22,7 +22,7 @@ from elanus.nodes.protocols.contracts import Frontend
 from elanus.text.analyzer import Analyzer, make_analyzer
 from elanus.text.errors import TextError
 from elanus.text.fields import field_analyzer, is_analyzed, multi_analyzer_of
-from elanus.text.grpc_tokenizer import run_waiting
+from elanus.text.grpc_tokenizer import run_blocking
 from elanus.text.tokens import Tokens
 from elanus.wire.handlers import loading_progress
 from elanus.wire.proto.messages import messages
@@ -60,7 +60,7 @@ class Analysis:
         """Return this analysis with `tokens` filled in if any analyzer blocks on a remote tokenizer."""
         if not any(analyzer.waits for analyzer in self.analyzers):
             return self
-        return replace(self, tokens=await run_waiting(lambda: tuple(self.each())))
+        return replace(self, tokens=await run_blocking(lambda: tuple(self.each())))
 
     def each(self) -> Iterable[Tokens]:
         """Return the tokens of each text."""

@@ -19,13 +19,19 @@ from elanus.model.schema_changes import (
     DropFunctionField,
 )
 from elanus.nodes.protocols.contracts import Frontend
-from elanus.wire.convert.schemas import decode_field_schema, decode_function, decode_parts, decode_struct, flat_params
+from elanus.wire.convert.schemas import (
+    decode_field_schema,
+    decode_function,
+    decode_struct,
+    decode_subfields,
+    flat_params,
+)
 from elanus.wire.proto.parse import parse
 
 Changes: TypeAlias = AddFieldRequest | ChangeFunctionRequest | ChangeSchemaRequest
 
 
-def changed(data: bytes, database: str) -> Changes:
+def decode_alter_schema(data: bytes, database: str) -> Changes:
     """Decode an `AlterCollectionSchemaRequest`."""
     message = parse("AlterCollectionSchemaRequest", data)
     where = {
@@ -73,7 +79,7 @@ def _dropped(message: Any, where: dict[str, Any]) -> Changes:
     raise BadParameterError("field name is empty")
 
 
-def struct_added(data: bytes, database: str) -> ChangeSchemaRequest:
+def decode_add_struct(data: bytes, database: str) -> ChangeSchemaRequest:
     """Decode an `AddCollectionStructFieldRequest`."""
     message = parse("AddCollectionStructFieldRequest", data)
     struct = message.struct_array_field_schema
@@ -81,11 +87,11 @@ def struct_added(data: bytes, database: str) -> ChangeSchemaRequest:
         database=message.db_name or database,
         collection=message.collection_name,
         collection_id=message.collectionID,
-        change=AddStruct(decode_struct(struct), decode_parts(struct)),
+        change=AddStruct(decode_struct(struct), decode_subfields(struct)),
     )
 
 
-async def change(frontend: Frontend, request: Changes) -> None:
+async def apply_change(frontend: Frontend, request: Changes) -> None:
     """Pass the change to the matching `Frontend` method."""
     if isinstance(request, AddFieldRequest):
         await frontend.add_field(request)

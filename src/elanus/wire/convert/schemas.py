@@ -72,7 +72,7 @@ def decode_schema(data: bytes) -> CollectionSchema:
         description=message.description,
         enable_dynamic_field=message.enable_dynamic_field,
         fields=tuple(decode_field_schema(field) for field in message.fields)
-        + tuple(part for struct in message.struct_array_fields for part in decode_parts(struct)),
+        + tuple(part for struct in message.struct_array_fields for part in decode_subfields(struct)),
         structs=tuple(map(decode_struct, message.struct_array_fields)),
         functions=tuple(decode_function(function) for function in message.functions),
     )
@@ -110,7 +110,7 @@ def decode_struct(message: Any) -> StructSchema:
     )
 
 
-def decode_parts(message: Any) -> tuple[FieldSchema, ...]:
+def decode_subfields(message: Any) -> tuple[FieldSchema, ...]:
     """Decode the sub-fields of a `StructArrayFieldSchema`. They are nullable if the struct array is."""
     return tuple(
         msgspec.structs.replace(part, name=f"{message.name}[{part.name}]", nullable=part.nullable or message.nullable)
@@ -180,7 +180,7 @@ def fill_schema(target: Any, schema: CollectionSchema, database: str) -> None:
         set_pairs(out.type_params, struct.type_params)
         for part in schema.fields_of(struct.name):
             fill_field_schema(out.fields.add(), part)
-            out.fields[-1].name = part_name(part)
+            out.fields[-1].name = subfield_name(part)
     ids = {field.name: field.field_id for field in schema.fields}
     for function in schema.functions:
         out = target.functions.add(
@@ -196,7 +196,7 @@ def fill_schema(target: Any, schema: CollectionSchema, database: str) -> None:
         set_pairs(out.params, function.params)
 
 
-def part_name(field: FieldSchema) -> str:
+def subfield_name(field: FieldSchema) -> str:
     """Return a sub-field's name without its struct array's name."""
     return field.part_name
 

@@ -41,7 +41,7 @@ def _snapshot(message: Any, database: str) -> dict[str, Any]:
     return {"database": message.db_name or database, "collection": message.collection_name, "name": message.name}
 
 
-def created(data: bytes, database: str) -> CreateSnapshotRequest:
+def decode_create(data: bytes, database: str) -> CreateSnapshotRequest:
     message = parse("CreateSnapshotRequest", data)
     return CreateSnapshotRequest(
         **_snapshot(message, database),
@@ -50,18 +50,18 @@ def created(data: bytes, database: str) -> CreateSnapshotRequest:
     )
 
 
-def one(request_name: str, data: bytes, database: str) -> SnapshotRequest:
+def decode_snapshot(request_name: str, data: bytes, database: str) -> SnapshotRequest:
     """Decode a DropSnapshot or DescribeSnapshot request."""
     message = parse(request_name, data)
     return SnapshotRequest(**_snapshot(message, database))
 
 
-def listed(data: bytes, database: str) -> CollectionRequest:
+def decode_list(data: bytes, database: str) -> CollectionRequest:
     message = parse("ListSnapshotsRequest", data)
     return CollectionRequest(database=message.db_name or database, collection=message.collection_name)
 
 
-def pinned(data: bytes, database: str) -> PinSnapshotRequest:
+def decode_pin(data: bytes, database: str) -> PinSnapshotRequest:
     message = parse("PinSnapshotDataRequest", data)
     return PinSnapshotRequest(
         **_snapshot(message, database),
@@ -69,11 +69,11 @@ def pinned(data: bytes, database: str) -> PinSnapshotRequest:
     )
 
 
-def unpinned(data: bytes, database: str) -> int:
+def decode_unpin(data: bytes, database: str) -> int:
     return int(parse("UnpinSnapshotDataRequest", data).pin_id)
 
 
-def restored(data: bytes, database: str) -> RestoreSnapshotRequest:
+def decode_restore(data: bytes, database: str) -> RestoreSnapshotRequest:
     message = parse("RestoreSnapshotRequest", data)
     return RestoreSnapshotRequest(
         **_snapshot(message, database),
@@ -82,7 +82,7 @@ def restored(data: bytes, database: str) -> RestoreSnapshotRequest:
     )
 
 
-def exported(data: bytes, database: str) -> ExportSnapshotRequest:
+def decode_export(data: bytes, database: str) -> ExportSnapshotRequest:
     message = parse("ExportSnapshotRequest", data)
     return ExportSnapshotRequest(
         **_snapshot(message, database),
@@ -94,7 +94,7 @@ def export_job(data: bytes, database: str) -> int:
     return int(parse("GetExportSnapshotStateRequest", data).job_id)
 
 
-def restored_external(data: bytes, database: str) -> RestoreExternalRequest:
+def decode_restore_external(data: bytes, database: str) -> RestoreExternalRequest:
     message = parse("RestoreExternalSnapshotRequest", data)
     return RestoreExternalRequest(
         database=message.db_name or database,

@@ -417,7 +417,7 @@ ADMINISTRATION: Final[Mapping[str, tuple[type, RestHandler]]] = {
         ),
     ),
     "jobs/import/create": (imports.ImportBody, imports.create),
-    "jobs/import/list": (b.AliasesBody, imports.listed),
+    "jobs/import/list": (b.AliasesBody, imports.list_jobs),
     "jobs/import/describe": (imports.ImportJobBody, imports.describe),
     "collections/add_function": (
         NewFunctionBody,

@@ -30,7 +30,7 @@ from elanus.model.types import CompactionStatus, ConsistencyLevel, IndexStatus, 
 from elanus.wire.convert.decode import field_property
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import MissingError, RestCaller, RestResponse
-from elanus.wire.rest.schema_changes import add_part
+from elanus.wire.rest.schema_changes import add_subfield
 from elanus.wire.rest.schemas import (
     consistency_of,
     field_object,
@@ -232,7 +232,7 @@ async def drop_collection_properties(caller: RestCaller, body: b.PropertyKeysBod
 async def add_field(caller: RestCaller, body: b.AddFieldBody) -> Any:
     field = field_of(body.schema)
     if field.struct_name:
-        return await add_part(caller, body, field)
+        return await add_subfield(caller, body, field)
     request = AddFieldRequest(**_collection(caller, body), field=field)
     await caller.perform("AddCollectionField", request)
     return {}

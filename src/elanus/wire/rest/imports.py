@@ -39,7 +39,7 @@ async def create(caller: RestCaller, body: ImportBody) -> Any:
     return {"jobId": str(await caller.perform("Import", request))}
 
 
-async def listed(caller: RestCaller, body: b.AliasesBody) -> Any:
+async def list_jobs(caller: RestCaller, body: b.AliasesBody) -> Any:
     request = ImportJobsRequest(database=caller.database_of(body), collection=body.collection_name)
     replies = await caller.perform("ListImportTasks", request)
     return {"records": [_summary(reply) for reply in replies]}

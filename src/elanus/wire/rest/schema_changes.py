@@ -68,7 +68,7 @@ async def add_struct(caller: RestCaller, body: AddStructBody) -> Any:
     return await _change(caller, body, AddStruct(*struct_of(body.schema)))
 
 
-async def add_part(caller: RestCaller, body: b.AddFieldBody, field: FieldSchema) -> Any:
+async def add_subfield(caller: RestCaller, body: b.AddFieldBody, field: FieldSchema) -> Any:
     """Add a sub-field, named `struct[sub]`, to an existing array of structs."""
     part = msgspec.structs.replace(field, element_type=type_of(body.schema.element_data_type))
     return await _change(caller, body, AddPart(part))

@@ -119,7 +119,7 @@ async def drop(caller: RestCaller, body: SnapshotBody) -> Any:
     return {}
 
 
-async def listed(caller: RestCaller, body: b.AliasesBody) -> Any:
+async def list_snapshots(caller: RestCaller, body: b.AliasesBody) -> Any:
     request = CollectionRequest(database=caller.database_of(body), collection=body.collection_name)
     return [reply.name for reply in await caller.perform("ListSnapshots", request)]
 
@@ -211,7 +211,7 @@ def _job(reply: SnapshotRestoreReply | SnapshotExportReply) -> dict[str, Any]:
 SNAPSHOTS: Final[Mapping[str, tuple[type, _RestHandler]]] = {
     "snapshots/create": (NewSnapshotBody, create),
     "snapshots/drop": (SnapshotBody, drop),
-    "snapshots/list": (b.AliasesBody, listed),
+    "snapshots/list": (b.AliasesBody, list_snapshots),
     "snapshots/describe": (SnapshotBody, describe),
     "snapshots/pin": (SnapshotPinBody, pin),
     "snapshots/unpin": (PinBody, unpin),

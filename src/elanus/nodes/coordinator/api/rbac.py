@@ -54,7 +54,7 @@ class AccessControl(Service):
         leader, propagator = self.leader, self.propagator
         async with self.ddl.exclusive():
             old = await fetch_policy(leader.context.meta)
-            updated = request.applied(old.policy)
+            updated = request.apply(old.policy)
             leader.counts.check_policy(old.policy, updated)
             changed = await leader.ddl_lock.logged(old.changed(updated))
             await run(leader.context.meta, changed, (leader.guard,))

@@ -175,6 +175,6 @@ async def with_access(leader: Leader, point: BackupManifest) -> Transaction:
     except CorruptedError as error:
         raise BadParameterError(f"the users and roles of this restore: {error.message}") from error
     known = await fetch_policy(leader.context.meta)
-    restored = RestorePolicy(backup=backup).applied(known.policy)
+    restored = RestorePolicy(backup=backup).apply(known.policy)
     leader.counts.check_policy(known.policy, restored)
     return known.changed(restored)

@@ -21,9 +21,9 @@ from elanus.objects import paths
 from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectStore
 from elanus.text.errors import AnalyzerError
 from elanus.text.fields import is_analyzed
-from elanus.text.files import FILE_BYTES_MAX, file_references, packed, with_files
+from elanus.text.files import FILE_BYTES_MAX, compress_files, file_references, with_files
 from elanus.text.options import components, ignored_options
-from elanus.text.parameters import decoded
+from elanus.text.parameters import decode_parameters
 
 RESOURCE_COUNT_MAX: Final = 256
 NAME_BYTES_MAX: Final = 255
@@ -83,7 +83,7 @@ class FileResources:
 
     async def _files_of(self, parameters: str, *, is_multi: bool) -> str:
         """Check an analyzer's options and return its packed files, or "" if it names none. Raises AnalyzerError."""
-        found = list(components(decoded(parameters), is_multi=is_multi))
+        found = list(components(decode_parameters(parameters), is_multi=is_multi))
         ignored = ", ".join(f"{name} of {one.kind}" for one in found for name in ignored_options(one))
         if ignored:
             self._events.warning("analyzer.options_ignored", options=ignored[:_LOGGED_CHARACTERS_MAX])
@@ -97,7 +97,7 @@ class FileResources:
                     f"file resource {name} is {resource.path}, and file_name {file_name} is not its name"
                 )
             files[name] = await self._content(resource, FILE_BYTES_MAX - sum(map(len, files.values())))
-        return await self._runtime.compute.run(packed, files) if files else ""
+        return await self._runtime.compute.run(compress_files, files) if files else ""
 
     # Both reads use `get_range`, which bypasses the file cache: these objects can be deleted and written again.
     async def _registered(self, key: str) -> FileResource | None:

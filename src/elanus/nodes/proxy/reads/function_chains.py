@@ -41,7 +41,7 @@ def check_rerank_models(entry: CollectionEntry, chain: Chain) -> None:
     """Reject an unusable reranking model before any search is run."""
     for step in chain.steps:
         if isinstance(step, Map) and isinstance(step.expression, ModelRelevance):
-            entry.services.models.judge(step.expression.params)
+            entry.services.models.reranker(step.expression.params)
 
 
 async def chained_hits(entry: CollectionEntry, compute: Compute, hits: Hits, chain: Chain) -> Hits:
@@ -52,7 +52,7 @@ async def chained_hits(entry: CollectionEntry, compute: Compute, hits: Hits, cha
     for step in chain.steps:
         if isinstance(step, Map) and isinstance(step.expression, ModelRelevance):
             requested = step.expression
-            judge = entry.services.models.judge(requested.params)
+            judge = entry.services.models.reranker(requested.params)
             scores = await judge.scores(requested.queries, run.counts.tolist(), run.column(requested.input).values)
             run.write(step.output, Column(scores))
         else:

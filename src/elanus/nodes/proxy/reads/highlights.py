@@ -24,7 +24,7 @@ from elanus.model.requests import FieldHighlights, HybridSearchRequest, SearchRe
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType, FunctionType
 from elanus.nodes.proxy.reads.search_plan import text_query_required
-from elanus.text.fields import analysis_waits, field_analyzer, multi_analyzer_of
+from elanus.text.fields import analysis_blocks, field_analyzer, multi_analyzer_of
 from elanus.text.grpc_tokenizer import run_analysis
 from elanus.text.highlight import HighlightOptions, highlight_fragments, parse_highlight_options
 from elanus.text.matching import term_match
@@ -91,7 +91,7 @@ async def search_highlighted(
 
     The highlighted fields are fetched with the hits, and removed again unless they are output fields.
     """
-    waits = any(map(analysis_waits, schema.fields))
+    waits = any(map(analysis_blocks, schema.fields))
     marks: Mapping[str, _FieldTerms] = await run_analysis(compute, waits, 0.0, _marks, schema, highlighted(request))
     read = {*marks, *(language for one in marks.values() if (language := one.language_field) is not None)}
     further: tuple[str, ...] = () if _ALL in request.output_fields else tuple(sorted(read - set(request.output_fields)))

@@ -20,7 +20,7 @@ from elanus.search.ranking.fusion import GroupOrder, fuse
 def check_model(entry: CollectionEntry, ranker: AnyRanker | None) -> None:
     """Reject an unusable reranking model before any search is run."""
     if isinstance(ranker, ModelRanker):
-        entry.services.models.judge(ranker.params)
+        entry.services.models.reranker(ranker.params)
 
 
 async def rank(
@@ -50,7 +50,7 @@ async def _rank(
     found = await run_or_offload(compute, cost_us, fuse, parts, metrics, BestScoreRanker(), None)
     if not len(found.scores):
         return found
-    judge = entry.services.models.judge(ranker.params)
+    judge = entry.services.models.reranker(ranker.params)
     texts = found.fields[ranker.input_field_id].values
     judged = msgspec.structs.replace(found, scores=await judge.scores(ranker.queries, found.counts.tolist(), texts))
     return await run_or_offload(compute, cost_us, fuse, [judged], [Metric.IP], BestScoreRanker(), order)

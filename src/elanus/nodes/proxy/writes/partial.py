@@ -43,7 +43,7 @@ from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import NOT_STAMPED, ShardRouter, write_error
 from elanus.nodes.proxy.writes.writer import upsert_record
-from elanus.rows.defaults import filler, missing_part, omitted_column
+from elanus.rows.defaults import filler, missing_subfield, omitted_column
 from elanus.rows.field_ops import Change, apply_field_change, check_replacements, key_at
 from elanus.rows.routing import Shards, rows_by_shard
 from elanus.rows.structs import check_lengths
@@ -245,12 +245,12 @@ class Patch:
                     self.changes[field.name],
                     self.victims,
                     _arrays(field, current, positions),
-                    self.sent.get(field.name) or missing_part(self.entry.schema, field, self.sent),
+                    self.sent.get(field.name) or missing_subfield(self.entry.schema, field, self.sent),
                 )
             elif field.name in self.sent:
                 columns[field.field_id] = self.sent[field.name]
             elif field.struct_name in replaced and field.element_nullable:
-                columns[field.field_id] = missing_part(self.entry.schema, field, self.sent)
+                columns[field.field_id] = missing_subfield(self.entry.schema, field, self.sent)
             elif not field.is_function_output:
                 columns[field.field_id] = _retained(field, current, positions, count)
             elif self._stays(field) and (positions >= 0).all():

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 from elanus.console import demo
-from elanus.console.layout import NEIGHBOURS, layout, nearest_neighbours
+from elanus.console.projection import NEIGHBOURS, layout, nearest_neighbours
 from elanus.console.reduction import normalize, principal_components, term_weights
 
 

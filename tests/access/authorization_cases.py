@@ -20,7 +20,7 @@ from elanus.model.requests import CollectionRequest
 from elanus.wire.auth.authorize import AccessGate
 from elanus.wire.proto.messages import messages
 from elanus.wire.rpc_table import CALLS
-from tests.access.test_decide import allows
+from tests.access.test_authorize import allows
 
 PASSWORD: Final = "right-password"
 GRANTED: Final = {

@@ -24,7 +24,7 @@ from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.paths import PATHS
 from elanus.wire.rpc_table import CALLS
 from elanus.wire.serving.http_server import HttpServer
-from tests.access.gate_world import PASSWORD, USERS, Known, decision, request_of
+from tests.access.authorization_cases import PASSWORD, USERS, Known, decision, request_of
 
 BODY: Final = {
     "dbName": "default",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from elanus.wire.rpc_table import CALLS
-from tests.access.gate_world import LATER, PROTOCOL, USERS, decision, reference
+from tests.access.authorization_cases import LATER, PROTOCOL, USERS, decision, reference
 
 
 def test_authorization_matches_reference_implementation() -> None:

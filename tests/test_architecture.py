@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from elanus.app.config.settings import describe
+from tests.support.docstring_names import unresolved
 
 ROOT = Path(__file__).resolve().parents[1]
 SOURCE = ROOT / "src" / "elanus"
@@ -439,6 +440,10 @@ def test_no_versions_or_vague_words_in_names() -> None:
             if named and FORBIDDEN_NAMES.search(node.name):
                 wrong.append(f"{module.path}:{node.lineno}: {node.name}")
     faults(*wrong)
+
+
+def test_names_in_docstrings_resolve() -> None:
+    faults(*unresolved(modules()))
 
 
 def test_error_class_names_are_unique() -> None:

@@ -28,7 +28,7 @@ def test_compatibility_page_names_every_call_of_the_installed_client() -> None:
 
 
 def test_prose_names_only_settings_that_exist() -> None:
-    known = {setting.name for setting in settings.describe()}
+    known = {setting.name for setting in settings.describe()} | {one for one in settings.SYNONYMS if one[-1] != "."}
     sections = "|".join({name.partition(".")[0] for name in known})
     pages = (ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").rglob("*.md"))
     prose = re.sub(r"<!-- generated.*?<!-- end -->", "", "".join(page.read_text("utf-8") for page in pages), flags=re.S)

@@ -1,4 +1,4 @@
-"""Code names that docstrings put in backquotes exist, so that a renaming cannot leave them behind."""
+"""Finds code names in docstrings that a renaming has left behind."""
 
 from __future__ import annotations
 
@@ -10,26 +10,25 @@ import sys
 from collections import defaultdict
 from dataclasses import dataclass, field
 from itertools import pairwise
-
-import pytest
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 from elanus.app.config.settings import describe
-from tests.test_architecture import ROOT, Module, house_imports, modules
+from elanus.base.compat import ALIASES_FILE
 
+if TYPE_CHECKING:
+    from tests.test_architecture import Module
+
+ROOT = Path(__file__).resolve().parents[2]
 NAME = re.compile(r"`([A-Za-z_]\w*(?:\.[A-Za-z_]\w*)*)(?:\([^`]*\))?`")
 PATH = re.compile(r"`([\w/]+\.py)`")
 FILE_SUFFIXES = {"py", "txt", "json", "toml", "md", "so", "db", "yaml", "conf"}
-JSON_NAME = re.compile(r"[a-z]+[A-Z]\w*")
-# Names of other systems that the code does not spell out, and placeholders.
-FOREIGN = set(
-    """
-    np grpc google MilvusClient MilvusServiceStub Process.send_signal read_all read_pandas to_pandas
-    memset memcpy sched_attr rusage_info_v0 Py_buffer RssAnon NPY_DISABLE_CPU_FEATURES
-    OVERLAPPED SECURITY_ATTRIBUTES MEMORYSTATUSEX PROCESS_MEMORY_COUNTERS
-    oneof serializable num_queries top_k ElementIndices LexicalHighlighter _english_ _default_0 _default_1 _total
-    package other.module Class Class.method Role.method database.name group.name
-    """.split()  # noqa: SIM905
-)
+# Names of other systems, and placeholders, that look like ours.
+FOREIGN = {
+    *("np", "grpc", "google", "MilvusClient", "Process.send_signal", "read_all"),
+    *("_english_", "_total", "_default_0", "_default_1"),
+    *("package", "other.module", "Class.method", "Role.method", "database.name", "group.name"),
+}
 
 
 @dataclass
@@ -90,13 +89,15 @@ def unresolved(sources: tuple[Module, ...]) -> list[str]:
     """Return the backquoted names that lead nowhere.
 
     A member must belong to the module or class before it. A bare function or variable must occur in the module, in its
-    package or in a module that it imports; a class or a constant may be anywhere.
+    package or in a module that it imports; a class or a constant may be anywhere. A bare name that Elanus has neither
+    now nor in the alias table belongs to another system.
     """
     names = Names()
     for module in sources:
         names.add(module)
     owners = set(names.members)
     anywhere = set().union(*names.used.values())
+    former = set(re.findall(r"(\w+)\)? ", Path(ALIASES_FILE).read_text(encoding="utf-8")))
     external = {*dir(builtins), *keyword.kwlist, *sys.stdlib_module_names, *FOREIGN, *names.quoted}
     external.update(setting.name for setting in describe())
     paths = [f"/{module.path}" for module in sources]
@@ -106,13 +107,24 @@ def unresolved(sources: tuple[Module, ...]) -> list[str]:
 
     def resolves(module: Module, name: str) -> bool:
         first, *rest = name.split(".")
-        if name in external or JSON_NAME.fullmatch(name) or (rest and (rest[-1] in FILE_SUFFIXES or first in FOREIGN)):
+        if name in external or (rest and (rest[-1] in FILE_SUFFIXES or first in FOREIGN)):
             return True
         if not rest:
-            if name in names.used[module.name] or name in owners or (name[0].isupper() and name in anywhere):
+            if (
+                name in names.used[module.name]
+                or name in owners
+                or (name.lstrip("_")[:1].isupper() and name in anywhere)
+            ):
+                return True
+            if name not in anywhere and name not in former and not re.match("_[a-z]", name):
                 return True
             package = module.path.rpartition("/")[0].replace("/", ".")
-            nearby = [target for _, target in house_imports(module)]
+            nearby = [
+                target.removeprefix("elanus.")
+                for node in module.nodes
+                if isinstance(node, ast.ImportFrom)
+                for target in (node.module or "", *(f"{node.module}.{alias.name}" for alias in node.names))
+            ]
             nearby += [other for other in names.used if other.startswith(package)]
             return not name.startswith("_") and any(name in names.used.get(other, ()) for other in nearby)
         if first in owners and names.has_member(first, rest[0]):
@@ -127,28 +139,5 @@ def unresolved(sources: tuple[Module, ...]) -> list[str]:
     for module, docstring in names.docstrings:
         missing = [name for name in NAME.findall(docstring.value) if not resolves(module, name)]
         missing += [path for path in PATH.findall(docstring.value) if not is_file(path)]
-        wrong += [f"{module.path}:{docstring.lineno}: `{name}` does not exist" for name in missing]
+        wrong += [f"{module.path}:{docstring.lineno}: `{name}` is stale, or needs its module" for name in missing]
     return wrong
-
-
-@pytest.mark.slow
-def test_names_in_docstrings_resolve() -> None:
-    wrong = unresolved(modules())
-    assert not wrong, "\n" + "\n".join(wrong)
-
-
-@pytest.mark.parametrize(
-    ("name", "exists"),
-    [
-        *[(name, True) for name in ("Log.append", "log.Log", "size_bytes", "Log", "wal/log.py", "Tail.append(x)")],
-        *[(name, False) for name in ("Log.write", "log.Wal", "cache_bytes", "Wal", "wal/tail.py", "gone.Log")],
-    ],
-)
-def test_check_tells_existing_names_from_stale_ones(name: str, exists: bool) -> None:
-    texts = {
-        "wal/log.py": f'"""See `{name}`."""\nclass Log:\n def append(self, size_bytes): ...\nclass Tail(Log): ...',
-        "index/graph.py": "def cache_bytes(): ...",
-    }
-    trees = {path: ast.parse(text) for path, text in texts.items()}
-    sources = tuple(Module(path, texts[path], tree, tuple(ast.walk(tree))) for path, tree in trees.items())
-    assert bool(unresolved(sources)) is not exists

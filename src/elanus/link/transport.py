@@ -37,7 +37,7 @@ from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.link.dispatch import ERROR_MARK, CallDispatcher, Observe, Report
 from elanus.link.frames import Body, Connection, FrameKind
 from elanus.nodes.protocols.codec import RoleCall, decode_error, methods
-from elanus.nodes.protocols.transport import NotOfferedError
+from elanus.nodes.protocols.transport import NotOfferedError, ProcessGoneError
 
 T = TypeVar("T")
 
@@ -305,7 +305,7 @@ class _ClientConnection:
         greeting = await self.greeting
         if greeting.hello != self._identity:
             message = mismatch(greeting.hello, self._identity.cluster_id, self._identity.token)
-            raise UnavailableError(f"{self._target} {message}")
+            raise ProcessGoneError(f"{self._target} {message}")
         self.connection.trust()
         self.methods = {name: number for number, name in enumerate(greeting.calls)}
 
@@ -394,6 +394,8 @@ class _Peer:
                 settle(attempt, line)
         except UnavailableError as error:
             settle(attempt, error)
+        except (ConnectionRefusedError, FileNotFoundError) as error:
+            settle(attempt, ProcessGoneError(f"{self._target} cannot be reached: {error}"))
         except (OSError, TimeoutError) as error:
             settle(attempt, UnavailableError(f"{self._target} cannot be reached: {error}"))
         finally:

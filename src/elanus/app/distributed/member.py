@@ -3,7 +3,7 @@
 On startup it reads the membership, allocates an id, creates and serves the role, and only then registers, so that no
 node is called before it can answer. A coordinator registers like any other node and stands for election for its whole
 life. On shutdown the node marks itself as draining, waits for its work to move away, and leaves. A killed node is
-noticed when its lease expires.
+noticed when its port refuses a connection, or else when its lease expires.
 """
 
 from __future__ import annotations
@@ -143,10 +143,11 @@ class ClusterProcess:
         await self._registration.start()
         delay_s = context.settings.cluster.rollback_window_s
         VersionUpgrade(runtime, context.meta, context.events, context.protocol, delay_s).start(lease_s / 2)
-        if self.coordinator is not None:
+        if (coordinator := self.coordinator) is not None:
+            self.membership.start_probing(context.events, lambda: coordinator.is_started)
             candidate = Candidate(self._roles.coordinator_context(self.node_id), self.address, lease_s)
             runtime.tasks.spawn(
-                run_election_loop(candidate, self.coordinator, self._roles.log_leadership_end), name="candidacy"
+                run_election_loop(candidate, coordinator, self._roles.log_leadership_end), name="candidacy"
             )
 
     def _capacity(self) -> int:

@@ -4,6 +4,9 @@ When a node's lease expires, other nodes take over its work. The node may still 
 data; terms do. The node registers again as soon as it can, under the same id, because its in-memory state is still
 useful. Only a coordinator stops when its lease expires, since it may no longer be the leader (`coordinator.election`).
 
+The leading coordinator does not wait for the lease of a streaming or query node whose port refuses connections. It
+treats the node as absent until it responds again, which is as safe as an expired lease.
+
 A process gets a new id from a counter in the meta store at each start, so two processes never share an id.
 """
 
@@ -11,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Set
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
@@ -20,6 +24,7 @@ from elanus.base.errors import Action, ElanusError, FencedError, ReplyLostError,
 from elanus.base.runtime.interfaces import Runtime, Tasks
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.runtime.tasks import create_detached_future, settle, settle_by
+from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.follow import follow
 from elanus.meta.records import NODE_ID_BOUND, NODES, NodeIdBound, NodeRecord, decode, encode
@@ -27,13 +32,14 @@ from elanus.meta.store import MetaStore, Put, Snapshot, unchanged
 from elanus.nodes.cluster.protocol_version import ClusterProtocol, admission
 from elanus.nodes.protocols.contracts import Data, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
-from elanus.nodes.protocols.transport import Transport
+from elanus.nodes.protocols.transport import NotOfferedError, ProcessGoneError, Transport
 
 T = TypeVar("T")
 
 LEASE_S: Final = 15.0
 RETRY_S: Final = 0.5
 ID_ATTEMPTS_MAX: Final = 64
+PORT_PROBE_S: Final = 1.0
 
 PROTOCOLS: Final[dict[str, type]] = {"streaming": Streaming, "query": Query, "data": Data, "proxy": ProxyCache}
 """The RPC protocol that each role serves."""
@@ -121,6 +127,35 @@ class Membership:
         """Start watching the node list, and return once it has been read."""
         self._runtime.tasks.spawn(self._follow(), name="follow nodes")
         await self._listed.wait()
+
+    def start_probing(self, events: Events, is_leading: Callable[[], bool]) -> None:
+        """Probe the ports of the nodes that serve data while `is_leading`, and otherwise only those that refused."""
+
+        async def probe_all() -> None:
+            records = [one for one in self._records.values() if one.role in ("streaming", "query")]
+            if not is_leading():
+                records = [one for one in records if one.node_id not in self._nodes[one.role]]
+            await asyncio.gather(*(self._probe(record, events) for record in records))
+
+        Loop(self._runtime, "ports of nodes", probe_all, LoopSchedule(PORT_PROBE_S), events).start()
+
+    async def _probe(self, record: NodeRecord, events: Events) -> None:
+        node_id, nodes = record.node_id, self._nodes[record.role]
+        if (monitor := self._monitors.get(node_id)) is None:
+            return
+        try:
+            with suppress(NotOfferedError):  # The node runs an older release.
+                await self._runtime.tasks.timeout(PORT_PROBE_S, monitor.ping())
+        except ProcessGoneError as error:
+            if nodes.pop(node_id, None) is not None:
+                events.warning("node.gone", role=record.role, node=node_id, error=error.message)
+                self.peers.changes.notify()
+            return
+        except (ElanusError, TimeoutError):
+            return  # Silence proves nothing; the lease decides.
+        if node_id in self._records and node_id not in nodes:
+            nodes[node_id] = self._transport.connect(record.address, PROTOCOLS[record.role])
+            self.peers.changes.notify()
 
     async def _follow(self) -> None:
         async for step in follow(self._runtime.clock, self._meta, NODES):

@@ -61,6 +61,9 @@ class ProcessMonitor:
             built_rows=self.built_rows(),
         )
 
+    async def ping(self) -> None:
+        """Do nothing: the reply shows that the process is running."""
+
     async def own_slow_queries(self) -> tuple[SlowQuery, ...]:
         return tuple(self.slow_queries)
 

@@ -25,6 +25,10 @@ class NotOfferedError(UnavailableError):
     """The remote process runs a release that does not have this call. Nothing was done."""
 
 
+class ProcessGoneError(UnavailableError):
+    """The remote host refused the connection, or another process listens there now. Nothing was done."""
+
+
 class Transport(Protocol):
     """A process's connection to all other processes."""
 

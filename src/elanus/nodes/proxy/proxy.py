@@ -78,7 +78,7 @@ class Proxy(Frontend, ProxyCache):
         self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
         self._cache = cache = CollectionCache(coordinator, services, runtime.tasks)
         self._admission = CallAdmission(runtime.clock, cache, limits)
-        routes = ShardRouter(runtime.clock, cache, streaming_nodes, retry_timeout_s)
+        routes = ShardRouter(runtime.clock, cache, streaming_nodes, retry_timeout_s, runtime.tasks)
         ids, reader = IdSource(coordinator), Reader(runtime, routes, recall_sampling)
         self.recall = reader.recall
         flusher = Flusher(runtime.clock, coordinator, routes)

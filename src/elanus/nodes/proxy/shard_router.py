@@ -17,8 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
-from typing import Final, TypeVar, cast
+from typing import Final, TypeVar
 
 from elanus.base.errors import (
     Action,
@@ -32,7 +31,7 @@ from elanus.base.errors import (
 )
 from elanus.base.process.memory_budget import MemoryFullError
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.interfaces import Clock
+from elanus.base.runtime.interfaces import Clock, Tasks
 from elanus.model.errors import (
     ChannelNotAvailableError,
     CollectionNotFoundError,
@@ -45,11 +44,9 @@ from elanus.model.errors import (
     SegmentNotFoundError,
     WriteConflictError,
 )
-from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.requests import CollectionRequest
+from elanus.nodes.cluster.replica_choice import Parts, ReplicaChooser
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, Streaming, WriteReply
-from elanus.nodes.protocols.reads import ReadOutcome, ShardReads
-from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry, UnknownPartitionNameError
 
@@ -58,7 +55,6 @@ T = TypeVar("T")
 RETRY_DEADLINE_S: Final = 10.0
 PAUSE_MIN_S: Final = 0.005
 PAUSE_MAX_S: Final = 0.5
-SUSPECT_S: Final = 2.0
 
 NOT_STAMPED: Final = (ChannelNotAvailableError, UnavailableError)
 MOVED: Final = (ChannelNotAvailableError, FencedError, ReplyLostError, SegmentNotFoundError, UnavailableError)
@@ -91,13 +87,13 @@ class ShardRouter:
         cache: CollectionCache,
         nodes: Mapping[int, Streaming],
         retry_timeout_s: float = RETRY_DEADLINE_S,
+        tasks: Tasks | None = None,
     ) -> None:
         self._clock = clock
         self._retry_deadline_s = retry_timeout_s
         self._cache = cache
         self._nodes = nodes
-        self._suspect: dict[int, float] = {}
-        self._round_robin = 0
+        self._replicas = ReplicaChooser(clock, tasks, nodes)
 
     def node(self, shard: ShardRoute) -> Streaming:
         """Return the shard's owner. Raises ChannelNotAvailableError if it has none."""
@@ -106,42 +102,42 @@ class ShardRouter:
             raise ChannelNotAvailableError(shard.vchannel)
         return node
 
-    def readers(self, shards: Sequence[ShardRoute]) -> Sequence[tuple[Streaming, Sequence[int]]]:
-        """Choose a node to read each shard from. Return the nodes, each with the indices of its shards.
+    async def read(
+        self, shards: Sequence[ShardRoute], call: Callable[[Streaming, Sequence[int]], Awaitable[Sequence[T]]]
+    ) -> list[T]:
+        """Read each shard from its owner or a follower, and return the results in the shards' order.
 
-        Reads rotate between the owner and its followers, skipping nodes that failed recently. Raises
-        ChannelNotAvailableError if no node serves a shard.
+        `call` gets a node and the indices of its shards, and returns a result for each. Raises ChannelNotAvailableError
+        if no node serves a shard.
         """
-        positions: dict[int, list[int]] = {}
-        for position, shard in enumerate(shards):
-            positions.setdefault(self._reader_id(shard), []).append(position)
-        has_others = any(shard.followers for shard in shards)
-        return [(self._watch(one) if has_others else self._nodes[one], its) for one, its in positions.items()]
+        candidates = [self._delegators(shard) for shard in shards]
+        chosen: dict[int, list[int]] = {}
+        for index, node_id in enumerate(self._replicas.choose(candidates)):
+            chosen.setdefault(node_id, []).append(index)
 
-    def reader(self, shard: ShardRoute) -> Streaming:
-        """Choose the node for the next read of one shard."""
-        return self.readers((shard,))[0][0]
+        async def call_node(node_id: int, indices: Sequence[int]) -> dict[int, T]:
+            node = self._nodes.get(node_id)
+            if node is None:
+                raise ChannelNotAvailableError(shards[indices[0]].vchannel)
+            return dict(zip(indices, await call(node, indices), strict=True))
 
-    def _reader_id(self, shard: ShardRoute) -> int:
-        there = [one for one in (shard.node_id, *shard.followers) if one in self._nodes]
-        if not there:
+        reads = [
+            self._replicas.read(Parts(node_id, tuple(indices), candidates.__getitem__), call_node, MOVED)
+            for node_id, indices in chosen.items()
+        ]
+        responses = [await reads[0]] if len(reads) == 1 else await asyncio.gather(*reads)
+        results = {index: result for response in responses for part in response for index, result in part.items()}
+        return [results[index] for index in range(len(shards))]
+
+    def _delegators(self, shard: ShardRoute) -> list[int]:
+        node_ids = [one for one in (shard.node_id, *shard.followers) if one in self._nodes]
+        if not node_ids:
             raise ChannelNotAvailableError(shard.vchannel)
-        if len(there) == 1:
-            return there[0]
-        now_s = self._clock.monotonic_s()
-        well = [one for one in there if self._suspect.get(one, 0.0) <= now_s] or there
-        self._round_robin += 1
-        return well[self._round_robin % len(well)]
-
-    def _watch(self, node_id: int) -> Streaming:
-        return cast("Streaming", _MonitoredNode(self._nodes[node_id], partial(self._on_failure, node_id)))
+        return node_ids
 
     async def shortages(self) -> list[str]:
         """Return the distinct reasons why nodes reject writes now."""
         return sorted(set(await asyncio.gather(*[_shortage(node) for node in self._nodes.values()])) - {""})
-
-    def _on_failure(self, node_id: int) -> None:
-        self._suspect[node_id] = self._clock.monotonic_s() + SUSPECT_S
 
     def retries(self) -> Retries:
         """Return the backoff state for one call."""
@@ -234,35 +230,6 @@ class ShardRouter:
             return await self.node(shard).write(write)
         except ElanusError as error:
             return error
-
-
-class _MonitoredNode:
-    """Wraps a node's reads, reporting failures that another node might not have."""
-
-    def __init__(self, node: Streaming, failed: Callable[[], None]) -> None:
-        self._node = node
-        self._failed = failed
-
-    async def search(self, read: ShardRead) -> Hits:
-        return await self._watch(self._node.search(read))
-
-    async def query(self, read: ShardRead) -> QueryResult:
-        return await self._watch(self._node.query(read))
-
-    async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
-        responses = await self._watch(self._node.read_shards(reads))
-        if any(isinstance(one, MOVED) for one in responses):
-            self._failed()
-        return responses
-
-    async def _watch(self, call: Awaitable[T]) -> T:
-        try:
-            return await call
-        except NotOfferedError:
-            raise
-        except MOVED:
-            self._failed()
-            raise
 
 
 class Retries:

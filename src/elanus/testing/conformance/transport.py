@@ -22,7 +22,7 @@ from elanus.base.errors import Action, ElanusError, ReplyLostError, UnavailableE
 from elanus.model.columns import Batch, Column
 from elanus.model.errors import BadParameterError, CollectionNotFoundError, DeletesBehindError
 from elanus.nodes.protocols.call_traits import reads
-from elanus.nodes.protocols.transport import Transport
+from elanus.nodes.protocols.transport import ProcessGoneError, Transport
 
 T = TypeVar("T")
 
@@ -216,6 +216,7 @@ async def a_member_that_left_was_not_reached(network: Network) -> None:
     for _ in range(3):
         error = await raised(postman.wait(0.0))
         assert isinstance(error, UnavailableError), repr(error)
+    assert isinstance(error, ProcessGoneError), repr(error)
     assert desk.begun == 1
     await _close(client)
 

@@ -12,6 +12,7 @@ from typing import Any, TypeVar, cast
 from elanus.base.errors import ElanusError, ReplyLostError, UnavailableError
 from elanus.base.runtime.interfaces import Job, Tasks
 from elanus.nodes.protocols.codec import RoleCall, methods, through_codec
+from elanus.nodes.protocols.transport import ProcessGoneError
 
 T = TypeVar("T")
 
@@ -94,7 +95,9 @@ class MemoryTransport:
 
     def _reach(self, address: str, protocol: type) -> MemoryTransport:
         there = self._network.listening.get(address)
-        if there is None or protocol not in there.offered or self._network.is_cut(self.name, there.name):
+        if there is None:
+            raise ProcessGoneError(f"{address} cannot be reached")
+        if protocol not in there.offered or self._network.is_cut(self.name, there.name):
             raise UnavailableError(f"{address} cannot be reached")
         return there
 

@@ -22,6 +22,7 @@ from typing import Any, Final, TypeVar, cast
 from elanus.base.errors import ElanusError, InvariantError, ReplyLostError, UnavailableError
 from elanus.nodes.protocols.call_traits import Effect
 from elanus.nodes.protocols.codec import RoleCall, decode_error, encode_error, methods
+from elanus.nodes.protocols.transport import ProcessGoneError
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.loop import Incarnation, State, current_incarnation
 from elanus.testing.sim.trace import Trace
@@ -193,7 +194,7 @@ class Network:
             self._loop.call_later(LATENCY_S_MAX, call.cancel, context=server.incarnation.context)
 
     def _refuse(self, call: _Call, why: str) -> None:
-        self._loop.call_later(LATENCY_S_MAX, call.fail, UnavailableError(why), context=call.incarnation.context)
+        self._loop.call_later(LATENCY_S_MAX, call.fail, ProcessGoneError(why), context=call.incarnation.context)
 
     def _request(self, call: _Call, number: int, name: str, request: bytes, address: str) -> None:
         endpoint = call.server

@@ -18,8 +18,6 @@ from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.proxy.shard_router import ShardRouter
 
 P = TypeVar("P", Hits, QueryResult)
-Nodes = Sequence[tuple[Streaming, Sequence[int]]]
-"""Nodes, each with the indices of the shards to read from it."""
 
 
 class ShardFanOut:
@@ -60,36 +58,28 @@ class ShardFanOut:
         self, shards: Sequence[ShardRoute], reads: Sequence[ShardRead], kind: type[P], timestamps: Sequence[int]
     ) -> list[Sequence[P]]:
         """Send all of a shard's reads to one node, since others may not have reached the first result's timestamp."""
-        nodes = self._routes.readers(shards)
         timestamps = timestamps or [reads[0].at_timestamp] * len(shards)
-        first = await _read_all(nodes, shards, reads[0], timestamps, kind)
-        if len(reads) == 1:
-            return [[response] for response in first]
-        timestamps = [response.read_timestamp for response in first]
-        further = await asyncio.gather(*[_read_all(nodes, shards, read, timestamps, kind) for read in reads[1:]])
-        return list(zip(first, *further, strict=True))
+
+        async def read_at(node: Streaming, positions: Sequence[int]) -> Sequence[Sequence[P]]:
+            vchannels = tuple(shards[position].vchannel for position in positions)
+            first = await _read_all(node, vchannels, reads[0], tuple(timestamps[one] for one in positions), kind)
+            if len(reads) == 1:
+                return [[response] for response in first]
+            pinned = tuple(response.read_timestamp for response in first)
+            further = await asyncio.gather(*[_read_all(node, vchannels, read, pinned, kind) for read in reads[1:]])
+            return list(zip(first, *further, strict=True))
+
+        return await self._routes.read(shards, read_at)
 
 
 async def _read_all(
-    nodes: Nodes, shards: Sequence[ShardRoute], read: ShardRead, timestamps: Sequence[int], kind: type[P]
+    node: Streaming, vchannels: tuple[str, ...], read: ShardRead, timestamps: tuple[int, ...], kind: type[P]
 ) -> list[P]:
     """Return each shard's result for the read, at its timestamp in `timestamps`."""
-    found: dict[int, ReadOutcome] = {}
-
-    async def call(node: Streaming, positions: Sequence[int]) -> None:
-        vchannels = tuple(shards[position].vchannel for position in positions)
-        own = ShardReads(
-            read=read, vchannels=vchannels, at_timestamps=tuple(timestamps[position] for position in positions)
-        )
-        with stage("call") as span:
-            responses = await (_call_node(node, own) if span is None else _call_node_profiled(node, own, span))
-        found.update(zip(positions, responses, strict=True))
-
-    if len(nodes) == 1:
-        await call(*nodes[0])
-    else:
-        await asyncio.gather(*[call(node, positions) for node, positions in nodes])
-    return [_result_or_raise(found[position], kind) for position in range(len(shards))]
+    reads = ShardReads(read=read, vchannels=vchannels, at_timestamps=timestamps)
+    with stage("call") as span:
+        responses = await (_call_node(node, reads) if span is None else _call_node_profiled(node, reads, span))
+    return [_result_or_raise(response, kind) for response in responses]
 
 
 async def _call_node(node: Streaming, reads: ShardReads) -> Sequence[ReadOutcome]:

@@ -1,0 +1,182 @@
+"""Chooses among the nodes that can serve a read, and hedges a read that is late.
+
+Proxies use it for the delegators of a shard, and delegators for the query nodes of a segment.
+
+*Choice.* A node's cost is its recent latency times its calls in flight, this one included. Requests rotate over the
+nodes that cost less than `SIMILAR` times the cheapest. A latency fades while a node is not called, so that a node that
+was slow is tried again.
+
+*Hedging.* A call that takes `LATE` times the usual latency is also sent to other nodes, and the first result counts. At
+most `HEDGE_SHARE` of the calls are hedged, so an overloaded cluster gets little extra work. A node that failed or was
+overtaken by a hedge is *suspect* until it responds again: it is avoided for a while, and its calls are hedged for free.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
+
+from elanus.base.runtime.interfaces import Clock, Tasks
+from elanus.base.runtime.race import hedge
+from elanus.base.telemetry.metrics import METRICS
+
+T = TypeVar("T")
+
+SIMILAR: Final = 2.0
+LATENCY_S_MIN: Final = 0.002
+"""Differences below this are noise."""
+HALF_LIFE_S: Final = 2.0
+SMOOTHING: Final = 0.125
+LATE: Final = 3.0
+HEDGE_DELAY_S_MIN: Final = 0.02
+FIRST_LATENCY_S: Final = 0.05
+"""The usual latency until one is measured."""
+HEDGE_SHARE: Final = 0.05
+HEDGE_BURST: Final = 10.0
+AVOID_S: Final = 2.0
+
+_HEDGES: Final = METRICS.counter(
+    "elanus_hedged_reads_total", "Internal reads that were late, and were sent to another replica too."
+)
+
+
+@dataclass(slots=True)
+class _NodeLoad:
+    in_flight: int = 0
+    latency_s: float = 0.0
+    measured_s: float = 0.0
+    is_suspect: bool = False
+    avoided_until_s: float = float("-inf")
+
+    def recent_latency_s(self, now_s: float) -> float:
+        return float(self.latency_s * 0.5 ** (max(0.0, now_s - self.measured_s) / HALF_LIFE_S))
+
+    def cost(self, now_s: float) -> float:
+        return (self.in_flight + 1) * max(LATENCY_S_MIN, self.recent_latency_s(now_s))
+
+
+class Parts(NamedTuple):
+    """The shards or segments that one node is asked for, and the nodes that could serve each of them."""
+
+    node_id: int
+    ids: tuple[int, ...]
+    nodes_of: Callable[[int], Sequence[int]]
+
+
+class ReplicaChooser:
+    """Tracks one process's calls to the `members` of a role. Without `tasks`, nothing is hedged."""
+
+    def __init__(self, clock: Clock, tasks: Tasks | None, members: Collection[int]) -> None:
+        self._clock = clock
+        self._tasks = tasks
+        self._members = members
+        self._loads: dict[int, _NodeLoad] = {}
+        self._turn = 0
+        self._usual_s = 0.0
+        self._hedges_left = HEDGE_BURST
+
+    def choose(self, candidates: Sequence[Sequence[int]]) -> list[int]:
+        """Return a node for each part of one request, from that part's candidates. Parts share nodes if they can."""
+        if all(len(nodes) == 1 for nodes in candidates):
+            return [nodes[0] for nodes in candidates]
+        self._turn += 1
+        rank = self._rank({node_id for nodes in candidates for node_id in nodes})
+        return [min(nodes, key=rank.__getitem__) for nodes in candidates]
+
+    def _rank(self, node_ids: Iterable[int]) -> dict[int, int]:
+        """Number the nodes, best first."""
+        now_s = self._clock.monotonic_s()
+        keys = {}
+        for node_id in sorted(node_ids):
+            load = self._loads.get(node_id) or _NodeLoad()
+            keys[node_id] = (node_id not in self._members, now_s < load.avoided_until_s, load.cost(now_s))
+        is_gone, is_avoided, cost = min(keys.values())
+        best = [node_id for node_id, key in keys.items() if key < (is_gone, is_avoided, SIMILAR * cost)]
+        first = self._turn % len(best)
+        others = sorted(keys.keys() - best, key=lambda node_id: (keys[node_id], node_id))
+        return {node_id: rank for rank, node_id in enumerate((*best[first:], *best[:first], *others))}
+
+    async def read(
+        self,
+        parts: Parts,
+        call: Callable[[int, tuple[int, ...]], Awaitable[T]],
+        retriable: tuple[type[Exception], ...],
+    ) -> list[T]:
+        """Return the result of `call` for the parts, or the results of calls that divide them among other nodes.
+
+        Other nodes are called if the chosen one is late or raises a `retriable` error. `call` must be read-only.
+        """
+        node_id, ids, nodes_of = parts
+        if len(nodes_of(ids[0])) == 1:
+            return [await call(node_id, ids)]
+        load = self._load(node_id)
+
+        async def at_chosen() -> list[T]:
+            return [await self._measure(node_id, partial(call, node_id, ids), retriable)]
+
+        async def at_others() -> list[T]:
+            calls = [self._measure(one, partial(call, one, its), retriable) for one, its in self._divide(parts).items()]
+            results = await asyncio.gather(*calls)
+            self._suspect(load)
+            return results
+
+        if self._tasks is None:
+            return await at_chosen()
+        self._hedges_left = min(HEDGE_BURST, self._hedges_left + HEDGE_SHARE)
+        delay_s = max(HEDGE_DELAY_S_MIN, LATE * (self._usual_s or FIRST_LATENCY_S))
+        return await hedge(self._tasks, (at_chosen, at_others), delay_s, retriable, partial(self._may_hedge, load))
+
+    def _divide(self, parts: Parts) -> dict[int, tuple[int, ...]]:
+        """Assign the parts to other nodes. A part that no other node has stays."""
+        others = [[one for one in parts.nodes_of(id_) if one != parts.node_id] or [parts.node_id] for id_ in parts.ids]
+        rank = self._rank({node_id for nodes in others for node_id in nodes})
+        by_node: dict[int, list[int]] = {}
+        for id_, nodes in zip(parts.ids, others, strict=True):
+            by_node.setdefault(min(nodes, key=rank.__getitem__), []).append(id_)
+        return {node_id: tuple(ids) for node_id, ids in by_node.items()}
+
+    def _may_hedge(self, load: _NodeLoad) -> bool:
+        if not load.is_suspect:
+            if self._hedges_left < 1:
+                return False
+            self._hedges_left -= 1
+        _HEDGES.of().inc()
+        return True
+
+    async def _measure(
+        self, node_id: int, call: Callable[[], Awaitable[T]], retriable: tuple[type[Exception], ...]
+    ) -> T:
+        load, begun_s = self._load(node_id), self._clock.monotonic_s()
+        load.in_flight += 1
+        try:
+            result = await call()
+        except retriable:
+            self._suspect(load)
+            raise
+        except asyncio.CancelledError:
+            now_s = self._clock.monotonic_s()  # The call would have taken at least this long.
+            load.latency_s, load.measured_s = max(load.recent_latency_s(now_s), now_s - begun_s), now_s
+            raise
+        finally:
+            load.in_flight -= 1
+        now_s = self._clock.monotonic_s()
+        load.latency_s, load.measured_s = _smooth(load.recent_latency_s(now_s), now_s - begun_s), now_s
+        load.is_suspect = False
+        self._usual_s = _smooth(self._usual_s, now_s - begun_s)
+        return result
+
+    def _suspect(self, load: _NodeLoad) -> None:
+        load.is_suspect, load.avoided_until_s = True, self._clock.monotonic_s() + AVOID_S
+
+    def _load(self, node_id: int) -> _NodeLoad:
+        if node_id not in self._loads:
+            self._loads = {one: load for one, load in self._loads.items() if one in self._members}
+            self._loads[node_id] = _NodeLoad()
+        return self._loads[node_id]
+
+
+def _smooth(average: float, sample: float) -> float:
+    return average + SMOOTHING * (sample - average) if average else sample

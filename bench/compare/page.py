@@ -85,9 +85,9 @@ def ratios(report: Report) -> str:
     return f"{_table(rows)}\n\nMeasured on build {_build(report)}."
 
 
-def put(page: Path, text: str) -> None:
-    """Replace the text between the page's two marker comments."""
-    begin, end = "<!-- python -m bench --docs -->", "<!-- end -->"
+def put(page: Path, text: str, command: str = "python -m bench --docs") -> None:
+    """Replace the text between the page's two marker comments, of which the first names the command."""
+    begin, end = f"<!-- {command} -->", "<!-- end -->"
     before = page.read_text()
     after, positions = re.subn(f"{begin}.*?{end}", lambda _: f"{begin}\n{text}\n{end}", before, flags=re.DOTALL)
     if positions != 1:

@@ -5,12 +5,17 @@ A search that guarantees recall under a filter has to know which case it is in. 
 with increasing `ef` or `nprobe` (the "effort") until recall@`rank` reaches `RECALL`, and stores these calibration
 points in the index file.
 
-Real queries are not available, so two synthetic kinds are used and the harder one counts. *Leave-one-out* queries are
-stored rows whose own hit is ignored. They fall among IVF lists as real queries do, but a graph leads straight to them.
-*Perturbed* queries are rows moved towards other rows by nearly the distance to their nearest neighbour, so no edge
-leads to them and their neighbours are no longer each other's neighbours. (With a smaller shift they stay so close to a
-stored row that `ef` 10 finds nearly all their neighbours, where real queries get a recall of 0.87. Measured on 60k x
-384 embeddings of Debian package descriptions.)
+Real queries are not available, so several synthetic kinds are used and the hardest counts:
+
+- *Leave-one-out* queries are stored rows whose own hit is ignored. They fall among IVF lists as real queries do, but a
+  graph leads straight to them.
+- *Perturbed* queries are rows moved by the distance to their nearest neighbour, in a random direction with the data's
+  covariance, so that no edge leads to them. On Gaussian data they are as hard as real queries, and on embeddings
+  somewhat harder. Near-duplicates do not count as neighbours, since a real query is not one of them.
+- *Centred* queries are perturbed ones without the rows' common offset (`offset_of`), as signed weights of positive
+  features are. Only an inner product has them.
+
+Queries that are unlike all of these are left to `nodes.proxy.recall`, which measures real ones.
 
 A quantized index ranks rows only approximately. For it the build also measures how many top candidates by quantized
 score contain the true `rank` nearest rows. If even the largest of `WIDTH_FACTORS` is not enough, the point records that
@@ -20,6 +25,7 @@ the index cannot guarantee recall.
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -30,18 +36,18 @@ import numpy as np
 
 from elanus.base.runtime.core_reservation import LONG_WORK
 from elanus.base.runtime.thread_pools import run_in_threads
-from elanus.index.contract import BestRows, Floats, Rows
+from elanus.index.contract import BestRows, Bools, Floats, Rows
+from elanus.index.duplicates import find_originals
 from elanus.index.file import Effort
-from elanus.index.scan.brute_force import search_exact
+from elanus.index.scan.brute_force import score_all, search_exact
 from elanus.index.scan.faiss_kernels import thread_limit, threads_set
-from elanus.index.vectors import Vectors
+from elanus.index.vectors import Vectors, normalize
 from elanus.model.types import Metric
 
 POINTS_VERSION: Final = 2
 """The file format version (`contract.IndexType.file_version`) of all index types that store calibration points.
 
-Increase it when the measurement changes: optimistic points in older files would break the recall guarantee, so those
-files are rebuilt.
+Increasing it has every index rebuilt. A better measurement needs no new version: older files keep their points.
 """
 RECALL: Final = 0.95
 """The recall guaranteed for filtered searches."""
@@ -53,15 +59,21 @@ RANKS: Final = (10, 30, 100)
 WIDTH_FACTORS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
 WIDTHS_TRIED: Final = (3, 6, 12)
 """Indexes into `WIDTH_FACTORS`: the largest factor of the first attempt and of each retry."""
+SCAN_EFFORT_SHARE: Final = 0.25
+"""A graph search whose candidate list holds more than this share of the rows is slower than a scan, and not tried."""
 SAMPLE_QUERIES: Final = 128
 """Number of sample queries of each kind."""
-SHIFT: Final = np.float32(0.8)
-"""A sample's shift, as a fraction of the distance to its nearest neighbour.
-
-A full shift is harder than real queries.
-"""
-SHIFT_MIN, SHIFT_MAX = np.float32(0.2), np.float32(0.5)
-"""Bounds on the shift, as fractions of the distance to the other row."""
+SPREAD_ROWS: Final = 1024
+"""The rows that estimate the data's mean and covariance."""
+SAMPLE_SEED: Final = 1905
+DUPLICATE_SQUARE_SHARE: Final = 0.1
+"""A neighbour is a near-duplicate if its squared distance is below this share of that of the last of `RANKS`."""
+OFFSET_SQUARE_SHARE: Final = 0.05
+"""An offset matters if its square exceeds this share of the rows' total variance."""
+NORM_SQUARE_RATIO: Final = 1.05
+"""Rows count as normalized if the outer deciles of their squared norms are within this ratio."""
+TIE_TOLERANCE: Final = 2e-6
+"""Scores that differ by less than this share are tied: two kernels may round them in either order."""
 
 
 Search: TypeAlias = Callable[[np.ndarray, int, int], BestRows]
@@ -73,12 +85,47 @@ class Sample:
     """Calibration queries and their ground truth.
 
     `queries` has shape (q, ...). `own` (q,) is the stored row that each query equals, or -1. `truths` maps a rank to
-    each query's true nearest rows excluding its own, with shape (q, rank).
+    each query's true nearest rows excluding its own, with shape (q, rank). `kinds` (q,) numbers the kinds of queries;
+    None: those with and those without a row of their own.
     """
 
     queries: np.ndarray
     own: Rows
     truths: Mapping[int, Rows]
+    kinds: Rows | None = None
+
+    def locate_truth(self, found: Rows, rank: int) -> Rows:
+        """Return the positions (q, rank) of the true rows within `found` (q, width); `width` for a missing row."""
+        return _ranks_of_truth(found, self.truths[rank])
+
+    def bound_recall(self, is_found: Bools) -> float:
+        """Return the recall of the hardest kind of query, minus one standard error. `is_found` has shape (q, rank).
+
+        If a few queries miss everything, as with IVF, the sample is less certain than if all queries miss a little.
+        """
+        kinds, recalls = self.own < 0 if self.kinds is None else self.kinds, is_found.mean(axis=1)
+        groups = (recalls[kinds == kind] for kind in np.unique(kinds))
+        return min(float(group.mean() - group.std() / math.sqrt(len(group))) for group in groups)
+
+
+@dataclass(frozen=True, kw_only=True)
+class _DenseSample(Sample):
+    """A sample in which a row counts as true if it ties with one. `scores` are those of the nearest rows."""
+
+    column: Vectors
+    metric: Metric
+    scores: Floats
+
+    def locate_truth(self, found: Rows, rank: int) -> Rows:
+        positions, sign = super().locate_truth(found, rank), 1 if self.metric.larger_is_better else -1
+        last = sign * self.scores[:, rank - 1]
+        least = last - TIE_TOLERANCE * np.abs(last)
+        for line in np.flatnonzero(sign * self.scores[:, rank] >= least):
+            present = np.flatnonzero(found[line] >= 0)
+            scores = score_all(self.column, self.queries[line], self.metric, found[line, present])
+            good = present[sign * scores >= least[line]][:rank]
+            positions[line] = np.pad(good, (0, rank - len(good)), constant_values=found.shape[1])
+        return positions
 
 
 def build_sample(
@@ -94,10 +141,14 @@ def build_sample(
 
 def without_own_row(found: Rows, own: Rows) -> Rows:
     """Remove `own` from each line of `found` (q, n + 1), or the last entry if it is absent. Returns shape (q, n)."""
-    left_out = (found == own[:, None]) & (own >= 0)[:, None]
-    left_out[~left_out.any(axis=1), -1] = True
-    rest: Rows = found[~left_out].reshape(len(found), -1)
+    rest: Rows = found[_is_other_row(found, own)].reshape(len(found), -1)
     return rest
+
+
+def _is_other_row(found: Rows, own: Rows) -> Bools:
+    is_own = (found == own[:, None]) & (own >= 0)[:, None]
+    is_own[~is_own.any(axis=1), -1] = True
+    return np.asarray(~is_own)
 
 
 def recall(found: Rows, truth: Rows) -> float:
@@ -126,20 +177,59 @@ def sample_rows(count: int) -> tuple[Rows, Rows]:
 
 
 def sample_dense(vectors: Floats, metric: Metric) -> Sample:
-    """Build leave-one-out and perturbed queries from vectors of shape (n, dim)."""
-    rows, sampled = sample_rows(len(vectors))
-    column = Vectors(vectors)
-    left_out, towards = vectors[rows], vectors[sampled] - vectors[rows]
-    squares = search_exact(column, left_out, 2, Metric.L2).scores[:, 1]
-    ways = np.einsum("ij,ij->i", towards, towards)
-    shifts = np.sqrt(np.divide(squares, ways, out=np.zeros_like(ways), where=ways > 0))
-    moved = left_out + towards * np.clip(SHIFT * shifts, SHIFT_MIN, SHIFT_MAX)[:, None]
-    queries = np.concatenate((left_out, moved)).astype(np.float32)
+    """Build the synthetic queries for vectors of shape (n, dim), and find their true neighbours."""
+    column, rows = Vectors(vectors), sample_rows(len(vectors))[0]
+    if len(vectors) <= RANKS[0]:
+        return Sample(vectors[rows], rows, {})
+    rows = rows[np.unique(find_originals(vectors[rows]))]  # A frequent vector would be a frequent, easy query.
+    kinds = [vectors[rows], _perturb(column, rows)]
+    if (offset := offset_of(vectors, metric)) is not None:
+        kinds.append(kinds[-1] - offset)
+    queries = np.concatenate(kinds).astype(np.float32)
+    own = np.concatenate((rows, np.full(len(queries) - len(rows), -1)))
+    nearest = search_exact(column, queries, RANKS[-1] + 2, metric)
+    is_other = _is_other_row(nearest.rows, own)
+    scores, truth = nearest.scores[is_other].reshape(len(own), -1), nearest.rows[is_other].reshape(len(own), -1)
+    truths = {rank: truth[:, :rank] for rank in RANKS if rank < len(vectors)}
+    numbers = np.arange(len(queries)) // len(rows)
+    return _DenseSample(queries, own, truths, numbers, column=column, metric=metric, scores=scores)
 
-    def exactly(queries: np.ndarray, k: int) -> BestRows:
-        return search_exact(column, queries, k, metric)
 
-    return build_sample(queries, np.concatenate((rows, np.full(len(rows), -1))), exactly, len(vectors))
+def offset_of(vectors: Floats, metric: Metric) -> Floats | None:
+    """Return the rows' mean (dim,) if it decides which rows have large inner products with each other, else None.
+
+    It does not for normalized rows, which an inner product ranks as a distance does.
+    """
+    if metric is not Metric.IP or not len(vectors):
+        return None
+    spread = _spread(vectors)
+    mean, squares = spread.mean(axis=0), np.einsum("ij,ij->i", spread, spread)
+    (low, high), square = np.quantile(squares, (0.1, 0.9)), float(mean @ mean)
+    matters = high > NORM_SQUARE_RATIO * low and square > OFFSET_SQUARE_SHARE * (squares.mean() - square)
+    return mean.astype(np.float32) if matters else None
+
+
+def _spread(vectors: Floats) -> np.ndarray:
+    """Return random rows as float64. Evenly spaced ones could all be copies of one."""
+    count = min(SPREAD_ROWS, len(vectors))
+    rows = np.random.default_rng(SAMPLE_SEED).choice(len(vectors), count, replace=False)
+    return np.asarray(vectors[np.sort(rows)], np.float64)
+
+
+def _perturb(column: Vectors, rows: Rows) -> Floats:
+    """Turn each of these rows about the data's mean, until it has moved as far as its nearest neighbour is."""
+    anchors, spread = column.take(rows), _spread(column.values)
+    squares = search_exact(column, anchors, min(len(column), RANKS[-1] + 1), Metric.L2).scores
+    neighbours = (squares > DUPLICATE_SQUARE_SHARE * squares[:, -1:]).argmax(axis=1)
+    mean = spread.mean(axis=0)
+    signs = np.random.default_rng(SAMPLE_SEED).choice(np.array([-1, 1], np.float32), (len(rows), len(spread)))
+    directions = normalize(signs @ normalize((spread - mean).astype(np.float32)))
+    centred = anchors - mean
+    radii = np.linalg.norm(centred, axis=1)
+    moved = np.divide(squares[np.arange(len(rows)), neighbours], radii**2, out=np.zeros_like(radii), where=radii > 0)
+    cosines = np.clip(1 - moved / 2, 0, 1)
+    turned = cosines[:, None] * centred + (np.sqrt(1 - cosines**2) * radii)[:, None] * directions
+    return np.asarray(mean + turned, np.float32)
 
 
 def in_threads(search: Search, threads: int) -> Search:
@@ -164,54 +254,76 @@ def calibrate(
     sample: Sample,
     ladder: Callable[[int], Sequence[int]],
     coded_rows: int = 0,
+    scan_effort: int = 0,
 ) -> tuple[Effort, ...]:
     """Measure one calibration point per rank.
 
-    `search(queries, k, effort)` searches the index. `ladder(rank)` gives the efforts to try in ascending order; the
-    last is used if none is enough. `coded_rows` is the row count of a quantized index, or 0 if scores are exact.
+    `search(queries, k, effort)` searches the index. `ladder(rank)` gives the efforts to try in ascending order. If none
+    is enough, the point gets the last one, or a graph's `scan_effort`: its row count, so that the planner scans.
+    `coded_rows` is the row count of a quantized index, or 0 if scores are exact.
 
-    If all ranks share one ladder, as with IVF, the effort is independent of the number of results. The largest rank
-    then runs first and the others reuse its results.
+    If all ranks share one ladder, as with binary IVF, the effort is independent of the number of results. The
+    largest rank then runs first and the others reuse its results.
     """
     is_shared = ladder(RANKS[0]) == ladder(RANKS[-1])
     responses: dict[int, Rows] = {}
 
-    def run_search(k: int, effort: int) -> Rows:
+    def locate(rank: int, k: int, effort: int) -> Rows:
         found = responses.get(effort)
         if found is None or found.shape[1] <= k or not (is_shared or found.shape[1] == k + 1):
-            with threads_set(LONG_WORK.share(thread_limit())):
-                responses[effort] = found = search(sample.queries, k + 1, effort).rows
-        return without_own_row(found[:, : k + 1], sample.own)
+            responses[effort] = found = _search_sample(search, sample, k, effort)
+        return sample.locate_truth(without_own_row(found[:, : k + 1], sample.own), rank)
+
+    def recall_at(rank: int, k: int, effort: int) -> float:
+        return sample.bound_recall(locate(rank, k, effort) < k)
 
     points = []
     for rank in sorted(sample.truths, reverse=True):
-        truth = sample.truths[rank]
-        width = _width(run_search, truth, ladder(rank), coded_rows) if coded_rows else rank
+        width = _width(partial(locate, rank), rank, ladder(rank), coded_rows) if coded_rows else rank
         steps = ladder(width)
         if width > coded_rows > 0:
             points.append(Effort(rank, steps[-1], width))
             continue
-        effort = _lowest_sufficient_effort(steps, partial(_recall_lower_bound, run_search, width, truth, sample.own))
+        if scan_effort:
+            steps = [steps[0], *(step for step in steps[1:] if step <= SCAN_EFFORT_SHARE * scan_effort)]
+        effort = _lowest_sufficient_effort(steps, partial(recall_at, rank, width)) or max(steps[-1], scan_effort)
         points.append(Effort(rank, effort, width if coded_rows else 0))
     return tuple(reversed(points))
 
 
-def _recall_lower_bound(search: Callable[[int, int], Rows], width: int, truth: Rows, own: Rows, effort: int) -> float:
-    """Return the recall of the harder kind of query, minus one standard error.
+def calibrate_probes(search: Search, sample: Sample, probes: Rows, coded_rows: int) -> tuple[Effort, ...]:
+    """Calibrate an IVF index like `calibrate`, but with about one search, or with none if its scores are exact.
 
-    If a few queries miss everything, as with IVF, the sample is less certain than if all queries miss a little.
+    `probes` (q, largest rank) is the nprobe from which each query reaches the list of each of its true rows. A row is
+    found if its list is reached and it is among the candidates, and fewer lists only move it up among those.
     """
-    found = search(width, effort)
-    worst = 1.0
-    for kind in (own >= 0, own < 0):
-        if kind.any():
-            shares = (_ranks_of_truth(found[kind], truth[kind]) < found.shape[1]).mean(axis=1)
-            worst = min(worst, float(shares.mean() - shares.std() / math.sqrt(len(shares))))
-    return worst
+    nprobe_max, points = int(probes.max()), []
+    found = np.empty((len(probes), 0), np.int64)
+
+    def locate(rank: int, k: int, _effort: int) -> Rows:
+        nonlocal found
+        if found.shape[1] < k:
+            found = without_own_row(_search_sample(search, sample, k, nprobe_max), sample.own)
+        return sample.locate_truth(found[:, :k], rank)
+
+    def recall_at(is_candidate: Bools, nprobe: int) -> float:
+        return sample.bound_recall(is_candidate & (probes[:, : is_candidate.shape[1]] <= nprobe))
+
+    for rank in sorted(sample.truths, reverse=True):
+        width = _width(partial(locate, rank), rank, [coded_rows], coded_rows) if coded_rows else 0
+        is_candidate = locate(rank, width, 0) < width if 0 < width <= coded_rows else np.ones((len(probes), rank), bool)
+        points.append(Effort(rank, bisect_left(range(nprobe_max), RECALL, key=partial(recall_at, is_candidate)), width))
+    return tuple(reversed(points))
 
 
-def _lowest_sufficient_effort(steps: Sequence[int], measured: Callable[[int], float]) -> int:
-    """Return the lowest effort that reaches `RECALL`, interpolated between steps, or the last step if none does."""
+def _search_sample(search: Search, sample: Sample, k: int, effort: int) -> Rows:
+    """Return k + 1 rows for each query, of which one may be its own."""
+    with threads_set(LONG_WORK.share(thread_limit())):
+        return search(sample.queries, k + 1, effort).rows
+
+
+def _lowest_sufficient_effort(steps: Sequence[int], measured: Callable[[int], float]) -> int | None:
+    """Return the lowest effort that reaches `RECALL`, interpolated between steps, or None if no step does."""
     before, reached_before = steps[0], 0.0
     for step in steps:
         reached = measured(step)
@@ -219,22 +331,22 @@ def _lowest_sufficient_effort(steps: Sequence[int], measured: Callable[[int], fl
             share = (RECALL - reached_before) / (reached - reached_before)
             return math.ceil(before * math.pow(step / before, share))
         before, reached_before = step, reached
-    return steps[-1]
+    return None
 
 
-def _width(search: Callable[[int, int], Rows], truth: Rows, efforts: Sequence[int], row_count: int) -> int:
+def _width(locate: Callable[[int, int], Rows], rank: int, efforts: Sequence[int], row_count: int) -> int:
     """Return how many top candidates by quantized score contain the true rows; above `row_count` if none suffices.
 
-    A graph's effort is the size of its candidate list. So low efforts can test the small widths in a fraction of the
-    time, and are usually conclusive.
+    `locate(k, effort)` gives the true rows' positions among k candidates. A graph's effort is the size of its candidate
+    list. So low efforts can test the small widths in a fraction of the time, and are usually conclusive.
     """
-    widths = [min(row_count, math.ceil(int(truth.shape[1]) * factor)) for factor in WIDTH_FACTORS]
+    widths = [min(row_count, math.ceil(rank * factor)) for factor in WIDTH_FACTORS]
     last = len(widths) - 1
     for at in WIDTHS_TRIED:
         widest, effort = widths[at], min(row_count, efforts[at * (len(efforts) - 1) // last])
         if effort < widest and at < last:
             continue
-        positions = _ranks_of_truth(search(widest, effort), truth)
+        positions = locate(widest, effort)
         enough = (width for width in widths if width <= widest and float((positions < width).mean()) >= WIDTH_RECALL)
         if (found := next(enough, None)) is not None:
             return found

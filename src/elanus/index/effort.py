@@ -16,6 +16,8 @@ BACKGROUND: Final = "background"
 """An internal search parameter that marks a measurement, for which no client waits."""
 EXHAUSTIVE_TYPES: Final = ("FLAT", "BIN_FLAT")
 """The index types that compare a query with every row."""
+CALIBRATED_TYPES: Final = ("AUTOINDEX", "HNSW", "DISKANN")
+"""The index types whose default parameters reach `calibrate.RECALL`. The others default to Milvus's fixed values."""
 _WIDENING: Final = ("ef", "nprobe", "search_list")
 _RESCORING: Final = ("refine_k", "reorder_k")
 _APPROXIMATING: Final = frozenset((*_WIDENING, *_RESCORING, "search_list_size", "drop_ratio_search"))
@@ -38,8 +40,7 @@ def plan_search(
     """Plan like `planner.plan_vector_search`, for a search that may have the parameters `EFFORT` and `BACKGROUND`."""
     params = request.params
     if BACKGROUND in params and params.get(EXACT) and not isinstance(index, ExactIndex):
-        # The graph kernel's scan does not page in the vectors. Other scans of an index's codes would load a compiler,
-        # which a measurement is not worth.
+        # The graph kernel's own scores are good enough for a measurement, and do not page in the vectors.
         by_kernel = None if "radius" in params else plan_kernel(index, vectors, request, mask)
         return by_kernel or plan_vector_search(None, vectors, request, mask)
     if index is None or EFFORT not in params:

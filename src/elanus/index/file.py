@@ -114,6 +114,17 @@ def write_with_refine_vectors(codes: Any, vectors: Floats, trailer: Trailer) -> 
     )
 
 
+def append_array(
+    file: Sequence[memoryview], name: str, array: npt.NDArray[Any], trailer: Trailer
+) -> Sequence[memoryview]:
+    """Insert a section for `read_array` before the trailer of a faiss index's file. faiss does not read that far."""
+    size = sum(part.nbytes for part in file[:-1])
+    padding = -size % array.itemsize
+    sections = {name: Section(array.dtype.str, array.shape, size + padding)}
+    body = [*file[:-1], memoryview(bytes(padding)), array.view(np.uint8).data]
+    return write_parts(body, msgspec.structs.replace(trailer, sections=sections))
+
+
 def _flat(vectors: Floats, metric: int) -> list[memoryview]:
     """Return the bytes that faiss would write for an `IndexFlat` of these vectors."""
     faiss = library()

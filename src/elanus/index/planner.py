@@ -43,6 +43,7 @@ from elanus.index.inverted_index.sparse_index import as_scored
 from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, KernelSearchable, Widths
 from elanus.index.profiling import SCAN, SQ8_SCAN, note_index_search, note_scan
 from elanus.index.scan.brute_force import (
+    are_apart,
     best_among,
     best_of,
     cost_us,
@@ -53,7 +54,6 @@ from elanus.index.scan.brute_force import (
 )
 from elanus.index.scan.interim import InterimIndex
 from elanus.index.scan.range_search import in_range
-from elanus.index.scan.sq8 import Sq8Codes, coded_cost_us, codes_of, search_coded
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
@@ -67,6 +67,8 @@ A handful of rows is a poor estimate, and overshooting costs more than one extra
 """
 KERNEL_WIDENING_MAX: Final = 32
 """The most by which the graph kernel widens a walk beyond what the mask's selectivity suggests."""
+SPARE_CANDIDATES: Final = 8
+"""The fewest rows beyond k that an exact search takes from the kernel's scan, whose scores round differently."""
 WIDTH_ENTRIES_MAX: Final = 4 << 20
 """The maximum size (queries x width) of an unfiltered result held in memory at once."""
 FEW_SCORES: Final = 64
@@ -129,9 +131,9 @@ def plan_vector_search(
             index.row_count == len(vectors) and index.metric is request.metric,
             "the index does not match the vectors or the metric",
         )
-    codes = codes_of(index)
+    scanned = None
     if request.params.get(EXACT) and not isinstance(index, ExactIndex):
-        index = None
+        index, scanned = None, index
     if index is None and not isinstance(vectors, Vectors):
         return VectorSearchPlan(scored_cost_us(vectors, request.queries), partial(_search_column, vectors, mask))
     if mask is not None:
@@ -139,7 +141,11 @@ def plan_vector_search(
         mask = None if mask.count == len(vectors) else mask
     if isinstance(index, ExactIndex):
         return VectorSearchPlan(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
-    best = plan_kernel(index, vectors, request, mask) or _plan_top_k(index, vectors, request, mask, codes)
+    best = (
+        plan_kernel(index, vectors, request, mask)
+        or _plan_exact_by_codes(scanned, vectors, request, mask)
+        or _plan_top_k(index, vectors, request, mask)
+    )
     if "radius" not in request.params:
         return best
     if "range_filter" not in request.params:
@@ -171,23 +177,15 @@ def _search_column(vectors: ScoredVectors, mask: RowMask | None, request: Vector
 
 
 def _plan_top_k(
-    index: VectorIndex | None,
-    vectors: Vectors | ScoredVectors,
-    request: VectorSearch,
-    mask: RowMask | None,
-    codes: Sq8Codes | None,
+    index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
 ) -> VectorSearchPlan:
     """Plan a top-k search, ignoring any range: with the index, or with a scan if that is cheaper."""
-    found = _plan_index_search(index, vectors, request, mask, codes)
-    return _plan_scan(vectors, request, mask, codes) if found is None else found
+    found = _plan_index_search(index, vectors, request, mask)
+    return found or VectorSearchPlan(_exact_us(vectors, request, mask), partial(_exact, vectors, mask))
 
 
 def _plan_index_search(
-    index: VectorIndex | None,
-    vectors: Vectors | ScoredVectors,
-    request: VectorSearch,
-    mask: RowMask | None,
-    codes: Sq8Codes | None,
+    index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
 ) -> VectorSearchPlan | None:
     """Plan a search with the index; return None if scanning the passing rows is cheaper."""
     passing = len(vectors) if mask is None else mask.count
@@ -196,9 +194,9 @@ def _plan_index_search(
     reach, count = _first_reach(index, request, mask), len(request.queries)
     index_us = _index_us(index, vectors, request, reach)
     if count > 1 and _plans_per_query(index, request, mask):
-        scan_us = count * _plan_scan(vectors, replace(request, queries=request.queries[:1]), mask, codes).cost_us
+        scan_us = count * _exact_us(vectors, replace(request, queries=request.queries[:1]), mask)
     else:
-        scan_us = _plan_scan(vectors, request, mask, codes).cost_us
+        scan_us = _exact_us(vectors, request, mask)
     if index_us >= scan_us:
         return None
     if mask is None:
@@ -214,27 +212,6 @@ def _plans_per_query(index: VectorIndex, request: VectorSearch, mask: RowMask | 
     """
     takes_effort = not isinstance(index, InterimIndex) and not request.params.keys() <= NO_EFFORT
     return takes_effort and _is_nearly_all(mask)
-
-
-def _plan_scan(
-    vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None, codes: Sq8Codes | None
-) -> VectorSearchPlan:
-    """Plan a scan of all passing rows, over the index's SQ8 codes or over the raw vectors."""
-    exact_us = _exact_us(vectors, request, mask)
-    passing = len(vectors) if mask is None else mask.count
-    if codes is not None and isinstance(vectors, Vectors) and passing > request.k:
-        coded_us = len(request.queries) * coded_cost_us(codes, vectors, request.k)
-        if coded_us < exact_us:
-            return VectorSearchPlan(coded_us, partial(_search_coded, codes, vectors, mask))
-    return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
-
-
-def _search_coded(codes: Sq8Codes, vectors: Vectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
-    """Scan the SQ8 codes once their kernel is ready. Only searches with this plan load the kernel and numba."""
-    if not codes.are_ready():
-        return _exact(vectors, mask, request)
-    note_scan(SQ8_SCAN, len(request.queries), vectors, mask)
-    return search_coded(codes, vectors, request.queries, request.k, request.metric, mask)
 
 
 def _search_whole(index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch) -> BestRows:
@@ -361,7 +338,7 @@ class _KernelPlan:
         """Search, by the general path while the kernel is being compiled."""
         index, vectors, mask = self.index, self.vectors, self.mask
         if not KERNEL.entries:
-            return _plan_top_k(None if request.params.get(EXACT) else index, vectors, request, mask, None).run(request)
+            return _plan_top_k(None if request.params.get(EXACT) else index, vectors, request, mask).run(request)
         if self.walked is None:
             note_scan(SQ8_SCAN, len(request.queries), vectors, mask)
         else:
@@ -423,6 +400,32 @@ def _plan_kernel_scan(
         return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
     plan = _KernelPlan(graph.scan(request.k, mask), index, graph, vectors, mask, None)
     return VectorSearchPlan(coded_us, plan.run)
+
+
+def _plan_exact_by_codes(
+    index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
+) -> VectorSearchPlan | None:
+    """Plan an `EXACT` search whose candidates come from the kernel's scan; return None unless that is cheaper.
+
+    The result is brute force's, bit for bit, since an iterator compares the scores of separate searches.
+    """
+    if index is None or not isinstance(vectors, Vectors):
+        return None
+    count = request.k + request.k // 16 + SPARE_CANDIDATES
+    scan = plan_kernel(index, vectors, replace(request, k=count), mask)
+    rescoring_us = len(request.queries) * pairs_cost_us(vectors, count)
+    if scan is None or scan.cost_us + rescoring_us >= _exact_us(vectors, request, mask):
+        return None
+
+    def run(search: VectorSearch) -> BestRows:
+        near = scan.run(replace(search, k=count))
+        found = best_among(vectors, search.queries, search.k, search.metric, near.rows)
+        is_settled = are_apart(vectors, search.queries, search.metric, found.scores[:, -1], near.scores[:, -1])
+        if not is_settled.all():
+            _search_exactly(found, np.flatnonzero(~is_settled), vectors, search, mask)
+        return found
+
+    return VectorSearchPlan(scan.cost_us + rescoring_us, run)
 
 
 # --- costs ----------------------------------------------------------------------------------------------------------
@@ -532,7 +535,7 @@ def _ring_nearby(
     radius_only = {name: value for name, value in request.params.items() if name != "range_filter"}
     for factor in RANGE_FACTORS:
         wider = replace(request, k=factor * request.k)
-        best = _plan_index_search(index, vectors, wider, mask, None)
+        best = _plan_index_search(index, vectors, wider, mask)
         if best is None:
             return None
         found = best.run(wider)

@@ -7,6 +7,7 @@ A built-in type needs a module with an `IndexType` and an entry in one of the tw
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from elanus.base.chunked_numpy import copy_to_heap
@@ -163,7 +164,7 @@ def validate_search(
     """Validate and return the search parameters that the index type uses, dropping unknown keys.
 
     If `k` is given, a built index must accept them with that k (see `search_refusal`). `index_type` is the
-    definition's, so AUTOINDEX ignores engine parameters. `radius` and `range_filter` are returned as floats. Raises
+    definition's; for AUTOINDEX, add `validate_auto_search`. `radius` and `range_filter` are returned as floats. Raises
     SearchParameterError if a parameter is invalid.
     """
     kind = find_index_type(index_type)
@@ -172,6 +173,22 @@ def validate_search(
     if k is not None:
         kind.check_search(checked, k)
     _check_range(metric, checked)
+    return checked
+
+
+def validate_auto_search(
+    definition: Mapping[str, str], field: FieldSchema, params: Mapping[str, object]
+) -> dict[str, object]:
+    """Return the valid search parameters of the type that an AUTOINDEX definition resolves to.
+
+    The user did not choose that type, so its rules reject nothing: an invalid value is dropped, and a width below k is
+    raised to k by the index.
+    """
+    checked: dict[str, object] = {}
+    for one in find_index_type(resolve(definition, field).index_type).search_parameters:
+        with suppress(SearchParameterError):
+            if one.name in params:
+                checked[one.name] = one.check(params[one.name])
     return checked
 
 

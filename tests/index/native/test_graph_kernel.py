@@ -23,14 +23,14 @@ from elanus.index.planner import EXACT, VectorSearch, VectorSearchPlan, plan_vec
 from elanus.index.scan.brute_force import search_exact
 from elanus.index.scan.faiss_kernels import faiss_metric, library
 from elanus.index.scan.refine import quantizer
-from elanus.index.vectors import Vectors, normalize
+from elanus.index.vectors import Vectors, as_float32, normalize
 from elanus.model.types import DataType, Metric
 from elanus.testing.conformance import index as conformance
 from elanus.testing.conformance.datasets import assert_well_formed, recall_by_score, reference_best, reference_scores
 from elanus.testing.conformance.filtered_search import passing_rows
 
 K = 10
-QUERIES = 100
+ROWS, QUERIES = 4096, 100
 DIMENSION = 83
 """It has a part for each width of the kernel's loops."""
 METRICS = (Metric.L2, Metric.IP, Metric.COSINE)
@@ -45,7 +45,7 @@ def _compiled() -> None:
     assert KERNEL.wait()
 
 
-def drawn(seed: int = 1, rows: int = KERNEL_ROWS_MIN, dimension: int = DIMENSION) -> tuple[Floats, Floats]:
+def drawn(seed: int = 1, rows: int = ROWS, dimension: int = DIMENSION) -> tuple[Floats, Floats]:
     """Return vectors and queries near a subspace, like embeddings."""
     rng = np.random.default_rng(seed)
     made = rng.normal(size=(rows + QUERIES, 16)) @ rng.normal(size=(16, dimension))
@@ -90,7 +90,7 @@ def _outlier(vectors: Floats) -> Floats:
 
 
 def _zeros(vectors: Floats) -> Floats:
-    vectors[:KERNEL_ROWS_MIN:400] = 0
+    vectors[:ROWS:400] = 0
     return vectors
 
 
@@ -114,7 +114,7 @@ SHAPED = [
 
 @pytest.mark.parametrize(("shape", "metric"), SHAPED)
 def test_recall_is_that_of_faiss_on_raw_vectors(shape: str, metric: Metric) -> None:
-    vectors, queries = np.split(SHAPES[shape](np.concatenate(drawn())), [KERNEL_ROWS_MIN])
+    vectors, queries = np.split(SHAPES[shape](np.concatenate(drawn())), [ROWS])
     index = loaded(file_of(vectors, metric))
     found = index.search(queries, K, None, {"ef": 40})
     assert recall_of(found.rows, vectors, queries, metric) >= faiss_recall(vectors, queries, metric, 40) - 0.02
@@ -142,10 +142,11 @@ HNSW_CASES = [
     [pytest.param(case, marks=pytest.mark.extended if at % 5 else ()) for at, case in enumerate(HNSW_CASES)],
     ids=lambda case: case.label,
 )
-def test_kernel_conforms(case: conformance.IndexCase, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hnsw, "KERNEL_ROWS_MIN", 200)
+def test_hnsw_conforms_without_the_kernel(case: conformance.IndexCase, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The usual run of the suite meets the kernel. faiss builds and searches on machines that cannot run it."""
+    monkeypatch.setattr(KERNEL, "entries", {})
+    monkeypatch.setattr(KERNEL, "is_possible", False)
     monkeypatch.setattr(conformance, "_FILES", {})
-    loaded(memoryview(conformance.build_index(case)))
     for check in set(conformance.CHECKS) - {conformance.check_time, conformance.check_correlated}:
         check(case)
 
@@ -168,6 +169,59 @@ def test_filtered_walk_keeps_recall_however_the_filter_correlates(
             assert found.is_full
             recalls.append(recall_by_score(found, own, reference_best(own, K, metric, keep), metric))
         assert np.mean(recalls) + 2 * np.std(recalls) / np.sqrt(len(recalls)) >= 0.95, share
+
+
+@pytest.mark.parametrize("metric", METRICS)
+def test_copies_are_found_without_being_walked(metric: Metric, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(graph, "EF_US", 1e-3)  # so that the planner always walks
+    monkeypatch.setattr(graph, "EF_BYTE_US", 0.0)
+    distinct, queries = drawn(rows=300)
+    vectors = distinct[np.random.default_rng(2).zipf(1.3, ROWS) % len(distinct)]
+    index, column = loaded(file_of(vectors, metric)), Vectors(vectors)
+    request, scores = VectorSearch(queries, K, metric), reference_scores(vectors, queries, metric)
+    for keep in (np.ones(ROWS, np.bool_), np.arange(ROWS) % 3 == 0, vectors[:, 0] > 0):
+        found = search_planned(index, column, request, RowMask.of(keep))
+        assert_well_formed(found, scores, K, metric, keep)
+        assert (found.rows == search_exact(column, queries, K, metric, RowMask.of(keep)).rows).mean() > 0.97
+    graph._idle_scratch.clear()
+    index.search(vectors[:QUERIES], K, None, {"ef": 1000})
+    assert graph._idle_scratch[0][1] / QUERIES < 2 * len(distinct)
+    # An earlier release searches the file by faiss, and this one scans until its kernel is ready.
+    monkeypatch.setattr(KERNEL, "entries", {})
+    assert recall_of(index.search(queries, K, None, {"ef": ROWS}).rows, vectors, queries, metric) > 0.99
+    assert (
+        recall_of(
+            search_planned(index, column, VectorSearch(queries[:1], K, metric)).rows, vectors, queries[:1], metric
+        )
+        == 1
+    )
+
+
+@pytest.mark.parametrize("scale", [1e-4, 0.03, 0.3, 1e3])
+def test_queries_on_another_scale_lose_nothing_to_the_codes(scale: float) -> None:
+    vectors, queries = (normalize(one) for one in drawn())
+    index, queries = loaded(file_of(vectors, Metric.L2)), queries * np.float32(scale)
+    assert index.kernel_graph is not None and index.kernel_graph.has_codes
+    found = index.search(queries, K, None, {"ef": 40}).rows
+    assert recall_of(found, vectors, queries, Metric.L2) >= faiss_recall(vectors, queries, Metric.L2, 40) - 0.02
+
+
+@pytest.mark.parametrize("scale", [1.0, 1e-25, 1e25])
+def test_cosine_by_a_column_reads_only_the_norms_of_its_candidates(scale: float) -> None:
+    vectors, queries = drawn(rows=300)
+    for stored in (
+        vectors * np.float32(scale),
+        ((vectors * np.float32(scale)).view(np.uint32) >> 16).astype(np.uint16),
+    ):
+        column = Vectors(stored)
+        found = small_graph(as_float32(stored), Metric.COSINE).scored_by(column).scan(K, None).run(queries)[0]
+        assert "squares" not in vars(column)
+        np.testing.assert_allclose(found.scores, search_exact(column, queries, K, Metric.COSINE).scores, rtol=1e-5)
+
+
+def test_every_indexed_segment_gets_the_kernel() -> None:
+    assert KERNEL_ROWS_MIN <= registry.INDEX_ROWS_MIN
+    assert loaded(file_of(drawn(rows=registry.INDEX_ROWS_MIN)[0], Metric.COSINE)).kernel_graph
 
 
 def small_graph(vectors: Floats, metric: Metric, code: str = "BYTE") -> KernelGraph:
@@ -227,7 +281,7 @@ def test_few_rows_are_rescored() -> None:
     assert described is not None
     graph._idle_scratch.clear()
     described.scan(K, None, 1.0).run(drawn()[1])
-    assert KERNEL_ROWS_MIN + K <= graph._idle_scratch[0][1] / QUERIES < KERNEL_ROWS_MIN + 8 * K
+    assert ROWS + K <= graph._idle_scratch[0][1] / QUERIES < ROWS + 8 * K
 
 
 @pytest.mark.parametrize("threads", [1, 4])

@@ -33,10 +33,10 @@ _POINTS = (_CHANCE.standard_normal((ROWS + 700, 8)) @ _CHANCE.standard_normal((8
 VECTORS, QUERIES = _POINTS[:ROWS], _POINTS[ROWS:]
 
 
-async def indexed(world: Any, **options: Any) -> Client:
+async def indexed(world: Any, index_type: str = "IVF_FLAT", vectors: np.ndarray = VECTORS, **options: Any) -> Client:
     client = Client(world, fields=WIDE)
-    await client.create(index_type="IVF_FLAT", **options)
-    await client.insert([{"id": n, "vector": vector, "value": n % 200} for n, vector in enumerate(VECTORS)])
+    await client.create(index_type=index_type, **options)
+    await client.insert([{"id": n, "vector": vector, "value": n % 200} for n, vector in enumerate(vectors)])
     await client.flush()
     await client.wait_indexed()
     await world.sleep(5)
@@ -47,10 +47,12 @@ def asking(queries: np.ndarray, filter: str = "", **params: Any) -> SearchReques
     return search(queries, K, {"params": json.dumps(params)}, filter=filter)
 
 
-async def true_recalls(client: Client, request: SearchRequest, passing: np.ndarray | None = None) -> np.ndarray:
+async def true_recalls(
+    client: Client, request: SearchRequest, passing: np.ndarray | None = None, vectors: np.ndarray = VECTORS
+) -> np.ndarray:
     """Run the search, and return each query's recall by NumPy's brute force."""
     found = np.asarray((await client.proxy.search(request)).keys.values).reshape(-1, K)
-    distances = (VECTORS.astype(np.float64) ** 2).sum(axis=1) - 2 * request.queries.astype(np.float64) @ VECTORS.T
+    distances = (vectors.astype(np.float64) ** 2).sum(axis=1) - 2 * request.queries.astype(np.float64) @ vectors.T
     truth = np.argsort(distances if passing is None else np.where(passing, distances, np.inf), axis=1)[:, :K]
     return np.array([len(set(hits) & set(best)) / K for hits, best in zip(found, truth, strict=True)])
 
@@ -175,6 +177,51 @@ def test_a_search_parameter_overrides_the_collections_target() -> None:
             await refused(searched(target_recall=bad), BadParameterError, "above 0 and at most 1")
         altering = AlterPropertiesRequest(collection="c", properties={"target_recall": "95"})
         await refused(client.proxy.alter_collection(altering), BadParameterError, "above 0 and at most 1")
+
+    on_server(scenario)
+
+
+@pytest.mark.slow
+def test_autoindex_uses_the_parameters_of_its_index_and_rejects_none() -> None:
+    async def scenario(world: World) -> None:
+        async def used(**params: Any) -> dict[str, Any]:
+            (found,) = (await client.proxy.explain(asking(QUERIES[0], **params))).profile.named("vector_search")
+            return dict(found.details["params"])
+
+        client = await indexed(world, "AUTOINDEX", properties={"target_recall": "0.8"})
+        assert await used(ef=20) == {"ef": 20}
+        hits = [await client.proxy.search(asking(QUERIES[:5], ef=ef)) for ef in (1, K)]
+        assert hits[0].scores.tolist() == hits[1].scores.tolist() and len(hits[0].scores) == 5 * K
+        for unusable in ({"ef": 0}, {"ef": "wide"}, {"nprobe": 3}):
+            assert await used(**unusable) == await used()
+        assert await used(ef=20, target_recall=0.9) == await used(target_recall=0.9)
+
+    on_server(scenario)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("filter", ["", "value > 7"])
+def test_recall_is_learned_from_queries_that_defeat_the_calibration(filter: str) -> None:
+    """The rows lie in tight clusters, and the queries between them."""
+    rng = np.random.default_rng(3)
+    vectors = (rng.choice(rng.normal(size=(40, 64)), ROWS) + 0.05 * rng.normal(size=(ROWS, 64))).astype(np.float32)
+    queries, passing = rng.normal(size=(500, 64)).astype(np.float32), np.arange(ROWS) % 200 > 7 if filter else None
+
+    async def scenario(world: World) -> None:
+        async def recall(**params: Any) -> float:
+            requests = [asking(query[None], filter, **params) for query in queries[200:]]
+            return float(np.mean([await true_recalls(client, one, passing, vectors) for one in requests]))
+
+        client = await indexed(world, "AUTOINDEX", vectors)
+        fixed = {"ef": K}
+        before, fixed_before = await recall(), await recall(**fixed)
+        monitor_of(world, 1.0)
+        for query in queries[:200]:
+            await client.proxy.search(replace(asking(query, filter), pattern=1))
+            await world.sleep(0.01)
+        monitor_of(world, 0.0)
+        assert before < 0.92 and await recall() >= 0.95
+        assert await recall(**fixed) == fixed_before
 
     on_server(scenario)
 

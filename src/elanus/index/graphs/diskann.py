@@ -57,7 +57,9 @@ PARTS_MIN: Final = 32
 CACHE_BYTES_MAX: Final = 32 * MIB
 SEARCH_LIST_MIN: Final = 16
 SEARCH_LIST_PER_RANK_FALLBACK: Final = 3.0
-LIST_RATIOS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32)
+SEARCH_LIST_MARGIN: Final = 1.1
+"""Safety factor on the calibrated list size, since real queries may be harder than the samples."""
+LIST_RATIOS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
 BEAM_DEFAULT: Final = 4
 QUERY_BLOCK: Final = 16
 MET_BYTES_MAX: Final = 4 * MIB
@@ -148,7 +150,7 @@ class DiskAnnIndex:
         return {**params, "search_list": max(rank, math.ceil(max(needed, scaled)))}
 
     def _needed(self, rank: int) -> float:
-        return effort_for(self._efforts, rank, SEARCH_LIST_PER_RANK_FALLBACK)
+        return effort_for(self._efforts, rank, SEARCH_LIST_PER_RANK_FALLBACK) * SEARCH_LIST_MARGIN
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         return CALL_US + self._list_size(k, params) * (READ_US if step.is_ready else PLAIN_READ_US)
@@ -291,7 +293,7 @@ def _calibrate(graph: DiskGraph, vectors: Floats, metric: Metric, threads: int) 
     def ladder(rank: int) -> Sequence[int]:
         return [math.ceil(rank * ratio) for ratio in LIST_RATIOS]
 
-    return calibrate(in_threads(search, threads), sample_dense(vectors, plain), ladder)
+    return calibrate(in_threads(search, threads), sample_dense(vectors, plain), ladder, scan_effort=len(vectors))
 
 
 def _stored(params: dict[str, Setting], cached_groups: int) -> dict[str, Setting]:

@@ -17,6 +17,7 @@ from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.runtime.thread_pools import run_in_threads
 from elanus.index.compiled.vamana import Adjacency, VamanaParams, link, link_back, thin
 from elanus.index.contract import Bytes, Floats, Rows
+from elanus.index.duplicates import find_originals
 from elanus.index.progress import report_progress
 from elanus.index.scan.faiss_kernels import library, threads_set
 
@@ -53,26 +54,9 @@ class Codes(NamedTuple):
 
 def distinct(vectors: Floats) -> DistinctVectors:
     """Deduplicate the vectors, keeping the order of first occurrence."""
-    values = np.ascontiguousarray(vectors + np.float32(0))
-    words = values.view(np.uint32)
-    factors = np.random.default_rng(SEED).integers(1, 1 << 63, values.shape[1], dtype=np.uint64) | np.uint64(1)
-    hashes = np.empty(len(values), np.uint64)
-    for start in range(0, len(values), HASHED_ROWS):
-        block = words[start : start + HASHED_ROWS].astype(np.uint64)
-        hashes[start : start + HASHED_ROWS] = (block * factors).sum(axis=1)
-    order = np.argsort(hashes, kind="stable")
-    ordered = hashes[order]
-    again = np.flatnonzero(ordered[1:] == ordered[:-1]) + 1
-    again = again[(words[order[again]] == words[order[again - 1]]).all(axis=1)]
-    is_first = np.ones(len(values), np.bool_)
-    is_first[again] = False
-    firsts = order[is_first]
-    node_of = np.empty(len(values), np.int64)
-    node_of[order] = np.argsort(np.argsort(firsts))[np.cumsum(is_first) - 1]
-    rows = np.argsort(node_of, kind="stable").astype(np.int32)
-    counts = np.bincount(node_of, minlength=len(firsts))
+    firsts, counts = np.unique(originals := find_originals(vectors), return_counts=True)
     starts = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
-    return DistinctVectors(values[np.sort(firsts)], rows, starts)
+    return DistinctVectors(vectors[firsts], np.argsort(originals, kind="stable").astype(np.int32), starts)
 
 
 def encode(vectors: Floats, part_count: int, threads: int) -> Codes:

@@ -9,7 +9,8 @@ reranked by the raw vectors, which follow the graph in the file. Otherwise it is
 narrow types such as float16 the file has one copy of the vectors, as SQ8 codes or in their stored precision, and the
 segment's column gives the scores.
 
-faiss serves small graphs and binary ones, searches the quantized variants, and stands in until the kernel is compiled.
+faiss serves binary graphs and those below `KERNEL_ROWS_MIN`, searches the quantized variants, and stands in until the
+kernel is compiled.
 
 COSINE is inner product over normalized vectors. Search parameters are faiss objects, created once per `ef` and shared,
 since faiss only reads them.
@@ -40,8 +41,10 @@ from elanus.index.errors import SearchParameterError
 from elanus.index.file import (
     Effort,
     Trailer,
+    append_array,
     map_faiss,
     map_with_refine_vectors,
+    read_array,
     read_trailer,
     write,
     write_graph_with_vectors,
@@ -64,7 +67,6 @@ from elanus.index.scan.faiss_kernels import (
     threads_set,
 )
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quantizer, scalar_codes, with_native_quantizer
-from elanus.index.scan.sq8 import ByteCoded, Sq8Codes
 from elanus.index.vectors import OwnVectors, Vectors, normalize
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
@@ -76,24 +78,22 @@ EF: Final = IntegerParameter("ef", 1, INT32_MAX)
 EF_MIN_DEFAULT: Final = 48
 EF_CACHE_MAX: Final = 256
 EF_RATIOS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
+EF_WIDE_RATIOS: Final = (128, 256, 512)
+EF_WIDE_MAX: Final = 5120
+"""Further ratios are tried up to this ef. If that is not enough either, searches scan."""
 EF_MARGIN: Final = 1.1
 """Safety factor on the calibrated ef, since real queries may be harder than the samples."""
 EF_PER_RANK_FALLBACK: Final = 3.0
 
 BYTES: Final = "BYTE"
-BUILD_QUANTIZATIONS: Final = (BYTES, "FP16")
-"""Quantizations that a small graph may be built on instead of float32, fastest first."""
 TRAVERSAL_CODES: Final = "walked"
 """The trailer parameter that names the quantization used for traversal, if raw vectors follow for reranking."""
 NORM_MAX: Final = "norm_max"
 """The trailer parameter of an IP graph that holds the largest norm of its vectors. Older files lack it."""
+COPIES: Final = "copies"
+"""The section that marks the rows which repeat a vector (`native.structs.Graph.copies`), if the kernel skips any."""
 TRAVERSAL_CODES_FACTOR: Final = 0.7
 """The cost of visiting an SQ8 node, relative to float32."""
-BUILD_QUANTIZER_SAMPLE_ROWS: Final = 4096
-BUILD_QUANTIZER_PROBES: Final = 256
-BUILD_QUANTIZER_VALUE_MAX: Final = 60000.0
-BUILD_QUANTIZER_RATIO_MIN: Final = 20.0
-"""The minimum ratio of nearest-neighbour distance to quantization error."""
 
 SEARCH_US: Final = 40.0
 EF_US: Final = 0.3
@@ -119,11 +119,6 @@ class FloatGraph:
         self._index.search_c(len(queries), pointer(queries), k, pointer(scores), pointer(rows), parameters)
         return BestRows(scores, rows)
 
-    def byte_codes(self) -> Sq8Codes:
-        """Return the SQ8 codes of a graph that is traversed on them."""
-        downcast = library().downcast_index
-        return Sq8Codes.of(downcast(downcast(self._index.base_index).storage), self)
-
     def for_kernel(self, norm_max: float = math.inf) -> KernelGraph | None:
         """Describe the graph to the kernel, or return None if that cannot read its vectors."""
         if not self._is_refined:
@@ -132,7 +127,7 @@ class FloatGraph:
         return KernelGraph.of(graph, self._index.refine_index, self._metric, self, norm_max)
 
 
-class HnswIndex(ByteCoded, KernelSearchable):
+class HnswIndex(KernelSearchable):
     """A memory-mapped index of any HNSW type."""
 
     def __init__(self, kind: HnswType, data: memoryview) -> None:
@@ -150,10 +145,10 @@ class HnswIndex(ByteCoded, KernelSearchable):
         self.row_count = trailer.row_count
         self.dimension = trailer.dimension
         self.size_bytes = len(data)
-        if self._uses_traversal_codes and isinstance(self._graph, FloatGraph):
-            self.byte_codes = self._graph.byte_codes()
         if isinstance(kind, Hnsw) and isinstance(self._graph, FloatGraph) and self.row_count >= KERNEL_ROWS_MIN:
-            self.kernel_graph = self._graph.for_kernel(float(trailer.params.get(NORM_MAX, math.inf)))
+            described = self._graph.for_kernel(float(trailer.params.get(NORM_MAX, math.inf)))
+            copies = read_array(data, trailer, COPIES) if COPIES in trailer.sections else None
+            self.kernel_graph = described and described.skipping(copies)
             KERNEL.request()
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
@@ -193,6 +188,8 @@ class HnswIndex(ByteCoded, KernelSearchable):
         return {**params, "ef": max(needed, target), CANDIDATES: target}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
+        if COPIES in self._trailer.sections and not KERNEL.entries:
+            return math.inf  # Copies fill faiss's pool, so the calibration does not hold for it.
         degree = int(self._trailer.params["M"]) / 16
         visit_us = EF_US + EF_DIMENSION_US * self.dimension * degree
         if self._is_binary:
@@ -275,14 +272,15 @@ class HnswType(Declaration):
             uses_kernel = _is_kernel_ready_for(values)
             sample = sample_dense(values, _plain(metric))
             build_quantizer = _choose_build_quantizer(values, sample, _plain(metric), params)
-            if build_quantizer == BYTES and "code" in params and len(values) >= KERNEL_ROWS_MIN:
+            if build_quantizer == BYTES and "code" in params:
                 params = params | {"code": BYTES}
             if metric is Metric.IP:
                 params = params | {NORM_MAX: math.sqrt(Vectors(values).largest_square)}
             trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
             graph = _empty_graph(values, faiss_metric(metric), params, build_quantizer)
+            copies = None
             if uses_kernel:
-                build_graph(graph, values, metric, threads)
+                copies = build_graph(graph, values, metric, threads)
             elif len(values):
                 fill_graph(graph, values)
             codes = self.storage(values, faiss_metric(metric), params)
@@ -290,17 +288,20 @@ class HnswType(Declaration):
                 graph = _with_storage(graph, codes, trailer)
             elif build_quantizer == BYTES:
                 trailer = msgspec.structs.replace(trailer, params=params | {TRAVERSAL_CODES: BYTES})
-            trailer = msgspec.structs.replace(trailer, efforts=self._efforts(graph, values, trailer, sample))
+            trailer = msgspec.structs.replace(trailer, efforts=self._efforts(graph, values, trailer, sample, copies))
         if codes is not None:
-            return write(graph, trailer)
-        return (write_with_refine_vectors if TRAVERSAL_CODES in trailer.params else write_graph_with_vectors)(
-            graph, values, trailer
-        )
+            file = write(graph, trailer)
+        else:
+            write_graph = write_with_refine_vectors if TRAVERSAL_CODES in trailer.params else write_graph_with_vectors
+            file = write_graph(graph, values, trailer)
+        return file if copies is None or not isinstance(self, Hnsw) else append_array(file, COPIES, copies, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
         return HnswIndex(self, data)
 
-    def _efforts(self, graph: Any, values: Floats, trailer: Trailer, sample: Sample) -> tuple[Effort, ...]:
+    def _efforts(
+        self, graph: Any, values: Floats, trailer: Trailer, sample: Sample, copies: np.ndarray | None
+    ) -> tuple[Effort, ...]:
         plain = _plain(trailer.metric)
         is_coded, uses_traversal_codes = self.is_coded(trailer.params), TRAVERSAL_CODES in trailer.params
         column = Vectors(values)
@@ -316,14 +317,14 @@ class HnswType(Declaration):
         is_for_kernel = isinstance(self, Hnsw) and len(values) >= KERNEL_ROWS_MIN and KERNEL.entries
         described = KernelGraph.of(graph, graph.storage, plain, graph) if is_for_kernel else None
         if described is None:
-            return calibrate(search, sample, _ladder, len(values) if is_coded else 0)
-        walked = described if is_coded else described.scored_by(column)
+            return calibrate(search, sample, _wide_ladder, len(values) if is_coded else 0, len(values))
+        walked = (described if is_coded else described.scored_by(column)).skipping(copies)
 
         def walk(queries: np.ndarray, k: int, ef: int) -> BestRows:
             prepared = walked.walk(k, None, Widths.fixed(max(k, ef)))
             return in_threads(lambda some, *_: prepared.run(some)[0], thread_limit())(queries, k, ef)
 
-        return calibrate(walk, sample, _ladder, len(values) if is_coded else 0)
+        return calibrate(walk, sample, _wide_ladder, len(values) if is_coded else 0, len(values))
 
 
 class Hnsw(HnswType):
@@ -357,6 +358,11 @@ class Hnsw(HnswType):
 def _ladder(rank: int) -> Sequence[int]:
     """Return the values of ef to try when calibrating for `rank`."""
     return [math.ceil(rank * ratio) for ratio in EF_RATIOS]
+
+
+def _wide_ladder(rank: int) -> Sequence[int]:
+    """Extend `_ladder` for float vectors. Binary ones tie so often that no ef may reach the measured recall."""
+    return [*_ladder(rank), *(rank * ratio for ratio in EF_WIDE_RATIOS if rank * ratio <= EF_WIDE_MAX)]
 
 
 def _with_storage(graph: Any, codes: Any, trailer: Trailer) -> Any:
@@ -402,34 +408,9 @@ def _empty_graph(values: Floats, metric: int, params: Mapping[str, Setting], cod
 def _choose_build_quantizer(
     values: Floats, sample: Sample, metric: Metric, params: Mapping[str, Setting]
 ) -> str | None:
-    """Return the quantization to build the graph on, or None for the raw vectors.
-
-    faiss reranks a fixed number of candidates, so the small graphs that it serves need codes with a wider margin.
-    """
+    """Return the quantization to build the graph on, or None for the raw vectors."""
     if len(values) < KERNEL_ROWS_MIN:
-        return _precise_quantization(values)
+        return None
     if params.get("code") == "INT8":
         return "INT8"
     return BYTES if sq8_ranks_well(values, sample, metric) else None
-
-
-def _precise_quantization(values: Floats) -> str | None:
-    """Return the first of `BUILD_QUANTIZATIONS` whose error on a sample is far below the nearest-neighbour distance."""
-    step = max(1, len(values) // BUILD_QUANTIZER_SAMPLE_ROWS)
-    sample = np.ascontiguousarray(values[::step][:BUILD_QUANTIZER_SAMPLE_ROWS])
-    if len(sample) < 2:
-        return None
-    ends = np.array([[values.min()], [values.max()]], np.float32)
-    if not np.abs(ends).max() < BUILD_QUANTIZER_VALUE_MAX:
-        return None
-    flat = library().IndexFlatL2(values.shape[1])
-    flat.add(sample)
-    squares, _ = flat.search(sample[:BUILD_QUANTIZER_PROBES], 2)
-    apart = np.quantile(np.sqrt(np.maximum(squares[:, 1], 0)), 0.05)
-    for code in BUILD_QUANTIZATIONS:
-        coder = library().IndexScalarQuantizer(values.shape[1], quantizer(code))
-        coder.train(np.repeat(ends, values.shape[1], axis=1))
-        moved = np.linalg.norm(sample - coder.sa_decode(coder.sa_encode(sample)), axis=1).max()
-        if apart > BUILD_QUANTIZER_RATIO_MIN * moved:
-            return code
-    return None

@@ -17,8 +17,8 @@ import msgspec
 import numpy as np
 
 from elanus.base.errors import check
-from elanus.index.calibrate import POINTS_VERSION, calibrate, candidates_for, effort_for, sample_dense
-from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, SearchParams, VectorIndex
+from elanus.index.calibrate import POINTS_VERSION, Sample, calibrate_probes, candidates_for, effort_for, sample_dense
+from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, Declaration
 from elanus.index.file import Effort, Trailer, map_faiss, read_trailer, write
 from elanus.index.parameters import IntegerParameter, Parameter, Setting
@@ -118,16 +118,32 @@ class IvfType(Declaration):
         return index
 
     def _efforts(self, index: Any, values: Floats, trailer: Trailer) -> Any:
-        count = int(trailer.params["nlist"])
         coded = len(values) if self.is_coded(trailer.params) else 0
 
         def search(queries: np.ndarray, k: int, nprobe: int) -> BestRows:
             return BestRows(*index.search(queries, k, params=self.search_parameters_of(nprobe, None, {})))
 
-        steps = sorted({min(count, max(1, round(1.5**step))) for step in range(28)})
         # The vectors are already normalized, so inner product gives the same order as cosine.
-        plain = Metric.IP if trailer.metric is Metric.COSINE else trailer.metric
-        return calibrate(search, sample_dense(values, plain), lambda rank: steps, coded)
+        sample = sample_dense(values, Metric.IP if trailer.metric is Metric.COSINE else trailer.metric)
+        return calibrate_probes(search, sample, _probes_needed(index, sample), coded) if sample.truths else ()
+
+
+def _probes_needed(index: Any, sample: Sample) -> Rows:
+    """Return the nprobe (q, largest rank) from which each query of the sample reaches each of its true rows."""
+    faiss = library()
+    lists, queries = faiss.extract_index_ivf(index), sample.queries
+    if isinstance(index, faiss.IndexPreTransform):
+        queries = index.chain.at(0).apply(queries)
+    list_of = np.zeros(index.ntotal, np.int32)
+    for number in range(lists.nlist):
+        if size := lists.invlists.list_size(number):
+            list_of[faiss.rev_swig_ptr(lists.invlists.get_ids(number), size)] = number
+    probes = []
+    for query, rows in zip(queries, sample.truths[max(sample.truths)], strict=True):
+        reached_at = np.full(lists.nlist, lists.nlist)
+        reached_at[lists.quantizer.search(query[None], lists.nlist)[1][0]] = np.arange(1, lists.nlist + 1)
+        probes.append(reached_at[list_of[rows]])
+    return np.array(probes)
 
 
 class Probes(NamedTuple):

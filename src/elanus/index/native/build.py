@@ -32,22 +32,35 @@ SQUARE_RATIO_MAX: Final = 16.0
 _CHOSEN: Final = EXPANDED
 
 
+def _square_term(graph: Graph, address: int) -> float:
+    dimension, middle, unit = graph.dimension, graph.middle / graph.step, 1 / (graph.step * graph.step)
+    term, total = 1.0 * byte_square(address, dimension), -128 * dimension
+    for at in range(dimension):
+        total += int(uint8s(address)[at])
+    is_zero = graph.metric == COSINE and term + middle * (2 * total + middle * dimension) < unit / 4
+    return term + unit if is_zero else term
+
+
 @entry
-def fill_terms(described: Array) -> int:
+def fill_terms(described: Array, origin: Array) -> int:
     """Compute `Graph.terms`, with which the distance of rows a and b is term(a) + term(b) - 2 (a · b) in signed codes.
 
     COSINE uses the squared distance, which ranks unit vectors alike with less error. A zero vector is given the
-    distance of an orthogonal one.
+    distance of an orthogonal one. IP uses the product of the rows' differences from the float32 vector `origin`, also
+    on float32 rows, where the distance is term(a) + term(b) - a · b.
     """
-    graph = as_graph(data_of(described))
-    dimension, middle, unit = graph.dimension, graph.middle / graph.step, 1 / (graph.step * graph.step)
+    graph, centre = as_graph(data_of(described)), float32s(data_of(origin))
+    dimension = graph.dimension
     for row in range(graph.row_count):
-        address, total = graph.rows + row * graph.row_bytes, -128 * dimension
-        for at in range(dimension):
-            total += int(uint8s(address)[at])
-        term = -2 * middle * total if graph.metric == IP else 1.0 * byte_square(address, dimension)
-        if graph.metric == COSINE and term + middle * (2 * total + middle * dimension) < unit / 4:
-            term += unit
+        address, term = graph.rows + row * graph.row_bytes, 0.0
+        if graph.encoding != BYTES:
+            term = float_score(address, FLOAT32, data_of(origin), dimension, 0)
+        elif graph.metric == IP:
+            for at in range(dimension):
+                term += (centre[at] - graph.middle) * (int(uint8s(address)[at]) - 128)
+            term *= 2 / graph.step
+        else:
+            term = _square_term(graph, address)
         float32s(graph.terms)[row] = term
     return 0
 

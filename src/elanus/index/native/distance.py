@@ -20,7 +20,7 @@ from elanus.index.native.primitives import (
     prefetch,
     square_root,
 )
-from elanus.index.native.structs import BYTES, COSINE, FLOAT32, L2, LINE_BYTES, Graph, Walk
+from elanus.index.native.structs import BFLOAT16, BYTES, COSINE, FLOAT32, L2, LINE_BYTES, Graph, Walk
 
 EXPANDED: Final = 1
 """The flag of a key whose row's links were followed."""
@@ -120,23 +120,27 @@ def set_row_as_query(graph: Graph, walk: Walk, row: int) -> None:
     """
     if graph.encoding != BYTES:
         walk.query = graph.rows + row * graph.row_bytes
+        walk.constant = float32s(graph.terms)[row] if graph.terms else 0.0
         return
     total = copy_codes(graph.rows + row * graph.row_bytes, walk.narrow, walk.wide, graph.dimension)
     walk.bias, walk.scale, walk.constant = 128 * total, -2.0, float32s(graph.terms)[row]
 
 
 @inline
-def _float_distance(graph: Graph, walk: Walk, address: int) -> float:
+def _float_distance(graph: Graph, walk: Walk, row: int) -> float:
+    address = graph.rows + row * graph.row_bytes
     score = float_score(address, graph.encoding, walk.query, graph.dimension, graph.metric == L2)
+    if graph.terms:
+        score -= walk.constant + float32s(graph.terms)[row]
     return score if graph.metric == L2 else -score
 
 
 @inline
 def distance_to(graph: Graph, walk: Walk, row: int) -> float:
     """Return the distance between two rows of a build, one of which is the query."""
-    address = graph.rows + row * graph.row_bytes
     if graph.encoding != BYTES:
-        return _float_distance(graph, walk, address)
+        return _float_distance(graph, walk, row)
+    address = graph.rows + row * graph.row_bytes
     product = byte_dot(address, walk.narrow, walk.wide, graph.dimension, walk.bias, address)
     return float(walk.constant + walk.scale * product + float32s(graph.terms)[row])
 
@@ -150,6 +154,18 @@ def _decoded_score(graph: Graph, walk: Walk, address: int) -> float:
     return score
 
 
+def _inverse_norm(graph: Graph, address: int) -> float:
+    """Return the factor that normalizes an exact vector, or 0 for a zero vector."""
+    square = float_score(address, graph.exact_encoding, graph.zeros, graph.dimension, 1)
+    is_bfloat = graph.exact_encoding == BFLOAT16
+    if (is_bfloat or graph.exact_encoding == FLOAT32) and not SAFE_SQUARE_MIN < square < SAFE_SQUARE_MAX:
+        square = 0.0
+        for at in range(graph.dimension):
+            value = bits_float(int(int16s(address)[at]) << 16 if is_bfloat else int(int32s(address)[at]))
+            square += value * value
+    return 1 / square_root(square) if square > 0 else 0.0
+
+
 def exact_distance_to(graph: Graph, walk: Walk, row: int) -> float:
     """Return the row's score, negated unless the metric is L2. A sum that overflows gives the worst distance."""
     address = graph.exact + row * graph.exact_bytes
@@ -159,8 +175,8 @@ def exact_distance_to(graph: Graph, walk: Walk, row: int) -> float:
         score = float_score(address, graph.exact_encoding, walk.query, graph.dimension, graph.metric == L2)
     if math.isnan(score):
         return math.inf
-    if graph.inverse_norms:
-        score *= float32s(graph.inverse_norms)[row]
+    if graph.zeros:
+        score *= _inverse_norm(graph, address)
     if graph.metric == COSINE:
         score = min(max(score, -1.0), 1.0)
     return score if graph.metric == L2 else -score
@@ -184,7 +200,7 @@ def score_batch(graph: Graph, walk: Walk, count: int) -> None:
         for at in range(count):
             if at + ROWS_AHEAD < count:
                 prefetch_bytes(rows + batch[at + ROWS_AHEAD] * row_bytes, row_bytes)
-            batch[at] = key_of(_float_distance(graph, walk, rows + batch[at] * row_bytes), batch[at])
+            batch[at] = key_of(_float_distance(graph, walk, batch[at]), batch[at])
         return
     narrow, wide, bias, scale, constant = walk.narrow, walk.wide, walk.bias, walk.scale, walk.constant
     needs_square = graph.metric == L2 and not terms

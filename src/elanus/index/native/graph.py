@@ -25,8 +25,11 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 KERNEL: Final = Program("graph", "elanus.index.native.entries", "elanus.index.native.simd")
-KERNEL_ROWS_MIN: Final = 4096
-"""Smaller graphs are left to faiss. They are fast either way, and so never depend on the state of the kernel cache."""
+KERNEL_ROWS_MIN: Final = 1024
+"""The kernel serves every segment that is large enough for an index (`registry.INDEX_ROWS_MIN`).
+
+Smaller graphs, such as the simulator's, are left to faiss, and so never depend on the state of the kernel cache.
+"""
 
 SCRATCH_BYTES_MIN: Final = 1 << 16
 CACHED_SCRATCH_BYTES_MAX: Final = 4 * MIB
@@ -100,6 +103,10 @@ class KernelGraph:
         self._dimension = int(fields["dimension"])
         self._ef_us = EF_US + EF_BYTE_US * fields["row_bytes"] * math.sqrt(fields["degree"] / 16)
         self.has_codes = fields["encoding"] == BYTES
+        self._packed_exact = None
+        if self.has_codes and fields["exact_encoding"] != BYTES and "zeros" not in fields:
+            rows = {"rows": fields["exact"], "encoding": fields["exact_encoding"], "row_bytes": fields["exact_bytes"]}
+            self._packed_exact = Graph.packed(**{**fields, **rows})
 
     @classmethod
     def of(
@@ -120,9 +127,17 @@ class KernelGraph:
     def scored_by(self, vectors: Vectors) -> KernelGraph:
         """Return this graph with its scores taken from a column."""
         fields = {**self._fields, **_exact_fields(vectors.values)}
+        zeros = np.zeros(self._dimension, np.float32)
         if fields["metric"] == structs.COSINE:
-            fields["inverse_norms"] = address_of(vectors.inverse_norms)
-        return KernelGraph(fields, (self._alive, vectors))
+            fields["zeros"] = address_of(zeros)
+        return KernelGraph(fields, (self._alive, vectors, zeros))
+
+    def skipping(self, copies: np.ndarray | None) -> KernelGraph:
+        """Return this graph with the bitmap of copies that `builder.build_graph` returned for it."""
+        if copies is None:
+            return self
+        check(copies.shape == (int(self._fields["row_count"]) // 64 + 1,), "the bitmap does not fit the graph")
+        return KernelGraph({**self._fields, "copies": address_of(copies)}, (self._alive, copies))
 
     def walk_us(self, k: int, ef: float) -> float:
         """Estimate the microseconds of one walk."""
@@ -140,7 +155,8 @@ class KernelGraph:
     def walk(self, k: int, mask: RowMask | None, widths: Widths) -> KernelSearch:
         """Prepare a walk. A query gets no rows if its filter needs more than `widths.ef_max`."""
         check(0 < k <= widths.first_ef <= widths.ef_max, "a walk's pool is smaller than its result")
-        return self._search("search", k, mask, widths._asdict())
+        exact_graph = 0 if self._packed_exact is None else address_of(self._packed_exact)
+        return self._search("search", k, mask, {**widths._asdict(), "exact_graph": exact_graph})
 
     def scan(self, k: int, mask: RowMask | None, norm_max: float | None = None) -> KernelSearch:
         """Prepare an exact scan of the codes. `norm_max` replaces the graph's bound on the vectors' norms."""

@@ -2,7 +2,8 @@
 
 Both select candidates by their codes and then score them exactly. How many they rescore depends on the query: every row
 whose estimate is within the quantization error of the k-th best. That is little more than k rows where the codes
-separate neighbours well, and more where they do not.
+separate neighbours well, and more where they do not. If the codes cannot even tell which rows belong in the walk's
+pool, as for a query on another scale than the rows, the walk is repeated on the exact vectors.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from elanus.index.native.walk import (
     descend,
     expand,
     lay_out,
+    next_copy,
     refill,
     spill_for,
     step_down,
@@ -40,6 +42,8 @@ ROUNDING: Final = 1.02
 """Widens the scan's error bound for the rounding of floats."""
 GROWTH_MIN, GROWTH_MAX = 1.1, 4.0
 """The bounds on the factor by which a filtered walk widens its pool at a time."""
+RIVALS_MIN: Final = 4
+"""The codes fail a query if more than this and half of k rows outside the pool may be among the best k."""
 _ROW_BITS: Final = 0xFFFFFFFF
 
 
@@ -81,14 +85,17 @@ def _rescore(graph: Graph, walk: Walk, count: int, k: int, scores: int, rows: in
         int64s(rows)[at] = row_of(pool[at]) if at < size else -1
 
 
-def _width_needed(walk: Walk, request: Request, keep: int) -> int:
+def _width_needed(graph: Graph, walk: Walk, request: Request, keep: int) -> int:
     """Return the width that the rank of the k-th passing row calls for. If fewer pass, estimate that rank."""
     pool, passes, passing, rank = int64s(walk.pool), uint8s(keep), 0, 0
     while rank < walk.size and passing < request.k:
-        passing += passes[row_of(pool[rank])] != 0
+        row = row_of(pool[rank])
+        while row >= 0 and passing < request.k:
+            passing += passes[row] != 0
+            row = next_copy(graph, row)
         rank += 1
     if passing == request.k:
-        return int(request.ef + request.ef_per_rank * (rank - request.k + max(0, rank - request.usual_rank)))
+        return int(request.ef + request.ef_per_rank * (max(0, rank - request.k) + max(0, rank - request.usual_rank)))
     return int(walk.size * min(GROWTH_MAX, (request.k + 1) / (passing + 0.5)))
 
 
@@ -102,7 +109,7 @@ def _walk(graph: Graph, walk: Walk, request: Request, keep: int) -> bool:
         expand(graph, walk, 0, width)
         if not keep or not request.ef_per_rank:
             return True
-        needed = _width_needed(walk, request, keep)
+        needed = _width_needed(graph, walk, request, keep)
         if needed <= width and walk.size == width:
             return True
         if walk.size < width or needed > request.ef_max:
@@ -112,20 +119,40 @@ def _walk(graph: Graph, walk: Walk, request: Request, keep: int) -> bool:
 
 
 def _candidates(graph: Graph, walk: Walk, k: int, keep: int) -> int:
-    """Copy the pool's passing keys that may be among the best k to the spill, and return their number."""
+    """Put the passing rows that may be among the best k into the spill, as keys, and return their number.
+
+    The number is negated if the codes fail the query.
+    """
     pool, spill = int64s(walk.pool), int64s(walk.spill)
-    count, limit = 0, GREATEST_KEY
+    count, limit, rivals = 0, GREATEST_KEY, 0
     for at in range(walk.size):
-        key = pool[at]
-        if key > limit:
+        row = row_of(pool[at])
+        while row >= 0 and count < k:
+            count += not keep or uint8s(keep)[row] != 0
+            row = next_copy(graph, row)
+        if count == k:
+            other = pool[walk.size - 1 if at + 1 < walk.size else 0]
+            limit = key_of(distance_of(pool[at]) + _likely_error(graph, walk, pool[at], other), 0) | _ROW_BITS
             break
-        if not keep or uint8s(keep)[row_of(key)]:
-            spill[count] = key
-            count += 1
-            if count == k:
-                other = pool[walk.size - 1 if at + 1 < walk.size else 0]
-                limit = key_of(distance_of(key) + _likely_error(graph, walk, key, other), 0) | _ROW_BITS
-    return count
+    if count == k and pool[walk.size - 1] <= limit:
+        for at in range(walk.spilled):
+            rivals += spill[at] <= limit
+    count = 0
+    for at in range(walk.size):
+        if pool[at] > limit:
+            break
+        row, stop = row_of(pool[at]), min(count + k, walk.spill_max)
+        while row >= 0 and count < stop:
+            spill[count] = key_of(0.0, row)
+            count += not keep or uint8s(keep)[row] != 0
+            row = next_copy(graph, row)
+    return -count if rivals > RIVALS_MIN + k // 2 else count
+
+
+def _find(graph: Graph, walk: Walk, request: Request, query: int) -> int:
+    """Walk the graph for the query at this address, and return what `_candidates` does, or 0 if the walk gives up."""
+    set_query(graph, walk, query)
+    return _candidates(graph, walk, request.k, request.keep) if _walk(graph, walk, request, request.keep) else 0
 
 
 @entry
@@ -141,8 +168,11 @@ def search(scratch: Array, plan: Array, queries: Array, count: int, scores: Arra
     if missing:
         return missing
     for at in range(count):
-        set_query(graph, walk, data_of(queries) + 4 * at * graph.dimension)
-        found = _candidates(graph, walk, k, request.keep) if _walk(graph, walk, request, request.keep) else 0
+        query = data_of(queries) + 4 * at * graph.dimension
+        found = _find(graph, walk, request, query)
+        if found < 0 and request.exact_graph:
+            found = _find(as_graph(request.exact_graph), walk, request, query)
+        found = abs(found)
         _rescore(graph, walk, found, k, data_of(scores) + 4 * at * k, data_of(rows) + 8 * at * k)
         short += found < k
     return short

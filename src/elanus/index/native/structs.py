@@ -28,6 +28,11 @@ class Graph(Struct):
     row_count: int
     dimension: int
     metric: int
+    copies: int
+    """The address of a bitmap of the rows that repeat an earlier row's vector, int64 (n // 64 + 1,), or 0.
+
+    A walk skips them. They form an ascending chain from their original, through each row's first link on level 0.
+    """
 
     rows: int
     """The address of the vectors that the walk reads. For COSINE they were normalized."""
@@ -39,20 +44,22 @@ class Graph(Struct):
     norm_max: float
     """The default for `Request.norm_max`."""
     terms: int
-    """During a build on codes, the address of float32 (n,): each row's own part of its distances. Otherwise 0."""
+    """During a build, the address of float32 (n,): each row's own part of its distances. 0 if rows have none."""
 
     exact: int
     """The address of the vectors that give the scores."""
     exact_encoding: int
     exact_bytes: int
-    inverse_norms: int
-    """The address of float32 (n,) that normalize the `exact` vectors for COSINE, or 0."""
+    zeros: int
+    """If the `exact` vectors have yet to be normalized for COSINE, the address of a float32 zero vector. Else 0."""
 
 
 class Request(Struct):
     """A search without its queries."""
 
     graph: int
+    exact_graph: int
+    """The same graph over its `exact` vectors, for queries that the codes cannot serve, or 0."""
     k: int
     keep: int
     """The address of the filter, bool (n,), or 0."""

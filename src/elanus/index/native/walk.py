@@ -68,6 +68,15 @@ def links_of(graph: Graph, row: int, level: int) -> int:
     return int(graph.links + 4 * (int64s(graph.offsets)[row] + ((level + 1) * graph.degree if level else 0)))
 
 
+@inline
+def next_copy(graph: Graph, row: int) -> int:
+    """Return the next row with the same vector, or -1."""
+    if not graph.copies:
+        return -1
+    other = load_link(links_of(graph, row, 0))
+    return other if other < graph.row_count and int64s(graph.copies)[other >> 6] >> (other & 63) & 1 else -1
+
+
 def _offer(graph: Graph, walk: Walk, count: int, width: int) -> int:
     """Move the batch's keys into the pool or the spill, and return the pool's first position that changed."""
     offered, pool, spill = int64s(walk.batch), int64s(walk.pool), int64s(walk.spill)
@@ -159,8 +168,8 @@ def begin(graph: Graph, walk: Walk, spill_max: int) -> None:
     """Start a walk for the current query at the graph's entry point."""
     visited = int64s(walk.visited)
     for at in range(graph.row_count // 64 + 1):
-        visited[at] = 0
-    visited[graph.entry >> 6] = 1 << (graph.entry & 63)
+        visited[at] = int64s(graph.copies)[at] if graph.copies else 0
+    visited[graph.entry >> 6] |= 1 << (graph.entry & 63)
     int64s(walk.batch)[0] = graph.entry
     score_batch(graph, walk, 1)
     int64s(walk.pool)[0] = int64s(walk.batch)[0]

@@ -189,6 +189,14 @@ def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candid
     return _pack(positions, rows, scores, (len(queries), k), metric)
 
 
+def are_apart(vectors: Vectors, queries: Floats, metric: Metric, scores: Floats, others: Floats) -> Bools:
+    """Return whether each query's two scores (q,) differ by more than any order of summation can explain."""
+    task = _task(vectors, queries, 1, metric, None, None)
+    scales = np.array([_scale(task, *pair) for pair in zip(task.queries, others.tolist(), strict=True)])
+    with np.errstate(invalid="ignore"):  # Scores that overflowed are not apart.
+        return np.asarray(np.abs(scores - others) > 4 * (vectors.dimension + 4) * UNIT_ROUNDOFF * scales)
+
+
 def pairs_cost_us(vectors: Vectors, count: int) -> float:
     """Estimate the microseconds on one core for `best_among` to score `count` rows."""
     return count * (vectors.dimension * (GATHERED_FLOAT_NS + vectors.widening_ns) + SCORED_ROW_NS) / 1000

@@ -18,13 +18,14 @@ import pyarrow as pa
 from elanus.base.limits import RESULT_WINDOW_MAX, TOP_K_MAX
 from elanus.base.parse_int import parse_int64
 from elanus.functions.rankers import AVERAGE, SUM
+from elanus.index.autoindex import Auto
 from elanus.index.columns import minhash
 from elanus.index.columns.sparse import pack_sparse_queries
 from elanus.index.effort import chosen_efforts
 from elanus.index.inverted_index.bm25 import SATURATION_DEFAULTS
 from elanus.index.parameters import FLOAT32_MAX
 from elanus.index.planner import EXACT
-from elanus.index.registry import search_refusal, validate_search
+from elanus.index.registry import search_refusal, validate_auto_search, validate_search
 from elanus.model.columns import Column, as_stored
 from elanus.model.elements import vector_bytes
 from elanus.model.errors import BadParameterError, RequestError
@@ -213,6 +214,9 @@ def _vector_query(
         raise RequestError(f"field {field.name} is not loaded, please reload the collection")
     metric = _metric(params.get("metric_type") or str(engine.get("metric_type") or ""), index.metric_type)
     checked = validate_search(index.index_type, metric, engine)
+    # Elsewhere a search may not have both a target and parameters. Earlier releases accepted that for AUTOINDEX.
+    if index.index_type == Auto.name and engine.get(TARGET_RECALL) is None:
+        checked |= validate_auto_search(index.params, field, engine)
     ignored = engine.keys() - checked.keys() - _CONTROL_KEYS - _OTHER_ENGINE_KEYS
     entry.warn_of_ignored("search", index.index_type, sorted(ignored))
     refusal = search_refusal(index.index_type, checked, k)

@@ -31,11 +31,14 @@ MARGIN_MAX: Final = 2.0
 TARGETS_MAX: Final = 64
 PRIOR_EXPONENT: Final = 0.75
 """Before any measurement: the effort grows with this power of the factor by which misses must become rarer."""
+PRIOR_SAVING_EXPONENT: Final = 0.4
+"""The power for targets below the calibration's. Recall falls fastest on Gaussian vectors, where it is about 0.45."""
 
 
 def calibrated_effort(target: float) -> float:
     """Return the effort that the index's calibration suggests for a target below 1."""
-    return min(EFFORTS[-1], math.pow((1 - RECALL) / (1 - target), PRIOR_EXPONENT))
+    exponent = PRIOR_EXPONENT if target > RECALL else PRIOR_SAVING_EXPONENT
+    return min(EFFORTS[-1], math.pow((1 - RECALL) / (1 - target), exponent))
 
 
 async def trace(recall_at: Callable[[float], Awaitable[float]]) -> list[float]:

@@ -3,6 +3,9 @@
 A sampled query is searched again with its own filter and parameters, and then exactly at the same timestamp. Nodes run
 the exact search on their low-priority threads. One sample runs at a time, and the pause after it keeps sampling within
 a share of the time, however large the collection is.
+
+A build calibrates on queries that resemble its rows. If the samples show that real searches fall short of the recall
+that the calibration stands for, they are from then on treated as if they had it as their target.
 """
 
 from __future__ import annotations
@@ -22,14 +25,15 @@ from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.metrics import METRICS
 from elanus.base.telemetry.profile import leave_profile
-from elanus.index.effort import BACKGROUND, EFFORT, EXHAUSTIVE_TYPES
+from elanus.index.calibrate import RECALL
+from elanus.index.effort import BACKGROUND, CALIBRATED_TYPES, EFFORT, EXHAUSTIVE_TYPES, chosen_efforts
 from elanus.index.planner import EXACT
 from elanus.model.reads import Hits, ShardRead
 from elanus.model.recall import TARGET_RECALL, IndexRecall, RecallSums
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.exact import exact, with_params
-from elanus.nodes.proxy.recall.curve import SAMPLES_MAX, RecallCurve, calibrated_effort, trace
+from elanus.nodes.proxy.recall.curve import SAMPLES_MAX, SAMPLES_MIN, RecallCurve, calibrated_effort, trace
 from elanus.search.recall import recalls_of
 
 PERIOD_MS: Final = 5 * 60 * 1000
@@ -40,6 +44,9 @@ CURVES_MAX: Final = 32
 """The least recently sampled indexes and curves are forgotten."""
 LEARNING_TIME_SHARE: Final = 0.1
 """The share of the time for sampling searches with a target, until their curve is full."""
+SHORTFALL: Final = 0.01
+SHORTFALL_SAMPLES_MIN, SHORTFALL_SAMPLES_MAX = 10, 500
+"""A workload falls short once the whole confidence interval of this many recent samples is so far below `RECALL`."""
 SAMPLE_S_MAX: Final = 60.0
 FAILURE_PAUSE_S: Final = 1.0
 _GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
@@ -88,22 +95,30 @@ class RecallMonitor:
         self._search = search
         self._periods: LruCache[tuple[int, int], deque[RecallSums]] = LruCache(INDEXES_MAX)
         self._curves: LruCache[_Workload, RecallCurve] = LruCache(CURVES_MAX)
+        self._calibrated: LruCache[_Workload, RecallSums] = LruCache(INDEXES_MAX)
+        """The recent recalls of searches that rely on the calibration. They stop changing once they fall short."""
         self._countdown = 0
         self._turn = 0
         self._paused_until_s = -math.inf
         """Infinite while a sample runs."""
 
     def with_effort(self, entry: CollectionEntry, read: ShardRead) -> ShardRead:
-        """Return the search with the effort that its `target_recall` needs, if it has one."""
+        """Return the search with the effort that its `target_recall` needs, or that the calibration failed to give."""
         vector = read.vector
         assert vector is not None
         target = vector.params.get(TARGET_RECALL)
-        if target is None:
+        if target is None and not self._falls_short(entry, read):
             return read
         curve = self._curves.peek(_Workload.of(entry, read))
-        effort = calibrated_effort(target) if curve is None else curve.effort(target)
-        chosen: dict[str, float] = {EXACT: True} if effort == math.inf else {EFFORT: effort}
+        chosen: dict[str, float] = {TARGET_RECALL: target or RECALL}
+        if target is not None or (curve is not None and curve.count >= SAMPLES_MIN):
+            effort = (calibrated_effort if curve is None else curve.effort)(target or RECALL)
+            chosen |= {EXACT: True} if effort == math.inf else {EFFORT: effort}
         return replace(read, vector=replace(vector, params=vector.params | chosen))
+
+    def _falls_short(self, entry: CollectionEntry, read: ShardRead) -> bool:
+        sums = self._calibrated.peek(_Workload.of(entry, read))
+        return sums is not None and _is_short(sums) and _relies_on_calibration(entry, read)
 
     def offer(self, entry: CollectionEntry, read: ShardRead, queries: np.ndarray) -> None:
         """Consider sampling a search that was just served with these queries. Most calls only count."""
@@ -179,15 +194,39 @@ class RecallMonitor:
             recalls = await trace(recall_at)
             curve = self._curves.get(workload) or self._curves.put(workload, RecallCurve())
             curve.effort(read.vector.params[TARGET_RECALL])
-            if curve.add(recalls):
+            if curve.add(recalls) or curve.count == SAMPLES_MIN:
                 entry.plans.clear()
-        self._record(workload, float(recalls_of(found, truth, larger_is_better)[0]))
+        recall = float(recalls_of(found, truth, larger_is_better)[0])
+        self._record(workload, recall)
+        if _relies_on_calibration(entry, read) and self._judge_calibration(workload, recall):
+            entry.plans.clear()
         return True
+
+    def _judge_calibration(self, workload: _Workload, recall: float) -> bool:
+        """Add a sample of a search that relies on the calibration, and return whether the workload falls short."""
+        sums = self._calibrated.get(workload) or RecallSums(0)
+        if not _is_short(sums):
+            sums = (sums if sums.count < SHORTFALL_SAMPLES_MAX else RecallSums(0)) + RecallSums(0, 1, recall, recall**2)
+            self._calibrated.put(workload, sums)
+        return _is_short(sums)
 
     def _record(self, workload: _Workload, recall: float) -> None:
         periods = self._periods.get(workload[:2]) or self._periods.put(workload[:2], deque(maxlen=PERIODS_MAX))
         sums = RecallSums(self._runtime.clock.now_ms() // PERIOD_MS * PERIOD_MS, 1, recall, recall * recall)
         periods.append(periods.pop() + sums if periods and periods[-1].at_ms >= sums.at_ms else sums)
+
+
+def _is_short(sums: RecallSums) -> bool:
+    return sums.count >= SHORTFALL_SAMPLES_MIN and sums.interval()[1] < RECALL - SHORTFALL
+
+
+def _relies_on_calibration(entry: CollectionEntry, read: ShardRead) -> bool:
+    """Return whether a search leaves its parameters to the index, and should then reach `RECALL`."""
+    vector = read.vector
+    assert vector is not None
+    if TARGET_RECALL in vector.params or vector.params.get(EXACT) or chosen_efforts(vector.params):
+        return False
+    return bool(read.filter) or entry.indexes[vector.field_id].index_type in CALIBRATED_TYPES
 
 
 def _is_measurable(entry: CollectionEntry, read: ShardRead) -> bool:

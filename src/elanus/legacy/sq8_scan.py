@@ -1,5 +1,7 @@
 """Exact search accelerated by SQ8: uniform scalar quantization to one byte per dimension.
 
+The graph kernel's scan has replaced it, and no built-in index offers these codes any more.
+
 If an index has SQ8 codes of all vectors, a full scan reads a quarter of the memory, and scans are memory-bound. A code
 is off by at most half a step, so a score estimated from codes has a bounded error. A row that is worse than the k-th
 best estimate by more than twice that bound cannot be in the top k. The few remaining rows are scored from their raw
@@ -14,11 +16,11 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from elanus.base.jit import is_compiled
-from elanus.index.compiled.byte_scan import scan_codes
 from elanus.index.contract import BestRows, Bools, Bytes, Floats, RowMask, Rows
 from elanus.index.scan.brute_force import UNIT_ROUNDOFF, best_of, pairs_cost_us, score_all, search_exact
 from elanus.index.scan.faiss_kernels import library
 from elanus.index.vectors import Vectors, normalize
+from elanus.legacy.byte_scan import scan_codes
 from elanus.model.types import Metric
 
 CODE_MAX: Final = 255

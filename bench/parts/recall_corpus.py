@@ -1,0 +1,98 @@
+"""HNSW on the distributions of the recall corpus, beside faiss, without a server: `make bench PART=recall_corpus`.
+
+Both graphs have AUTOINDEX's parameters. Each query is one call from Python on one thread, and times are CPU time.
+Elanus's build includes its calibration, and its search is the planner's, with exact scores. It takes three minutes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections.abc import Callable
+
+import numpy as np
+
+from bench.compare.page import put
+from bench.support.environment import ROOT
+from elanus.index import registry
+from elanus.index.autoindex import HNSW_PARAMS
+from elanus.index.contract import BestRows, ResolvedIndex, RowMask, SearchParams
+from elanus.index.graphs.hnsw import EF_MIN_DEFAULT
+from elanus.index.native.graph import KERNEL
+from elanus.index.planner import VectorSearch, plan_vector_search
+from elanus.index.scan.faiss_kernels import initialize_thread
+from elanus.testing.conformance.datasets import Data, recall_by_score, reference_best
+from elanus.testing.conformance.distributions import CORPUS, Distribution
+from elanus.testing.conformance.filtered_search import K
+from elanus.testing.conformance.recall import build_faiss_graph
+
+COMMAND = "python -m bench.parts.recall_corpus --docs"
+ROWS, QUERIES, DIMENSION = 20_000, 500, 64
+ROUNDS = 3
+HEADER = ["Distribution", "Default", "Filtered", f"`ef` {EF_MIN_DEFAULT}", f"faiss, `ef` {EF_MIN_DEFAULT}"]
+
+
+def measure(
+    search: Callable[[np.ndarray], BestRows],
+    data: Data,
+    scores: np.ndarray,
+    one: Distribution,
+    keep: np.ndarray | None = None,
+) -> str:
+    """Return a cell with the recall and the best round's time per query."""
+    queries, times = list(data.queries[:, None]), []
+    for _ in range(ROUNDS):
+        begun_s = time.process_time()
+        results = [search(query) for query in queries]
+        times.append(time.process_time() - begun_s)
+    found = BestRows(*(np.concatenate(column) for column in zip(*results, strict=True)))
+    recall = recall_by_score(found, scores, reference_best(scores, K, one.metric, keep), one.metric)
+    return f"{recall:.3f}, {min(times) / len(queries) * 1e6:.0f} µs"
+
+
+def compare(one: Distribution, row_count: int) -> list[str]:
+    """Build both graphs, and return the distribution's row of the table."""
+    data, metric = one.draw(row_count, QUERIES, DIMENSION), one.metric
+    begun_s = time.process_time()
+    file = b"".join(registry.build(ResolvedIndex("HNSW", metric, dict(HNSW_PARAMS), True), data.stored, 1))
+    built_s = time.process_time()
+    graph = build_faiss_graph(data, metric)
+    builds = f"{built_s - begun_s:.1f} ({time.process_time() - built_s:.1f})"
+    index, scores = registry.load(memoryview(file)), data.scores(metric)
+
+    def measure_ours(params: SearchParams, keep: np.ndarray | None = None) -> str:
+        mask = None if keep is None else RowMask.of(keep)
+        run = plan_vector_search(index, data.column, VectorSearch(data.queries[:1], K, metric, params), mask).run
+        return measure(lambda query: run(VectorSearch(query, K, metric, params)), data, scores, one, keep)
+
+    graph.hnsw.efSearch = EF_MIN_DEFAULT
+    return [
+        one.label + " †" * (not one.is_foreseeable),
+        measure_ours({}),
+        measure_ours({}, np.random.default_rng(1).random(row_count) < 0.5),
+        measure_ours({"ef": EF_MIN_DEFAULT}),
+        measure(lambda query: BestRows(*graph.search(query, K)), data, scores, one),
+        builds,
+    ]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--rows", type=int, default=ROWS)
+    choice.add_argument("--docs", action="store_true", help="also write the table into docs/reference/benchmarks.md")
+    options = parser.parse_args()
+    if not KERNEL.wait():
+        raise SystemExit("the graph kernel cannot be compiled here")
+    initialize_thread(1)
+    lines = [f"| {' | '.join(HEADER)} | Build, s (faiss) |", "|---" * (len(HEADER) + 1) + "|"]
+    print(*lines, sep="\n")
+    for one in CORPUS:
+        lines.append(f"| {' | '.join(compare(one, options.rows))} |")
+        print(lines[-1], flush=True)
+    if options.docs:
+        put(ROOT / "docs" / "reference" / "benchmarks.md", "\n".join(lines), COMMAND)
+
+
+if __name__ == "__main__":
+    main()

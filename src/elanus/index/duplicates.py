@@ -1,0 +1,34 @@
+"""Finds the rows that repeat an earlier row's vector.
+
+Copies crowd a graph's links and a walk's pool without leading anywhere, so graphs link only the *originals*: the first
+row with each vector. They also tie, so a measurement of recall must accept any copy for another.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+
+from elanus.index.contract import Floats, Rows
+from elanus.index.vectors import BLOCK_FLOATS
+
+HASH_SEED: Final = 20_190_908
+
+
+def find_originals(vectors: Floats) -> Rows:
+    """Return, for each row, the first row with an equal vector. A hash collision may leave a copy undetected."""
+    factors = np.random.default_rng(HASH_SEED).integers(1, 1 << 63, vectors.shape[1], dtype=np.uint64) | np.uint64(1)
+    step = max(1, BLOCK_FLOATS // max(1, vectors.shape[1]))
+    hashes = np.empty(len(vectors), np.uint64)
+    for start in range(0, len(vectors), step):
+        words = (vectors[start : start + step] + np.float32(0)).view(np.uint32)  # turns -0.0 into 0.0
+        hashes[start : start + step] = np.einsum("ij,j->i", words, factors)
+    _, firsts, groups = np.unique(hashes, return_index=True, return_inverse=True)
+    originals = firsts[groups].astype(np.int64)
+    copies = np.flatnonzero(originals != np.arange(len(vectors)))
+    for start in range(0, len(copies), step):
+        rows = copies[start : start + step]
+        differing = rows[(vectors[rows] != vectors[originals[rows]]).any(axis=1)]
+        originals[differing] = differing
+    return originals

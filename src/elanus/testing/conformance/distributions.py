@@ -1,0 +1,157 @@
+"""The recall corpus: seeded vector distributions that are known to defeat approximate indexes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple, TypeAlias
+
+import numpy as np
+
+from elanus.model.types import Metric
+from elanus.testing.conformance.datasets import Data
+
+TOPICS: Final = 30
+COPIES: Final = 20
+
+_Pair: TypeAlias = tuple[np.ndarray, np.ndarray]
+"""Rows (n, dim) and queries (q, dim)."""
+
+
+class Source:
+    """Draws vectors from one seed."""
+
+    def __init__(self, row_count: int, query_count: int, dimension: int, seed: int) -> None:
+        self.row_count, self.query_count, self.dimension = row_count, query_count, dimension
+        self.rng = np.random.default_rng(seed)
+        latent = max(2, dimension // 4)
+        self._topics = self.rng.normal(size=(TOPICS, latent))
+        self._lift = self.rng.normal(size=(latent, dimension)) / np.sqrt(latent)
+
+    def noise(self, count: int) -> np.ndarray:
+        """Draw standard normal vectors."""
+        return self.rng.normal(size=(count, self.dimension))
+
+    def embeddings(self, count: int) -> np.ndarray:
+        """Draw unit vectors in clusters near a subspace."""
+        topics = self._topics[self.rng.integers(0, TOPICS, count)]
+        return _unit((topics + self.rng.normal(size=topics.shape)) @ self._lift + 0.4 * self.noise(count))
+
+
+def _unit(vectors: np.ndarray) -> np.ndarray:
+    return np.asarray(vectors / np.linalg.norm(vectors, axis=1, keepdims=True))
+
+
+def _embeddings(source: Source) -> _Pair:
+    return source.embeddings(source.row_count), source.embeddings(source.query_count)
+
+
+def _noise(source: Source) -> _Pair:
+    return source.noise(source.row_count), source.noise(source.query_count)
+
+
+def _duplicates(source: Source) -> _Pair:
+    """Every document was ingested `COPIES` times."""
+    documents = _unit(source.noise(source.row_count // COPIES))
+    return np.resize(documents, (source.row_count, source.dimension)), _unit(source.noise(source.query_count))
+
+
+def _near_duplicates(source: Source) -> _Pair:
+    """The same, by a model whose output varies a little with its batch."""
+    rows, queries = _duplicates(source)
+    return rows + 1e-3 * source.noise(len(rows)), queries
+
+
+def _placeholder(source: Source) -> _Pair:
+    """A third of the rows hold one vector near the centre, as the embedding of an empty text is."""
+    rows, queries = _embeddings(source)
+    rows[::3] = _unit(rows.mean(axis=0, keepdims=True))
+    return rows, queries
+
+
+def _tight_clusters(source: Source) -> _Pair:
+    """Clusters of about 200 rows, far apart."""
+    centres = 10 * source.noise(max(2, source.row_count // 200))
+    rows, queries = _noise(source)
+    return rows + source.rng.choice(centres, len(rows)), queries + source.rng.choice(centres, len(queries))
+
+
+def _offset(source: Source) -> _Pair:
+    rows, queries = _noise(source)
+    return rows + 3, queries + 3
+
+
+def _offset_rows(source: Source) -> _Pair:
+    """Items have positive features, and queries weigh them with either sign."""
+    rows, queries = _noise(source)
+    return rows + 3, queries
+
+
+def _unit_offset(source: Source) -> _Pair:
+    """Unit vectors in a narrow cone, as many text models return."""
+    rows, queries = _embeddings(source)
+    axis = 2 * _unit(source.noise(1))
+    return _unit(rows + axis), _unit(queries + axis)
+
+
+def _norm_spread(source: Source) -> _Pair:
+    rows, queries = _embeddings(source)
+    return rows * source.rng.lognormal(0, 0.5, (len(rows), 1)), queries * source.rng.lognormal(
+        0, 0.5, (len(queries), 1)
+    )
+
+
+def _scaled_queries(factor: float) -> Callable[[Source], _Pair]:
+    def draw(source: Source) -> _Pair:
+        rows, queries = _embeddings(source)
+        return rows, queries * factor
+
+    return draw
+
+
+def _foreign_queries(source: Source) -> _Pair:
+    """The queries come from another model or modality."""
+    return source.embeddings(source.row_count), _unit(source.noise(source.query_count))
+
+
+class Distribution(NamedTuple):
+    """Rows and queries for one metric.
+
+    If `is_foreseeable`, an index can tell from its rows how hard the queries are, so its calibration must hold.
+    """
+
+    name: str
+    metric: Metric
+    sampler: Callable[[Source], _Pair]
+    is_foreseeable: bool = True
+
+    @property
+    def label(self) -> str:
+        """The name and the metric."""
+        return f"{self.name}, {self.metric.value}"
+
+    def draw(self, row_count: int, query_count: int, dimension: int, seed: int = 0) -> Data:
+        """Generate float32 rows and queries."""
+        pair = self.sampler(Source(row_count, query_count, dimension, seed))
+        return Data(*(np.ascontiguousarray(one, np.float32) for one in pair))
+
+
+CORPUS: Final = (
+    Distribution("embeddings", Metric.COSINE, _embeddings),
+    Distribution("noise", Metric.COSINE, _noise),
+    Distribution("noise", Metric.L2, _noise),
+    Distribution("noise", Metric.IP, _noise),
+    Distribution("duplicates", Metric.COSINE, _duplicates),
+    Distribution("duplicates", Metric.IP, _duplicates),
+    Distribution("near duplicates", Metric.L2, _near_duplicates),
+    Distribution("one frequent vector", Metric.COSINE, _placeholder),
+    Distribution("tight clusters", Metric.L2, _tight_clusters),
+    Distribution("common offset", Metric.IP, _offset),
+    Distribution("common offset", Metric.COSINE, _offset),
+    Distribution("offset of the rows alone", Metric.IP, _offset_rows),
+    Distribution("narrow cone", Metric.IP, _unit_offset),
+    Distribution("norm spread", Metric.IP, _norm_spread),
+    Distribution("norm spread", Metric.L2, _norm_spread),
+    Distribution("short queries", Metric.L2, _scaled_queries(0.01), is_foreseeable=False),
+    Distribution("long queries", Metric.L2, _scaled_queries(100), is_foreseeable=False),
+    Distribution("foreign queries", Metric.COSINE, _foreign_queries, is_foreseeable=False),
+)

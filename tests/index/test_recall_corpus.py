@@ -1,0 +1,74 @@
+"""Every approximate index keeps its recall on every distribution of the corpus, and the graph kernel matches faiss."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any
+
+import pytest
+
+from elanus.index import registry
+from elanus.index.autoindex import HNSW_PARAMS
+from elanus.index.contract import BestRows, ResolvedIndex
+from elanus.index.graphs.hnsw import EF_MIN_DEFAULT
+from elanus.index.native.graph import KERNEL
+from elanus.model.types import DataType
+from elanus.testing.conformance.datasets import Data, recall_by_score, reference_best
+from elanus.testing.conformance.distributions import CORPUS, Distribution
+from elanus.testing.conformance.filtered_search import K
+from elanus.testing.conformance.index import file_of, index_cases
+from elanus.testing.conformance.recall import build_faiss_graph, check_recall, measure_recalls
+
+CASES = {case.index_type: case for case in index_cases() if case.data_type is DataType.FLOAT_VECTOR}
+SIZES = {"small": (2000, 100, 24), "large": (10_000, 200, 72)}
+"""Rows, queries and dimensions. The dimensions are multiples of the cases' PQ subvectors."""
+QUICK = ("duplicates, COSINE", "one frequent vector, COSINE", "offset of the rows alone, IP", "short queries, L2")
+
+
+@pytest.fixture(autouse=True)
+def _compiled() -> None:
+    KERNEL.wait()
+
+
+@lru_cache(1)
+def draw(distribution: Distribution, size: str) -> Data:
+    return distribution.draw(*SIZES[size])
+
+
+def parameters(index_types: list[str]) -> Iterator[Any]:
+    """Yield all combinations. A few small ones always run, and a rotating fifth of the small ones in CI."""
+    for size in SIZES:
+        for row, distribution in enumerate(CORPUS):
+            for column, index_type in enumerate(index_types):
+                marks = [pytest.mark.extended, pytest.mark.soak]
+                if size == "small" and index_type in ("HNSW", "IVF_SQ8") and distribution.label in QUICK:
+                    marks = [pytest.mark.slow]
+                elif size == "small" and (index_type == "HNSW" or (row + column) % 5 == 0):
+                    marks = [pytest.mark.extended]
+                yield pytest.param(
+                    index_type, distribution, size, marks=marks, id=f"{index_type}-{distribution.label}-{size}"
+                )
+
+
+@pytest.mark.parametrize(("index_type", "distribution", "size"), list(parameters(list(CASES))))
+def test_recall_guarantees_hold(index_type: str, distribution: Distribution, size: str) -> None:
+    data = draw(distribution, size)
+    file = file_of(replace(CASES[index_type], metric=distribution.metric), data)
+    check_recall(registry.load(memoryview(file)), distribution, data)
+
+
+@pytest.mark.parametrize(("index_type", "distribution", "size"), list(parameters(["HNSW"])))
+def test_graph_kernel_is_not_below_faiss(index_type: str, distribution: Distribution, size: str) -> None:
+    pytest.importorskip("numba", reason="numba is not installed: faiss serves all graphs")
+    data, metric = draw(distribution, size), distribution.metric
+    file = b"".join(registry.build(ResolvedIndex(index_type, metric, dict(HNSW_PARAMS), True), data.stored, 1))
+    index, plain = registry.load(memoryview(file)), build_faiss_graph(data, metric)
+    scores = data.scores(metric)
+    for ef in (EF_MIN_DEFAULT // 2, EF_MIN_DEFAULT):
+        plain.hnsw.efSearch = ef
+        theirs = recall_by_score(
+            BestRows(*plain.search(data.queries, K)), scores, reference_best(scores, K, metric), metric
+        )
+        assert measure_recalls(index, data, {"ef": ef}).mean() >= theirs - 0.02

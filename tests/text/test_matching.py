@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import random
 import tracemalloc
+from functools import cache
 from itertools import product
 
 import msgspec
@@ -23,11 +25,11 @@ from elanus.model.columns import Column, from_arrow
 from elanus.model.errors import BadParameterError
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
-from elanus.text import token_cache
+from elanus.text import edit_distance, token_cache
 from elanus.text.analyzer import make_analyzer
 from elanus.text.compiled.phrases import PhraseOccurrences, PhraseQuery, texts_with_phrase
 from elanus.text.fields import check_text_fields, field_analyzer
-from elanus.text.matching import TextTest, phrase, term_match
+from elanus.text.matching import TextTest, fuzzy_match, phrase, term_match
 from elanus.text.positions import Occurrences
 from elanus.text.token_cache import AnalyzedTextCache
 from tests.support.seeded_random import short_lists
@@ -120,6 +122,49 @@ def test_text_and_phrase_match_agree_with_reference(
         token_cache.CHUNK_ROWS_MAX, word_indexing.SPAN_CACHE_MAX = rows_max, spans_max
 
 
+@cache
+def edits_between(left: str, right: str) -> int:
+    """Return the optimal string alignment distance, by its definition."""
+    if not left or not right:
+        return len(left) + len(right)
+    options = [
+        edits_between(left[1:], right) + 1,
+        edits_between(left, right[1:]) + 1,
+        edits_between(left[1:], right[1:]) + (left[0] != right[0]),
+    ]
+    if len(left) > 1 and left[:2] == right[:2][::-1]:
+        options.append(edits_between(left[2:], right[2:]) + 1)
+    return min(options)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_fuzzy_match_agrees_with_reference_on_sealed_and_growing_rows(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(edit_distance, "CHUNK_TERMS", 16)
+    monkeypatch.setattr(token_cache, "CHUNK_ROWS_MAX", 40)
+    rng, alphabet = random.Random(seed), ("ab", "abc", "aéя𐐨")[seed % 3]
+
+    def text_of(word_count: int) -> str:
+        return " ".join("".join(rng.choices(alphabet, k=rng.randint(1, 7))) for _ in range(word_count))
+
+    texts = [text_of(rng.choice((0, 1, 1, 2))) for _ in range(80)]
+    column = pa.array(texts, pa.large_string())
+    index, growing = index_of(column), AnalyzedTextCache()
+    for edits_max, query in product(range(3), [text_of(rng.randint(1, 2)) for _ in range(4)]):
+        expected = [
+            any(edits_between(term, word) <= edits_max for term in text.split() for word in query.split())
+            for text in texts
+        ]
+        test = fuzzy_match(ANALYZER, query, edits_max)
+        lookup = index.lookup(MatchText(OPERAND, field_analyzer(MATCHED), test))
+        assert lookup is not None
+        assert lookup.mask().tolist() == expected, (query, edits_max)
+        assert lookup.row_estimate >= sum(expected)
+        assert growing.passing(test, Column(column), ANALYZER).tolist() == expected
+    edits_between.cache_clear()
+
+
 def schema_of(**params: str) -> CollectionSchema:
     fields = (
         FieldSchema(100, "id", DataType.INT64, is_primary=True),
@@ -151,7 +196,15 @@ SCHEMA = schema_of(enable_analyzer="true", enable_match="True")
         pytest.param(f"phrase_match(text, '{'w ' * 257}')", "has a term more than 256 times", id="repeats"),
         ("phrase_match(text, 'a', a)", '"slop" expression passed: a'),
         ("phrase_match(text, 'a', 4294967296)", '"slop" exceeds the range of "uint32"'),
-        ("text_match_fuzzy(text, 'a', max_edit_distance=1)", "text_match_fuzzy is not supported yet"),
+        ("text_match_fuzzy(text, 'a')", "it takes 2 and max_edit_distance=<integer>"),
+        ("text_match_fuzzy(text, 'a', max_edit_distance=3)", "max_edit_distance should be in [0, 2], got 3"),
+        ("text_match_fuzzy(text, 'a', max_edit_distance=-1)", "max_edit_distance should be in [0, 2], got -1"),
+        ("text_match_fuzzy(text, 'a', max_edit_distance=0.5)", "max_edit_distance should be a const integer"),
+        pytest.param(
+            f"text_match_fuzzy(text, '{'a' * 200} {'b' * 200} {'c' * 200}', max_edit_distance=1)",
+            "more than 512 characters",
+            id="long fuzzy terms",
+        ),
     ],
 )
 def test_invalid_filters_are_reported(filter: str, message: str) -> None:
@@ -179,6 +232,10 @@ class Texts:
         ("TEXT_MATCH(text, {words}, minimum_should_match=2)", [True, False, False]),
         ("phrase_match(text, 'the cat')", [True, False, False]),
         ("PHRASE_MATCH(text, 'dog the', 2)", [False, True, False]),
+        ("text_match_fuzzy(text, 'CTA', max_edit_distance=1)", [True, False, False]),
+        ("not TEXT_MATCH_FUZZY(text, 'cart', max_edit_distance=1)", [False, True, False]),
+        ("text_match_fuzzy(text, 'cta dog', max_edit_distance=0)", [False, True, False]),
+        ("text_match_fuzzy(text, '', max_edit_distance=2)", [False, False, False]),
         ("text_match(text, '')", [False, False, False]),
         ("not text_match(text, '')", [True, True, False]),
     ],

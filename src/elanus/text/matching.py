@@ -1,7 +1,8 @@
-"""The predicates of text match filters: a minimum number of terms, or a phrase."""
+"""The predicates of text match filters: a minimum number of terms, a phrase, or similar terms."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
@@ -12,6 +13,7 @@ import numpy.typing as npt
 from elanus.model.columns import Mask
 from elanus.text.analyzer import Analyzer
 from elanus.text.compiled.phrases import PhraseOccurrences, PhraseQuery, texts_with_phrase
+from elanus.text.edit_distance import find_similar_terms
 from elanus.text.positions import Occurrences
 
 COMPILED_MIN: Final = 1 << 18
@@ -94,6 +96,26 @@ class Phrase:
         return texts_with_phrase.soon(stands, query, occurrences.text_count).view(np.bool_)
 
 
+@dataclass(frozen=True, slots=True)
+class FuzzyMatch:
+    """Matches texts with a term that is within `edits_max` edits of any of the words.
+
+    Which terms those are depends on the vocabulary, so it looks them up itself and names none.
+    """
+
+    words: tuple[str, ...]
+    edits_max: int
+    terms: tuple[str, ...] = ()
+
+    def effort(self, spans: Sequence[slice]) -> int:
+        return sys.maxsize
+
+    def passing(self, occurrences: Occurrences, spans: Sequence[slice]) -> Mask:
+        similar = find_similar_terms(occurrences.terms, self.words, self.edits_max)
+        starts, stops = occurrences.starts[similar].tolist(), occurrences.starts[similar + 1].tolist()
+        return occurrences.mask(list(map(slice, starts, stops)))
+
+
 def _read_only(values: npt.NDArray[Any]) -> npt.NDArray[Any]:
     """Return a read-only view, like a mapped file's arrays, so that numba compiles only one signature."""
     view = values.view()
@@ -104,6 +126,12 @@ def _read_only(values: npt.NDArray[Any]) -> npt.NDArray[Any]:
 def term_match(analyzer: Analyzer, text: str, count_min: int = 1) -> TermMatch:
     """Build a `text_match` predicate from the query text."""
     return TermMatch(tuple(analyzer.terms(text)), count_min)
+
+
+def fuzzy_match(analyzer: Analyzer, text: str, edits_max: int) -> TextTest:
+    """Build a `text_match_fuzzy` predicate from the query text."""
+    words = tuple(dict.fromkeys(analyzer.terms(text)))
+    return FuzzyMatch(words, edits_max) if edits_max else TermMatch(words)
 
 
 def phrase(analyzer: Analyzer, text: str, slop: int = 0) -> Phrase:

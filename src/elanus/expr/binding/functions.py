@@ -32,11 +32,13 @@ from elanus.expr.parsing import parse_tree
 from elanus.model.types import DataType
 from elanus.text.analyzer import Analyzer
 from elanus.text.fields import field_analyzer, is_matched
-from elanus.text.matching import phrase, term_match
+from elanus.text.matching import FuzzyMatch, fuzzy_match, phrase, term_match
 
 SAMPLE_MARGIN: Final = 1e-10
-_NOT_SERVED: Final = frozenset(("text_match_fuzzy",))
 SHOULD_MATCH_MAX: Final = 1000
+EDIT_DISTANCE_MAX: Final = 2
+FUZZY_CHARACTERS_MAX: Final = 512
+"""Of the distinct terms of one fuzzy match. Each term costs a pass over every segment's vocabulary."""
 SLOP_MAX: Final = (1 << 32) - 1
 PHRASE_REPEATS_MAX: Final = 256
 """Each repeat of a term in a phrase costs another pass over that term's occurrences."""
@@ -94,8 +96,6 @@ class _Function(NamedTuple):
 def call(binder: Binder, node: parse_tree.Call) -> Term:
     """Bind a function call. Raises FilterError if it is invalid."""
     name = fold_keyword_case(node.name)
-    if name in _NOT_SERVED:
-        raise FilterError(f"{name} is not supported yet: {binder.source(node)}")
     function = _FUNCTIONS.get(name)
     count = len(node.arguments)
     if function is None:
@@ -195,6 +195,19 @@ def _text_match(binder: Binder, node: parse_tree.Call) -> Term:
     if count_min > SHOULD_MATCH_MAX:
         raise FilterError(f"minimum_should_match should be <= {SHOULD_MATCH_MAX}, got {count_min}")
     return Predicate(MatchText(operand, analyzer, term_match(analyzer, text, count_min)))
+
+
+def _text_match_fuzzy(binder: Binder, node: parse_tree.Call) -> Term:
+    operand, analyzer, text = _text_arguments(binder, node)
+    edits_max = None if node.option is None else _integer(binder, node.option)
+    if edits_max is None:
+        raise FilterError(f"max_edit_distance should be a const integer expression: {binder.source(node)}")
+    if not 0 <= edits_max <= EDIT_DISTANCE_MAX:
+        raise FilterError(f"max_edit_distance should be in [0, {EDIT_DISTANCE_MAX}], got {edits_max}")
+    test = fuzzy_match(analyzer, text, edits_max)
+    if isinstance(test, FuzzyMatch) and sum(map(len, test.words)) > FUZZY_CHARACTERS_MAX:
+        raise FilterError(f"text_match_fuzzy: the terms have more than {FUZZY_CHARACTERS_MAX} characters; use fewer")
+    return Predicate(MatchText(operand, analyzer, test))
 
 
 def _phrase_match(binder: Binder, node: parse_tree.Call) -> Term:
@@ -322,6 +335,7 @@ _FUNCTIONS: Final[Mapping[str, _Function]] = {
     "st_dwithin": _Function(3, _near),
     "st_isvalid": _Function(1, _valid),
     "text_match": _Function(2, _text_match, "minimum_should_match", is_optional=True),
+    "text_match_fuzzy": _Function(2, _text_match_fuzzy, "max_edit_distance"),
     "phrase_match": _Function(2, _phrase_match, further_count=1),
     "array_length": _Function(1, _length),
     "random_sample": _Function(1, _sample),

@@ -26,6 +26,7 @@ from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.text.errors import AnalyzerError
 from elanus.text.fields import field_analyzer, is_matched
+from elanus.text.matching import FuzzyMatch
 from elanus.text.positions import Occurrences
 from elanus.text.token_cache import chunk_rows
 
@@ -34,6 +35,10 @@ WORDS: Final = "WORDS"
 TERMS: Final = "terms"
 FIRST_ID: Final = 1 << 62
 """The first id of these implicit definitions, far above the allocated ids."""
+FUZZY_EFFORT: Final = 10
+"""Comparing one term with one word, relative to marking one row."""
+FUZZY_ROW_EFFORT_MAX: Final = 100
+"""Keeps a fuzzy lookup cheaper than a scan of all rows, which compares the same terms after analyzing the texts."""
 SPAN_CACHE_MAX: Final = 1 << 12
 """The size of each index's cache of term locations, since filters tend to repeat their terms."""
 
@@ -83,6 +88,9 @@ class TextMatchIndex(MappedIndex):
         test, occurrences = leaf.test, self._occurrences
         spans = self._spans_of(test.terms)
         effort = test.effort(spans)
+        if isinstance(test, FuzzyMatch):
+            comparisons = FUZZY_EFFORT * len(test.words) * len(occurrences.terms)
+            effort = min(self.row_count + comparisons, FUZZY_ROW_EFFORT_MAX * self.row_count)
         cost = MASK_COST * self.row_count + SCATTER_COST * effort
         rows = min(effort, self.row_count)
         return Lookup(self.index_type, cost, rows, lambda: test.passing(occurrences, spans), self.known)

@@ -10,7 +10,8 @@ const SUGGESTIONS_MAX = 8;
 const OPERATORS = ["and ", "or ", "not ", "in [", "like ", "is null", "is not null", "exists "];
 const FUNCTIONS = [
   ...["array_contains", "array_contains_any", "array_contains_all", "array_length"],
-  ...["json_contains", "json_contains_any", "json_contains_all", "text_match", "phrase_match"],
+  ...["json_contains", "json_contains_any", "json_contains_all"],
+  ...["text_match", "text_match_fuzzy", "phrase_match"],
   ...["st_contains", "st_within", "st_intersects", "st_dwithin"],
 ];
 

@@ -1,6 +1,7 @@
 """Bounded model check of a shard's manifest.
 
-The model interleaves flushes, compactions, a partition drop, failovers, lost replies and WAL truncation. It has one
+The model interleaves flushes, compactions, resolutions of delete files into deletion vectors, a partition drop,
+failovers, lost replies and WAL truncation. A deletion vector is modelled as further marks. The model has one
 shard with two partitions and one primary key, which is the worst case. A record's position and timestamp are its number
 in the log. A record is 'p' or 'q' (an insert of the key into that partition), 'D' (a delete of the key in both), 'd' (a
 delete in p only) or 'X' (p is dropped). A manifest is a value. A segment holds rows of one partition, each marked with
@@ -22,6 +23,9 @@ Rules (each can be switched off)
   inputs_present    a compaction commits only if all its inputs still exist
   folded_as_read    its output reflects the deletes of the manifest that it read, not of the one it commits to
   leave_when_all    a delete file is removed when every segment has applied it, not just the new one
+  resolved_as_read  a resolution advances its segments to the delete files that it read, not to those it commits to
+  resolved_once     a resolution commits only if its segments have resolved nothing else since
+  merge_not_behind  a compaction commits only if its inputs have resolved no deletes that its output lacks
   drop_removes      committing a drop removes the partition's segments
   drop_stays        the drop stays recorded, so that later flushes and replays skip the partition's rows
   previous          the replay start follows the previous manifest, not the committed one
@@ -52,6 +56,9 @@ class Rules:
     inputs_present: bool = True
     folded_as_read: bool = True
     leave_when_all: bool = True
+    resolved_as_read: bool = True
+    resolved_once: bool = True
+    merge_not_behind: bool = True
     drop_removes: bool = True
     drop_stays: bool = True
     previous: bool = True
@@ -66,6 +73,7 @@ class Bounds:
     """The total number of segments created."""
     compactions: int = 2
     drops: bool = True
+    resolutions: int = 0
 
 
 Row = tuple[int, int]
@@ -108,6 +116,11 @@ class Compaction(NamedTuple):
     purged: int
 
 
+class Resolution(NamedTuple):
+    before: frozenset[Segment]
+    after: frozenset[Segment]
+
+
 class State(NamedTuple):
     log: str = ""
     term: int = 1
@@ -118,6 +131,8 @@ class State(NamedTuple):
     compactions: frozenset[Compaction] = frozenset()
     made: int = 0
     compacted: int = 0
+    resolutions: frozenset[Resolution] = frozenset()
+    resolved: int = 0
 
 
 def covers(delete: str, partition: str) -> bool:
@@ -237,6 +252,38 @@ def commit_flush(rules: Rules, bounds: Bounds, state: State, flush: Flush) -> It
     yield f"flush of owner {flush.term} commits through {flush.through}, the reply is lost, it retries", done
 
 
+def marked(log: str, manifest: Manifest, segment: Segment) -> frozenset[Row]:
+    """Return the segment's rows with the manifest's delete files applied."""
+    pending = tuple(one for file in manifest.files if file.through > segment.folded for one in file.deletes)
+    return frozenset((at, mark or first_delete(log, at, segment.partition, pending)) for at, mark in segment.rows)
+
+
+def begin_resolution(state: State) -> Iterator[tuple[str, State]]:
+    manifest = state.manifest
+    through = max((file.through for file in manifest.files), default=0)
+    behind = sorted(one for one in manifest.segments if one.folded < through)
+    for chosen in (some for size in range(1, len(behind) + 1) for some in combinations(behind, size)):
+        after = frozenset(one._replace(rows=marked(state.log, manifest, one), folded=through) for one in chosen)
+        task = Resolution(frozenset(chosen), after)
+        yield (
+            f"a data node resolves the deletes through {through} in {[one.number for one in chosen]}",
+            state._replace(resolutions=state.resolutions | {task}, resolved=state.resolved + 1),
+        )
+
+
+def commit_resolution(rules: Rules, state: State, task: Resolution) -> Iterator[tuple[str, State]]:
+    manifest, rest = state.manifest, state._replace(resolutions=state.resolutions - {task})
+    names = {one.number for one in task.before}
+    found = {one for one in manifest.segments if one.number in names}
+    if len(found) < len(names) or (rules.resolved_once and found != task.before):
+        yield f"resolution in {sorted(names)} is refused", rest
+        return
+    after = task.after if rules.resolved_as_read else {one._replace(folded=manifest.flushed) for one in task.after}
+    segments = (manifest.segments - found) | after
+    files = tuple(file for file in manifest.files if file.through > min(one.folded for one in segments))
+    yield f"resolution in {sorted(names)} commits", commit(rest, manifest._replace(segments=segments, files=files))
+
+
 def begin_compaction(state: State) -> Iterator[tuple[str, State]]:
     manifest = state.manifest
     for partition in "pq":
@@ -245,12 +292,7 @@ def begin_compaction(state: State) -> Iterator[tuple[str, State]]:
             for inputs in combinations(mine, size):
                 if size == 1 and all(file.through <= inputs[0].folded for file in manifest.files):
                     continue
-                rows = set()
-                for segment in inputs:
-                    pending = tuple(
-                        one for file in manifest.files if file.through > segment.folded for one in file.deletes
-                    )
-                    rows |= {(at, mark or first_delete(state.log, at, partition, pending)) for at, mark in segment.rows}
+                rows = {row for segment in inputs for row in marked(state.log, manifest, segment)}
                 for purged in sorted({0, max((mark for _, mark in rows), default=0)}):
                     left = frozenset(row for row in rows if not 0 < row[1] <= purged)
                     task = Compaction(frozenset(inputs), partition, left, manifest.flushed, purged)
@@ -265,7 +307,8 @@ def commit_compaction(rules: Rules, bounds: Bounds, state: State, task: Compacti
     manifest, rest = state.manifest, state._replace(compactions=state.compactions - {task})
     names = {one.number for one in task.inputs}
     present = {one.number for one in manifest.segments}
-    if rules.inputs_present and not names <= present:
+    is_behind = any(one.folded > task.folded for one in manifest.segments if one.number in names)
+    if (rules.inputs_present and not names <= present) or (rules.merge_not_behind and is_behind):
         yield f"merge of {sorted(names)} is refused", rest
         return
     if state.made + 1 > bounds.segments:
@@ -317,6 +360,10 @@ def successors(rules: Rules, bounds: Bounds, state: State) -> Iterator[tuple[str
         yield from begin_compaction(state)
     for task in state.compactions:
         yield from commit_compaction(rules, bounds, state, task)
+    if state.resolved < bounds.resolutions:
+        yield from begin_resolution(state)
+    for resolution in state.resolutions:
+        yield from commit_resolution(rules, state, resolution)
     yield from upkeep(rules, bounds, state)
 
 
@@ -332,11 +379,18 @@ def without(rule: str) -> Rules:
 
 
 TIGHT = Bounds(records=3, terms=1, compactions=1)
-"""Bounds within which omitting any rule causes a violation."""
+RESOLVING = Bounds(records=3, terms=1, segments=2, compactions=1, drops=False, resolutions=2)
+
+
+def tight_bounds(rule: str) -> Bounds:
+    """Return bounds within which omitting the rule causes a violation."""
+    return RESOLVING if rule in ("resolved_as_read", "resolved_once", "merge_not_behind") else TIGHT
+
 
 CHECKED = (
     Bounds(records=3, segments=3, compactions=1),
     Bounds(records=3, terms=1, segments=4, compactions=2, drops=False),
+    RESOLVING,
 )
 """Bounds within which the tests check all rules together exhaustively."""
 
@@ -347,7 +401,10 @@ WIDER = (Bounds(records=4, segments=4, compactions=1), Bounds(records=4, terms=1
 def main() -> None:
     """Print a counterexample for each omitted rule, then check all rules together."""
     report(
-        Rules, lambda rule: explore(without(rule), TIGHT), lambda bounds: explore(Rules(), bounds), (*CHECKED, *WIDER)
+        Rules,
+        lambda rule: explore(without(rule), tight_bounds(rule)),
+        lambda bounds: explore(Rules(), bounds),
+        (*CHECKED, *WIDER),
     )
 
 

@@ -87,7 +87,7 @@ class Template:
 
 
 def make_template(root: Path) -> Template:
-    """Make a store with `c` (C_IDS: indexed, with a delete file and an unflushed row) and `other` (OTHER_IDS)."""
+    """Make a store with `c` (C_IDS: indexed, with a deletion vector and an unflushed row) and `other` (OTHER_IDS)."""
     directory, earlier = root / "store", root / "earlier"
 
     async def fill(served: Served, name: str, first: int) -> dict[str, str]:
@@ -101,13 +101,14 @@ def make_template(root: Path) -> Template:
         status = served.server.roles.streaming.status
         while (await status((head := await served.head(name)).manifest.vchannel)).is_sealing:
             await served.sleep(0.1)
-        head = await served.head(name)
+        while not (head := await served.head(name)).manifest.deletion_vectors:
+            await served.sleep(0.1)
         entry, pointer = head.manifest.segments[0], head.pointer.record
         assert pointer.previous is not None
         refs = {
             "scalars": entry.scalars,
             "vectors": next(iter(entry.vectors.values())),
-            "deletes": head.manifest.deletes[0].file,
+            "deletes": entry.deletion_vectors[0].file,
             "index": entry.indexes[0].file,
             "manifest": pointer.file,
             "previous manifest": pointer.previous,

@@ -32,7 +32,7 @@ def path_of(world: World, key: str) -> str:
 
 
 async def fill(world: World) -> tuple[Client, Client]:
-    """Create `c`, with an indexed segment and a delete file, and `other`, with one unflushed row."""
+    """Create `c`, with an indexed segment and a deletion vector, and `other`, with one unflushed row."""
     client, other = Client(world), Client(world, "other")
     await client.create(index_type="IVF_FLAT")
     await other.create()
@@ -55,7 +55,7 @@ async def keys_of(world: World, name: str = "c") -> dict[str, str]:
     return {
         "scalars": entry.scalars.key,
         "vectors": next(iter(entry.vectors.values())).key,
-        "deletes": head.manifest.deletes[0].file.key,
+        "deletes": entry.deletion_vectors[0].file.key,
         "index": entry.indexes[0].file.key,
         "manifest": head.pointer.record.file.key,
         "previous manifest": head.pointer.record.previous.key,

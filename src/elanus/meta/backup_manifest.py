@@ -15,7 +15,14 @@ from typing import Final
 import msgspec
 
 from elanus.base.errors import CorruptedError
-from elanus.meta.records import AccessRecord, Collection, Database, LoadRecord, NewerFormatError
+from elanus.meta.records import (
+    DELETION_VECTORS_VERSION,
+    AccessRecord,
+    Collection,
+    Database,
+    LoadRecord,
+    NewerFormatError,
+)
 from elanus.model.segment import FileRef, Manifest
 from elanus.model.timestamp import physical_ms
 
@@ -78,7 +85,8 @@ def parse_backup_key(key: str) -> str:
 
 def encode_backup_manifest(point: BackupManifest) -> bytes:
     """Encode a backup manifest as the MessagePack array [format version, kind, manifest]."""
-    return msgspec.msgpack.encode((FORMAT_VERSION, _KIND, point))
+    has_vectors = any(manifest.deletion_vectors for one in point.collections for manifest in one.manifests)
+    return msgspec.msgpack.encode((DELETION_VECTORS_VERSION if has_vectors else FORMAT_VERSION, _KIND, point))
 
 
 def decode_backup_manifest(data: bytes | memoryview, where: str) -> BackupManifest:
@@ -87,9 +95,9 @@ def decode_backup_manifest(data: bytes | memoryview, where: str) -> BackupManife
         version, kind, fields = _ENVELOPE.decode(data)
         if kind != _KIND:
             raise CorruptedError(f"{where}: not a backup manifest")
-        if version > FORMAT_VERSION:
+        if version > DELETION_VECTORS_VERSION:
             raise NewerFormatError(
-                f"{where}: format {version} is too new; this Elanus reads up to format {FORMAT_VERSION}"
+                f"{where}: format {version} is too new; this Elanus reads up to format {DELETION_VECTORS_VERSION}"
             )
         return msgspec.msgpack.decode(fields, type=BackupManifest)
     except msgspec.MsgspecError as error:

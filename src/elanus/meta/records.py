@@ -32,6 +32,8 @@ from elanus.model.types import ConsistencyLevel
 R = TypeVar("R", bound=msgspec.Struct)
 
 FORMAT_VERSION: Final = 1
+DELETION_VECTORS_VERSION: Final = 3
+"""The format of a manifest that has deletion vectors. An older release would ignore them and show the deleted rows."""
 CACHED_RECORD_BYTES_MAX: Final = 8 * KIB
 CACHED_RECORDS_MAX: Final = 1024
 """Number of decoded records to cache, each at most `CACHED_RECORD_BYTES_MAX` long."""
@@ -609,7 +611,8 @@ _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
 def encode(record: msgspec.Struct) -> bytes:
     """Encode a record, manifest or catalog checkpoint."""
-    return msgspec.msgpack.encode((FORMAT_VERSION, _KINDS[type(record)], record))
+    version = DELETION_VECTORS_VERSION if isinstance(record, Manifest) and record.deletion_vectors else FORMAT_VERSION
+    return msgspec.msgpack.encode((version, _KINDS[type(record)], record))
 
 
 def decode(kind: type[R], data: bytes | memoryview, where: str) -> R:
@@ -629,8 +632,10 @@ def decode(kind: type[R], data: bytes | memoryview, where: str) -> R:
 
 def _decode(kind: type[R], data: bytes | memoryview) -> R:
     version, name, fields = _ENVELOPE.decode(data)
-    if version > FORMAT_VERSION:
-        raise NewerFormatError(f"format {version} is too new; this Elanus reads up to format {FORMAT_VERSION}")
+    if version > DELETION_VECTORS_VERSION:
+        raise NewerFormatError(
+            f"format {version} is too new; this Elanus reads up to format {DELETION_VECTORS_VERSION}"
+        )
     if name != _KINDS[kind]:
         raise CorruptedError(f"holds a {name} instead of a {_KINDS[kind]}")
     return msgspec.msgpack.decode(fields, type=kind)

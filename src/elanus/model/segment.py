@@ -99,11 +99,23 @@ class Cells(msgspec.Struct, frozen=True):
     centres: bytes
 
 
+class DeletionVector(msgspec.Struct, frozen=True):
+    """A file of `row_count` deleted rows of one segment; see `segment.formats.deletion_vectors`.
+
+    No delete in it has a position above `through` or a timestamp above `timestamp_max`.
+    """
+
+    through: Position
+    row_count: int
+    timestamp_max: int
+    file: FileRef
+
+
 class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """One immutable sealed segment: rows of one partition, sorted by primary key.
 
     - `deletes_through`: every delete of the shard up to this position has been applied, by dropping the row or by
-      recording the delete's timestamp in the `deleted_at` column.
+      recording the delete's timestamp in the `deleted_at` column or in one of the `deletion_vectors`.
     - `scalars`: a Parquet file of all non-vector columns plus `timestamp` and `deleted_at`.
     - `vectors`: an Arrow IPC file per field id. `texts`: the value files of each TEXT field.
     - `scalar_bytes`: the decoded size of the scalar columns; 0 if not recorded.
@@ -136,6 +148,12 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     deleted_count: int = 0
     deleted_until: int = 0
     large_field_ids: tuple[int, ...] = ()
+    deletion_vectors: tuple[DeletionVector, ...] = ()
+
+    @property
+    def deleted_total(self) -> int:
+        """The rows that are deleted as of `deletes_through`."""
+        return self.deleted_count + sum(vector.row_count for vector in self.deletion_vectors)
 
     @property
     def text_files(self) -> list[FileRef]:
@@ -148,7 +166,7 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def data_files(self) -> tuple[FileRef, ...]:
-        """All files except indexes."""
+        """All files except indexes and deletion vectors."""
         return (self.scalars, *self.vectors.values(), *self.text_files)
 
     @property
@@ -212,9 +230,14 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
         return next((one for one in self.imports if one.job_id == job_id), None)
 
     @property
+    def deletion_vectors(self) -> list[DeletionVector]:
+        """The deletion vectors of all segments. Those of a running import have none."""
+        return [vector for entry in self.segments for vector in entry.deletion_vectors]
+
+    @property
     def files(self) -> tuple[FileRef, ...]:
         """All files that the manifest references."""
-        named = [file.file for file in self.deletes]
+        named = [one.file for one in self.deletes] + [one.file for one in self.deletion_vectors]
         for entry in (*self.segments, *(entry for one in self.imports for entry in one.segments)):
             named += [*entry.data_files, *(index.file for index in entry.indexes)]
         return tuple(named)

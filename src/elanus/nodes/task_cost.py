@@ -12,7 +12,7 @@ from typing import Final
 
 from elanus.base.limits import MIB
 from elanus.model.schema import FieldSchema
-from elanus.model.segment import SegmentEntry
+from elanus.model.segment import DeleteFile, SegmentEntry
 
 SHORT_S_MAX: Final = 5.0
 """The longest estimate of a short task: 15 MB of vectors, a 60 MB merge, or indexing a column of 500 MB of scalars."""
@@ -28,6 +28,8 @@ VECTOR_BUILD_SCRATCH_BYTES: Final = 64 * MIB
 """Memory of a vector index build beyond what grows with its input: distance blocks of training and calibration."""
 MERGED_RATIO: Final = 1.25
 """A merge's memory per byte of output."""
+KEY_BYTES: Final = 16
+"""A typical decoded key with its timestamp."""
 
 
 def build_s(entry: SegmentEntry, field: FieldSchema) -> float:
@@ -66,6 +68,17 @@ def _unpacked_bytes(entry: SegmentEntry) -> int:
 def merge_s(inputs: Iterable[SegmentEntry]) -> float:
     """Estimate the seconds needed to merge these segments."""
     return sum(entry.size_bytes for entry in inputs) / MERGE_BYTES_PER_S
+
+
+def resolve_s(segments: Iterable[SegmentEntry]) -> float:
+    """Estimate the seconds needed to resolve deletes in these segments, if their key ranges rule out none."""
+    return sum(entry.scalars.size_bytes for entry in segments) / SCALAR_BYTES_PER_S
+
+
+def resolve_bytes(segments: Iterable[SegmentEntry], files: Iterable[DeleteFile]) -> int:
+    """Estimate a resolution's memory: the deletes, plus the keys of one segment at a time."""
+    row_count = max((entry.row_count for entry in segments), default=0)
+    return KEY_BYTES * (row_count + COPYING_RATIO * sum(file.row_count for file in files))
 
 
 def is_short(estimated_s: float) -> bool:

@@ -14,6 +14,7 @@
     collection/<collection id>/<vchannel>/
         manifests/<version>-<token>.manifest
         deletes/<through: term-sequence-offset>-<token>.parquet
+        deletes/segment-<segment id>-<token>.parquet                          a deletion vector
         segments/<segment id>-<token>/scalars.parquet
                                       vector-<field id>.arrow
                                       text-<field id>-<number>.arrow
@@ -191,6 +192,11 @@ def deletes(collection_id: int, vchannel: str, through: Position, token: str) ->
     """Return the key of the Parquet file of a shard's deletes up to a position."""
     term, sequence, offset = through
     return f"{shard_prefix(collection_id, vchannel)}deletes/{term:08d}-{sequence:012d}-{offset}-{_token(token)}.parquet"
+
+
+def deletion_vector(collection_id: int, vchannel: str, segment_id: int, token: str) -> str:
+    """Return the key of a segment's deletion vector."""
+    return f"{shard_prefix(collection_id, vchannel)}deletes/segment-{segment_id}-{_token(token)}.parquet"
 
 
 def manifest(collection_id: int, vchannel: str, version: int, token: str) -> str:

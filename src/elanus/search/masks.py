@@ -2,13 +2,14 @@
 
 A filter's result over a sealed segment is immutable, so it is cached per (segment, filter). Over a growing segment it
 is cached for the existing rows and extended later (`segment.growing.PrefixMasks`). Neither includes deletes or TTL. A
-sealed segment's mask combined with its deletes is cached too, keyed by the segment's delete version, and used while the
-read timestamp covers every write and delete in the segment. All masks of sealed segments share one bounded LRU cache.
+sealed segment's mask combined with them is cached too, until a row is deleted or expires, and used while the read
+timestamp covers every write and delete in the segment. All masks of sealed segments share one bounded LRU cache.
+
+A selective filter's mask is a list of rows, whose visibility is tested row by row.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -16,6 +17,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from elanus.base.chunked_numpy import distinct
+from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Random
 from elanus.expr import Filter, Source, effort, element_mask, evaluate, named_values
 from elanus.expr.binding.bound_tree import And
@@ -28,21 +30,42 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 CACHE_BYTES_MAX: Final = 64 * 1024 * 1024
+"""The cache's size in a process without a memory budget."""
+CACHE_SHARE: Final = 16
+"""Otherwise, filter masks and TTL masks may each use the budget divided by this."""
 CACHE_ENTRIES_MAX: Final = 4096
 PLANS_PER_MASK_MAX: Final = 8
 COMPARISON_US: Final = 0.001
 """Cost per row of one numeric comparison."""
 
 
+@dataclass(slots=True)
+class _Entry:
+    """A cached mask, the `version` of the deletes and TTL that it reflects, and how many forms its size includes."""
+
+    mask: RowMask
+    version: object
+    form_count: int
+    shared_bytes: int
+    """The part of its size that the segment holds anyway."""
+
+
 class MaskCache:
-    """LRU cache of row masks, bounded in bytes and entries."""
+    """LRU cache of row masks, bounded in bytes and entries. A key starts with the segment id."""
 
     def __init__(self) -> None:
-        self.living = LiveRowCache()
-        self._masks: OrderedDict[tuple[object, ...], RowMask] = OrderedDict()
-        self._bytes = 0
         self._plans: dict[int, dict[object, Any]] = {}
         """What callers derived from each cached mask, by the mask's `id`."""
+        self.set_budget(0)
+
+    def set_budget(self, process_bytes_max: int) -> None:
+        """Empty the cache, and size it for a process with this memory limit (0: unknown)."""
+        bytes_max = process_bytes_max // CACHE_SHARE or CACHE_BYTES_MAX
+        self.living = LiveRowCache(bytes_max)
+        self._masks = LruCache[tuple[object, ...], _Entry](
+            CACHE_ENTRIES_MAX, bytes_max=bytes_max, on_evict=lambda _, entry: self._drop_plans(entry)
+        )
+        self._plans.clear()
 
     def plans_of(self, mask: RowMask) -> dict[object, Any] | None:
         """Return a place for plans that reference the mask, which is dropped with it. None if it is not cached."""
@@ -56,36 +79,31 @@ class MaskCache:
         for plans in self._plans.values():
             plans.clear()
 
-    def get(self, key: tuple[object, ...]) -> RowMask | None:
-        mask = self._masks.get(key)
-        if mask is not None:
-            self._masks.move_to_end(key)
-        return mask
+    def _drop_plans(self, entry: _Entry | None) -> None:
+        if entry is not None:
+            self._plans.pop(id(entry.mask), None)
 
-    def put(self, key: tuple[object, ...], mask: RowMask) -> None:
-        """Cache a mask, evicting the least recently used ones as needed."""
-        if key in self._masks or mask.keep.nbytes > CACHE_BYTES_MAX:
-            return
-        self._masks[key] = mask
+    def get(self, key: tuple[object, ...], version: object = None) -> RowMask | None:
+        """Return the mask that was cached under this key with this version."""
+        entry = self._masks.get(key)
+        if entry is None or entry.version != version:
+            return None
+        if entry.form_count != len(vars(entry.mask)):  # A search has derived another form of the mask.
+            entry.form_count = len(vars(entry.mask))
+            self._masks.put(key, entry, entry.mask.nbytes - entry.shared_bytes)
+        return entry.mask
+
+    def put(self, key: tuple[object, ...], mask: RowMask, version: object = None, *, is_shared: bool = False) -> None:
+        """Cache a mask in place of the key's earlier one, evicting the least recently used ones as needed."""
+        self._drop_plans(self._masks.pop(key))
         self._plans[id(mask)] = {}
-        self._bytes += mask.keep.nbytes
-        while self._bytes > CACHE_BYTES_MAX or len(self._masks) > CACHE_ENTRIES_MAX:
-            self._evict_oldest()
+        shared_bytes = mask.keep.nbytes + mask.bits.nbytes if is_shared else 0
+        self._masks.put(key, _Entry(mask, version, len(vars(mask)), shared_bytes), mask.nbytes - shared_bytes)
 
     def evict(self, needed_bytes: int) -> int:
         """Free at least `needed_bytes`, or everything, and return how much that was."""
-        before = self._bytes
-        while self._masks and before - self._bytes < needed_bytes:
-            self._evict_oldest()
-        return before - self._bytes
-
-    def _evict_oldest(self) -> None:
-        self._remove(next(iter(self._masks)))
-
-    def _remove(self, key: tuple[object, ...]) -> None:
-        mask = self._masks.pop(key)
-        self._bytes -= mask.keep.nbytes
-        self._plans.pop(id(mask), None)
+        freed = self._masks.evict(needed_bytes)
+        return freed + self.living.masks.evict(max(0, needed_bytes - freed))
 
     @property
     def entry_count(self) -> int:
@@ -95,13 +113,15 @@ class MaskCache:
     @property
     def nbytes(self) -> int:
         """Total size of the cached masks."""
-        return self._bytes
+        return self._masks.nbytes + self.living.masks.nbytes
 
     def forget_segment(self, segment_id: int) -> None:
         """Drop all masks of a released segment."""
         self.living.forget_segment(segment_id)
-        for key in [key for key in self._masks if key[0] == segment_id]:
-            self._remove(key)
+        for key, entry in self._masks.items():
+            if key[0] == segment_id:
+                self._masks.pop(key)
+                self._drop_plans(entry)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,11 +135,7 @@ class MaskContext:
 def row_mask(reader: SegmentReader, filter_: Filter, visibility: Visibility, masking: MaskContext) -> RowMask | None:
     """Return the rows that are visible and match the filter. None means all."""
     if isinstance(reader, SealedSegment) and filter_.cache_key is not None:
-        found, living = (
-            _sealed_mask(reader, filter_, visibility, masking.cache),
-            _unexpired(reader, visibility, masking.cache),
-        )
-        return found if living is None else RowMask.of(living if found is None else found.keep & living)
+        return _sealed_mask(reader, filter_, visibility, masking.cache)
     mask = _visible(reader, visibility, masking.cache)
     if filter_.sample is not None:
         # Sample only visible rows, so that a deleted row does not take a live row's slot.
@@ -169,36 +185,46 @@ def _growing_mask(reader: GrowingReader, filter_: Filter) -> Mask:
 
 
 def _sealed_mask(segment: SealedSegment, filter_: Filter, visibility: Visibility, cache: MaskCache) -> RowMask | None:
-    settled = (
-        visibility.timestamp >= max(segment.entry.timestamp_max, segment.delete_timestamp_max)
-        and not visibility.expire_before
-    )
-    if settled and segment.deleted_at is None and filter_.root is None:
-        return None
-    segment_id = segment.entry.segment_id
-    version = segment.delete_version
-    key = (segment_id, filter_.cache_key, version)
-    known = cache.get(key) if settled else None
-    if known is not None:
-        return known
-    mask = segment.visible(visibility)
-    if filter_.root is not None:
-        passing = _filter_mask(segment, filter_, cache)
-        mask = passing if mask is None else mask & passing
+    passing = None if filter_.root is None else _filter_mask(segment, filter_, cache)
+    deleted = segment.deleted
+    if visibility.timestamp < segment.entry.timestamp_max or visibility.timestamp < deleted.timestamp_max:
+        return _earlier_mask(segment, passing, visibility, cache)
+    has_ttl = visibility.expire_before or visibility.expiry is not None
+    unexpired = cache.living.of_sealed(segment, visibility) if has_ttl else {}
+    if deleted.live is None and not unexpired:
+        return passing
+    key, version = (segment.entry.segment_id, filter_.cache_key, "visible"), (len(deleted.rows), *unexpired)
+    mask = cache.get(key, version)
     if mask is None:
-        return None
-    combined = RowMask.of(mask)
-    if settled:
-        cache.put(key, combined)
-    return combined
+        mask = deleted.live if passing is None else _narrowed(passing, deleted.live_at(visibility.timestamp))
+        for keep in unexpired.values():
+            mask = _narrowed(mask, keep)
+        assert mask is not None
+        cache.put(key, mask, version, is_shared=mask is deleted.live)
+    return mask
 
 
-def _filter_mask(segment: SealedSegment, filter_: Filter, cache: MaskCache) -> Mask:
+def _earlier_mask(
+    segment: SealedSegment, passing: RowMask | None, visibility: Visibility, cache: MaskCache
+) -> RowMask | None:
+    """Return those of the `passing` rows that a read sees which precedes a write or delete of the segment."""
+    if passing is None or passing.is_dense:
+        return _narrowed(passing, _visible(segment, visibility, cache))
+    keep = _visible(segment, visibility, cache, passing.rows)
+    return passing if keep is None else RowMask.of_rows(passing.rows[keep], segment.row_count)
+
+
+def _narrowed(mask: RowMask | None, keep: Mask | None) -> RowMask | None:
+    """Return the rows that are in both. None means all."""
+    return mask if keep is None else RowMask.of(keep) if mask is None else mask.intersect(keep)
+
+
+def _filter_mask(segment: SealedSegment, filter_: Filter, cache: MaskCache) -> RowMask:
     known = cache.get(_key(segment, filter_))
     if known is None:
         known = filter_mask(segment, filter_)
         cache.put(_key(segment, filter_), known)
-    return known.keep
+    return known
 
 
 def _key(segment: SealedSegment, filter_: Filter) -> tuple[object, ...]:

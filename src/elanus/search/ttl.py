@@ -1,7 +1,7 @@
-"""Row-level TTL: hides rows whose expiry field lies in the past.
+"""TTL: hides rows that are older than the collection's TTL, or whose expiry field lies in the past.
 
 The set of live rows of a sealed segment changes only at the next expiry time, which is cached with the mask. So most
-reads do not touch the field, and need no mask at all while no row has expired.
+reads do not touch the column, and need no mask at all while no row has expired.
 """
 
 from __future__ import annotations
@@ -10,17 +10,23 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from elanus.base.lru import LruCache
 from elanus.model.columns import Column, Mask
+from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.ttl import Expiry, unexpired_mask
-from elanus.segment.reader import SegmentReader
+from elanus.segment.deletes import Timestamps
+from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 _NEVER: Final = np.iinfo(np.int64).max
 CACHE_BYTES_MAX: Final = 64 * 1024 * 1024
+CACHE_ENTRIES_MAX: Final = 65536
+_TIMESTAMP_ID: Final = 1
+"""The field id of the rows' timestamps."""
 
 
-class _LiveMask(NamedTuple):
-    """A mask of live rows, valid in [since, until) in microseconds. None means that no row has expired."""
+class LiveMask(NamedTuple):
+    """A mask of live rows, valid for times in [since, until). None means that no row has expired."""
 
     since: int
     until: int
@@ -28,48 +34,56 @@ class _LiveMask(NamedTuple):
 
 
 class LiveRowCache:
-    """Computes masks of unexpired rows and caches those of sealed segments, bounded in bytes.
+    """Computes masks of unexpired rows and caches those of sealed segments. Threads may share it."""
 
-    Each access to the cache is a single dictionary operation, so threads may share it.
-    """
-
-    def __init__(self) -> None:
-        self._known: dict[tuple[int, int], _LiveMask] = {}
+    def __init__(self, bytes_max: int = CACHE_BYTES_MAX) -> None:
+        self.masks = LruCache[tuple[int, int], LiveMask](CACHE_ENTRIES_MAX, bytes_max=bytes_max)
+        """By segment id and field id."""
 
     def of(self, reader: SegmentReader, expiry: Expiry) -> Mask | None:
-        """Return the mask of unexpired rows. None means all."""
-        if not isinstance(reader, SealedSegment):
-            return _unexpired(reader.column(expiry.field_id), expiry.now_us).mask
-        key = (reader.entry.segment_id, expiry.field_id)
-        known = self._known.get(key)
-        if known is None or not known.since <= expiry.now_us < known.until:
-            known = _unexpired(reader.column(expiry.field_id), expiry.now_us)
-            self._known.pop(key, None)
-            self._known[key] = known
-            self._free_space()
-        return known.mask
+        """Return the mask of the rows whose expiry field has not passed. None means all."""
+        if isinstance(reader, SealedSegment):
+            return self._cached(reader, expiry.field_id, expiry.now_us).mask
+        return _unexpired(reader.column(expiry.field_id), expiry.now_us).mask
+
+    def of_sealed(self, segment: SealedSegment, visibility: Visibility) -> dict[tuple[int, int], Mask]:
+        """Return the masks of both kinds of TTL that hide a row, each under a key that changes when the mask does."""
+        times = {}
+        if visibility.expire_before > segment.entry.timestamp_min:
+            times[_TIMESTAMP_ID] = visibility.expire_before
+        if visibility.expiry is not None:
+            times[visibility.expiry.field_id] = visibility.expiry.now_us
+        found = {field_id: self._cached(segment, field_id, time) for field_id, time in times.items()}
+        return {(field_id, one.since): one.mask for field_id, one in found.items() if one.mask is not None}
+
+    def _cached(self, segment: SealedSegment, field_id: int, time: int) -> LiveMask:
+        key = (segment.entry.segment_id, field_id)
+        known = self.masks.get(key)
+        if known is None or not known.since <= time < known.until:
+            if field_id == _TIMESTAMP_ID:
+                known = _written_from(segment.timestamps, time)
+            else:
+                known = _unexpired(segment.column(field_id), time)
+            self.masks.put(key, known, 0 if known.mask is None else known.mask.nbytes)
+        return known
 
     def forget_segment(self, segment_id: int) -> None:
         """Drop the masks of a released segment."""
-        for key in list(self._known):
+        for key, _ in self.masks.items():  # noqa: PERF102 (not a dictionary)
             if key[0] == segment_id:
-                self._known.pop(key, None)
-
-    def _free_space(self) -> None:
-        """Evict the oldest masks down to the limit. Entries without a mask take no space."""
-        masks = {key: one.mask.nbytes for key, one in list(self._known.items()) if one.mask is not None}
-        excess = sum(masks.values()) - CACHE_BYTES_MAX
-        for key, size_bytes in masks.items():
-            if excess <= 0:
-                return
-            excess -= size_bytes
-            self._known.pop(key, None)
+                self.masks.pop(key)
 
 
-def _unexpired(column: Column, now_us: int) -> _LiveMask:
+def _written_from(timestamps: Timestamps, expire_before: int) -> LiveMask:
+    mask = timestamps >= np.uint64(expire_before)
+    gone, coming = timestamps.max(where=~mask, initial=0), timestamps.min(where=mask, initial=TIMESTAMP_MAX)
+    return LiveMask(int(gone) + 1, int(coming) + 1, mask)
+
+
+def _unexpired(column: Column, now_us: int) -> LiveMask:
     times, mask = np.asarray(column.values), unexpired_mask(column, now_us)
     gone, coming = times[~mask], times[mask if column.valid is None else mask & column.valid]
-    return _LiveMask(
+    return LiveMask(
         since=int(gone.max(initial=-_NEVER)),
         until=int(coming.min(initial=_NEVER)),
         mask=None if len(gone) == 0 else mask,

@@ -3,15 +3,16 @@
 A row is hidden at T iff some delete has an equal key, a scope (one partition, or 0 for all) that covers the row, and
 row.timestamp < delete.timestamp <= T. For each row, a segment stores `deleted_at`: the smallest timestamp of a delete
 that applies, or TIMESTAMP_MAX if none does. That value only drops from TIMESTAMP_MAX to a timestamp above every read
-already in flight, so updating it in place is safe for concurrent readers at an earlier T.
+already in flight, so a growing segment can update it in place under concurrent readers at an earlier T. A sealed
+segment lists only its deleted rows (`deleted_rows`).
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -22,6 +23,7 @@ import pyarrow.parquet as pq
 from elanus.base.errors import CorruptedError
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Rows, Values, concatenate, from_arrow, to_arrow
+from elanus.model.segment import SegmentEntry
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.segment.cache.small_file_cache import cache_small_files
 
@@ -41,6 +43,31 @@ class Deletes:
 
     def __len__(self) -> int:
         return len(self.timestamps)
+
+    def take(self, positions: Rows) -> Deletes:
+        """Return the deletes at these positions."""
+        return Deletes(self.keys.take(positions), self.timestamps[positions], self.partition_ids[positions])
+
+
+class RowDeletes(NamedTuple):
+    """Deletes resolved to one segment: distinct `rows`, and the timestamp of the first delete that hides each."""
+
+    rows: Rows
+    timestamps: Timestamps
+
+    @classmethod
+    def of_marks(cls, deleted_at: Timestamps | None) -> RowDeletes:
+        """Return the rows that a `deleted_at` column marks."""
+        marks = never_deleted(0) if deleted_at is None else deleted_at
+        rows = np.flatnonzero(marks != np.uint64(TIMESTAMP_MAX))
+        return cls(rows, marks[rows])
+
+    def without(self, others: Sequence[RowDeletes]) -> RowDeletes:
+        """Return the deletes of the rows that none of `others` has."""
+        is_new = np.ones(len(self.rows), np.bool_)
+        for other in others:
+            is_new &= ~np.isin(self.rows, other.rows)
+        return RowDeletes(self.rows[is_new], self.timestamps[is_new])
 
 
 def never_deleted(row_count: int) -> Timestamps:
@@ -65,6 +92,26 @@ def hide(
     effective = (timestamps[rows] < stamps) & ((scope == ALL_PARTITIONS) | (scope == home))
     np.minimum.at(deleted_at, rows[effective], stamps[effective])
     return int(np.count_nonzero(effective))
+
+
+def rows_hit(
+    deletes: Deletes, found: tuple[Rows, Rows], entry: SegmentEntry, timestamps_of: Callable[[Rows], Timestamps]
+) -> RowDeletes:
+    """Apply the rule to the (delete index, row) pairs `found` in a sealed segment.
+
+    `timestamps_of` returns the timestamps of rows. It is called only if a delete is not newer than the whole segment.
+    """
+    delete_rows, rows = found
+    stamps, scope = deletes.timestamps[delete_rows], deletes.partition_ids[delete_rows]
+    effective = (scope == ALL_PARTITIONS) | (scope == entry.partition_id)
+    if len(rows) and stamps.min() <= entry.timestamp_max:
+        effective &= timestamps_of(rows) < stamps
+    rows, stamps = rows[effective], stamps[effective]
+    if len(rows) > 1:
+        order = np.lexsort((stamps, rows))
+        first = order[np.diff(rows[order], prepend=-1) != 0]
+        rows, stamps = rows[first], stamps[first]
+    return RowDeletes(rows, stamps)
 
 
 def concatenate_deletes(parts: Sequence[Deletes]) -> Deletes:

@@ -130,7 +130,7 @@ def merged_rows(
             {field.field_id: part.column(field.field_id) for field in schema.fields},
             np.arange(part.row_count),
             part.timestamps,
-            never_deleted(part.row_count) if part.deleted_at is None else part.deleted_at,
+            never_deleted(part.row_count) if (marks := part.deleted_at) is None else marks,
         )
         for part in parts
     ]

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
+from typing import Any
+
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -9,7 +12,7 @@ import pyarrow.compute as pc
 from elanus.index.clustering.bounding_spheres import region_of
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.vectors import Vectors
-from elanus.model.columns import Batch, Column
+from elanus.model.columns import Batch, Column, Values
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import RANGE_CHARACTERS_MAX, Region, ValueRange
 from elanus.model.types import DataType
@@ -25,6 +28,20 @@ def value_ranges(batch: Batch, schema: CollectionSchema) -> dict[int, ValueRange
     fields = [field.field_id for field in schema.fields if has_range(field.data_type)]
     ranges = {field_id: _range_of(batch.columns[field_id]) for field_id in fields}
     return {field_id: found for field_id, found in ranges.items() if found is not None}
+
+
+def positions_in_range(ascending: Values, bounds: ValueRange | None) -> slice:
+    """Return the positions of the sorted values that a field with these statistics (None: unknown) may hold."""
+    if bounds is None or bounds.lowest is None or bounds.highest is None:
+        return slice(0, len(ascending))
+
+    def value_at(position: int) -> Any:
+        value = ascending[position]
+        return value.item() if isinstance(ascending, np.ndarray) else value.as_py()[:RANGE_CHARACTERS_MAX]
+
+    positions = range(len(ascending))
+    start = bisect_left(positions, bounds.lowest, key=value_at)
+    return slice(start, bisect_right(positions, bounds.highest, key=value_at))
 
 
 def vector_regions(batch: Batch, schema: CollectionSchema) -> dict[int, Region]:

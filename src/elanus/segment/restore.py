@@ -1,8 +1,8 @@
 """Restores segments from a backup or another store into a new collection.
 
 Data and index files are copied unchanged under new keys. Only `$deleted_at` may change, so that the segment shows what
-a read at the restore timestamp would have seen: delete files are applied, later deletes are undone, and rows written
-later are hidden permanently.
+a read at the restore timestamp would have seen: deletion vectors and delete files are applied, later deletes are
+undone, and rows written later are hidden permanently.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from elanus.model.segment import FileRef, IndexFile, SegmentEntry, TextFile
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.objects import paths
 from elanus.objects.store import Content
-from elanus.segment.deletes import Deletes, Timestamps, hide, never_deleted
+from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, hide, never_deleted
+from elanus.segment.formats.deletion_vectors import decode_deletion_vector
 from elanus.segment.formats.files import ScalarFile, replace_deleted_at
 from elanus.segment.formats.storage import SegmentDestination
 from elanus.segment.pk_index import find_rows
@@ -57,10 +58,12 @@ class SourceShard:
     timestamp: int
     deletes: Sequence[tuple[Position, Deletes]] = ()
 
-    def marks(self, scalars: ScalarFile, entry: SegmentEntry) -> Timestamps:
+    def marks(self, scalars: ScalarFile, entry: SegmentEntry, vectors: Sequence[RowDeletes] = ()) -> Timestamps:
         """Return each row's `deleted_at` as of the restore timestamp."""
         timestamps, folded = scalars.timestamps(), scalars.deleted_at()
         marks = never_deleted(scalars.row_count) if folded is None else folded
+        for vector in vectors:
+            marks[vector.rows] = vector.timestamps
         for through, deletes in self.deletes:
             if through > entry.deletes_through and len(deletes):
                 found = find_rows(scalars.column(self.primary_id).values, deletes.keys.values)
@@ -83,8 +86,9 @@ async def restore_segment(
     `index_ids` maps the old ids of the indexes to copy to their new ids.
     """
     data = await carrier.read(entry.scalars)
-    marks, changed = await runtime.compute.run_io(_mark_deleted, data, entry, origin)
-    if (marks != TIMESTAMP_MAX).all():
+    vector_files = [await carrier.read(one.file) for one in entry.deletion_vectors]
+    deleted, changed = await runtime.compute.run_io(_mark_deleted, data, vector_files, entry, origin)
+    if len(deleted.rows) == entry.row_count:
         return None
     directory = paths.segment_directory(
         destination.collection_id, destination.vchannel, destination.segment_id, destination.token
@@ -114,19 +118,24 @@ async def restore_segment(
         vectors=vectors,
         indexes=tuple(indexes),
         texts=texts,
+        deleted_count=len(deleted.rows),
+        deleted_until=int(deleted.timestamps.max(initial=0)),
+        deletion_vectors=(),
     )
 
 
 def _mark_deleted(
-    data: bytes | memoryview, entry: SegmentEntry, origin: SourceShard
-) -> tuple[Timestamps, memoryview | None]:
-    """Return the new `deleted_at` and the rewritten scalar file, or None for the file if it is unchanged."""
+    data: bytes | memoryview, vector_files: Sequence[bytes | memoryview], entry: SegmentEntry, origin: SourceShard
+) -> tuple[RowDeletes, memoryview | None]:
+    """Return the deleted rows and the rewritten scalar file, or None for the file if it is unchanged."""
     scalars = ScalarFile(data, entry.scalars.key)
-    marks, before = origin.marks(scalars, entry), scalars.deleted_at()
+    files = zip(vector_files, entry.deletion_vectors, strict=True)
+    vectors = [decode_deletion_vector(content, vector, entry.row_count) for content, vector in files]
+    marks, before = origin.marks(scalars, entry, vectors), scalars.deleted_at()
+    deleted = RowDeletes.of_marks(marks)
     if np.array_equal(marks, never_deleted(len(marks)) if before is None else before):
-        return marks, None
-    is_marked = bool((marks != TIMESTAMP_MAX).any())
-    return marks, memoryview(replace_deleted_at(data, marks if is_marked else None))
+        return deleted, None
+    return deleted, memoryview(replace_deleted_at(data, marks if len(deleted.rows) else None))
 
 
 async def _texts(carrier: FileCopier, texts: TextFile, key: str) -> TextFile:

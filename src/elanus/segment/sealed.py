@@ -1,8 +1,8 @@
 """Sealed segments: the rows of one partition in files, sorted by key, plus the deletes applied since.
 
-The data is immutable; only deletes and indexes change. `deleted_at` is lowered in place (`segment.deletes` explains why
-that is safe), and `deletes_through` is the position up to which every delete of the shard has been applied. The set of
-indexes is replaced in one assignment when an index is added. A field without its index may have an interim index.
+The data is immutable; only deletes and indexes change. `deleted` and the set of indexes are each replaced in one
+assignment, and `deletes_through` is the position up to which every delete of the shard has been applied. A field
+without its index may have an interim index.
 
 Keys and deletes are always in memory. Everything else is in files, which a query node may evict (`cache.file_cache`).
 """
@@ -21,14 +21,14 @@ from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.vectors import Vectors
-from elanus.model.channel import Position
+from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import IndexFile, SegmentEntry
-from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.segment.cache.lazy_vectors import LazyVectorColumn, LazyVectors
 from elanus.segment.cache.remote_rows import RemoteRows
-from elanus.segment.deletes import Deletes, Timestamps, hide, never_deleted
+from elanus.segment.deleted_rows import DeletedRows, DeleteTracker
+from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, never_deleted, rows_hit
 from elanus.segment.formats.files import ScalarFile
 from elanus.segment.formats.open_files import FileHandle, VectorFile
 from elanus.segment.formats.text_files import TextLocatorColumn, TextSource
@@ -69,11 +69,8 @@ class SealedSegment:
             raise CorruptedError(f"{entry.scalars.key}: {opened.row_count} rows, the manifest says {entry.row_count}")
         self.entry = entry
         self.schema = schema
-        self.deletes_through = entry.deletes_through
-        self._counted = -1, 0
-        """The delete version at which deleted rows were last counted, and their count."""
-        self.delete_version = 0
-        self.delete_timestamp_max = 0
+        self.deletes_through = ORIGIN if entry.deletion_vectors else entry.deletes_through
+        """Nothing is claimed until `fold_deletes` has read the deletion vectors."""
         self.indexes: Mapping[int, FileHandle[VectorIndex]] = {}
         self.interim = InterimHeads()
         self.scalar_indexes: tuple[BuiltScalar, ...] = ()
@@ -95,10 +92,8 @@ class SealedSegment:
         self._dropped: dict[int, FieldSchema] = {}
         """Dropped fields, retained for reads in flight."""
         self._value_bytes: dict[int, float] = {}
-        self._deleted_at = opened.deleted_at()
-        if self._deleted_at is not None:
-            marked = self._deleted_at[self._deleted_at != np.iinfo(np.uint64).max]
-            self.delete_timestamp_max = int(marked.max(initial=0))
+        self._deletes = DeleteTracker(entry.row_count)
+        self._deletes.add(RowDeletes.of_marks(opened.deleted_at()))
         self._may_repeat_keys = has_duplicates(self.keys)
 
     @property
@@ -114,16 +109,32 @@ class SealedSegment:
         return self._scalars.get().timestamps()
 
     @property
+    def deleted(self) -> DeletedRows:
+        """The rows that the deletes applied so far hide."""
+        return self._deletes.state
+
+    @property
     def deleted_at(self) -> Timestamps | None:
-        """Delete timestamps by row; None when no row was ever deleted."""
-        return self._deleted_at
+        """Delete timestamps by row, built on each use; None when no row was ever deleted."""
+        deleted = self.deleted
+        if deleted.live is None:
+            return None
+        marks = never_deleted(self.row_count)
+        marks[deleted.rows] = deleted.timestamps
+        return marks
 
     @property
     def deleted_count(self) -> int:
-        """The rows that the applied deletes hide."""
-        if self._deleted_at is not None and self._counted[0] != self.delete_version:
-            self._counted = self.delete_version, int(np.count_nonzero(self._deleted_at != np.uint64(TIMESTAMP_MAX)))
-        return self._counted[1]
+        return len(self._deletes.state.rows)
+
+    @property
+    def delete_version(self) -> int:
+        """A number that rises whenever rows are deleted."""
+        return len(self._deletes.state.rows)
+
+    @property
+    def delete_timestamp_max(self) -> int:
+        return self._deletes.state.timestamp_max
 
     @property
     def may_repeat_keys(self) -> bool:
@@ -221,12 +232,12 @@ class SealedSegment:
         """Apply a batch of deletes that directly follows `deletes_through`."""
         found = find_rows(self.keys, deletes.keys.values) if len(deletes) else None
         if found is not None and len(found[1]):
-            deleted_at = never_deleted(self.row_count) if self._deleted_at is None else self._deleted_at
-            if hide(deletes, found, self.timestamps, deleted_at, self.entry.partition_id):
-                self._deleted_at = deleted_at
-                self.delete_version += 1
-                self.delete_timestamp_max = max(self.delete_timestamp_max, int(deletes.timestamps.max()))
+            self.delete_rows(rows_hit(deletes, found, self.entry, lambda rows: self.timestamps[rows]))
         self.deletes_through = max(self.deletes_through, through)
+
+    def delete_rows(self, deletes: RowDeletes) -> None:
+        """Apply resolved deletes, without advancing `deletes_through`."""
+        self._deletes.add(deletes)
 
     def find(self, keys: Values) -> tuple[Rows, Rows]:
         return find_rows(self.keys, keys)
@@ -236,15 +247,12 @@ class SealedSegment:
         return np.arange(part.start, part.stop), last
 
     def visible(self, visibility: Visibility, rows: Rows | None = None) -> Mask | None:
-        if (
-            self._deleted_at is None
-            and self.entry.timestamp_max <= visibility.timestamp
-            and not visibility.expire_before
-        ):
-            return None  # avoids reading the timestamps
-        chosen = slice(None) if rows is None else rows
-        deleted_at = None if self._deleted_at is None else self._deleted_at[chosen]
-        return visible_rows(self.timestamps[chosen], deleted_at, visibility, self.entry.timestamp_max)
+        live, entry = self._deletes.state.live_at(visibility.timestamp, rows), self.entry
+        if entry.timestamp_max <= visibility.timestamp and visibility.expire_before <= entry.timestamp_min:
+            return live  # avoids reading the timestamps
+        timestamps = self.timestamps if rows is None else self.timestamps[rows]
+        mask = visible_rows(timestamps, None, visibility, entry.timestamp_max)
+        return mask if live is None else live if mask is None else mask & live
 
     def covers(self, visibility: Visibility) -> bool:
         """Return whether the read includes this segment's partition."""

@@ -55,6 +55,7 @@ from elanus.objects import paths
 from elanus.objects.checksums import map_verified, read_verified
 from elanus.objects.store import ObjectNotFoundError
 from elanus.segment.deletes import decode_deletes
+from elanus.segment.formats.deletion_vectors import read_deletion_vector
 from elanus.segment.formats.storage import open_segment
 from elanus.testing.client import python_values
 from elanus.testing.harness.standalone import World
@@ -222,6 +223,12 @@ class SealedRow(NamedTuple):
 async def _sealed_rows(world: World, entry: SegmentEntry, schema: CollectionSchema) -> list[SealedRow]:
     process = world.process
     segment = await open_segment(process.runtime, process.objects, entry, schema)
+    for vector in entry.deletion_vectors:
+        segment.delete_rows(await read_deletion_vector(process.runtime, process.objects, vector, entry.row_count))
+    if segment.deleted_count != entry.deleted_total:
+        raise Violation(
+            f"segment {entry.segment_id} has {segment.deleted_count} deleted rows, not {entry.deleted_total}"
+        )
     marks = [TIMESTAMP_MAX] * segment.row_count if segment.deleted_at is None else segment.deleted_at.tolist()
     keys = _values(Column(segment.keys))
     stamps = segment.timestamps.tolist()

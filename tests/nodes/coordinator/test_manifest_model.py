@@ -15,7 +15,7 @@ RULES = [rule.name for rule in fields(model.Rules)]
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
 def test_omitting_any_rule_violates_an_invariant(rule: str) -> None:
-    _, broken, steps = model.explore(model.without(rule), model.TIGHT)
+    _, broken, steps = model.explore(model.without(rule), model.tight_bounds(rule))
     assert broken and len(steps) >= 3
 
 

@@ -9,6 +9,7 @@ from elanus.model.requests import AlterPropertiesRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.types import DataType
+from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.jobs import garbage_collector
 from elanus.nodes.coordinator.jobs.delete_files import MERGED_FILES_MIN
 from elanus.nodes.coordinator.jobs.garbage_collector import SUPERSEDED_S
@@ -143,10 +144,12 @@ def test_dropped_collections_leave_no_directories_and_few_tombstones(monkeypatch
 
 
 @pytest.mark.slow
-def test_a_trickle_of_deletes_rewrites_no_segment_and_leaves_few_files() -> None:
+@pytest.mark.parametrize("protocol_version", [RESOLVES_DELETES - 1, RESOLVES_DELETES])
+def test_a_trickle_of_deletes_rewrites_no_segment_and_leaves_few_files(protocol_version: int) -> None:
     delete_count = MERGED_FILES_MIN + 3
 
     async def scenario(world: World) -> None:
+        world.process.leader.context.protocol.active = protocol_version
         client = Client(world)
         await client.create()
         await client.create_partition("small")
@@ -154,12 +157,12 @@ def test_a_trickle_of_deletes_rewrites_no_segment_and_leaves_few_files() -> None
         await client.insert(rows(range(200, 203)), partition="small")
         await client.flush()
         (shard,) = world.process.leader.placement.shards.values()
-        segments = shard.manifest.segments
+        files = [entry.data_files for entry in shard.manifest.segments]
         for key in range(delete_count):
             await client.delete_ids([key])
             await client.flush()
         await world.sleep(2 * SUPERSEDED_S)
-        assert shard.manifest.segments == segments
+        assert [entry.data_files for entry in shard.manifest.segments] == files
         assert len(shard.manifest.deletes) <= 4
         assert sum("/deletes/" in key for key in await world.process.objects.list("collection/")) <= 4
         await world.crash()

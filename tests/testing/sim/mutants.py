@@ -23,9 +23,11 @@ from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
 from elanus.nodes.coordinator.jobs.merges import Merges
 from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import WriteReply
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.proxy.shard_router import ShardRouter
+from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Flusher
 from elanus.nodes.streaming.node import StreamingNode
@@ -166,6 +168,30 @@ def backgrounds(kind: type[Merges]) -> type[Roles]:
             return leader
 
     return Working
+
+
+class Overlooking(DataNode):
+    """Overlooks the deletes that name a partition when it resolves them."""
+
+    async def resolve_deletes(self, task: Any) -> Any:
+        segments = tuple(msgspec.structs.replace(one, partition_id=0) for one in task.segments)
+        return await super().resolve_deletes(msgspec.structs.replace(task, segments=segments))
+
+
+class Replacing(DataNode):
+    """Keeps only a segment's newest deletion vector."""
+
+    async def resolve_deletes(self, task: Any) -> Any:
+        segments = tuple(msgspec.structs.replace(one, deletion_vectors=()) for one in task.segments)
+        return await super().resolve_deletes(msgspec.structs.replace(task, segments=segments))
+
+
+class Skipping(QueryNode):
+    """Loads a segment without its deletion vectors."""
+
+    async def _fold_deletes(self, segment: Any, manifest: Any) -> None:
+        segments = tuple(msgspec.structs.replace(one, deletion_vectors=()) for one in manifest.segments)
+        await super()._fold_deletes(segment, msgspec.structs.replace(manifest, segments=segments))
 
 
 def with_indexes(emphasis: str) -> Callable[[Plan], Plan]:
@@ -451,6 +477,9 @@ MUTANTS: dict[str, Mutant] = {
     "compaction-claims-later-deletes": alone(broken.nodes(data=broken.Boastful), 4),
     "purge-within-the-retention": alone(broken.nodes(data=broken.Purging), 4),
     "compaction-of-more-than-its-inputs": alone(broken.nodes(data=broken.Doubling), 4),
+    "resolved-without-scoped-deletes": alone(broken.nodes(data=Overlooking), 16, with_more("flush", roles=())),
+    "resolved-without-earlier-vectors": alone(broken.nodes(data=Replacing), 16, with_more("flush", roles=())),
+    "loaded-without-deletion-vectors": alone(broken.nodes(query=Skipping), 16, with_more("flush", roles=())),
     "merged-and-not-indexed-anew": alone(backgrounds(Inheriting), 8, with_indexes("compact")),
     "merge-claims-the-deletes-of-its-commit": alone(backgrounds(Claiming), 32, with_indexes("flush")),
     "collected-by-age-alone": many(collectors(Aging), 2),

@@ -5,7 +5,7 @@ In order of preference, it is:
 1. the committed manifest without its damaged indexes, which the server builds again;
 2. the previous manifest, if the damage came with the last commit. The WAL is kept from that manifest on, and the
    inputs of a compaction stay until the next commit, so nothing is lost;
-3. the newest readable manifest without its damaged segments and delete files.
+3. the newest readable manifest without its damaged segments, delete files and deletion vectors.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from elanus.meta.manifests import Head, Manifests, without_index_files
 from elanus.meta.records import Collection, ShardPointer, collection_key, shard_key
 from elanus.meta.store import MetaStore
 from elanus.model.columns import to_arrow
-from elanus.model.segment import FileRef, Manifest, SegmentEntry
+from elanus.model.segment import DeleteFile, DeletionVector, FileRef, Manifest, SegmentEntry
 from elanus.nodes.coordinator.metadata.ddl import without_partitions
 from elanus.objects import paths
 from elanus.objects.store import ObjectNotFoundError
@@ -100,6 +100,7 @@ def _plan_discard(shard: str, base: _Commit, damaged: Set[FileRef], *, is_curren
     if abandoned:
         losses.append(f"the {sum(entry.row_count for entry in abandoned)} rows of the latest imports")
     saved = [*base.saved_keys, *(file.key for entry in (*segments, *abandoned) for file in entry.data_files)]
+    saved += [one.file.key for entry in segments for one in entry.deletion_vectors]
     listed = [entry for entry in (*segments, *abandoned) if entry.scalars not in damaged]
     return Step(
         f"{shard}: commit manifest {base.manifest.version} without what is damaged",
@@ -118,7 +119,8 @@ async def _readable(store: StoppedStore, file: FileRef | None) -> Manifest | Non
 def _losses(manifest: Manifest, damaged: Set[FileRef]) -> tuple[list[SegmentEntry], int]:
     """Return the manifest's segments that have a damaged data file, and the number of deletes in damaged files."""
     segments = [entry for entry in manifest.segments if not damaged.isdisjoint(entry.data_files)]
-    return segments, sum(one.row_count for one in manifest.deletes if one.file in damaged)
+    files: list[DeleteFile | DeletionVector] = [*manifest.deletes, *manifest.deletion_vectors]
+    return segments, sum(one.row_count for one in files if one.file in damaged)
 
 
 def _without(manifest: Manifest, damaged: Set[FileRef]) -> Manifest:
@@ -126,7 +128,11 @@ def _without(manifest: Manifest, damaged: Set[FileRef]) -> Manifest:
     imports = [job for job in manifest.imports if all(damaged.isdisjoint(one.data_files) for one in job.segments)]
     intact = replace(
         manifest,
-        segments=tuple(entry for entry in manifest.segments if damaged.isdisjoint(entry.data_files)),
+        segments=tuple(
+            replace(entry, deletion_vectors=tuple(one for one in entry.deletion_vectors if one.file not in damaged))
+            for entry in manifest.segments
+            if damaged.isdisjoint(entry.data_files)
+        ),
         deletes=tuple(one for one in manifest.deletes if one.file not in damaged),
         imports=tuple(imports),
     )

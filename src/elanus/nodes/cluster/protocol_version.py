@@ -37,6 +37,8 @@ NEWEST_VERSION: Final = 2
 
 PRUNES_DIRECTORIES: Final = 1
 """From this version, empty directories of a `file://` object store are removed."""
+RESOLVES_DELETES: Final = 2
+"""From this version, delete files are resolved into deletion vectors."""
 
 
 class IncompatibleReleaseError(ElanusError):

@@ -121,7 +121,7 @@ class Leader:
         self.collector = Collector(context, self.guard, self.channels.open_term)
         workers = TaskSlots(context, peers, self.collector.abandon)
         self.background = BackgroundScheduler(
-            context, self.catalog, self.placement, self.ids, workers, limits.background
+            context, self.catalog, self.placement, self.ids, workers, limits.background, self.collector.note_commit
         )
         self.imports = ImportJobRunner(context, self.catalog, self.placement, self.ids, workers, limits.background)
         self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.ddl_lock, self.term)

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 
 from elanus.index.errors import IndexBuildError
 from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
-from elanus.model.segment import IndexFile, SegmentEntry
+from elanus.model.segment import DeletionVector, IndexFile, SegmentEntry
 from elanus.nodes.crash_journal import CrashJournal, JobCrashedError
-from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data
+from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data, ResolveDeletesTask
 
 
 class JournaledDataNode:
@@ -31,6 +31,10 @@ class JournaledDataNode:
         # Counted by input, since the next plan may combine the same segment with others.
         async with self._crashes.running([f"a compaction of segment {one}" for one in task.inputs]):
             return await self._node.compact(task)
+
+    async def resolve_deletes(self, task: ResolveDeletesTask) -> dict[int, tuple[DeletionVector, ...]]:
+        async with self._crashes.running([f"the resolution of {one.file.key}" for one in task.files[:1]]):
+            return await self._node.resolve_deletes(task)
 
     async def survey_files(self, files: tuple[str, ...]) -> ImportSurvey:
         async with self._importing(f"the survey of {', '.join(files)}"):

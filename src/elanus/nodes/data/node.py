@@ -31,13 +31,22 @@ from elanus.model.channel import Position
 from elanus.model.columns import Mask, Values
 from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
 from elanus.model.schema import CollectionSchema, FieldSchema
-from elanus.model.segment import FileRef, IndexFile, SegmentEntry
+from elanus.model.segment import DeletionVector, FileRef, IndexFile, SegmentEntry
 from elanus.model.types import DataType
+from elanus.nodes.data.deletes import resolve_deletes
 from elanus.nodes.data.imports import Importer
 from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.split_output import Share, shares_of
-from elanus.nodes.protocols.contracts import BuildTask, CompactTask
-from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES, build_bytes, build_s, is_short, merge_bytes, merge_s
+from elanus.nodes.protocols.contracts import BuildTask, CompactTask, ResolveDeletesTask
+from elanus.nodes.task_cost import (
+    VECTOR_BUILD_SCRATCH_BYTES,
+    build_bytes,
+    build_s,
+    is_short,
+    merge_bytes,
+    merge_s,
+    resolve_bytes,
+)
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified, read_private_copy, write_file
 from elanus.objects.store import ObjectStore
@@ -174,6 +183,10 @@ class DataNode:
     async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
         async with self._long:
             return await self._importer.import_files(task)
+
+    async def resolve_deletes(self, task: ResolveDeletesTask) -> dict[int, tuple[DeletionVector, ...]]:
+        async with self._short, self._memory.reserve(Consumer.BUILDS, resolve_bytes(task.segments, task.files)):
+            return await resolve_deletes(self._runtime, self._objects, task)
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         inputs = [entry for entry in task.manifest.segments if entry.segment_id in task.inputs]

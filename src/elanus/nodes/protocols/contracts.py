@@ -73,7 +73,7 @@ from elanus.model.resource_groups import (
     UpdateResourceGroupsRequest,
 )
 from elanus.model.schema import CollectionSchema
-from elanus.model.segment import Cells, IndexFile, Manifest, SegmentEntry
+from elanus.model.segment import Cells, DeleteFile, DeletionVector, IndexFile, Manifest, SegmentEntry
 from elanus.model.ttl import Expiry
 from elanus.model.wal_records import DdlOperation, ShardChange
 from elanus.nodes.protocols.backup import CoordinatorBackupCalls, StreamingBackupCalls
@@ -588,6 +588,17 @@ class CompactTask(msgspec.Struct, frozen=True, kw_only=True):
     cells: Cells | None = None
 
 
+class ResolveDeletesTask(msgspec.Struct, frozen=True, kw_only=True):
+    """Find the rows of `segments` that the consecutive delete `files` hide, and write them as deletion vectors."""
+
+    collection_id: int
+    vchannel: str
+    primary_id: int
+    files: tuple[DeleteFile, ...]
+    segments: tuple[SegmentEntry, ...]
+    token: str
+
+
 class Data(ImportTasks, Protocol):
     """A data node: stateless, runs one long and one short task at a time per slot, and only writes new files."""
 
@@ -596,6 +607,11 @@ class Data(ImportTasks, Protocol):
     @call(Effect.SAME, lasts=True)
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         """Run a compaction and return the new segments; none if no row survives."""
+        ...
+
+    @call(Effect.SAME, lasts=True)
+    async def resolve_deletes(self, task: ResolveDeletesTask) -> dict[int, tuple[DeletionVector, ...]]:
+        """Return all vectors of each segment that loses rows, by segment id. The last one is new."""
         ...
 
 

@@ -119,6 +119,7 @@ class QueryNode:
         self._process_bytes_max = process_bytes_max
         self._interims = InterimMemory(process_bytes_max)
         runtime.memory.track(Consumer.CACHES, lambda: self._decoded.total_bytes, self._decoded.evict)
+        execution.masks.set_budget(process_bytes_max)
         runtime.memory.track(Consumer.CACHES, lambda: execution.masks.nbytes, execution.masks.evict)
         runtime.memory.track(Consumer.INDEXES, lambda: self._file_cache.copied_bytes + self._interims.total_bytes)
         self._lanes = Lanes(READS_AT_ONCE)
@@ -183,8 +184,8 @@ class QueryNode:
         later = self._due(files, entry, load, Warmup.ASYNC)
         if later:
             self._runtime.tasks.spawn(self._try(lambda: files.warm(later)), name="files that may come later")
-        await self._build_interim_indexes(segment, files, load.metrics)
         await files.read(lambda: self._fold_deletes(segment, load.manifest))
+        await self._build_interim_indexes(segment, files, load.metrics)
 
     def _due(
         self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad, when: Warmup
@@ -264,7 +265,7 @@ class QueryNode:
                 self._interims.forget_field(segment.entry.segment_id, field_id)
                 if built.value is None:
                     await self._code(segment, files, field_id, Metric(metric))
-            elif self._has_interims and field_id in segment.entry.vectors:
+            elif self._has_interims and field_id in segment.entry.vectors and segment.deleted_count < segment.row_count:
                 size_bytes = segment.entry.vectors[field_id].size_bytes
                 if self._interims.admit(segment.entry.segment_id, field_id, size_bytes):
                     await files.read(partial(self._build_interim, segment, field_id, Metric(metric)))

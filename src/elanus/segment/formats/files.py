@@ -32,7 +32,7 @@ COMPRESSED_TEXT_VERSION: Final = "2"
 """Format version of text files. Version 1 was not compressed."""
 TIMESTAMP_COLUMN: Final = "$timestamp"
 DELETED_AT_COLUMN: Final = "$deleted_at"
-_VERSION_KEY: Final = b"elanus.format"
+VERSION_KEY: Final = b"elanus.format"
 _FIELD_ID_KEY: Final = b"PARQUET:field_id"
 _BOUNDS_KEY: Final = b"elanus.pieces"
 _DELETED_AT_ID: Final = 2
@@ -79,7 +79,7 @@ def scalar_bytes(data: SegmentData, schema: CollectionSchema) -> int:
 
 def _encode_scalars(columns: Mapping[str, tuple[int, pa.Array]]) -> pa.Buffer:
     fields = [_scalar_field(name, array.type, field_id) for name, (field_id, array) in columns.items()]
-    arrow_schema = pa.schema(fields, metadata={_VERSION_KEY: FORMAT_VERSION.encode()})
+    arrow_schema = pa.schema(fields, metadata={VERSION_KEY: FORMAT_VERSION.encode()})
     return _write_parquet(pa.Table.from_arrays([array for _, array in columns.values()], schema=arrow_schema))
 
 
@@ -122,7 +122,7 @@ class _Parts:
 def encode_texts(texts: pa.Array) -> Sequence[memoryview]:
     """Encode a file of out-of-line TEXT values."""
     bounds = chunk_bounds(texts).tolist()
-    metadata = {_VERSION_KEY: COMPRESSED_TEXT_VERSION.encode(), _BOUNDS_KEY: " ".join(map(str, bounds)).encode()}
+    metadata = {VERSION_KEY: COMPRESSED_TEXT_VERSION.encode(), _BOUNDS_KEY: " ".join(map(str, bounds)).encode()}
     arrow_schema = pa.schema([pa.field("text", texts.type)], metadata=metadata)
     file = _Parts()
     options = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
@@ -150,7 +150,7 @@ def _bytes_of(array: npt.NDArray[Any]) -> memoryview:
 
 
 def _encode_single_column(name: str, array: pa.Array) -> Sequence[memoryview]:
-    arrow_schema = pa.schema([pa.field(name, array.type)], metadata={_VERSION_KEY: FORMAT_VERSION.encode()})
+    arrow_schema = pa.schema([pa.field(name, array.type)], metadata={VERSION_KEY: FORMAT_VERSION.encode()})
     file = _Parts()
     with pa.ipc.new_file(file, arrow_schema) as writer:
         writer.write_batch(pa.RecordBatch.from_arrays([array], schema=arrow_schema))
@@ -177,20 +177,21 @@ def open_texts(data: memoryview | bytes, name: str) -> pa.Array | CompressedText
 def _open_single_column(data: memoryview | bytes, name: str, kind: str) -> pa.Array:
     try:
         with pa.ipc.open_file(pa.py_buffer(data)) as reader:
-            _check_version(reader.schema.metadata, name)
+            check_version(reader.schema.metadata, name)
             return reader.get_batch(0).column(0)
     except pa.ArrowInvalid as error:
         raise CorruptedError(f"{name}: not a {kind} file: {error}") from error
 
 
 def _version_of(metadata: Mapping[bytes, bytes] | None) -> str:
-    return (metadata or {}).get(_VERSION_KEY, b"none").decode()
+    return (metadata or {}).get(VERSION_KEY, b"none").decode()
 
 
-def _check_version(metadata: Mapping[bytes, bytes] | None, name: str) -> None:
+def check_version(metadata: Mapping[bytes, bytes] | None, name: str, expected: str = FORMAT_VERSION) -> None:
+    """Raise CorruptedError unless a file's metadata has the expected format version."""
     version = _version_of(metadata)
-    if version != FORMAT_VERSION:
-        raise CorruptedError(f"{name}: format version {version}, this program reads {FORMAT_VERSION}")
+    if version != expected:
+        raise CorruptedError(f"{name}: format version {version}, this program reads {expected}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,7 +238,7 @@ class ScalarFile:
         self._is_small = len(data) <= SMALL_BYTES
         self.decoded_bytes = 0
         """Size of the lazily decoded columns."""
-        _check_version(self._scalars.metadata, name)
+        check_version(self._scalars.metadata, name)
 
     @property
     def row_count(self) -> int:

@@ -25,6 +25,7 @@ from elanus.objects.store import ObjectStore
 from elanus.segment.cache.file_cache import CachedSegmentFiles
 from elanus.segment.cache.remote_rows import RemoteRows
 from elanus.segment.deletes import decode_deletes
+from elanus.segment.formats.deletion_vectors import read_deletion_vector
 from elanus.segment.formats.files import (
     ScalarFile,
     SegmentData,
@@ -227,6 +228,11 @@ def open_vector_file(file: FileRef, data: memoryview, *, is_copied: bool = False
 
 async def fold_deletes(runtime: Runtime, objects: ObjectStore, segment: SealedSegment, manifest: Manifest) -> None:
     """Apply the manifest's deletes that the segment lacks. Raises CorruptedError or ObjectNotFoundError."""
+    entry = manifest.segment(segment.entry.segment_id) or segment.entry
+    for vector in entry.deletion_vectors:
+        if vector.through > segment.deletes_through:
+            segment.delete_rows(await read_deletion_vector(runtime, objects, vector, entry.row_count))
+    segment.deletes_through = max(segment.deletes_through, entry.deletes_through)
     for file in manifest.deletes:
         if file.through > segment.deletes_through:
             data = await read_verified(runtime, objects, file.file)

@@ -20,6 +20,7 @@ from elanus.meta.manifests import CommitResult, EditRefusal, ShardEdit
 from elanus.meta.records import Collection, CollectionState
 from elanus.model.properties import AUTO_COMPACTION_PROPERTY, is_enabled
 from elanus.model.segment import Manifest
+from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.compaction_policy import (
@@ -53,6 +54,7 @@ class TaskKind(Enum):
 
     BUILD = auto()
     MERGE = auto()
+    RESOLVE = auto()
 
 
 @dataclass(slots=True, eq=False)
@@ -71,6 +73,7 @@ class BackgroundTasks:
     """The planned and running tasks by collection, and their access to the catalog, the manifests and data nodes.
 
     `ended` is called with the collection id, the task and its error, if any, once the task has left the table.
+    `replaced` is called after each commit with the manifests before and after it.
     """
 
     def __init__(
@@ -81,6 +84,7 @@ class BackgroundTasks:
         slots: TaskSlots,
         limits: BackgroundLimits,
         ended: Callable[[int, BackgroundTask, ElanusError | None], None],
+        replaced: Callable[[Manifest, Manifest], None] | None = None,
     ) -> None:
         self.context = context
         self.placement = placement
@@ -92,7 +96,13 @@ class BackgroundTasks:
         self.count = 0
         self._catalog = catalog
         self._ended = ended
+        self._replaced = replaced
         self._tasks: dict[int, list[BackgroundTask]] = {}
+
+    @property
+    def resolves_deletes(self) -> bool:
+        """Whether the cluster may write deletion vectors."""
+        return self.context.protocol.active >= RESOLVES_DELETES
 
     def of(self, collection_id: int, kind: TaskKind | None = None) -> list[BackgroundTask]:
         """Return the collection's tasks, or those of one kind."""
@@ -133,7 +143,18 @@ class BackgroundTasks:
 
     async def commit(self, edit: ShardEdit) -> CommitResult | EditRefusal:
         """Commit an edit as the leader."""
-        return await self.context.manifests.commit((edit,), (self.guard,))
+        edited: dict[int, Manifest] = {}
+
+        def run(manifest: Manifest) -> Manifest | EditRefusal:
+            edited[manifest.version] = manifest
+            return edit.edit(manifest)
+
+        outcome = await self.context.manifests.commit((ShardEdit(edit.vchannel, run),), (self.guard,))
+        if self._replaced is not None and isinstance(outcome, CommitResult):
+            (after,) = outcome.manifests
+            if (before := edited.get(after.version - 1)) is not None:
+                self._replaced(before, after)
+        return outcome
 
     def compacts(self, collection: Collection) -> bool:
         """Return whether the collection is compacted automatically."""

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 from elanus.index.clustering.kmeans_order import CELLS_MAX, cells_of
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import Cells, Manifest, Region, SegmentEntry
-from elanus.nodes.coordinator.jobs.compaction_policy import bytes_allowed, unapplied_deletes
+from elanus.nodes.coordinator.jobs.compaction_policy import bytes_allowed, has_new_deletes
 
 GROUP_SEGMENTS_MAX: Final = 8
 """Maximum size of a group that is repartitioned together, in full segments."""
@@ -95,7 +95,7 @@ def _is_clustered(entry: SegmentEntry, manifest: Manifest, order: Order) -> bool
     is_made = entry.clustered_by == order.field_id and bool(entry.ranges)
     if order.cells is not None:
         is_made = is_made and entry.regions.get(order.field_id, Region()).order_id == order.order_id
-    return is_made and not unapplied_deletes(entry, manifest)
+    return is_made and not has_new_deletes(entry, manifest)
 
 
 def _destination(entry: SegmentEntry, order: Order) -> tuple[Any, ...]:

@@ -1,9 +1,12 @@
 """Compaction and index build policy, decided from a shard's manifest alone.
 
 Compaction aims for few, large segments, because queries have a per-segment cost. Small segments of one partition are
-merged once there are enough of them. A segment is rewritten when delete files accumulate, and to reclaim space: when
-deletes might cover a large part of it, when rows have expired, or when a large field was dropped. Deletes count only
-once they are older than the retention period, since an earlier rewrite would have to keep their rows.
+merged once there are enough of them. A segment is rewritten to reclaim space: when a large part of it is deleted, when
+rows have expired, or when a large field was dropped. Deletes count only once they are older than the retention period,
+since an earlier rewrite would have to keep their rows.
+
+Deletion vectors say exactly which rows a segment has lost. Until a cluster's protocol version allows them, deletes stay
+in the shard's delete files, and the policy estimates which segments they hit.
 
 Building an index takes far longer than merging. So no index is built for a segment that a merge will replace: a running
 merge, a merge that can start once those have finished, or (for at most the build's own duration) a future merge with
@@ -34,7 +37,7 @@ INDEX_ROWS_MIN: Final = 1024
 INDEXED_TEXT_BYTES_MIN: Final = 8 * MIB
 """A segment with this much text gets a full-text index even if it has few rows."""
 DELETE_FILES_MAX: Final = 64
-"""A segment with more unapplied delete files is rewritten. `delete_files.py` usually merges them before that."""
+"""At this many unapplied delete files, they are resolved at once. Without deletion vectors, a segment is rewritten."""
 SIZE_RATIO_MAX: Final = 4
 EXPIRED_MS_MAX: Final = 24 * 3600 * 1000
 """How long an expired row may wait for more rows of its segment to expire."""
@@ -48,7 +51,7 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
     rows with a lower timestamp have expired (collection TTL). `expiry`: per-row TTL. `output_ids`: function output
     fields, which a rewrite backfills for all rows. `purge_before`: deletes up to this timestamp are
     older than the retention period. `defined`: the collection's current fields. `shard_from`: see
-    `shard_reclaimable_from`.
+    `shard_reclaimable_from`. `resolves_deletes`: whether delete files become deletion vectors.
     """
 
     segment_bytes_max: int
@@ -60,6 +63,7 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
     purge_before: int = TIMESTAMP_MAX
     defined: LiveDefinitions | None = None
     shard_from: float = 0
+    resolves_deletes: bool = False
 
 
 def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple[SegmentEntry, ...]]:
@@ -192,6 +196,11 @@ def unapplied_deletes(entry: SegmentEntry, manifest: Manifest) -> list[DeleteFil
     return [file for file in manifest.deletes if file.through > entry.deletes_through]
 
 
+def has_new_deletes(entry: SegmentEntry, manifest: Manifest) -> bool:
+    """Return whether rows of the segment may have been deleted since it was written."""
+    return bool(entry.deletion_vectors or unapplied_deletes(entry, manifest))
+
+
 def _wants_rewrite(entry: SegmentEntry, manifest: Manifest, policy: CompactionPolicy) -> bool:
     if policy.expire_before > expiry_of(entry) or entry.unfilled:
         return True
@@ -201,7 +210,7 @@ def _wants_rewrite(entry: SegmentEntry, manifest: Manifest, policy: CompactionPo
         return True
     if policy.defined is not None and any(map(policy.defined.has_left, entry.large_field_ids)):
         return True
-    if len(unapplied_deletes(entry, manifest)) > DELETE_FILES_MAX:
+    if not policy.resolves_deletes and len(unapplied_deletes(entry, manifest)) > DELETE_FILES_MAX:
         return True
     return reclaimable_from(entry, manifest, policy) <= policy.purge_before
 
@@ -209,11 +218,14 @@ def _wants_rewrite(entry: SegmentEntry, manifest: Manifest, policy: CompactionPo
 def reclaimable_from(entry: SegmentEntry, manifest: Manifest, policy: CompactionPolicy) -> float:
     """Return the timestamp by which enough of the segment's rows may be deleted to rewrite it; infinite if never.
 
-    Its own marks are exact. A manifest does not say which segments a delete file hits, so each delete is assumed to hit
-    a row of this one, but only once the shard as a whole has enough deletes. Otherwise a few deletes would have every
-    small segment rewritten.
+    Its own marks and deletion vectors are exact. Delete files that will not be resolved do not say which segments they
+    hit, so each delete is assumed to hit a row of this one, but only once the shard as a whole has enough deletes.
+    Otherwise a few deletes would have every small segment rewritten.
     """
     marks = [(entry.deleted_until, entry.deleted_count)]
+    marks += [(vector.timestamp_max, vector.row_count) for vector in entry.deletion_vectors]
+    if policy.resolves_deletes:
+        return _share_reached_at(marks, entry.row_count, policy.deleted_ratio_min)
     files = [(file.timestamp_max, file.row_count) for file in unapplied_deletes(entry, manifest)]
     suspected = _share_reached_at(marks + files, entry.row_count, policy.deleted_ratio_min)
     return min(_share_reached_at(marks, entry.row_count, policy.deleted_ratio_min), max(suspected, policy.shard_from))
@@ -276,7 +288,7 @@ def needs_index(
 ) -> bool:
     """Return whether the segment needs a file for this index and has no readable one."""
     field = schema.field_by_id(definition.field_id)
-    if field is None:
+    if field is None or entry.deleted_total >= entry.row_count:
         return False
     if entry.row_count < rows_min and entry.text_bytes(field.field_id) < INDEXED_TEXT_BYTES_MIN:
         return False
@@ -292,8 +304,8 @@ def replace_segments(
 ) -> Callable[[Manifest], Manifest | EditRefusal]:
     """Return the manifest edit that commits a compaction by replacing `inputs` with `outputs`.
 
-    All inputs must be present, and unchanged except for indexes and dropped fields. The outputs omit the rows that were
-    deleted or expired at `purge_before`.
+    All inputs must be present, and unchanged except for indexes, dropped fields and deletes that the outputs have too.
+    The outputs omit the rows that were deleted or expired at `purge_before`.
     """
 
     def edit(manifest: Manifest) -> Manifest | EditRefusal:
@@ -301,21 +313,27 @@ def replace_segments(
         present = {entry.segment_id for entry in manifest.segments}
         if not names <= present:
             return EditRefusal(f"segments {sorted(names - present)} are gone")
+        resolved = max(entry.deletes_through for entry in manifest.segments if entry.segment_id in names)
+        if any(entry.deletes_through < resolved for entry in outputs):
+            return EditRefusal("the inputs have resolved later deletes, whose files may be gone")
         retained = tuple(entry for entry in manifest.segments if entry.segment_id not in names)
         # A text file reused by an output may since have been removed from the inputs, if its field was dropped.
         left = {file for entry in manifest.segments if entry.segment_id in names for file in entry.text_files}
         gone = {file for entry in inputs for file in entry.text_files} - left
         segments = (*retained, *(_without_texts(entry, gone) for entry in outputs))
         return msgspec.structs.replace(
-            manifest,
-            segments=segments,
-            deletes=_needed_deletes(manifest, segments),
+            with_segments(manifest, segments),
             # Capped at the manifest's last timestamp, which no delete exceeds, so pinned reads of an idle shard work.
             readable_from=max(manifest.readable_from, min(purge_before, manifest.timestamp_max)),
             expired_us=max(manifest.expired_us, 1000 * physical_ms(purge_before)),
         )
 
     return edit
+
+
+def with_segments(manifest: Manifest, segments: Sequence[SegmentEntry]) -> Manifest:
+    """Return the manifest with these segments, and without the delete files that are then no longer needed."""
+    return msgspec.structs.replace(manifest, segments=tuple(segments), deletes=_needed_deletes(manifest, segments))
 
 
 def _needed_deletes(manifest: Manifest, segments: Sequence[SegmentEntry]) -> tuple[DeleteFile, ...]:
@@ -390,6 +408,6 @@ def drop_files(defined: LiveDefinitions) -> Callable[[Manifest], Manifest | Edit
             )
             for entry in manifest.segments
         )
-        return msgspec.structs.replace(manifest, segments=segments, deletes=_needed_deletes(manifest, segments))
+        return with_segments(manifest, segments)
 
     return edit

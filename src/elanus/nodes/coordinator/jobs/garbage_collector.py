@@ -140,6 +140,8 @@ class Collector:
         """The key and the referenced files of each shard's newest seen manifest."""
         self._retiring: dict[str, int] = {}
         """The version of each shard whose previous manifest references files that the committed one does not."""
+        self._removed: dict[str, list[tuple[int, set[str]]]] = {}
+        """Each shard's files that a commit removed, with the version that it made."""
         self._drop_count = 0
         self._events = context.events
         self._leadership = context.fencing_token.number
@@ -176,6 +178,12 @@ class Collector:
         """Mark the files written under an abandoned task's token as garbage."""
         self._abandoned.put(token, None)
         self.schedule_scan((vchannel,))
+
+    def note_commit(self, before: Manifest, after: Manifest) -> None:
+        """Remember the files that a commit removed. Short-lived ones may be in no manifest that the collector sees."""
+        if removed := files_of(before) - files_of(after):
+            self._removed.setdefault(after.vchannel, []).append((after.version, removed))
+            self._seen_version.pop(after.vchannel, None)
 
     # --- backups and restores ---------------------------------------------------------------------------------------
     @contextmanager
@@ -254,6 +262,10 @@ class Collector:
         live = await self._live(head.manifest, pointer)
         live = live.union(*(pins.get(vchannel, ()) for pins in self._pinned.values()))
         known = self._known.setdefault(vchannel, set())
+        removed = self._removed.pop(vchannel, [])
+        known.update(*(keys for version, keys in removed if version <= pointer.version))
+        if later := [(version, keys) for version, keys in removed if version > pointer.version]:
+            self._removed[vchannel] = later  # `live` does not cover the manifests that named them.
         garbage = known - live
         if garbage and (placement.is_read(vchannel, pointer.version) or self._suspensions):
             known |= live
@@ -323,6 +335,7 @@ class Collector:
             self._known.pop(vchannel, None)
             self._seen_version.pop(vchannel, None)
             self._newest.pop(vchannel, None)
+            self._removed.pop(vchannel, None)
             self._due.discard(vchannel)
             pointer = await fetch(self._meta, ShardPointer, shard_key(vchannel))
             if pointer is not None:

@@ -23,7 +23,7 @@ from elanus.model.segment import Cells, Manifest, SegmentEntry
 from elanus.model.types import CompactionStatus
 from elanus.nodes.coordinator.jobs import clustering_compaction
 from elanus.nodes.coordinator.jobs.clustering_compaction import Order
-from elanus.nodes.coordinator.jobs.compaction_policy import unapplied_deletes
+from elanus.nodes.coordinator.jobs.compaction_policy import has_new_deletes
 
 RETAINED_COMPACTIONS_MAX: Final = 1024
 RETAINED_REPLACED_MAX: Final = 4096
@@ -77,7 +77,7 @@ class Merge(NamedTuple):
         segment_ids, made = self.segment_ids, {entry.segment_id for entry in self.successors}
         found = tuple(entry for entry in manifest.segments if entry.segment_id in segment_ids)
         is_merged = len(found) == self.output_count(found) and all(entry.segment_id in made for entry in found)
-        return () if is_merged and not any(unapplied_deletes(entry, manifest) for entry in found) else found
+        return () if is_merged and not any(has_new_deletes(entry, manifest) for entry in found) else found
 
     @property
     def order(self) -> Order:

@@ -37,12 +37,12 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     CompactionPolicy,
     LiveDefinitions,
     bytes_allowed,
+    has_new_deletes,
     merged_soon,
     plan_compactions,
     plan_rewrites,
     replace_segments,
     shard_reclaimable_from,
-    unapplied_deletes,
     without_segments,
 )
 from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds
@@ -100,6 +100,7 @@ class Merges:
             compose(purge_ms),
             LiveDefinitions(collection.schema, collection.built_indexes),
             shard_reclaimable_from(manifest, limits.deleted_ratio_min),
+            self._tasks.resolves_deletes,
         )
 
     def start_due(
@@ -256,7 +257,7 @@ class Merges:
                 order = await self._runtime.compute.run_background(order_by, key, manifest, largest, compaction_id)
                 plans, cells = plan_pass(manifest, order, largest), order.cells
             elif request.deletes_only:
-                plans = [(entry,) for entry in state.manifest.segments if unapplied_deletes(entry, state.manifest)]
+                plans = [(entry,) for entry in state.manifest.segments if has_new_deletes(entry, state.manifest)]
             else:
                 merging = self._running_inputs(collection.collection_id)
                 plans = plan_rewrites(state.manifest, self._limits.segment_bytes_max, merging)

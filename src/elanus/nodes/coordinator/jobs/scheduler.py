@@ -1,8 +1,8 @@
 """Decides when a collection is checked for background work, and starts that work.
 
-When a collection changes, `merges` and `index_builds` plan what each shard needs. Each piece of work that can start
-becomes a separate task, which waits for a data node and is forgotten when it ends. So a long build delays only an
-automatic merge that would replace its segment. When a task ends, its collection is checked again.
+When a collection changes, `merges`, `index_builds` and `delete_resolution` plan what each shard needs. Each piece of
+work that can start becomes a separate task, which waits for a data node and is forgotten when it ends. So a long build
+delays only an automatic merge that would replace its segment. When a task ends, its collection is checked again.
 
 A timer also checks a collection when deleted or expired rows can be purged. Small merges wait until a shard has been
 idle for `IDLE_S`, as do builds on the segments that they would replace.
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Final
 
 from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError
@@ -47,6 +48,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     without_segments,
 )
 from elanus.nodes.coordinator.jobs.delete_files import merge_delete_files, plan_delete_merge
+from elanus.nodes.coordinator.jobs.delete_resolution import DeleteResolver
 from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds
 from elanus.nodes.coordinator.jobs.merges import Merges
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
@@ -55,6 +57,9 @@ from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 
 IDLE_S: Final = 1.0
+TIMER_S_MIN: Final = 0.1
+UPGRADE_CHECK_S: Final = 60.0
+"""How often a shard with delete files checks whether the cluster may write deletion vectors."""
 CHECKS_MAX: Final = 8
 """Collections checked concurrently."""
 TASKS_MAX: Final = 4096
@@ -72,11 +77,14 @@ class BackgroundScheduler:
         ids: IdAllocator,
         workers: TaskSlots,
         limits: BackgroundLimits,
+        replaced: Callable[[Manifest, Manifest], None] | None = None,
     ) -> None:
+        """`replaced` is called after each commit with the manifests before and after it."""
         self._context = context
         self._runtime = context.runtime
         self._events = context.events
-        self._tasks = BackgroundTasks(context, catalog, placement, workers, limits, self._task_ended)
+        self._tasks = BackgroundTasks(context, catalog, placement, workers, limits, self._task_ended, replaced)
+        self._resolver = DeleteResolver(self._tasks)
         self.builds = IndexBuilds(self._tasks)
         self.merges = Merges(self._tasks, self.builds, ids)
         self._compactions = self.merges.manual
@@ -84,7 +92,7 @@ class BackgroundScheduler:
         self._dirty: OrderedDict[int, float] = OrderedDict()
         """When each collection that awaits a look last changed, oldest first."""
         self._timers: dict[int, tuple[float, Job]] = {}
-        """When a collection next has space to reclaim, and the task that marks it then."""
+        """When a collection next has space to reclaim or deletes to resolve, and the task that marks it then."""
         self._loop = Loop(context.runtime, "background work", self._start_checks, LoopSchedule(), context.events)
         self._settled = SettledShards(limits.deleted_ratio_min)
 
@@ -169,24 +177,31 @@ class BackgroundScheduler:
     async def _check_shard(self, collection: Collection, vchannel: str, is_idle: bool) -> bool:
         """Start the work that can run on a shard now. Return whether to check again even without a change."""
         state = await self._tasks.placement.shard_as_seen(vchannel)
-        if state is None:
+        if state is None or self._resolver.is_resolving(collection.collection_id, vchannel):
             return False
         manifest = state.manifest
         await self._drop_files(collection, manifest)
-        # A running merge may still have to read the delete files.
-        if not self._tasks.of(collection.collection_id) and (
-            files := plan_delete_merge(manifest, compose(self._tasks.purge_ms()))
-        ):
-            await merge_delete_files(self._context, self._tasks.guard, manifest, files)
+        if not self._tasks.resolves_deletes:
+            await self._merge_delete_files(collection, manifest)
         changed = self._settled.unsettled(collection, manifest)
         policy = self.merges.policy(collection, manifest)
         replaced, idle, merges_wait = self.merges.start_due(collection, changed, policy, is_idle)
         self._await_reclaimable(collection, idle, policy)
+        if self._tasks.resolves_deletes:
+            self._check_in(collection.collection_id, self._resolver.start_due(collection, manifest))
         builds_wait = await self.builds.start_due(collection, without_segments(changed, replaced), self.merges.split)
         is_busy = self._tasks.of(collection.collection_id) or self._compactions.is_waiting(collection.collection_id)
         if not (is_busy or merges_wait or builds_wait):
             self._settled.remember(collection, manifest)
         return merges_wait or builds_wait
+
+    async def _merge_delete_files(self, collection: Collection, manifest: Manifest) -> None:
+        """Keep the delete files few until they can be resolved."""
+        files = plan_delete_merge(manifest, compose(self._tasks.purge_ms()))
+        if files and not self._tasks.of(collection.collection_id):  # A running merge may still have to read them.
+            await merge_delete_files(self._context, self._tasks.guard, manifest, files)
+        if manifest.deletes:
+            self._check_in(collection.collection_id, UPGRADE_CHECK_S)
 
     async def _drop_files(self, collection: Collection, manifest: Manifest) -> None:
         """Remove the files of dropped indexes and fields from the manifest, so they are unloaded and collected."""
@@ -205,8 +220,12 @@ class BackgroundScheduler:
             times_ms += (physical_ms(expiry_of(one)) + lifetime_ms for one in segments)
         elif (expiry := expiry_of_rows(collection.properties, collection.schema, 0)) is not None:
             times_ms += (row_expiry_of(one, expiry.field_id) / 1000 for one in segments)
-        wait_s = max(1.0, (min(times_ms, default=math.inf) - self._tasks.purge_ms()) / 1000 + 1)
-        collection_id, due_s = collection.collection_id, self._runtime.clock.monotonic_s() + wait_s
+        wait_s = (min(times_ms, default=math.inf) - self._tasks.purge_ms()) / 1000 + 1
+        self._check_in(collection.collection_id, max(1.0, wait_s))
+
+    def _check_in(self, collection_id: int, wait_s: float) -> None:
+        """Check the collection again within `wait_s`, unless that is infinite."""
+        due_s = self._runtime.clock.monotonic_s() + max(wait_s, TIMER_S_MIN)
         if due_s < self._timers.get(collection_id, (math.inf,))[0]:
             self._cancel_timer(collection_id)
             job = self._runtime.tasks.spawn(self._mark_at(collection_id, due_s), name="expiry")

@@ -87,13 +87,15 @@ class CollectionStatus:
             entries,
             sum(one.row_count for one in entries),
             sum(one.row_count for one in entries if one.segment_id in waiting),
-            sum(one.size_bytes for one in entries) + sum(one.file.size_bytes for one in manifest.deletes),
+            sum(one.size_bytes for one in entries)
+            + sum(one.file.size_bytes for one in manifest.deletes)
+            + sum(one.file.size_bytes for one in manifest.deletion_vectors),
             sum(map(_index_bytes, entries)),
             lacking,
         )
 
     def _deleted(self, entry: SegmentEntry) -> int:
-        return self._counts.deleted.get(entry.segment_id, entry.deleted_count)
+        return self._counts.deleted.get(entry.segment_id, entry.deleted_total)
 
     def _summarize(self) -> CollectionSummary:
         leader, record, sealed = self._leader, self._record, self._sealed

@@ -632,10 +632,8 @@ def decode(kind: type[R], data: bytes | memoryview, where: str) -> R:
 
 def _decode(kind: type[R], data: bytes | memoryview) -> R:
     version, name, fields = _ENVELOPE.decode(data)
-    if version > DELETION_VECTORS_VERSION:
-        raise NewerFormatError(
-            f"format {version} is too new; this Elanus reads up to format {DELETION_VECTORS_VERSION}"
-        )
+    if version > (newest := DELETION_VECTORS_VERSION if kind is Manifest else FORMAT_VERSION):
+        raise NewerFormatError(f"format {version} is too new; this Elanus reads up to format {newest}")
     if name != _KINDS[kind]:
         raise CorruptedError(f"holds a {name} instead of a {_KINDS[kind]}")
     return msgspec.msgpack.decode(fields, type=kind)

@@ -7,6 +7,8 @@ import pytest
 
 from elanus.meta.manifests import EditRefusal
 from elanus.meta.records import encode
+from elanus.model.requests import CreateCollectionRequest
+from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.jobs import delete_resolution
@@ -15,7 +17,7 @@ from elanus.nodes.coordinator.jobs.garbage_collector import SUPERSEDED_S, Collec
 from elanus.nodes.coordinator.jobs.scheduler import UPGRADE_CHECK_S
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import CompactTask
-from elanus.testing.client import Client, rows
+from elanus.testing.client import FIELDS, Client, rows
 from elanus.testing.harness.standalone import Options, World, play
 from elanus.testing.invariants import check_all
 
@@ -153,7 +155,7 @@ def test_files_that_came_and_went_between_two_collections_are_deleted(monkeypatc
 def test_a_wholly_deleted_segment_gets_no_index(is_sealed: bool) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
-        await client.create(load=False, index_type="")
+        await client.proxy.create_collection(CreateCollectionRequest(schema=CollectionSchema(name="c", fields=FIELDS)))
         await client.insert(rows(range(1100)))
         if is_sealed:
             await client.flush()

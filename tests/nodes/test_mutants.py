@@ -23,6 +23,7 @@ from elanus.model.columns import Column
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.wal_records import WriteRecord
+from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
@@ -420,6 +421,7 @@ def test_a_broken_rule_is_noticed(scenario: Callable[[World], Any], parts: MakeR
 
 def test_a_delete_dropped_from_the_manifest_too_early_is_noticed() -> None:
     async def scenario(world: World) -> None:
+        world.process.leader.context.protocol.active = RESOLVES_DELETES - 1  # so that the delete file stays
         client = Client(world)
         await client.create()
         await client.insert(rows(range(5)))

@@ -92,7 +92,7 @@ class BackgroundScheduler:
         self._dirty: OrderedDict[int, float] = OrderedDict()
         """When each collection that awaits a look last changed, oldest first."""
         self._timers: dict[int, tuple[float, Job]] = {}
-        """When a collection next has space to reclaim or deletes to resolve, and the task that marks it then."""
+        """When a collection next has space to reclaim, deletes to resolve or a task to retry, and the task that marks it then."""
         self._loop = Loop(context.runtime, "background work", self._start_checks, LoopSchedule(), context.events)
         self._settled = SettledShards(limits.deleted_ratio_min)
 
@@ -159,15 +159,14 @@ class BackgroundScheduler:
     def _task_ended(self, collection_id: int, task: BackgroundTask, error: ElanusError | None) -> None:
         """Check the collection again, unless the task failed for good."""
         self._loop.wake()
-        now_s = self._runtime.clock.monotonic_s()
         if error is not None and self._report_failure(collection_id, task.vchannel, error):
-            self._mark_later(collection_id, now_s, task.retry_s)
+            self._check_in(collection_id, task.retry_s)
         elif error is None or self._compactions.is_waiting(collection_id):
-            self._dirty.setdefault(collection_id, now_s)
+            self._dirty.setdefault(collection_id, self._runtime.clock.monotonic_s())
 
-    def _mark_later(self, collection_id: int, marked_s: float, wait_s: float = RETRY_S) -> None:
+    def _mark_later(self, collection_id: int, marked_s: float) -> None:
         async def mark() -> None:
-            await self._runtime.clock.sleep(wait_s)
+            await self._runtime.clock.sleep(RETRY_S)
             self._dirty.setdefault(collection_id, marked_s)
             self._loop.wake()
 

@@ -92,7 +92,7 @@ class BackgroundScheduler:
         self._dirty: OrderedDict[int, float] = OrderedDict()
         """When each collection that awaits a look last changed, oldest first."""
         self._timers: dict[int, tuple[float, Job]] = {}
-        """When a collection next has space to reclaim, deletes to resolve or a task to retry, and the task that marks it then."""
+        """When a collection next has work that waits only for time to pass, and the task that marks it then."""
         self._loop = Loop(context.runtime, "background work", self._start_checks, LoopSchedule(), context.events)
         self._settled = SettledShards(limits.deleted_ratio_min)
 

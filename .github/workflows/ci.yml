@@ -40,7 +40,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [windows-2022, macos-14]
+        os: [windows-2022, macos-15, ubuntu-24.04-arm]
         python: ["3.11", "3.14"]
     steps:
       - uses: actions/checkout@v4

@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
@@ -13,6 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+from packaging.requirements import Requirement
 
 from elanus.app.cli import parser
 from elanus.app.commands import flags
@@ -64,6 +66,44 @@ def test_systemd_unit_is_valid_and_its_command_exists(unit: Path, tmp_path: Path
     (tmp_path / unit.name).write_text(text.replace("/opt/elanus/bin/elanus", "/bin/true"))
     done = subprocess.run([verify, "verify", tmp_path / unit.name], capture_output=True, text=True)
     assert done.returncode == 0 and not done.stderr.strip(), done.stderr
+
+
+@pytest.mark.parametrize("unit", sorted((DEPLOY / "systemd").glob("*.service")), ids=lambda unit: unit.name)
+def test_systemd_unit_keeps_its_files_private_and_its_example_can_be_copied(unit: Path) -> None:
+    lines = unit.read_text().splitlines()
+    modes = {f"{name}Mode=0700" for line in lines if (name := line.partition("=")[0]).endswith("Directory")}
+    assert modes and {"UMask=0077", *modes} <= set(lines)
+    assert all(len(line[1:].split()) == 1 for line in lines if re.match(r"# +[A-Z_]+=", line))
+
+
+def test_image_has_the_extras_that_settings_and_the_console_need() -> None:
+    (extras,) = re.findall(r"^ARG EXTRAS=(.*)$", (DEPLOY / "Dockerfile").read_text(), re.M)
+    assert (
+        {"cluster", "kafka", "pulsar", "sheets", "tracing"}
+        <= set(extras.split(","))
+        <= set(project()["optional-dependencies"])
+    )
+
+
+def project() -> Any:
+    return tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+
+
+@pytest.mark.parametrize("python", ["3.11", "3.13", "3.14"])
+@pytest.mark.parametrize(("name", "first_without_wheel"), [("numba", "0.63.0"), ("bcrypt", "5.1.0")])
+def test_intel_macs_get_only_releases_with_wheels(python: str, name: str, first_without_wheel: str) -> None:
+    def is_admitted(machine: str) -> bool:
+        environment = {"sys_platform": "darwin", "platform_machine": machine, "python_version": python}
+        named = [one for one in map(Requirement, project()["dependencies"]) if one.name == name]
+        active = [one for one in named if one.marker is None or one.marker.evaluate(environment)]
+        return bool(active) and all(first_without_wheel in one.specifier for one in active)
+
+    assert is_admitted("arm64") and not is_admitted("x86_64")
+
+
+def test_portable_job_runs_on_a_macos_that_the_locked_faiss_supports() -> None:
+    versions = re.findall(r"\bmacos-(\d+)", (ROOT / ".github" / "workflows" / "ci.yml").read_text())
+    assert versions and min(map(int, versions)) >= 15
 
 
 # --- the chart ------------------------------------------------------------------------------------------------------

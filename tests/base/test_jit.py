@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import weakref
 from pathlib import Path
@@ -30,3 +31,30 @@ def test_arguments_are_released_before_compiling(tmp_path: Path, monkeypatch: py
         assert compiling.wait(300) and alive() is None
     finally:
         may_end.set()
+
+
+@pytest.mark.parametrize("error", [PermissionError("no executable memory"), ImportError("NumPy is too new")])
+def test_fallback_is_used_and_reported_if_numba_cannot_run(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail_to_import() -> None:
+        raise error
+
+    reports: list[tuple[str, str]] = []
+    monkeypatch.setattr(jit, "is_compiled", lambda: True)
+    monkeypatch.setattr(jit, "_library", fail_to_import)
+    monkeypatch.setattr(jit.CompileListener, "fail", staticmethod(lambda name, reason: reports.append((name, reason))))
+    kernel = jit.Kernel(total, total)
+    assert kernel(np.ones(3)) == kernel(np.ones(3)) == 3
+    assert reports == [("total", f"numba cannot run: {error}")]
+
+
+@pytest.mark.skipif(os.name != "posix", reason="needs POSIX modes")
+def test_cache_is_the_first_private_and_writable_location(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "home"))
+    monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path / "shared"))
+    private, home = tmp_path / "shared" / f"elanus-{os.getuid()}", str(tmp_path / "home" / "elanus" / "kernels")
+    assert jit.cache_directory() == str(private / "kernels")
+    private.chmod(0o777)
+    assert jit.cache_directory() == home
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path / "file" / "cache"))
+    assert jit.cache_directory() == home

@@ -4,6 +4,16 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      - {series: 'elanus_up{job="bad", instance="old"}', values: 1x5 stale}
+      - {series: 'elanus_up{job="replaced", instance="old"}', values: 1x5 stale}
+      - {series: 'elanus_up{job="replaced", instance="new"}', values: _x8 1x20}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="ElanusGone", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{job="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'elanus_up{job="bad"}', values: 0x20}
       - {series: 'elanus_up{job="slow start"}', values: 0x5 1x15}
     promql_expr_test:

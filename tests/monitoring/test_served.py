@@ -25,7 +25,7 @@ def fill(client: MilvusClient, name: str) -> None:
     client.create_collection(name, 4, consistency_level="Strong")
     client.insert(name, [{"id": number, "vector": [number, 1, 2, 3], "owner": "ada"} for number in range(50)])
     client.search(name, [VECTOR, VECTOR], 'owner != "grace"', limit=3)
-    client.query(name, "id in [41, 42]")
+    client.query(name, 'id in [41, 42] or readers["grace"] == true')
 
 
 @pytest.fixture(scope="module")
@@ -111,6 +111,18 @@ def test_slow_queries_have_shape_and_profile_and_follow_their_collection(guarded
         assert post(uri, "slow_queries", ROOT, limit=1)["queries"][0]["dropped"]
     finally:
         client.drop_collection("old")
+
+
+@pytest.mark.slow
+def test_privilege_to_query_is_enough_for_a_collections_slow_queries(guarded: LocalServer) -> None:
+    client = MilvusClient(guarded.uri, token=ROOT)
+    client.grant_privilege_v2("watcher", "Query", "mine", db_name="default")
+    try:
+        (query,) = post(guarded.uri, "slow_queries", WATCHER, collectionName="mine")["queries"]
+        assert query["method"] == "Query" and '"path": ["?"]' in json.dumps(query["profile"])
+        assert post(guarded.uri, "slow_queries", WATCHER, collectionName="hidden") == 403
+    finally:
+        client.revoke_privilege_v2("watcher", "Query", "mine", db_name="default")
 
 
 @pytest.mark.slow

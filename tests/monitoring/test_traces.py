@@ -141,7 +141,10 @@ def test_search_in_a_cluster_is_one_trace_over_three_roles(receiver: Receiver, t
 
 
 @pytest.mark.slow
-def test_caller_decides_on_sampling_and_a_stop_sends_the_rest(receiver: Receiver, tmp_path: Path) -> None:
+def test_caller_decides_on_sampling_and_a_stop_sends_the_rest(
+    receiver: Receiver, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", "service.instance.id=pod-7")
     server = LocalServer(tmp_path / "data", *receiver.flags).wait_ready()
     try:
         fill(server.uri)
@@ -150,8 +153,9 @@ def test_caller_decides_on_sampling_and_a_stop_sends_the_rest(receiver: Receiver
         with grpc.insecure_channel(server.address) as channel:
             stub = milvus_pb2_grpc.MilvusServiceStub(channel)
             for number, name in ((2, "books"), (3, "missing")):
-                metadata = [("traceparent", f"00-{number:032x}-{CALLER_SPAN}-01")]
-                stub.Query(milvus_pb2.QueryRequest(collection_name=name, expr="id > 47"), metadata=metadata)
+                metadata = [("traceparent", f"00-{number:032x}-{CALLER_SPAN}-01"), ("tracestate", "ot=th:8")]
+                request = milvus_pb2.QueryRequest(collection_name=name, expr='id > 47 or readers["grace"] == true')
+                stub.Query(request, metadata=metadata)
     finally:
         assert server.stop() == 0
     roots = [span for _, span in receiver.spans() if span.parent_span_id.hex() == CALLER_SPAN]
@@ -160,6 +164,10 @@ def test_caller_decides_on_sampling_and_a_stop_sends_the_rest(receiver: Receiver
         ("Query", False),
         ("Query", True),
     ]
+    assert [attributes(span).get("error.type") for span in roots] == [None, "100"]
+    assert {span.trace_state for _, span in receiver.spans()} == {"ot=th:8"}
+    sent = b"".join(receiver.batches)
+    assert b"pod-7" in sent and b"elanus.path" in sent and b"grace" not in sent
 
 
 @pytest.mark.extended

@@ -8,7 +8,10 @@ from __future__ import annotations
 import ctypes
 import errno
 import fcntl
+import mmap
 import os
+import select
+import socket
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -16,6 +19,7 @@ from typing import Any
 import pytest
 
 from elanus.base.platform import macos
+from elanus.client.endpoint import Endpoint
 from elanus.testing.conformance import platform
 
 MAC = macos.MacOS()
@@ -53,3 +57,32 @@ def test_sync_falls_back_to_fsync_only_where_full_sync_is_unsupported(monkeypatc
     with pytest.raises(OSError, match="refused"):
         MAC.sync(8)
     assert synced == [7]
+
+
+def test_waiting_needs_no_poll(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(select, "poll", raising=False)
+    reading, writing = os.pipe()
+    assert not MAC.wait_readable(reading, -1)
+    os.close(writing)
+    assert MAC.wait_readable(reading)
+    os.close(reading)
+
+
+def test_reads_stay_below_two_gibibytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    lengths: list[int] = []
+    monkeypatch.setattr(os, "pread", lambda descriptor, length, offset: lengths.append(length))
+    monkeypatch.setattr(os, "preadv", lambda descriptor, buffers, offset: lengths.append(buffers[0].nbytes))
+    MAC.read_at(0, 1 << 31, 0)
+    with mmap.mmap(-1, 1 << 31, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ) as region:  # address space only
+        MAC.read_into(0, memoryview(region), 0)
+    assert len(lengths) == 2 and all(0 < length < 1 << 31 for length in lengths)
+
+
+def test_idle_time_of_keepalive_is_set_under_its_macos_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    option = getattr(socket, "TCP_KEEPIDLE", None) or socket.TCP_KEEPALIVE
+    monkeypatch.delattr(socket, "TCP_KEEPIDLE", raising=False)
+    monkeypatch.setattr(socket, "TCP_KEEPALIVE", option, raising=False)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        endpoint = Endpoint(f"127.0.0.1:{server.getsockname()[1]}", uses_proxy=False)
+        with endpoint.open(30) as opened:
+            assert opened.getsockopt(socket.IPPROTO_TCP, option) == 10

@@ -27,6 +27,7 @@ import os
 import re
 import time
 import weakref
+from collections.abc import Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -45,6 +46,7 @@ RETRY_PAUSE_S = 0.05
 # gRPC's message when no connection was made, which proves that nothing was sent.
 NEVER_SENT = "failed to connect to all addresses"
 
+_FACTORY = "elanus.client.factory"
 _SERVER_URL = re.compile(r"(?:https?|tcp)://|unix:/")
 
 
@@ -57,10 +59,10 @@ def connect(path: str | os.PathLike[str], **options: Any) -> ElanusClient:
     Raises InUseError if a server other than a helper holds the directory, or StorageError if it is unusable.
     """
     if _is_url(path):
-        return _client_class()(path, **options)
+        return _import_client()(path, **options)
     link = link_to(path)
     link.begin()
-    kind = _client_class()  # imports pymilvus while the helper starts
+    create_client = _import_client()  # imports pymilvus while the helper starts
     import grpc
     import pymilvus
 
@@ -79,7 +81,7 @@ def connect(path: str | os.PathLike[str], **options: Any) -> ElanusClient:
     )
     reviver = Reviver(link, pymilvus.MilvusException, grpc.StatusCode.UNAVAILABLE)
     channel = LinkedChannel(grpc.intercept_channel(raw, reviver), link)
-    client = kind(channel=channel, **_embedded_options(link, options))
+    client = create_client(channel=channel, **_embedded_options(link, options))
     weakref.finalize(client, link.drop)
     return client
 
@@ -90,14 +92,16 @@ async def connect_async(path: str | os.PathLike[str], **options: Any) -> AsyncEl
     link = None if _is_url(path) else link_to(path)
     if link is not None:
         await in_thread(link.begin)
-    kind: type[AsyncElanusClient] = (await in_thread(import_module, "elanus.client.async_client")).AsyncElanusClient
+    create_client = (await in_thread(import_module, _FACTORY)).create_async_client
+    client: AsyncElanusClient
     if link is None:
-        client = kind(path, **options)
+        client = await create_client(path, **options)
     else:
         await in_thread(link.ensure)
-        client = kind(**_embedded_options(link, {"grpc_options": {"grpc.enable_http_proxy": 0}} | options))
+        client = await create_client(
+            **_embedded_options(link, {"grpc_options": {"grpc.enable_http_proxy": 0}} | options)
+        )
         weakref.finalize(client, link.drop)
-    await client.connect()
     return client
 
 
@@ -112,16 +116,18 @@ def _embedded_options(link: HelperLink, options: dict[str, Any]) -> dict[str, An
     return options | own | secret
 
 
-def _client_class() -> type[ElanusClient]:
+def _import_client() -> Callable[..., ElanusClient]:
     """Import the client with the garbage collector paused, which saves an eighth of the time."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
-        found: type[ElanusClient] = import_module("elanus.client.sync_client").ElanusClient
+        factory = import_module(_FACTORY)
+        factory.load_client("sync_client")
     finally:
         if was_enabled:
             gc.enable()
-    return found
+    create_client: Callable[..., ElanusClient] = factory.create_client
+    return create_client
 
 
 def address(path: str | os.PathLike[str]) -> str:

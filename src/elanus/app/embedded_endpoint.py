@@ -62,13 +62,18 @@ class HelperEndpoint(NamedTuple):
         return f"http://{self.token}@{self.target}" if self.token else self.target
 
 
-def runtime_directory(directory: str) -> str:
-    """Return the runtime directory of a store, which is short enough for socket paths. Raises StorageError.
+def runtime_directory(directory: str, socket_name: str = SERVER_SOCKET) -> str:
+    """Return the runtime directory of a store, which is short enough for a socket of that name. Raises StorageError.
 
     It depends only on the user and the store's canonical path `directory`, so that every process derives the same name.
     """
     base = SYSTEM.absolute_path(os.environ.get("ELANUS_RUNTIME_DIR") or SYSTEM.runtime_home())
     own = f"{base}/{hashlib.sha256(os.fsencode(directory)).hexdigest()[:16]}"
+    excess = len(os.fsencode(f"{own}/{socket_name}")) - SYSTEM.socket_path_bytes_max
+    if SYSTEM.has_unix_sockets and excess > 0:
+        raise StorageError(
+            f"{base} is {excess} bytes too long to hold sockets; name a shorter one in ELANUS_RUNTIME_DIR"
+        )
     for path in (base, own):
         with contextlib.suppress(FileExistsError):
             SYSTEM.make_private_directory(path)

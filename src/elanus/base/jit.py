@@ -7,7 +7,8 @@ releases the GIL and is cached in `cache_directory`.
 Compiling takes seconds per kernel and holds the GIL, so it runs once, in a subprocess that writes to the cache. This
 process, and any other installation with the same kernel, then loads the result in tens of milliseconds. Searches call a
 kernel through `soon` or `now` and use the fallback until it is ready; index builds call it directly and wait. If no
-directory is writable or the subprocess fails, the fallback stays. `base.native` shares the cache and the subprocess.
+directory is writable, or numba or the subprocess fails, the fallback stays. `base.native` shares the cache and the
+subprocess.
 """
 
 from __future__ import annotations
@@ -60,10 +61,12 @@ def is_compiled() -> bool:
 def cache_directory() -> str | None:
     """Return the directory for compiled kernels, or None if there is none.
 
-    It is `NUMBA_CACHE_DIR`, or else in the user's cache directory, or else in the temporary directory.
+    It is the first that is private and writable: below `NUMBA_CACHE_DIR`, which other users may share, in the user's
+    cache directory, or in the temporary directory.
     """
+    shared = os.environ.get("NUMBA_CACHE_DIR")
     return (
-        os.environ.get("NUMBA_CACHE_DIR")
+        (shared and private_temporary_directory(CACHE_DIRECTORY, shared))
         or private_cache_directory(CACHE_DIRECTORY)
         or private_temporary_directory(CACHE_DIRECTORY)
     )
@@ -183,20 +186,27 @@ class Kernel(KernelHelper[P, R]):
         Empties `args` first: they may be views of a mapped file, whose space must not wait for the compiler."""
         with self._compiling:
             if self._chosen is None:
-                loop = self.dispatcher()
-                types = tuple(map(loop.typeof_pyval, args))
-                args.clear()
-                request = CompileRequest(self._body.__module__, self._body.__name__, types)
-                mark = _marker_path(request, loop)
-                if mark is None:
-                    CompileListener.fail(request.name, "no directory is writable; set NUMBA_CACHE_DIR to one that is")
-                elif not mark.exists():
-                    run_compiler(request.name, _COMPILER, pickle.dumps((request, mark)))
-                if mark and mark.exists():
-                    loop.compile(types)
-                    self._chosen = loop
-                else:
+                try:
+                    self._chosen = self._load(args)
+                except (ImportError, OSError) as error:  # numba rejects this NumPy, or gets no executable memory.
+                    CompileListener.fail(self._body.__name__, f"numba cannot run: {error}")
                     self._chosen = self.reference
+
+    def _load(self, args: list[Any]) -> Callable[..., R]:
+        """Return the compiled kernel, or the fallback if it cannot be compiled."""
+        loop = self.dispatcher()
+        types = tuple(map(loop.typeof_pyval, args))
+        args.clear()
+        request = CompileRequest(self._body.__module__, self._body.__name__, types)
+        mark = _marker_path(request, loop)
+        if mark is None:
+            CompileListener.fail(request.name, "no directory is writable; set NUMBA_CACHE_DIR to one that is")
+        elif not mark.exists():
+            run_compiler(request.name, _COMPILER, pickle.dumps((request, mark)))
+        if mark is None or not mark.exists():
+            return self.reference
+        loop.compile(types)
+        return loop  # type: ignore[no-any-return]
 
 
 class CompileRequest(NamedTuple):

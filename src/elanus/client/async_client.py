@@ -18,7 +18,7 @@ from elanus.client.binding import Binding
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import AsyncExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
-from elanus.client.internals import database_of, view_of
+from elanus.client.internals import database_of, verify_client, view_of
 from elanus.client.stubs import AsyncDirectStub
 
 _CONNECTS_LAZILY: Final = iscoroutinefunction(AsyncMilvusClient._get_connection)
@@ -107,6 +107,7 @@ class AsyncElanusClient(AsyncExplainCalls, AsyncMilvusClient):
         if connections is None or not connections.is_for(handler):
             if connections is not None:
                 connections.pool.close()
+            verify_client(self, handler)
             self._connections = connections = _Connections(handler, self._embedded)
             if self._has_own_channel:
                 connections.connector.next_probe_s = inf

@@ -16,8 +16,19 @@ from urllib.parse import SplitResult, unquote, urlsplit
 _UNIX: Final = "unix:"
 _PROXY_VARIABLES: Final = ("grpc_proxy", "https_proxy", "http_proxy")
 """In gRPC's order. It reads only the lower-case names."""
-_KEEPALIVE: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3, "TCP_USER_TIMEOUT": 20_000}
-"""Detects a dead host during a call in about the time of pymilvus's keepalive pings."""
+_KEEPALIVE: Final = {
+    "TCP_KEEPIDLE": 10,
+    "TCP_KEEPALIVE": 10,
+    "TCP_KEEPINTVL": 2,
+    "TCP_KEEPCNT": 3,
+    "TCP_USER_TIMEOUT": 20_000,
+}
+"""Detects a dead host during a call in about the time of pymilvus's keepalive pings. macOS calls the first option
+by the second name."""
+
+
+class IncompatiblePymilvusError(Exception):
+    """The installed pymilvus lacks private state that the direct protocol depends on."""
 
 
 class EmbeddedServer(Protocol):

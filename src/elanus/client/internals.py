@@ -1,4 +1,8 @@
-"""All uses of the private state of pymilvus's clients, which the releases since 2.6.6 keep in different places."""
+"""All uses of the private state of pymilvus's clients, which the releases since 2.6.6 keep in different places.
+
+No name is guessed: a missing one raises ImportError or AttributeError when this module is imported, or
+IncompatiblePymilvusError when a client connects. `client.factory` then falls back to plain pymilvus.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +13,31 @@ from operator import attrgetter, methodcaller
 from types import SimpleNamespace
 from typing import Any, Final
 
-from pymilvus import MilvusClient
+from pymilvus import AsyncMilvusClient, MilvusClient
 from pymilvus.client import ts_utils
 from pymilvus.client.async_grpc_handler import AsyncGrpcHandler
 from pymilvus.client.grpc_handler import GrpcHandler
+from pymilvus.client.prepare import Prepare
 
-from elanus.client.endpoint import Endpoint, TlsSettings
+from elanus.client.endpoint import Endpoint, IncompatiblePymilvusError, TlsSettings
 
-_HAS_CONTEXTS: Final = hasattr(MilvusClient, "_generate_call_context")
-"""Whether the client knows its database, and the caches are global. Before, the handler had both."""
+_HAS_CONTEXTS: Final = not hasattr(GrpcHandler, "_setup_db_interceptor")
+"""Whether the client knows its database, and the caches are global. In 2.6.6, the handler has both."""
 _context_of = methodcaller("_generate_call_context")
 _tls_files_of = attrgetter("_server_pem_path", "_ca_pem_path", "_client_pem_path", "_client_key_path", "_server_name")
 
 keys_filter: Callable[[Any, list[Any]], str] = attrgetter("_pack_pks_expr")(object.__new__(MilvusClient))
 """Returns the filter for a list of primary keys, given the schema."""
+
+
+def require_names(owner: object, *names: str) -> None:
+    """Raise AttributeError unless pymilvus's class or object has all these (dotted) attributes."""
+    attrgetter(*names)(owner)
+
+
+require_names(Prepare, "row_insert_param", "row_upsert_param")
+for _kind in (MilvusClient, AsyncMilvusClient):
+    require_names(_kind, "_get_connection", *["_generate_call_context"] * _HAS_CONTEXTS)
 
 
 def _stub_property(name: str) -> property:
@@ -58,18 +73,32 @@ def database_of(client: Any) -> str:
     return str(_context_of(client).get_db_name()) if _HAS_CONTEXTS else ""
 
 
+def verify_client(client: Any, handler: Any) -> None:
+    """Raise IncompatiblePymilvusError unless the other functions of this module work on this connected client."""
+    try:
+        vars(handler)[stub_name(handler)]
+        _tls_files_of(handler)
+        endpoint_of(handler)
+        caches = SharedCaches(handler, database_of(client))
+        caches.last_write("")
+        caches.schema("")
+    except (AttributeError, ImportError, KeyError, TypeError) as error:
+        raise IncompatiblePymilvusError(f"{type(error).__name__}: {error}") from error
+
+
 def endpoint_of(handler: Any) -> Endpoint:
     """Return the endpoint of the handler's gRPC calls."""
-    state = vars(handler)
-    sent = {"dbname": state.get("_db_name") or ""}
-    for name in ("_db_interceptor", "_authorization_interceptor", "_async_authorization_interceptor"):
-        sent |= _headers_of(state.get(name))
+    state, is_async = vars(handler), isinstance(handler, AsyncGrpcHandler)
+    sent = {"dbname": ""}
+    if not _HAS_CONTEXTS:
+        sent |= {"dbname": state["_db_name"] or ""} if is_async else _headers_of(state["_db_interceptor"])
+    sent |= _headers_of(state["_async_authorization_interceptor" if is_async else "_authorization_interceptor"])
     return Endpoint(
         state["_address"],
         sent["dbname"],
         sent.get("authorization", ""),
         _tls_of(*_tls_files_of(handler)) if state["_secure"] else None,
-        bool((state.get("_grpc_options") or {}).get("grpc.enable_http_proxy", True)),
+        bool(((state["_grpc_options"] if _HAS_CONTEXTS else None) or {}).get("grpc.enable_http_proxy", True)),
     )
 
 

@@ -17,6 +17,7 @@ from pymilvus.client.types import HybridExtraList, OmitZeroDict, get_extra_info
 from pymilvus.client.utils import len_of
 from pymilvus.grpc_gen import milvus_pb2, schema_pb2
 
+from elanus.client.internals import require_names
 from elanus.client.rows import SCALAR_MEMBERS
 
 KEY_NAMES_MAX: Final = 256
@@ -90,6 +91,20 @@ class _Rows(HybridExtraList):
 
     __getitem__ = list.__getitem__
     __iter__ = list.__iter__
+
+
+def _verify_result_types() -> None:
+    """Raise AttributeError unless pymilvus's own results have the state that the subclasses above set."""
+    result = SearchResult(
+        schema_pb2.SearchResultData(num_queries=1, topks=[1], scores=[0], ids={"int_id": {"data": [1]}})
+    )
+    require_names(result, "extra", "recalls", "_session_ts", "_search_iterator_v2_results")
+    if _HITS_ARE_DICTS:
+        require_names(result[0], "ids", "distances", "lazy_field_data", "dynamic_fields", "has_materialized", "start")
+        require_names(result[0][0], "_pk_name")
+
+
+_verify_result_types()
 
 
 def _values(field: Any) -> list[Any]:

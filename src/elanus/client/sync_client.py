@@ -15,7 +15,7 @@ from elanus.client.binding import Binding
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import ExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
-from elanus.client.internals import database_of, view_of
+from elanus.client.internals import database_of, verify_client, view_of
 from elanus.client.stubs import DirectStub
 from elanus.client.transport import ConnectionPool
 
@@ -59,6 +59,7 @@ class ElanusClient(ExplainCalls, MilvusClient):
         self._has_own_channel = embedded is None and options.get("channel") is not None
         self._connections: _Connections | None = None
         super().__init__(*args, **options)
+        self._bind()
 
     if not TYPE_CHECKING:  # type checkers and editors see the inherited signatures
         search = _fast("search")
@@ -82,6 +83,7 @@ class ElanusClient(ExplainCalls, MilvusClient):
     def _bind(self) -> _Connections:
         handler, connections = MilvusClient._get_connection(self), self._connections
         if connections is None or not connections.is_for(handler):
+            verify_client(self, handler)
             self._connections = connections = _Connections(handler, self._embedded)
             if self._has_own_channel:
                 connections.connector.next_probe_s = inf

@@ -16,6 +16,7 @@ import msgspec
 
 from elanus.base.errors import ElanusError, OutcomeUnknownError
 from elanus.base.runtime.backoff import Backoff
+from elanus.model.errors import UnsupportedError
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.wire.convert.schemas import decode_schema
@@ -78,7 +79,16 @@ class MilvusServer:
 
     def _metadata(self) -> Any:
         """Return the call metadata with the database, for pymilvus versions that send it per call."""
-        return _context_of(self._client).to_grpc_metadata() if hasattr(self._client, "_generate_call_context") else None
+        context = self._context()
+        return None if context is None else context.to_grpc_metadata()
+
+    def _context(self) -> Any:
+        """Return the client's call context, or None in pymilvus 2.6.6, whose channel adds the database."""
+        if hasattr(_connection_of(self._client), "_db_interceptor"):
+            return None
+        if not hasattr(self._client, "_generate_call_context"):
+            refuse(UnsupportedError.code, "cannot tell the client's database with this pymilvus: upgrade Elanus")
+        return _context_of(self._client)
 
     def describe(self, collection: str) -> tuple[CollectionSchema, int]:
         """Return the collection's schema, including its dynamic field, and its id."""
@@ -96,7 +106,7 @@ class MilvusServer:
         """Record a write timestamp so that the client's Session-level reads see the write."""
         from pymilvus.client import ts_utils
 
-        database = _context_of(self._client).get_db_name() if hasattr(self._client, "_generate_call_context") else ""
+        database = "" if (context := self._context()) is None else context.get_db_name()
         write = (collection, timestamp, _connection_of(self._client).server_address, database)
         # Older pymilvus versions take no server address or database.
         ts_utils.update_collection_ts(*write[: len(inspect.signature(ts_utils.update_collection_ts).parameters)])

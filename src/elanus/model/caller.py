@@ -12,7 +12,7 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
 
     `database` is the connection's default, for requests that name none. `authorization` is the raw header and must
     never appear in logs or messages. `certificate` is the subject of a verified client certificate. `deadline_s` is on
-    the monotonic clock. `traceparent` is the W3C trace context header, as sent.
+    the monotonic clock. `traceparent` and `tracestate` are the W3C trace context headers, as sent.
     """
 
     database: str = ""
@@ -21,6 +21,7 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
     certificate: str = ""
     deadline_s: float = inf
     traceparent: str = ""
+    tracestate: str = ""
 
     def __repr__(self) -> str:
         return f"Caller({self.address!r})"

@@ -28,6 +28,8 @@ class RequiredPrivilege:
     into: str = ""
     is_open_otherwise: bool = False
     """Whether a request that names no collection needs no privilege."""
+    alternative: str = ""
+    """Another privilege on the same objects that is enough too."""
 
 
 ANYBODY: Final = RequiredPrivilege()

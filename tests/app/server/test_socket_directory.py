@@ -22,6 +22,12 @@ def test_the_default_is_short_enough_for_a_socket(monkeypatch: pytest.MonkeyPatc
     assert len(f"{runtime_directory('/x' * 500)}/{SERVER_SOCKET}") < 100
 
 
+def test_too_long_a_directory_names_its_variable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ELANUS_RUNTIME_DIR", str(tmp_path / ("r" * 100)))
+    with pytest.raises(StorageError, match=r"too long.*ELANUS_RUNTIME_DIR"):
+        runtime_directory("/a")
+
+
 def test_world_writable_directory_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     open_to_all = tmp_path / "open"
     open_to_all.mkdir(mode=0o700)

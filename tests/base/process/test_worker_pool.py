@@ -13,9 +13,9 @@ import psutil
 import pytest
 
 from elanus.base.errors import OverloadedError
-from elanus.base.limits import MIB
+from elanus.base.limits import GIB, MIB
 from elanus.base.process import worker_pool
-from elanus.base.process.memory_budget import MemoryBudget
+from elanus.base.process.memory_budget import MemoryBudget, MemoryFullError
 from elanus.base.process.subprocess_rpc import CompanionError
 from elanus.base.process.worker_pool import QUEUED_MAX, RUNNING_MAX, WorkerPool
 from elanus.base.runtime.system import real_runtime
@@ -35,11 +35,11 @@ def main():
 """
 
 
-def with_pool(scenario: Callable[[WorkerPool], Coroutine[Any, Any, None]]) -> None:
+def with_pool(scenario: Callable[[WorkerPool], Coroutine[Any, Any, None]], limit_bytes: int = 2 * GIB) -> None:
     async def run() -> None:
         failures: list[BaseException] = []
         runtime = real_runtime(lambda name, error: failures.append(error))
-        await scenario(WorkerPool(replace(runtime, memory=MemoryBudget(MIB))))
+        await scenario(WorkerPool(replace(runtime, memory=MemoryBudget(limit_bytes))))
         assert not failures
 
     asyncio.run(run())
@@ -77,7 +77,7 @@ def test_a_job_that_outgrows_its_memory_fails(module: str, monkeypatch: pytest.M
             with pytest.raises(CompanionError, match="its process ended"):
                 await worker.call(b"%d" % (160 * MIB))
 
-    with_pool(scenario)
+    with_pool(scenario, 400 * MIB)
 
 
 def test_jobs_beyond_the_queue_are_refused() -> None:
@@ -100,3 +100,33 @@ def test_jobs_beyond_the_queue_are_refused() -> None:
         assert len(running) == len(holders) + 1
 
     with_pool(scenario)
+
+
+@pytest.mark.parametrize(("limit_mib", "running_max"), [(400, 1), (1024, 1), (2048, 2)])
+def test_running_jobs_fit_into_the_budget(limit_mib: int, running_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worker_pool, "_WAIT_S", 0.001)
+    limits: list[int] = []
+    peaks: list[tuple[int, int]] = []
+
+    async def scenario(pool: WorkerPool) -> None:
+        monkeypatch.setattr(pool, "_command", lambda module, scratch, limit: limits.append(limit) or ["unused"])
+
+        async def job() -> None:
+            async with pool.start("job", "unused"):
+                peaks.append((len(limits), sum(limits)))
+                await asyncio.sleep(0.01)
+                limits.pop()
+
+        await asyncio.gather(job(), job(), job())
+
+    with_pool(scenario, limit_mib * MIB)
+    assert len(peaks) == 3 and max(peaks)[0] == running_max and max(peaks)[1] < limit_mib * MIB
+
+
+def test_job_without_room_is_refused() -> None:
+    async def scenario(pool: WorkerPool) -> None:
+        with pytest.raises(MemoryFullError, match=r"memory\.limit"):
+            async with pool.start("job", "unused"):
+                pass
+
+    with_pool(scenario, 200 * MIB)

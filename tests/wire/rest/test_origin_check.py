@@ -33,6 +33,13 @@ HERE, THERE = Peer("127.0.0.1:5000"), Peer("192.0.2.7:5000")
         ("db.example", "https://app.example", THERE, ("https://app.example",), True),
         ("db.example", "https://app.example", THERE, ("*",), True),
         ("127.0.0.1.evil.example", "", HERE, (), False),
+        ("localhost:19530", "http://[", HERE, (), False),
+        # Through a container's published port, a rebound name arrives from another address than loopback.
+        ("evil.example:19530", "http://evil.example:19530", THERE, (), False),
+        ("db.example:19530", "http://db.example:19530", THERE, ("db.example",), True),
+        ("localhost:19530", "http://localhost:19530", THERE, (), True),
+        ("192.0.2.1:19530", "http://192.0.2.1:19530", THERE, (), True),
+        ("[2001:db8::1]:19530", "http://[2001:db8::1]:19530", THERE, (), True),
     ],
 )
 def test_allowed_and_rejected_origins(
@@ -42,10 +49,25 @@ def test_allowed_and_rejected_origins(
     assert (refusal(headers, peer, frozenset(allowed)) == "") is passes
 
 
+def test_server_with_logins_is_reachable_under_any_name() -> None:
+    headers = {b"host": b"db.example:19530", b"origin": b"http://db.example:19530"}
+    assert refusal(headers, THERE, frozenset(), has_logins=True) == ""
+
+
+def test_malformed_target_is_a_bad_request() -> None:
+    calls: Any = SimpleNamespace(gate=None)
+
+    async def main() -> int:
+        dispatcher = RestDispatcher(real_runtime(lambda name, error: None), calls, version="", allowed=frozenset())
+        return (await dispatcher.respond(HttpRequest("GET", "//[", (), b"", HERE))).status
+
+    assert asyncio.run(main()) == 400
+
+
 def test_queued_login_is_bounded_by_request_timeout() -> None:
     async def main() -> int:
         calls: Any = SimpleNamespace(
-            identify=lambda sender: asyncio.sleep(60), handle=print, handle_message=print, handle_call=print
+            gate=None, identify=lambda sender: asyncio.sleep(60), handle=print, handle_message=print, handle_call=print
         )
         front = RestDispatcher(real_runtime(lambda name, error: None), calls, version="", allowed=frozenset())
         headers = ((b"host", b"localhost"), (b"request-timeout", b"0.01"))

@@ -25,6 +25,16 @@ groups:
             killed it for lack of memory; if so, set `memory.limit` below the container's limit. A restart loses no
             acknowledged write.
 
+      - alert: ElanusGone
+        expr: max_over_time(count by (namespace, job) (elanus_up)[1d:1m]) unless count by (namespace, job) (elanus_up)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: No process of {{ $labels.job }} reports metrics any more
+          description: >-
+            In Kubernetes, the new pod stays Pending or crashes at every start: read its events and its log. If the
+            server was removed on purpose, the alert ends after a day.
+
       - alert: ElanusNoCoordinator
         expr: count by (namespace, job) (elanus_up == 1) unless count by (namespace, job) (elanus_collections)
         for: 2m

@@ -10,13 +10,15 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from pymilvus import MilvusException
 
 from elanus.app.embedded import connect
 from elanus.base.errors import ElanusError
-from elanus.client.sync_client import ElanusClient
+
+if TYPE_CHECKING:
+    from elanus.client.sync_client import ElanusClient
 
 CONNECT_S_MAX: Final = 30.0
 DEFAULT_LIMIT: Final = 10

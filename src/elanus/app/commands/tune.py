@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import numpy as np
@@ -20,7 +20,6 @@ from elanus.app.commands.tune_plot import plot
 from elanus.app.config.memory import MemorySettings
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.core_reservation import available_cores
-from elanus.client.sync_client import ElanusClient
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.reading import read
 from elanus.index.contract import Floats
@@ -30,6 +29,9 @@ from elanus.index.registry import INDEX_ROWS_MIN
 from elanus.index.tuning import CANDIDATES, FLAT, Goal, Point, Sample, Trial, Tuner
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType, Metric
+
+if TYPE_CHECKING:
+    from elanus.client.sync_client import ElanusClient
 
 DEFAULT_RECALL: Final = 0.95
 QUERY_COUNT: Final = 300

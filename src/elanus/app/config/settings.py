@@ -122,8 +122,8 @@ class ServerSettings(Section, frozen=True, kw_only=True):
         str,
         Meta(
             description="Comma-separated web origins (https://app.example.org) that may use the REST API, and host "
-            "names under which a reverse proxy on this machine is reached. *: all origins. Empty: only "
-            "the server's own.",
+            "names under which a reverse proxy on this machine is reached, or a browser reaches a server that has "
+            "neither access control nor TLS. *: all origins. Empty: only the server's own.",
         ),
     ] = ""
     tls_certificate: Annotated[

@@ -188,6 +188,7 @@ async def supervise(plan: Plan, print_line: PrintLine) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop_requested.set)
     async with contextlib.AsyncExitStack() as stack:
+        plan.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not plan.meta:
             plan = await _with_etcd(plan, stack, print_line)
         (plan.directory / "cache").mkdir(parents=True, exist_ok=True)

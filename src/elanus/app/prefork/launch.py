@@ -87,7 +87,7 @@ def serve_with_processes(settings: Settings, ready: Callable[[ServerAddresses], 
     if count == 1:
         return
     try:
-        directory = runtime_directory(SYSTEM.canonical_path(settings.storage.data))
+        directory = runtime_directory(SYSTEM.canonical_path(settings.storage.data), f"mirror-{count - 1}")
     except (OSError, StorageError) as error:
         if settings.server.processes:
             raise StorageError(f"several processes need a directory for sockets: {error}") from error

@@ -87,6 +87,9 @@ class Standalone:
 
     # --- startup ----------------------------------------------------------------------------------------------------
     async def _open(self, directory: str) -> None:
+        if self._settings.access.enabled and not SYSTEM.is_private_directory(SYSTEM.canonical_path(directory)):
+            note = "other users of this machine may be able to read the rows and password hashes; run chmod 700 on it"
+            self.events.warning("directory.not_private", directory=directory, note=note)
         self._reserve = DiskReserve(directory)
         self.meta: LocalMetaStore = await open_sqlite(
             self.runtime, f"{directory}/meta.db", free_space=self._reserve.free_space

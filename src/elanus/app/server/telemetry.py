@@ -96,7 +96,9 @@ class Telemetry:
                 kind = import_module(TRACING).OtlpTracer
             except ImportError as error:
                 raise SettingsError("monitoring.trace_endpoint needs: pip install 'elanus[tracing]'") from error
-            self._tracer = kind(self._runtime, self._events, chosen.trace_endpoint, chosen.trace_ratio)
+            self._tracer = kind(
+                self._runtime, self._events, chosen.trace_endpoint, chosen.trace_ratio, self.identify().node_id
+            )
         keep = self.monitor.slow_queries.append
         options = ObserverOptions(chosen.slow_query_s, chosen.profile_all, chosen.request_log, keep, self._tracer)
         return RequestObserver(self._runtime, self._events, self._counts, resolve, options)

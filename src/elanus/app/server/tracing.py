@@ -15,7 +15,7 @@ import msgspec
 from opentelemetry import trace
 from opentelemetry.context import Context
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
-from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.sampling import ALWAYS_ON
@@ -38,7 +38,9 @@ _PROPAGATOR: Final = TraceContextTextMapPropagator()
 class OtlpTracer:
     """Implements `wire.telemetry.observer.Tracer`. Spans are sent by a thread, and dropped if its queue is full."""
 
-    def __init__(self, runtime: Runtime, events: Events, endpoint: str, ratio: float) -> None:
+    def __init__(self, runtime: Runtime, events: Events, endpoint: str, ratio: float, node_id: int = 0) -> None:
+        """`node_id` is that of this proxy."""
+        self._node_id = node_id
         self._runtime = runtime
         self._ratio = ratio
         url = endpoint if endpoint.endswith(_PATH) else endpoint.rstrip("/") + _PATH
@@ -54,7 +56,9 @@ class OtlpTracer:
             return parent.trace_flags.sampled
         return self._runtime.random.uniform() < self._ratio
 
-    def export(self, traceparent: str, profile: Stage, attributes: Mapping[str, Any], code: int) -> str:
+    def export(
+        self, traceparent: str, profile: Stage, attributes: Mapping[str, Any], code: int, tracestate: str = ""
+    ) -> str:
         origin_ns = 1_000_000 * self._runtime.clock.now_ms() - _nanoseconds(profile.duration_ms)
 
         def emit(stage: Stage, node: str, parent: Context) -> trace.Span:
@@ -68,6 +72,8 @@ class OtlpTracer:
             )
             if is_root:
                 span.set_attributes(attributes)
+            elif "error" in stage.details:
+                span.set_attribute("error.type", stage.details["error"])
             if "error" in stage.details or (is_root and code):
                 span.set_status(trace.StatusCode.ERROR, stage.details.get("error"))
             for child in stage.children:
@@ -75,7 +81,9 @@ class OtlpTracer:
             span.end(origin_ns + _nanoseconds(stage.end_ms))
             return span
 
-        return trace.format_trace_id(emit(profile, "", _context_of(traceparent)).get_span_context().trace_id)
+        return trace.format_trace_id(
+            emit(profile, "", _context_of(traceparent, tracestate)).get_span_context().trace_id
+        )
 
     def _new_tracer(self, node: str) -> trace.Tracer:
         """Return a tracer for a node such as `query node 7`, whose spans belong to the service `elanus-query`."""
@@ -84,7 +92,11 @@ class OtlpTracer:
             "service.instance.id": node,
             "service.version": elanus.__version__,
         }
-        provider = TracerProvider(ALWAYS_ON, Resource.create(service), shutdown_on_exit=False)
+        resource = Resource.create(service)
+        if node == "proxy":  # The environment describes this process, and may overrule its name.
+            own = Resource({"service.instance.id": f"proxy {self._node_id}"})
+            resource = resource.merge(own).merge(OTELResourceDetector().detect())
+        provider = TracerProvider(ALWAYS_ON, resource, shutdown_on_exit=False)
         provider.add_span_processor(self._processor)
         return provider.get_tracer("elanus", elanus.__version__)
 
@@ -108,8 +120,8 @@ class _EventHandler(logging.Handler):
             self._events.warning("trace.export_failed", error=record.getMessage())
 
 
-def _context_of(traceparent: str) -> Context:
-    return _PROPAGATOR.extract({"traceparent": traceparent}, Context())
+def _context_of(traceparent: str, tracestate: str = "") -> Context:
+    return _PROPAGATOR.extract({"traceparent": traceparent, "tracestate": tracestate}, Context())
 
 
 def _kind_of(stage: Stage) -> trace.SpanKind:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-import platform
+import sys
 from collections.abc import Mapping
 from importlib import import_module
 from typing import Final, NamedTuple
 
 X86, ARM = "x86_64", "aarch64"
-_MACHINES: Final = {"x86_64": X86, "amd64": X86, "aarch64": ARM, "arm64": ARM}
+_BASELINES: Final = {X86: "SSE2", ARM: "ASIMD"}
+"""A feature that every CPU of the architecture has."""
+_LEVELS: Final = {"x86-64-v3": "X86_V3", "x86-64-v4": "X86_V4"}
+"""From 2.4 on, NumPy reports and hides whole levels, which include more than a target `needs` (BMI2, LZCNT, MOVBE)."""
 
 
 class Target(NamedTuple):
@@ -40,9 +43,17 @@ TARGETS: Final = {
 """The best target of each machine comes first."""
 
 
+def _cpu_features() -> Mapping[str, bool]:
+    return getattr(import_module("numpy._core._multiarray_umath"), "__cpu_features__", {})
+
+
 def machine_targets() -> list[Target]:
-    """Return all targets of this processor architecture, best first. Other architectures have none."""
-    return [target for target in TARGETS.values() if target.machine == _MACHINES.get(platform.machine().lower())]
+    """Return all targets of this interpreter's architecture, best first. Other architectures have none.
+
+    NumPy is built for that architecture. `platform.machine` may name another under emulation, as on Windows on Arm.
+    """
+    found, is_64_bit = _cpu_features(), sys.maxsize > 1 << 32
+    return [target for target in TARGETS.values() if is_64_bit and found.get(_BASELINES[target.machine])]
 
 
 def usable_targets() -> list[Target]:
@@ -50,5 +61,9 @@ def usable_targets() -> list[Target]:
 
     NumPy detects the features, so `NPY_DISABLE_CPU_FEATURES` hides them here too.
     """
-    found: Mapping[str, bool] = getattr(import_module("numpy._core._multiarray_umath"), "__cpu_features__", {})
-    return [target for target in machine_targets() if all(map(found.get, target.needs))]
+    found = _cpu_features()
+    return [
+        target
+        for target in machine_targets()
+        if all(map(found.get, target.needs)) and found.get(_LEVELS.get(target.cpu, ""), True)
+    ]

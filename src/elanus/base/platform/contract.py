@@ -26,6 +26,7 @@ class System(ABC):
 
     has_unix_sockets: bool
     """Whether there are Unix sockets, and with them clusters."""
+    socket_path_bytes_max = 103
     shares_ports = False
     """Whether the kernel spreads the connections of one port over several processes."""
     code_triple = "unknown-linux-gnu"

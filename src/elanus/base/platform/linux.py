@@ -56,6 +56,7 @@ def _memory_bytes(pid: int | str) -> tuple[int, int]:
 class Linux(Posix):
     """Linux, with glibc or another C library."""
 
+    socket_path_bytes_max = 107
     shares_ports = True
 
     # --- files ------------------------------------------------------------------------------------------------------

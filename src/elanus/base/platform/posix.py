@@ -11,7 +11,7 @@ import fcntl
 import mmap
 import os
 import resource
-import select
+import selectors
 import signal
 import stat
 import subprocess
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 DESCRIPTORS_EVERYWHERE: Final = 10_240
 """macOS reports no limit on open files but rejects more than this."""
+READ_BYTES_MAX: Final = 0x7FFFF000
+"""Linux cuts a longer read short to this length. macOS rejects one of 2 GiB."""
 _NO_DIRECTORY_SYNC: Final = UNSUPPORTED | {errno.EBADF, errno.EISDIR, errno.EPERM, errno.EACCES}
 _MAP_FIXED: Final = 0x10
 """The `mmap(2)` flag, equal on Linux and macOS, that replaces the mapping at a given address."""
@@ -89,10 +91,12 @@ class Posix(System):
         return os.open(path, flags, 0o644)
 
     def read_at(self, descriptor: int, length: int, offset: int) -> bytes:
-        return os.pread(descriptor, length, offset)
+        return os.pread(descriptor, min(length, READ_BYTES_MAX), offset)
 
     def read_into(self, descriptor: int, buffer: memoryview, offset: int) -> int:
-        return os.preadv(descriptor, [buffer], offset)
+        return os.preadv(
+            descriptor, [buffer if buffer.nbytes <= READ_BYTES_MAX else buffer.cast("B")[:READ_BYTES_MAX]], offset
+        )
 
     def write_parts(self, descriptor: int, parts: Sequence[memoryview]) -> int:
         return os.writev(descriptor, parts)
@@ -178,9 +182,10 @@ class Posix(System):
         return undo
 
     def wait_readable(self, pipe: int, seconds: float | None = None) -> bool:
-        readable = select.poll()  # `select.select` fails on descriptors above 1023.
-        readable.register(pipe, select.POLLIN)
-        return bool(readable.poll(None if seconds is None else 1000 * max(0.0, seconds)))
+        # `select.select` fails on descriptors above 1023, and eventlet and some macOS builds have no `select.poll`.
+        with selectors.DefaultSelector() as selector:
+            selector.register(pipe, selectors.EVENT_READ)
+            return bool(selector.select(seconds))
 
     def after_fork(self, callback: Callable[[], None]) -> None:
         os.register_at_fork(after_in_child=callback)

@@ -38,7 +38,7 @@ class DirectoryLock:
 
     @classmethod
     def acquire(cls, directory: str, *, make: bool = False) -> DirectoryLock:
-        """Lock a directory, creating it first if `make` is set.
+        """Lock a directory, creating it first, for its owner alone, if `make` is set.
 
         Raises InUseError, naming the holder's pid, if a live process holds the lock. Raises StorageError if the
         directory is not writable or its file system does not support locks.
@@ -46,7 +46,7 @@ class DirectoryLock:
         path = f"{directory}/{LOCK_FILE_NAME}"
         try:
             if make:
-                os.makedirs(SYSTEM.native_path(directory), exist_ok=True)
+                os.makedirs(SYSTEM.native_path(directory), 0o700, exist_ok=True)
             while True:
                 descriptor = SYSTEM.open(path, os.O_RDWR | os.O_CREAT)
                 try:

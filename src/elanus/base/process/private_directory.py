@@ -36,13 +36,15 @@ def private_cache_directory(name: str, environment: Mapping[str, str] | None = N
     return directory if os.access(directory, os.W_OK) else None
 
 
-def private_temporary_directory(name: str) -> str | None:
-    """Return a directory like `private_cache_directory`, but within the temporary directory, for a user without a home.
+def private_temporary_directory(name: str, shared: str = "") -> str | None:
+    """Return a directory like `private_cache_directory`, but within `shared`, by default the temporary directory.
 
     Any user can take a name there first, so the parent must be a real directory that only this user can enter.
     """
     try:
-        parent = SYSTEM.absolute_path(f"{tempfile.gettempdir()}/{os.path.basename(SYSTEM.runtime_home())}")
+        shared = shared or tempfile.gettempdir()
+        os.makedirs(shared, exist_ok=True)
+        parent = SYSTEM.absolute_path(f"{shared}/{os.path.basename(SYSTEM.runtime_home())}")
         for path in (parent, f"{parent}/{name}"):
             with suppress(FileExistsError):
                 SYSTEM.make_private_directory(path)

@@ -30,6 +30,7 @@ from elanus.model.errors import NotAuthenticatedError
 def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) -> Caller:
     """Return the caller of a gRPC request. `now_s` is the monotonic time from which its timeout counts."""
     database = authorization = traceparent = b""
+    tracestate = ""
     deadline_s = inf
     for name, value in headers:
         if name == b"dbname":
@@ -40,6 +41,8 @@ def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) 
             traceparent = value
         elif name == b"grpc-timeout":
             deadline_s = now_s + (seconds_of(value) or inf)
+        elif name == b"tracestate":  # It may be split over several headers.
+            tracestate += f"{',' if tracestate else ''}{value.decode('latin-1')}"
     return Caller(
         database=database.decode("latin-1"),
         authorization=authorization.decode("latin-1"),
@@ -47,6 +50,7 @@ def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) 
         certificate=peer.subject,
         deadline_s=deadline_s,
         traceparent=traceparent.decode("latin-1"),
+        tracestate=tracestate,
     )
 
 

@@ -10,6 +10,7 @@ A refusal is the same whether or not the object exists.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
@@ -96,6 +97,9 @@ class AccessGate:
             # Decided in the default database: all privileges on another one give no say over users or databases.
             await self._authorize(user, need.privilege, Subject(DEFAULT_DATABASE, ANY))
             return request
+        if need.alternative:
+            with suppress(NotPermittedError):
+                return await self._check_each(user, RequiredPrivilege(need.alternative, need.fields), request)
         return await self._check_each(user, need, request)
 
     async def _check_each(self, user: str, need: RequiredPrivilege, request: Any) -> Any:

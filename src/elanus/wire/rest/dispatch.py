@@ -41,7 +41,9 @@ TIMEOUT_S_MAX: Final = 3600.0
 _VERSION_2: Final = "/v2/vectordb/"
 _VERSION_1: Final = "/v1/vector/"
 _JSON: Final[Headers] = ((b"content-type", b"application/json; charset=utf-8"), (b"x-content-type-options", b"nosniff"))
-_HEADERS: Final = b"authorization, content-type, db-name, request-timeout, accept-type-allow-int64, traceparent"
+_HEADERS: Final = (
+    b"authorization, content-type, db-name, request-timeout, accept-type-allow-int64, traceparent, tracestate"
+)
 
 
 class RestDispatcher:
@@ -66,7 +68,7 @@ class RestDispatcher:
 
     async def respond(self, request: HttpRequest) -> HttpResponse:
         headers = dict(request.headers)
-        reason = refusal(headers, request.peer, self._allowed)
+        reason = refusal(headers, request.peer, self._allowed, has_logins=self._calls.gate is not None)
         if reason:
             return _error_response(403, 65535, reason)
         shared = self._cors_headers(headers)
@@ -88,7 +90,10 @@ class RestDispatcher:
         )
 
     async def _route(self, request: HttpRequest, headers: Mapping[bytes, bytes]) -> HttpResponse:
-        parts = urlsplit(request.target)
+        try:
+            parts = urlsplit(request.target)
+        except ValueError:
+            return _error_response(400, 65535, "the request's target is not a URL")
         path, found, data = parts.path, None, request.body
         if request.method == "POST" and path.startswith(_VERSION_2):
             name = path.removeprefix(_VERSION_2)
@@ -130,6 +135,7 @@ class RestDispatcher:
             database=headers.get(b"db-name", b"").decode("latin-1"),
             authorization=headers.get(b"authorization", b"").decode("latin-1"),
             traceparent=headers.get(b"traceparent", b"").decode("latin-1"),
+            tracestate=headers.get(b"tracestate", b"").decode("latin-1"),
             address=request.peer.address,
             certificate=request.peer.subject,
             deadline_s=self.runtime.clock.monotonic_s() + _seconds(headers),

@@ -130,7 +130,7 @@ _SEGMENTS: Final = internal_call(
 )
 _SLOW_QUERIES: Final = internal_call(
     "ListSlowQueries",
-    RequiredPrivilege("Search", ("collection",), is_open_otherwise=True),
+    RequiredPrivilege("Search", ("collection",), is_open_otherwise=True, alternative="Query"),
     lambda proxy, request: proxy.slow_query_list(request),
     seen=visible_slow_queries,
 )

@@ -1,29 +1,32 @@
 """Protection against cross-site requests and DNS rebinding.
 
 Any web page can send a POST to a port on its visitor's machine, and a DNS name that points at 127.0.0.1 lets it read
-the response too. So a request with an Origin header is rejected unless it is same-origin or the origin is allowed. A
-request that arrives over loopback must also have a local or allowed name in its `Host` header.
+the response too. So a request with an Origin header is rejected unless it is same-origin or the origin is allowed. The
+`Host` header must also be local or allowed if the request arrives over loopback. A container's published port hides
+that, so on a server without logins, a request from a web page must name an IP address, or a local or allowed host. A
+page on HTTPS is exempt: its certificate proves the name.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from ipaddress import ip_address
-from urllib.parse import urlsplit
+from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from elanus.http.application import Peer
 
 
-def refusal(headers: Mapping[bytes, bytes], peer: Peer, allowed: frozenset[str]) -> str:
+def refusal(headers: Mapping[bytes, bytes], peer: Peer, allowed: frozenset[str], *, has_logins: bool = False) -> str:
     """Return the reason to reject the request, or "". `allowed` has origins (`https://example.org`) and host names."""
-    host = _host_of(headers.get(b"host", b"").decode("latin-1"))
-    if _is_loopback(peer.address.rpartition(":")[0]) and not _is_local(host) and host not in allowed:
-        return f"the host {host} is not this machine: allow it by the setting server.web_origins"
-    origin = headers.get(b"origin", b"").decode("latin-1")
-    if not origin or origin in allowed or "*" in allowed:
+    authority, origin = (headers.get(name, b"").decode("latin-1") for name in (b"host", b"origin"))
+    host = _host_of(authority)
+    is_foreign = not _is_local(host) and host not in allowed
+    foreign_host = f"the host {host} is not this machine: allow it by the setting server.web_origins"
+    if is_foreign and _is_loopback(peer.address.rpartition(":")[0]):
+        return foreign_host
+    if not origin or origin in allowed or "*" in allowed or origin == f"https://{authority}":
         return ""
-    if origin != "null" and urlsplit(origin).netloc == headers.get(b"host", b"").decode("latin-1"):
-        return ""
+    if origin == f"http://{authority}":
+        return foreign_host if is_foreign and not has_logins and _ip_address(host) is None else ""
     return f"requests from web pages of {origin} are not allowed: add the origin to the setting server.web_origins"
 
 
@@ -37,7 +40,11 @@ def _is_local(host: str) -> bool:
 
 
 def _is_loopback(host: str) -> bool:
+    return (address := _ip_address(host)) is not None and address.is_loopback
+
+
+def _ip_address(host: str) -> IPv4Address | IPv6Address | None:
     try:
-        return ip_address(host.strip("[]")).is_loopback
+        return ip_address(host.strip("[]"))
     except ValueError:
-        return False
+        return None

@@ -71,7 +71,9 @@ class BackupDispatcher:
         if row is None or request.method != "POST":
             return HttpResponse(404, ((b"content-type", b"text/plain"),), b"404 page not found")
         try:
-            reason = refusal(dict(request.headers), request.peer, self._allowed)
+            reason = refusal(
+                dict(request.headers), request.peer, self._allowed, has_logins=self._calls.gate is not None
+            )
             if reason:
                 raise CallerError(reason)
             argument = row.decode(request.body, "")

@@ -55,7 +55,9 @@ class Tracer(Protocol):
         """Decide whether to trace a request with this W3C header, which may be empty or invalid."""
         ...
 
-    def export(self, traceparent: str, profile: Stage, attributes: Mapping[str, Any], code: int) -> str:
+    def export(
+        self, traceparent: str, profile: Stage, attributes: Mapping[str, Any], code: int, tracestate: str = ""
+    ) -> str:
         """Queue the spans of a request that has just ended with the Milvus `code`, and return the trace's id."""
         ...
 
@@ -173,10 +175,12 @@ class RequestObserver:
 
     def _report(self, ended: EndedRequest) -> None:
         recording, tracer = ended.recording, self._options.tracer
-        profile = None if recording is None else recording.span.finished()
+        profile = None if recording is None else _mask_keys(recording.span.finished())
         trace_id = ""
         if tracer is not None and recording is not None and profile is not None and recording.is_traced:
-            trace_id = tracer.export(ended.caller.traceparent, profile, _attributes(ended), ended.code)
+            trace_id = tracer.export(
+                ended.caller.traceparent, profile, _attributes(ended), ended.code, ended.caller.tracestate
+            )
         if self._logs_all:
             self._events.always("request", **_log_fields(ended, trace_id))
         if ended.method in READ_STAGES and ended.seconds >= self._slow_s and ended.request is not None:
@@ -268,10 +272,19 @@ def _attributes(ended: EndedRequest) -> dict[str, Any]:
         "db.collection.name": subject.get("collection"),
         "db.query.text": _shape(ended).get("filter") if ended.method in READ_STAGES else None,
         "db.response.status_code": str(ended.code),
+        "error.type": ended.code and str(ended.code),
         "client.address": ended.caller.address,
         "user.name": ended.user,
     }
     return {name: value for name, value in attributes.items() if value}
+
+
+def _mask_keys(stage: Stage) -> Stage:
+    """Return the profile with `?` for the JSON keys of its predicates, which are literals of the filter."""
+    details = stage.details
+    if isinstance(path := details.get("path"), list):
+        details = {**details, "path": ["?"] * len(path)}
+    return replace(stage, details=details, children=tuple(map(_mask_keys, stage.children)))
 
 
 def _shallow(profile: Stage) -> Stage:

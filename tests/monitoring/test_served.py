@@ -119,7 +119,7 @@ def test_privilege_to_query_is_enough_for_a_collections_slow_queries(guarded: Lo
     client.grant_privilege_v2("watcher", "Query", "mine", db_name="default")
     try:
         (query,) = post(guarded.uri, "slow_queries", WATCHER, collectionName="mine")["queries"]
-        assert query["method"] == "Query" and '"path": ["?"]' in json.dumps(query["profile"])
+        assert query["method"] == "Query" and '"path": ["?", "?"]' in json.dumps(query["profile"])
         assert post(guarded.uri, "slow_queries", WATCHER, collectionName="hidden") == 403
     finally:
         client.revoke_privilege_v2("watcher", "Query", "mine", db_name="default")

@@ -27,7 +27,7 @@ import os
 import re
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -92,8 +92,8 @@ async def connect_async(path: str | os.PathLike[str], **options: Any) -> AsyncEl
     link = None if _is_url(path) else link_to(path)
     if link is not None:
         await in_thread(link.begin)
-    create_client = (await in_thread(import_module, _FACTORY)).create_async_client
-    client: AsyncElanusClient
+    factory = await in_thread(import_module, _FACTORY)
+    create_client: Callable[..., Awaitable[AsyncElanusClient]] = factory.create_async_client
     if link is None:
         client = await create_client(path, **options)
     else:

@@ -229,6 +229,14 @@ class MemberAlias:
             setattr(instance, self.current, value)
 
 
+class AssignableAliases(type):
+    """The metaclass of a class that programs assign to, which a descriptor cannot intercept."""
+
+    def __setattr__(cls, name: str, value: object) -> None:
+        alias = vars(cls).get(name)
+        super().__setattr__(alias.current if isinstance(alias, MemberAlias) else name, value)
+
+
 def _honour_overrides(base: type, old_names: Sequence[str]) -> None:
     """Make a user's subclass that overrides a method under its old name override the current name too."""
     own = vars(base).get("__init_subclass__")

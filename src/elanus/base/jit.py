@@ -28,6 +28,7 @@ from pathlib import Path
 from types import FunctionType
 from typing import Any, Final, Generic, NamedTuple, ParamSpec, TypeVar
 
+from elanus.base.compat import AssignableAliases
 from elanus.base.platform import SYSTEM
 from elanus.base.process.private_directory import private_cache_directory, private_temporary_directory
 from elanus.base.runtime.thread_pools import BACKGROUND_NICENESS
@@ -43,7 +44,7 @@ ERROR_CHARACTERS_MAX: Final = 1000
 _COMPILER: Final = "from elanus.base.jit import compile_for_others; compile_for_others()"
 
 
-class CompileListener:
+class CompileListener(metaclass=AssignableAliases):
     """Holds the callbacks that report on compilations. The composition root sets them."""
 
     notify: Callable[[str], None] = staticmethod(lambda name: None)

@@ -13,6 +13,7 @@ from operator import attrgetter, methodcaller
 from types import SimpleNamespace
 from typing import Any, Final
 
+import pymilvus
 from pymilvus import AsyncMilvusClient, MilvusClient
 from pymilvus.client import ts_utils
 from pymilvus.client.async_grpc_handler import AsyncGrpcHandler
@@ -23,6 +24,7 @@ from elanus.client.endpoint import Endpoint, IncompatiblePymilvusError, TlsSetti
 
 _HAS_CONTEXTS: Final = not hasattr(GrpcHandler, "_setup_db_interceptor")
 """Whether the client knows its database, and the caches are global. In 2.6.6, the handler has both."""
+_HAS_GRPC_OPTIONS: Final = pymilvus.__version__ not in ("2.6.6", "2.6.7", "2.6.8")
 _context_of = methodcaller("_generate_call_context")
 _tls_files_of = attrgetter("_server_pem_path", "_ca_pem_path", "_client_pem_path", "_client_key_path", "_server_name")
 
@@ -98,7 +100,7 @@ def endpoint_of(handler: Any) -> Endpoint:
         sent["dbname"],
         sent.get("authorization", ""),
         _tls_of(*_tls_files_of(handler)) if state["_secure"] else None,
-        bool(((state["_grpc_options"] if _HAS_CONTEXTS else None) or {}).get("grpc.enable_http_proxy", True)),
+        bool(((state["_grpc_options"] if _HAS_GRPC_OPTIONS else None) or {}).get("grpc.enable_http_proxy", True)),
     )
 
 

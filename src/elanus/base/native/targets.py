@@ -50,7 +50,7 @@ def _cpu_features() -> Mapping[str, bool]:
 def machine_targets() -> list[Target]:
     """Return all targets of this interpreter's architecture, best first. Other architectures have none.
 
-    NumPy is built for that architecture. `platform.machine` may name another under emulation, as on Windows on Arm.
+    NumPy is built for that architecture. The operating system may name another under emulation, as on Windows on Arm.
     """
     found, is_64_bit = _cpu_features(), sys.maxsize > 1 << 32
     return [target for target in TARGETS.values() if is_64_bit and found.get(_BASELINES[target.machine])]

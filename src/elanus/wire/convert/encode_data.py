@@ -72,7 +72,7 @@ def search(reply: SearchReply) -> bytes:
 
 
 def _counts(counts: np.ndarray) -> tuple[bytes, bytes]:
-    """Encode `num_queries` with `top_k`, and `topks`."""
+    """Encode the number of queries with `top_k`, and `topks`."""
     head = writer.integer(1, len(counts)) + writer.integer(2, int(counts.max(initial=0)))
     return head, writer.chunk(6, writer.packed_varints(counts)) if len(counts) else b""
 

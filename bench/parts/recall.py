@@ -57,7 +57,6 @@ class Experiment:
         self._rows = rows
         self._held_out = held_out
         self._filter = filter
-        self._patterns: dict[str, int] = {}
         passing = rows[np.arange(len(rows)) % 100 < 100 * FILTERS[filter]]
         blocks = np.array_split(held_out, 20)
         self._last_scores = np.concatenate([np.partition(block @ passing.T, -K)[:, -K] for block in blocks])
@@ -70,7 +69,6 @@ class Experiment:
             query_type=DataType.FLOAT_VECTOR,
             filter=self._filter,
             params={"topk": str(K), "params": text},
-            pattern=self._patterns.setdefault(text, len(self._patterns) + 1) if len(queries) == 1 else 0,
         )
 
     async def _recalls(self, params: dict[str, Any]) -> np.ndarray:

@@ -102,7 +102,7 @@ def test_slow_queries_have_shape_and_profile_and_follow_their_collection(guarded
     fill(client, "old")
     for _ in range(3):
         client.search("old", [VECTOR], consistency_level="Eventually")
-    assert '"vector_search"' in json.dumps(post(uri, "slow_queries", ROOT, limit=1)), "a prepared search has no stages"
+    assert '"vector_search"' in json.dumps(post(uri, "slow_queries", ROOT, limit=1))
     client.drop_collection("old")
     client.create_collection("old", 4)
     client.grant_privilege_v2("reader", "Search", "old", db_name="default")

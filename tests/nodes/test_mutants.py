@@ -302,6 +302,9 @@ class Blind(QueryNode):
 class Timeless(QueryNode):
     """Ignores the read timestamp and reads the latest state."""
 
+    def plan_read(self, *arguments: Any) -> None:
+        """Decline, so that the delegator calls `query` and a delete can arrive meanwhile."""
+
     async def query(self, read: Any) -> Any:
         late = msgspec.structs.replace(read.read, at_timestamp=TIMESTAMP_MAX)
         return await super().query(msgspec.structs.replace(read, read=late))

@@ -23,6 +23,7 @@ from elanus.nodes.proxy.reads.reduce import page_of
 from elanus.search.execute import SegmentExecutor
 from elanus.search.grouping import segment_search
 from elanus.search.grouping.reduce import group_codes, merge_searched
+from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.reader import Visibility
@@ -109,7 +110,7 @@ def search(segments: Sequence[GrowingSegment | SealedSegment], read: ShardRead) 
     readers = [one.reader() if isinstance(one, GrowingSegment) else one for one in segments]
 
     async def main(runtime: Runtime) -> Hits:
-        return await SegmentExecutor(runtime.compute, runtime.random, 1).search(readers, read, SCHEMA, SEEN)
+        return await SegmentExecutor(runtime.compute, runtime.random, 1).read(readers, read, SCHEMA, SEEN)
 
     return run(main)
 
@@ -230,7 +231,7 @@ def test_search_restricted_to_given_groups(data: Any, kind: str, k: int) -> None
         assert found.keys.values.tolist() == [key for best in expected for _, key in best[:2]]
 
 
-def test_few_groups_are_found_without_ranking_every_row() -> None:
+def test_few_groups_are_found_without_ranking_every_row(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are three separate clusters, and more groups are requested.
 
     Group values of all rows are computed on a thread.
@@ -241,20 +242,20 @@ def test_few_groups_are_found_without_ranking_every_row() -> None:
 
     async def main(runtime: Runtime) -> Hits:
         execution = SegmentExecutor(runtime.compute, runtime.random, 1)
-        plain, run_plainly = execution._nearest, runtime.compute.run
+        find_nearest, run_plainly = SegmentSearchPlan._find_nearest, runtime.compute.run
 
-        async def noted(function: Any, *arguments: Any) -> Any:
-            on_threads.append(getattr(function, "__name__", ""))
-            return await run_plainly(function, *arguments)
+        async def noted(function: Any, calls: Any) -> Any:
+            on_threads.extend(call.func.__name__ for call in calls)
+            return await run_plainly(function, calls)
 
-        async def counted(one: Any, k: int) -> Any:
-            looked_at.append(k * len(one.vector.queries))
-            return await plain(one, k)
+        def counted(plan: Any, reader: Any, target: Any, queries: np.ndarray, k: int) -> Any:
+            looked_at.append(k * len(queries))
+            return find_nearest(plan, reader, target, queries, k)
 
-        execution._nearest = counted  # type: ignore[method-assign]
+        monkeypatch.setattr(SegmentSearchPlan, "_find_nearest", counted)
         runtime.compute.run = noted  # type: ignore[method-assign]
         read = asked(GROUPINGS["number"], 10, [-1.0, 101.0, 250.0])
-        return await execution.search([segment_of(rows).reader()], read, SCHEMA, SEEN)
+        return await execution.read([segment_of(rows).reader()], read, SCHEMA, SEEN)
 
     hits = run(main)
     assert hits.counts.tolist() == [3, 3, 3]

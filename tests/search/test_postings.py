@@ -21,9 +21,8 @@ from elanus.model.columns import Batch, Column
 from elanus.model.reads import Hits, QueryResult, ShardRead, TermStatisticsRequest, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType, Metric
-from elanus.search import execute
 from elanus.search.execute import SegmentExecutor
-from elanus.search.fulltext import bm25_stats
+from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.segment.formats.files import SegmentData
 from elanus.segment.formats.open_files import ResidentFile
 from elanus.segment.reader import Visibility
@@ -68,7 +67,7 @@ def segments(metric: Metric) -> tuple[SealedSegment, ...]:
 
 def searched(metric: Metric, read: ShardRead) -> Hits:
     async def main(runtime: Runtime) -> Hits:
-        return await SegmentExecutor(runtime.compute, runtime.random, 2).search(segments(metric), read, SCHEMA, SEEN)
+        return await SegmentExecutor(runtime.compute, runtime.random, 2).read(segments(metric), read, SCHEMA, SEEN)
 
     return run(main)
 
@@ -82,7 +81,7 @@ def searched(metric: Metric, read: ShardRead) -> Hits:
     filter=st.sampled_from(["", "value < 7", "id == 60", "value > 100"]),
     how=st.sampled_from([{}, {"radius": 1.5}, {"radius": 0.5, "range_filter": 2.0}, {"drop_ratio_search": 0.4}]),
 )
-def test_combined_search_matches_per_segment_search(
+def test_floor_from_earlier_segments_changes_no_result(
     metric: Metric, words: set[int], k: int, filter: str, how: dict[str, float]
 ) -> None:
     ranged = {name: value for name, value in how.items() if name != "drop_ratio_search"}
@@ -106,9 +105,8 @@ def test_combined_search_matches_per_segment_search(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(best_rows, "soon", best_rows.reference)  # whose scores do not change when the kernel is compiled
         with pytest.MonkeyPatch.context() as alone:
-            alone.setattr(execute, "postings_of", lambda readers, vector: None)
+            alone.setattr(SegmentSearchPlan, "_raise_floor", lambda plan, hits: None)
             requested = searched(metric, read)
-        patch.setattr(SegmentExecutor, "_search_one", None)
         found = searched(metric, read)
     assert found.counts.tolist() == requested.counts.tolist()
     assert found.keys.values.tolist() == requested.keys.values.tolist()
@@ -117,16 +115,14 @@ def test_combined_search_matches_per_segment_search(
     assert (found.read_timestamp, found.searched_row_count) == (requested.read_timestamp, requested.searched_row_count)
 
 
-@pytest.mark.parametrize("at_once", [True, False])
-def test_terms_are_counted_in_all_segments(monkeypatch: pytest.MonkeyPatch, at_once: bool) -> None:
+@pytest.mark.parametrize("inline_us_max", [2000.0, 0.0])
+def test_terms_are_counted_in_all_segments(inline_us_max: float) -> None:
     request = TermStatisticsRequest(TERMS, np.array([0, 1, 7, 30, WORDS + 1], np.uint32))
     read = ShardRead(vchannel="v", level=ConsistencyLevel.STRONG, terms=request, at_timestamp=9)
-    if not at_once:
-        monkeypatch.setattr(bm25_stats, "INLINE_US_MAX", 0.0)
 
     async def main(runtime: Runtime) -> QueryResult:
-        execution = SegmentExecutor(runtime.compute, runtime.random, 2)
-        return await execution.query(segments(Metric.BM25), read, SCHEMA, SEEN)
+        execution = SegmentExecutor(runtime.compute, runtime.random, 2, inline_us_max=inline_us_max)
+        return await execution.read(segments(Metric.BM25), read, SCHEMA, SEEN)
 
     found = run(main).terms
     texts = [segment.vectors(TERMS) for segment in segments(Metric.BM25)]

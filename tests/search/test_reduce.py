@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 import pytest
@@ -156,11 +157,11 @@ def test_a_search_finds_the_nearest_distinct_keys(parts: list[list[int]], sealed
         vchannel="v", level=ConsistencyLevel.STRONG, at_timestamp=100, vector=vector, filter="id != 5", limit=k
     )
     execution = SegmentExecutor(InlineCompute(0), SeededRandom(0), 1)
-    hits = asyncio.run(execution.search(readers, read, schema, Visibility(100)))
+    hits = asyncio.run(execution.read(readers, read, schema, Visibility(100)))
     alive = {key for part in parts for key in part} - {3, 5}
     nearest = sorted(alive, key=lambda key: ((key - query) ** 2, key))[:k]
     assert hits.keys.values.tolist() == nearest
     assert hits.scores.tolist() == [float((key - query) ** 2) for key in nearest]
-    found = asyncio.run(execution.query(readers, read, schema, Visibility(100)))
+    found = asyncio.run(execution.read(readers, msgspec.structs.replace(read, vector=None), schema, Visibility(100)))
     assert found.read_position == ORIGIN
     assert ([] if found.keys is None else found.keys.values.tolist()) == sorted(alive)[:k]

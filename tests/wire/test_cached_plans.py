@@ -1,4 +1,4 @@
-"""From bytes to bytes: cached plans answer like the general path across writes, restarts, revocations and denials."""
+"""From bytes to bytes: cached plans and decodings stay right across writes, restarts, revocations and denials."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from elanus.model.caller import Caller
 from elanus.model.errors import CallerError
 from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
 from elanus.model.types import DataType
-from elanus.nodes.prepared_search.segments import ReadRun
+from elanus.nodes.streaming.delegator import count_reads
 from elanus.testing.harness.standalone import World
 from elanus.wire.auth.authorize import AccessGate
 from elanus.wire.convert import decode_data
@@ -106,7 +106,7 @@ class Store:
         self.written = result.timestamp
 
     async def read(self, name: str, **fields: Any) -> Any:
-        """Return the response if the read is allowed, after comparing it with that of the general path."""
+        """Return the response if the read is allowed, after comparing it with that of the request decoded afresh."""
         calls, method, level = self.dispatcher(), messages().methods[name], self.rng.randrange(4)
         fields |= {"consistency_level": level, "guarantee_timestamp": self.written if level == 1 else 0}
         data = method.request(collection_name="c", output_fields=["value", "name"], **fields).SerializeToString()
@@ -145,14 +145,7 @@ class Store:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_cached_plans_answer_like_general_path(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    runs: list[ReadRun] = []
-    results = ReadRun.results
-
-    def counted(self: ReadRun) -> Any:
-        runs.append(self)
-        return results(self)
-
+def test_cached_plans_follow_every_change(seed: int) -> None:
     async def scenario(world: World) -> None:
         store = Store(world, rng := random.Random(seed))
         await store.client.create(shard_count=1 + seed % 2)
@@ -162,6 +155,6 @@ def test_cached_plans_answer_like_general_path(seed: int, monkeypatch: pytest.Mo
             await store.check()
         assert not store.faults
 
-    monkeypatch.setattr(ReadRun, "results", counted)
+    inline_before, _ = count_reads()
     run(scenario)
-    assert len(runs) > 10
+    assert count_reads()[0] > inline_before + 10

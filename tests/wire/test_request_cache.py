@@ -73,7 +73,7 @@ def outcome(decode: Any, data: bytes) -> Any:
         request = decode(data, "of the connection")
     except (ElanusError, DecodeError) as error:
         return type(error)
-    return {name: _plain(value) for name, value in msgspec.structs.asdict(request).items() if name != "pattern"}
+    return {name: _plain(value) for name, value in msgspec.structs.asdict(request).items()}
 
 
 def _plain(value: Any) -> Any:
@@ -153,12 +153,11 @@ def test_parsed_field_matches_walked(field: dict[str, Any]) -> None:
     assert columns(decode_parsed, message) == columns(decode_fields, data, 0, len(data))
 
 
-def test_searches_differing_only_in_vector_share_a_pattern() -> None:
+def test_searches_differing_only_in_vector_share_their_other_values() -> None:
     around = part(collection_name="c", dsl="a > 1"), part(output_fields=["x"])
     first, second, third = (
         request_cache.search(around[0] + queries(101, floats(*numbers)) + around[1], "")
         for numbers in ((1, 2), (3, 4), (5, 6))
     )
     assert third.output_fields is second.output_fields
-    assert first.pattern == 0 != second.pattern == third.pattern
     assert (first.queries.tolist(), second.queries.tolist()) == ([[1, 2]], [[3, 4]])

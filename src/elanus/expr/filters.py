@@ -14,9 +14,10 @@ import pyarrow as pa
 
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import run_or_offload
+from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.expr.binding.binder import Context, bind
 from elanus.expr.binding.bound_tree import (
+    MATCH_ALL,
     Always,
     And,
     Between,
@@ -38,7 +39,7 @@ from elanus.expr.parsing.parse_tree import Node
 from elanus.expr.parsing.parser import parse
 from elanus.model.columns import Values
 from elanus.model.index import CastPath
-from elanus.model.schema import CollectionSchema
+from elanus.model.schema import CollectionSchema, FieldSchema
 
 MEMO_ENTRIES_MAX: Final = 1024
 """The number of entries in each of the bound filter and parse tree caches."""
@@ -81,6 +82,8 @@ def parse_filter(
     ISO literals without an offset. At the paths in `casts`, numeric strings are compared as numbers. Bound filters are
     cached, and so are parse trees, for reuse with other template values.
     """
+    if not text:
+        return MATCH_ALL
     template_values = template_key(templates) if templates else b""
     request = _Request((text, id(schema), timezone, casts, template_values))
     request.schema, request.templates = schema, templates or {}
@@ -99,7 +102,9 @@ async def parse_filter_offloaded(
     cost_us = _CHARACTER_US * len(text)
     if templates:
         cost_us += _TEMPLATE_VALUE_US * sum(len(value) for value in templates.values() if isinstance(value, Sized))
-    return await run_or_offload(compute, cost_us, parse_filter, text, schema, templates, timezone, casts)
+    if cost_us <= INLINE_US_MAX:
+        return parse_filter(text, schema, templates, timezone, casts)
+    return await compute.run(parse_filter, text, schema, templates, timezone, casts)
 
 
 @lru_cache(maxsize=MEMO_ENTRIES_MAX)
@@ -143,6 +148,7 @@ def parsed_tree(text: str) -> Node | None:
 def _bound(request: _Request) -> Filter:
     (text, _, timezone, casts, template_values), schema = request, request.schema
     zone = zone_of(timezone)
+    primary = next((field for field in schema.fields if field.is_primary), None)
     identity = f"{schema.name}\0{schema.version}\0{timezone}\0{casts}\0"
     if request.size > MEMO_TEXT_CHARACTERS_MAX:
         identity += hashlib.blake2b(
@@ -152,8 +158,8 @@ def _bound(request: _Request) -> Filter:
         identity += f"{text}\0{template_values.decode('latin-1')}"
     try:
         require_unicode(text)
-        if (listed := _key_list(text, schema)) is not None:
-            return Filter(text, listed, frozenset((listed.operand.field_id,)), identity)
+        if primary is not None and (listed := _bind_key_list(request, primary, identity)) is not None:
+            return listed
         node = parsed_tree(text) if len(text) <= MEMO_TEXT_CHARACTERS_MAX else parse(text)
         if node is None:
             return Filter(text, None, frozenset(), identity)
@@ -166,22 +172,23 @@ def _bound(request: _Request) -> Filter:
     predicate = _predicate(term, text)
     fields: frozenset[int] = frozenset() if predicate.tree is None else _field_ids(predicate.tree)
     key = identity if predicate.sample is None else None
-    return Filter(text, predicate.tree, fields, key, predicate.sample, predicate.elements)
+    bound = Filter(text, predicate.tree, fields, key, predicate.sample, predicate.elements)
+    return bound if primary is None else msgspec.structs.replace(bound, keys=named_values(bound, primary.field_id))
 
 
-def _key_list(text: str, schema: CollectionSchema) -> InSet | None:
-    """Bind a plain list of primary keys without the parser, or return None if the text is anything else."""
-    primary = next((field for field in schema.fields if field.is_primary), None)
-    keys = None if primary is None or not text.endswith("]") else parse_key_list(text, primary)
-    if primary is None or keys is None:
+def _bind_key_list(request: _Request, primary: FieldSchema, cache_key: str) -> Filter | None:
+    """Bind a plain list of primary keys without the parser, or return None if the filter is anything else."""
+    keys = parse_key_list(request[0], primary, request.templates)
+    if keys is None:
         return None
     try:
-        empty = parse_filter(f"{primary.name} in []", schema).root
+        empty = parse_filter(f"{primary.name} in []", request.schema)
     except FilterError:  # The name is a keyword.
         return None
-    if not isinstance(empty, InSet):
+    if not isinstance(empty.root, InSet):
         return None
-    return InSet(empty.operand, NumberSet.of(keys, "<i8") if isinstance(keys, np.ndarray) else StringSet(keys))
+    members = NumberSet.of_sorted(keys) if isinstance(keys, np.ndarray) else StringSet(keys)
+    return Filter(request[0], InSet(empty.root.operand, members), empty.field_ids, cache_key, keys=keys)
 
 
 def _printable(text: str) -> str:

@@ -127,10 +127,6 @@ def read_of_ids(entry: Any, ids: Column, plan: Any, fresh: Any) -> Any:
     return search_by_ids.read_of_ids(entry, ids, plan.field, plan, fresh)
 
 
-def prepare_shard_read(searchers: Any, shard: Any, read: Any) -> Any:
-    return compat.load("elanus.nodes.prepared_search.shard:prepare_shard_read")(searchers, read)
-
-
 def all_hits(searches: Sequence[Callable[[], Any]], vector: Any) -> Any:
     parts = [search() for search in searches]
     if any(part is None for part in parts):
@@ -189,6 +185,10 @@ def init_data_node(
 def init_storage(self: Any, doors: Runtime, meta: Any, objects: Any, free_bytes: Any, memory_share: Any = None) -> None:
     """The runtime's memory budget replaces `memory_share`."""
     self.__init__(doors, meta, objects, free_bytes)
+
+
+def init_read_dispatcher(self: Any, runtime: Runtime, reader: Any, cache: Any, routes: Any, nodes: Any) -> None:
+    self.__init__(runtime, reader, cache, routes)
 
 
 # --- the simulator ----------------------------------------------------------------------------------------------------

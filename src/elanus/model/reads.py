@@ -93,7 +93,8 @@ class VectorQuery(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_rescored(self) -> bool:
         """Whether a function chain replaces the scores."""
-        return any(chain is not None and chain.writes_score for chain in (self.segment_chain, self.node_chain))
+        segment, node = self.segment_chain, self.node_chain
+        return (segment is not None and segment.writes_score) or (node is not None and node.writes_score)
 
     @property
     def larger_is_better(self) -> bool:
@@ -198,7 +199,9 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def field_ids(self) -> set[int]:
         """The ids of all referenced fields, except those in filters."""
-        ids = {*self.output_field_ids, *(key.field_id for key in self.order)}
+        ids = set(self.output_field_ids)
+        if self.order:
+            ids |= {key.field_id for key in self.order}
         if self.aggregation is not None:
             ids |= {*self.aggregation.group_field_ids, *(one.field_id for one in self.aggregation.aggregates)}
         if self.terms is not None:
@@ -206,7 +209,9 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
         if self.expiry is not None:
             ids.add(self.expiry.field_id)
         if self.vector is not None:
-            ids |= {self.vector.field_id, *(one.random_field_id for one in self._boosts)}
+            ids.add(self.vector.field_id)
+        if self.vector is not None and self.vector.boosting is not None:
+            ids |= {one.random_field_id for one in self._boosts}
         if self.vector is not None and self.vector.grouping is not None:
             ids |= {self.vector.grouping.field_id, *self.vector.grouping.further_field_ids}
         return ids
@@ -247,9 +252,8 @@ class Hits(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def nbytes(self) -> int:
         """Total size of the arrays in bytes."""
-        arrays = [self.counts, self.scores, *(() if self.elements is None else (self.elements,))]
-        columns = [self.keys, *self.fields.values(), *(() if self.groups is None else (self.groups,))]
-        return int(sum(one.nbytes for one in (*arrays, *columns)))
+        parts = (self.counts, self.scores, self.keys, self.elements, self.groups, *self.fields.values())
+        return sum([part.nbytes for part in parts if part is not None])
 
 
 class QueryResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -277,6 +281,5 @@ class QueryResult(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def nbytes(self) -> int:
         """Total size of the arrays in bytes."""
-        columns = [*self.fields.values(), *self.groups, *(() if self.keys is None else (self.keys,))]
-        stamps = 0 if self.timestamps is None else self.timestamps.nbytes
-        return int(stamps + sum(column.nbytes for column in columns))
+        parts = (self.keys, self.timestamps, *self.fields.values(), *self.groups)
+        return sum([part.nbytes for part in parts if part is not None])

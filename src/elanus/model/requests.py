@@ -434,8 +434,8 @@ class SearchRequest(CollectionRequest, frozen=True, kw_only=True):
     `queries` is an (n, width) array in the placeholder's storage dtype, and `query_type` is its vector type. With
     `ids`, the stored vectors of those rows are the queries instead. `params` is search_params as sent (string to
     string), with the JSON inside `params` left unparsed. `highlighter` holds the highlighting parameters, or None.
-    `aggregation` lists the bucket levels to return instead of hits. `pattern` is a number shared by single-vector
-    searches that differ only in the vector, the filter text and the guarantee timestamp, or 0 if none is known.
+    `aggregation` lists the bucket levels to return instead of hits. `pattern` has no effect; earlier releases cached
+    plans under it.
     """
 
     queries: np.ndarray
@@ -471,10 +471,7 @@ class HybridSearchRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class QueryRequest(CollectionRequest, frozen=True, kw_only=True):
-    """A scalar query. `params` is query_params as sent.
-
-    `pattern` is as in `SearchRequest`, except that the `templates` may differ too.
-    """
+    """A scalar query. `params` is query_params as sent. `pattern` is as in `SearchRequest`."""
 
     partitions: tuple[str, ...] = ()
     filter: str = ""

@@ -8,18 +8,19 @@ an index so cheaply, that masking the whole segment costs less.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 import numpy as np
 
-from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import HIT_US, run_or_offload
+from elanus.base.runtime.offload import HIT_US
 from elanus.expr import Filter, effort, lowest_key
 from elanus.expr.binding.bound_tree import cost
 from elanus.model.columns import Rows
 from elanus.model.reads import ShardRead
 from elanus.search.masks import COMPARISON_US, MaskContext, matching_among
 from elanus.search.merging.reduce import key_ranks
+from elanus.search.plan.drivers import Steps
 from elanus.segment.pk_index import Key, KeyBound, take_values
 from elanus.segment.reader import SegmentReader, Visibility
 
@@ -34,14 +35,9 @@ def scans_in_key_order(read: ShardRead, filter_: Filter) -> bool:
     return wants_first and filter_.sample is None and (filter_.root is None or lowest_key(filter_) is not None)
 
 
-async def first_matching_rows(
-    compute: Compute,
-    reader: SegmentReader,
-    filter_: Filter,
-    limit: int,
-    visibility: Visibility,
-    masking: MaskContext,
-) -> Rows | None:
+def scan_in_key_order(
+    reader: SegmentReader, filter_: Filter, limit: int, visibility: Visibility, masking: MaskContext
+) -> Steps[Rows | None]:
     """Return, in ascending order, all visible matching rows of at least the first `limit` keys that have any.
 
     Returns None if masking the whole segment is cheaper."""
@@ -60,7 +56,7 @@ async def first_matching_rows(
     found, missing, count = list[Rows](), limit, limit
     while (budget := budget - count) >= 0:
         cost_us = count * (HIT_US + COMPARISON_US * row_cost)
-        rows, key_count, last = await run_or_offload(compute, cost_us, scan, start, count)
+        rows, key_count, last = yield cost_us, partial(scan, start, count)
         found.append(rows)
         missing -= key_count
         if missing <= 0 or last is None:

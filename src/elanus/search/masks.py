@@ -10,7 +10,6 @@ A selective filter's mask is a list of rows, whose visibility is tested row by r
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -19,7 +18,7 @@ import numpy as np
 from elanus.base.chunked_numpy import distinct
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Random
-from elanus.expr import Filter, Source, effort, element_mask, evaluate, named_values
+from elanus.expr import Filter, Source, element_mask, evaluate
 from elanus.expr.binding.bound_tree import And
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows, Values
@@ -248,33 +247,16 @@ class UncachedMask(NamedTuple):
     start: int
 
 
-def uncached_masks(
-    readers: Sequence[SegmentReader], filter_: Filter, cache: MaskCache, us_max: float
-) -> list[UncachedMask]:
-    """Return the uncached masks that cost more than `us_max` to compute."""
-    return [one for one, cost_us in _unknown(readers, filter_, cache) if cost_us > us_max]
-
-
-def masks_us(readers: Sequence[SegmentReader], filter_: Filter, cache: MaskCache) -> float:
-    """Estimate the cost of computing all uncached masks."""
-    unknown = _unknown(readers, filter_, cache)
-    return sum(cost_us for _, cost_us in unknown) if unknown else 0.0
-
-
-def _unknown(
-    readers: Sequence[SegmentReader], filter_: Filter, cache: MaskCache
-) -> Sequence[tuple[UncachedMask, float]]:
-    """Return the uncached masks, each with its estimated cost."""
+def uncached_mask(reader: SegmentReader, filter_: Filter, cache: MaskCache) -> UncachedMask | None:
+    """Return the segment's rows for which the filter's result can be cached and is not yet, if there are any."""
     key = filter_.cache_key
-    if filter_.root is None or key is None:
-        return ()
-    unknown: list[UncachedMask] = []
-    for reader in readers:
-        if isinstance(reader, SealedSegment) and cache.get(_key(reader, filter_)) is None:
-            unknown.append(UncachedMask(reader, key, reader, 0))
-        elif isinstance(reader, GrowingReader) and (start := reader.segment.masks.row_count(key)) < reader.row_count:
-            unknown.append(UncachedMask(reader, key, _Tail(reader.held(filter_.field_ids), start), start))
-    return [(one, effort(filter_, one.source) * COMPARISON_US) for one in unknown]
+    if key is None:
+        return None
+    if isinstance(reader, SealedSegment):
+        return UncachedMask(reader, key, reader, 0) if cache.get((reader.entry.segment_id, key)) is None else None
+    if isinstance(reader, GrowingReader) and (start := reader.segment.masks.row_count(key)) < reader.row_count:
+        return UncachedMask(reader, key, _Tail(reader.held(filter_.field_ids), start), start)
+    return None
 
 
 def cache_mask(unknown: UncachedMask, mask: Mask, cache: MaskCache) -> None:
@@ -298,21 +280,11 @@ def among_elements(reader: SegmentReader, filter_: Filter, mask: RowMask | None,
     return passing if mask is None else RowMask.of(mask.keep & passing.keep)
 
 
-def counted_rows(
-    reader: SegmentReader, filter_: Filter, visibility: Visibility, schema: CollectionSchema, masking: MaskContext
-) -> int:
-    """Return the number of rows that `matching_rows` would return."""
-    if named_values(filter_, schema.primary.field_id) is not None:
-        return len(matching_rows(reader, filter_, visibility, schema, masking))
-    mask = row_mask(reader, filter_, visibility, masking)
-    return reader.row_count if mask is None else mask.count
-
-
 def matching_rows(
     reader: SegmentReader, filter_: Filter, visibility: Visibility, schema: CollectionSchema, masking: MaskContext
 ) -> Rows:
     """Return the visible rows that match, in ascending order. Uses key lookup if the filter lists primary keys."""
-    keys = named_values(filter_, schema.primary.field_id)
+    keys = filter_.keys
     if keys is None:
         mask = row_mask(reader, filter_, visibility, masking)
         return np.arange(reader.row_count) if mask is None else mask.rows

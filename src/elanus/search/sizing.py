@@ -4,30 +4,26 @@ Three rules keep the working set within a small multiple of the answer:
 
 - An answer above the read's limit is refused before it is built (`check_response_size`).
 - A search of many queries runs in chunks of queries (`query_chunks`).
-- The results of many segments are merged as they arrive, not all at the end (`Partials`).
+- The results of many segments are merged as they arrive, not all at the end (`plan.filtering`).
 
 Reads of at most `SMALL_ROWS` rows skip the sizing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Final, Generic, TypeVar
+from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 
 from elanus.base.limits import MIB, OUTPUT_BYTES_MAX
-from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import run_or_offload
 from elanus.model.columns import Column, Rows
 from elanus.model.errors import RequestError
-from elanus.model.reads import Hits, QueryResult, ShardRead
-from elanus.search.merging.reduce import concatenate_hits, merging_us
+from elanus.model.reads import Hits, ShardRead
+from elanus.search.merging.reduce import concatenate_hits
 from elanus.segment.reader import SegmentReader
-
-P = TypeVar("P", Hits, QueryResult)
 
 SMALL_ROWS: Final = 64
 CHUNK_BYTES: Final = 16 * MIB
@@ -79,32 +75,3 @@ def of_all_chunks(chunks: Sequence[Hits]) -> Hits:
         searched_row_count=chunks[0].searched_row_count,
         may_miss_nearer=any(chunk.may_miss_nearer for chunk in chunks),
     )
-
-
-class Partials(Generic[P]):
-    """Collects the results of a read's segments, and merges them whenever they have grown large."""
-
-    def __init__(self, compute: Compute, read: ShardRead, merge: Callable[[Sequence[P]], P]) -> None:
-        self._compute = compute
-        self._read = read
-        self._merge: Callable[[Sequence[P]], P] = merge
-        self._parts: dict[int, P] = {}
-        self._free_bytes = CHUNK_BYTES
-
-    async def add(self, position: int, part: P, row_count: int) -> None:
-        """Add the result of the segment at `position`. Raises RequestError if the merged answer is too large."""
-        self._parts[position] = part
-        if row_count <= SMALL_ROWS:
-            return
-        self._free_bytes -= part.nbytes
-        if self._free_bytes < 0 and len(self._parts) > 1:
-            parts, self._parts = self.parts, {}
-            merged = await run_or_offload(self._compute, merging_us(parts), self._merge, parts)
-            check_response_size(self._read, sum(column.nbytes for column in merged.fields.values()))
-            self._parts[position] = merged
-            self._free_bytes = max(CHUNK_BYTES, merged.nbytes)
-
-    @property
-    def parts(self) -> list[P]:
-        """The results so far, in the order of their segments."""
-        return [self._parts[position] for position in sorted(self._parts)]

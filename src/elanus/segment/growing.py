@@ -296,6 +296,7 @@ class GrowingReader:
     """
 
     first_row = 0
+    plans = None
 
     def __init__(self, segment: GrowingSegment, row_count: int) -> None:
         self._segment = segment

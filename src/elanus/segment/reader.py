@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
 import numpy as np
 import pyarrow as pa
@@ -41,6 +41,11 @@ class Visibility:
 
 class SegmentReader(Protocol):
     """An immutable view of a segment. Row numbers are stable for the reader's lifetime."""
+
+    @property
+    def plans(self) -> dict[object, Any] | None:
+        """Where reads may cache plans that reference the segment's vectors and indexes. None if they may not."""
+        ...
 
     @property
     def row_count(self) -> int: ...

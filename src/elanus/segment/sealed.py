@@ -10,7 +10,7 @@ Keys and deletes are always in memory. Everything else is in files, which a quer
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
@@ -77,6 +77,7 @@ class SealedSegment:
         self.shreds = ShredCache()
         self.sorted_field_id = schema.primary.field_id
         self.index_ids: tuple[int, ...] = ()
+        self.plans: dict[object, Any] | None = None
         self._scalars = scalars
         self._vectors = vectors
         self._remote_rows = remote_rows

@@ -194,7 +194,8 @@ class Client:
     async def query(
         self, filter: str = "", fields: tuple[str, ...] = ("*",), *, consistency: Consistency = STRONG, **more: Any
     ) -> QueryReply:
-        params: dict[str, str] = {key: str(more.pop(key)) for key in ("limit", "offset", "iterator") if key in more}
+        names: tuple[str, ...] = ("limit", "offset", "iterator", "order_by_fields")
+        params = {key: str(more.pop(key)) for key in names if key in more}
         return await self.proxy.query(
             QueryRequest(
                 collection=self.name,

@@ -13,7 +13,6 @@ import pytest
 from elanus.model.requests import FunctionScore, HybridSearchRequest, SearchReply, SearchRequest
 from elanus.model.schema import FunctionSchema
 from elanus.model.types import DataType
-from elanus.search import execute
 from elanus.testing.harness.standalone import World
 from tests.nodes.node_calls import STRONG, Client, python_values, row
 
@@ -116,7 +115,6 @@ def test_hybrid_search_uses_one_read_timestamp(
     composed: Callable[..., World], seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All rows are upserted concurrently; both sub-searches must see the same version."""
-    monkeypatch.setattr(execute, "INLINE_US_MAX", 0.0)  # Offload each search so that writes can interleave.
 
     def single(at: float) -> SearchRequest:
         queries = np.array([[at, 0.0]], np.float32)
@@ -134,6 +132,8 @@ def test_hybrid_search_uses_one_read_timestamp(
         client = Client(world)
         await client.create()
         await client.insert([row(at, value=0) for at in range(20)])
+        # Offload each search so that writes can interleave.
+        monkeypatch.setattr(world.process.streaming._execution, "inline_us_max", 0.0)
 
         async def write() -> None:
             for version in range(1, 6):

@@ -77,7 +77,7 @@ def test_the_reply_has_each_querys_recall() -> None:
             expected = await true_recalls(client, request, passing)
             assert (await client.proxy.search(request)).recalls == pytest.approx(expected)
             assert filter or expected.mean() < 0.8
-        repeated = replace(asking(QUERIES[:1], nprobe=1, enable_recall_calculation=True), pattern=1)
+        repeated = asking(QUERIES[:1], nprobe=1, enable_recall_calculation=True)
         assert all([(await client.proxy.search(repeated)).recalls is not None for _ in range(3)])
         assert (await client.proxy.search(asking(QUERIES[:1], nprobe=1))).recalls is None
 
@@ -85,13 +85,12 @@ def test_the_reply_has_each_querys_recall() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("pattern", [pytest.param(0, marks=pytest.mark.extended), 1], ids=["general", "prepared"])
-def test_background_samples_have_the_searches_true_recall(pattern: int) -> None:
+def test_background_samples_have_the_searches_true_recall() -> None:
     async def scenario(world: World) -> None:
         async def serve(queries: np.ndarray) -> list[float]:
             recalls = []
             for query in queries:
-                recalls += list(await true_recalls(client, replace(asking(query, nprobe=1), pattern=pattern)))
+                recalls += list(await true_recalls(client, asking(query, nprobe=1)))
                 await world.sleep(0.01)
             return recalls
 
@@ -144,7 +143,7 @@ def test_targets_are_met_on_other_queries_with_little_more_than_the_least_effort
 
         client, _ = await indexed(world), monitor_of(world, 1.0)
         for query in QUERIES[:150]:
-            await client.proxy.search(replace(asking(query, target_recall=0.8), pattern=1))
+            await client.proxy.search(asking(query, target_recall=0.8))
             await world.sleep(0.01)
         monitor_of(world, 0.0)
         held_out = QUERIES[300:]
@@ -153,9 +152,6 @@ def test_targets_are_met_on_other_queries_with_little_more_than_the_least_effort
             assert (await true_recalls(client, asking(held_out, target_recall=target))).mean() >= target
             least = 1 + next(position for position, recall in enumerate(fixed) if recall >= target)
             assert await nprobe_of(asking(held_out[0], target_recall=target)) <= max(least + 1, 1.3 * least)
-        prepared = replace(asking(held_out[0], target_recall=0.8), pattern=1)
-        hits = [(await client.proxy.search(one)).scores.tolist() for one in (prepared, replace(prepared, pattern=0))]
-        assert hits[0] == hits[1]
 
     on_server(scenario)
 

@@ -36,6 +36,12 @@ def test_nothing_is_lost(seed: int) -> None:
 
 
 @pytest.mark.slow
+def test_both_drivers_of_the_read_plan_are_simulated() -> None:
+    outcome = played(1)
+    assert outcome.inline_reads >= 0.4 * (outcome.inline_reads + outcome.awaited_reads) and outcome.awaited_reads > 10
+
+
+@pytest.mark.slow
 def test_run_is_independent_of_python_hash_seed() -> None:
     other = "1" if os.environ.get("PYTHONHASHSEED") != "1" else "2"
     environment = {**os.environ, "PYTHONHASHSEED": other}

@@ -16,6 +16,7 @@ from elanus.app.config.object_store_urls import StoreUrlError, open_location, pa
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.base.addresses import parse_origins
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.telemetry.events import Events
 from elanus.functions.contract import Services
 from elanus.functions.providers.models import Models
@@ -76,6 +77,8 @@ class ProcessContext:
     """A role checks its `active` version before it uses a call or format that the previous release cannot read."""
     storage_conditions: Callable[[], Iterable[Condition]] = tuple
     """What the process knows about its data directory."""
+    inline_us_max: float = INLINE_US_MAX
+    """The estimated work that one read may do on the event loop."""
 
 
 class RoleBoundary(Protocol):
@@ -116,7 +119,12 @@ class Roles:
 
     def __init__(self, context: ProcessContext) -> None:
         self.context = context
-        self.execution = SegmentExecutor(context.runtime.compute, context.runtime.random, context.serving_threads)
+        self.execution = SegmentExecutor(
+            context.runtime.compute,
+            context.runtime.random,
+            context.serving_threads,
+            inline_us_max=context.inline_us_max,
+        )
         self.monitor = context.monitor or ProcessMonitor(context.runtime.memory, context.events)
         try:
             # Process-wide, like the cache of analyzers that it guards.

@@ -15,6 +15,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
+import msgspec
+
 from elanus.base.runtime.interfaces import Compute
 
 T = TypeVar("T")
@@ -33,17 +35,16 @@ BYTE_US: Final = 0.001
 """Microseconds to validate, copy or encode one byte of column data."""
 
 
-class LoopBudget:
+class LoopBudget(msgspec.Struct):
     """A request's budget of event loop time, shared by all its steps: many cheap steps equal an expensive one."""
 
-    def __init__(self) -> None:
-        self._left_us = INLINE_US_MAX
+    left_us: float = INLINE_US_MAX
 
     def covers(self, cost_us: float) -> bool:
         """Return whether a step of this cost may run inline, and if so charge it to the budget."""
-        if cost_us > self._left_us:
+        if cost_us > self.left_us:
             return False
-        self._left_us -= cost_us
+        self.left_us -= cost_us
         return True
 
 

@@ -26,8 +26,7 @@ class SystemClock:
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
-    def monotonic_s(self) -> float:
-        return SYSTEM.monotonic_s()
+    monotonic_s = staticmethod(SYSTEM.monotonic_s)
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)

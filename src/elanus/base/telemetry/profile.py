@@ -167,7 +167,8 @@ def open_span() -> Span | None:
 
 def is_recording() -> bool:
     """Return whether the current request is profiled."""
-    return open_span() is not None
+    span = _OPEN.get()
+    return span is not None and span._end_s is None
 
 
 def record(name: str, now_s: Callable[[], float], node: str = "", **details: Any) -> Span:
@@ -188,6 +189,12 @@ def stage(name: str, **details: Any) -> AbstractContextManager[Span | None]:
     if parent is None or parent._end_s is not None:
         return _NOT_RECORDED
     return parent._child(name, "", details) or _NOT_RECORDED
+
+
+def new_stage(name: str, node: str = "", **details: Any) -> Span | None:
+    """Return a stage within the open one, for the caller to enter and leave; None if nothing records."""
+    parent = _OPEN.get()
+    return None if parent is None or parent._end_s is not None else parent._child(name, node, details)
 
 
 def note(**details: Any) -> None:

@@ -244,7 +244,8 @@ class Filter(msgspec.Struct, frozen=True, eq=False):
 
     `sample` is the fraction of the matching rows to keep. `elements` is the leaf of `root` that was written as
     `element_filter`: the result consists only of the elements that match it. `cache_key` identifies the filter's result
-    on immutable data; it is None if the result is not deterministic.
+    on immutable data; it is None if the result is not deterministic. `keys` are the sorted distinct primary keys
+    (`Values`) to which the filter restricts the rows, or None.
     """
 
     text: str
@@ -253,6 +254,10 @@ class Filter(msgspec.Struct, frozen=True, eq=False):
     cache_key: str | None
     sample: float | None = None
     elements: MatchElements | None = None
+    keys: Any = None
+
+
+MATCH_ALL: Final = Filter("", None, frozenset(), "")
 
 
 def operands(tree: Tree) -> tuple[Operand, ...]:

@@ -46,7 +46,12 @@ class NumberSet:
         with np.errstate(over="ignore"):
             # Cast through float64, as a single constant would be.
             members = distinct(values.astype("<f8").astype(dtype) if dtype.startswith("<f") else values.astype(dtype))
-        if members.dtype.kind != "i" or len(members) <= _CHAIN_MAX:
+        return NumberSet.of_sorted(members)
+
+    @staticmethod
+    def of_sorted(members: npt.NDArray[Any]) -> NumberSet:
+        """Build the set of these ascending distinct numbers."""
+        if len(members) <= _CHAIN_MAX or members.dtype.kind != "i":
             return NumberSet(members, None, False)
         span = int(members[-1]) - int(members[0]) + 1
         if span <= _TABLE_SPAN_MAX:

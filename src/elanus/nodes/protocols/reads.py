@@ -124,10 +124,11 @@ async def run_reads_singly(node: _Reading, reads: ShardReads | SegmentReads) -> 
 
 async def gather_outcomes(calls: Iterable[Awaitable[Hits | QueryResult]]) -> tuple[ReadOutcome, ...]:
     """Run the calls concurrently and return each one's result or error."""
-    return tuple(await asyncio.gather(*map(_outcome, calls)))
+    return tuple(await asyncio.gather(*map(outcome_of, calls)))
 
 
-async def _outcome(call: Awaitable[Hits | QueryResult]) -> ReadOutcome:
+async def outcome_of(call: Awaitable[Hits | QueryResult]) -> ReadOutcome:
+    """Return the call's result or error."""
     try:
         return await call
     except InvariantError:

@@ -84,7 +84,7 @@ class Proxy(Frontend, ProxyCache):
         flusher = Flusher(runtime.clock, coordinator, routes)
         self._writer = Writer(runtime, routes, ids, reader)
         self.file_resources = FileResources(runtime, services.events, objects)
-        reads = ReadDispatcher(runtime, reader, cache, routes, streaming_nodes)
+        reads = ReadDispatcher(runtime, reader, cache, routes)
         self.monitoring = MonitoringCalls(runtime, coordinator, cache, monitor)
         self.monitoring.process.recall = self.recall.measurements
         parts = (

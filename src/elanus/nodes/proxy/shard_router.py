@@ -110,6 +110,9 @@ class ShardRouter:
         `call` gets a node and the indices of its shards, and returns a result for each. Raises ChannelNotAvailableError
         if no node serves a shard.
         """
+        node_id = shards[0].node_id
+        if node_id in self._nodes and all(shard.node_id == node_id and not shard.followers for shard in shards):
+            return list(await call(self._nodes[node_id], range(len(shards))))
         candidates = [self._delegators(shard) for shard in shards]
         chosen: dict[int, list[int]] = {}
         for index, node_id in enumerate(self._replicas.choose(candidates)):

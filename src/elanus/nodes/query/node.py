@@ -19,8 +19,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
-from typing import Any, Final, TypeVar
-from weakref import WeakSet, WeakValueDictionary
+from operator import attrgetter
+from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -29,8 +30,9 @@ from elanus.base.errors import CorruptedError, OverloadedError, UnavailableError
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.base.runtime.offload import HIT_US, LoopBudget, run_or_offload
+from elanus.base.runtime.offload import run_or_offload
 from elanus.base.telemetry.profile import Span, record_apart
+from elanus.expr import Filter
 from elanus.index.contract import VectorIndex
 from elanus.index.effort import BACKGROUND
 from elanus.index.registry import is_disk_index, is_readable, is_scalar, load_scalar
@@ -40,14 +42,11 @@ from elanus.index.scan.interim import build_codes
 from elanus.index.vectors import Vectors
 from elanus.model.errors import DeletesBehindError, SchemaChangedError, SegmentNotFoundError
 from elanus.model.index import Warmup
-from elanus.model.reads import Hits, QueryResult, ShardRead
-from elanus.model.schema import CollectionSchema
+from elanus.model.reads import Hits, QueryResult
 from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry
 from elanus.model.types import Metric
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.crash_journal import CrashJournal
-from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, SealedSearchPlanner
-from elanus.nodes.prepared_search.segments import BoundSegmentRead, ReadRun, prepare_segment_read
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.profiling import segment_read, with_profile
 from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, run_reads_singly
@@ -55,21 +54,21 @@ from elanus.nodes.query.interim_memory import InterimMemory
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
 from elanus.objects.checksums import open_local, verify_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
-from elanus.search.execute import SegmentExecutor, merged_on_node
+from elanus.search.execute import SegmentExecutor
 from elanus.search.fulltext.bm25_stats import apply_local_idf
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.parallel import Lanes
+from elanus.search.plan.drivers import ReadPlan
+from elanus.search.plan.searches import merged_on_node
 from elanus.segment.cache.column_cache import DecodedMemory
 from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles, FileCache
-from elanus.segment.deletes import Deletes, concatenate_deletes
+from elanus.segment.deletes import Deletes
 from elanus.segment.formats.storage import fold_deletes, load_segment
 from elanus.segment.interim_index import build_interim_head
 from elanus.segment.memory_estimate import footprint
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import BuiltScalar, SealedSegment
-
-R = TypeVar("R")
 
 LOADS_AT_ONCE: Final = 4
 """Segments opened concurrently, since their files come over the network."""
@@ -84,6 +83,7 @@ RAW_VECTORS_SHARE: Final = 3
 """Recall is measured while the raw vectors take at most the process's memory divided by this."""
 IN_MEMORY_SHARE: Final = 2
 """Files read into memory may use the process's memory divided by this; further ones are memory-mapped anyway."""
+_TEXT_FILES: Final = attrgetter("entry.texts")
 
 
 class QueryNode:
@@ -123,8 +123,6 @@ class QueryNode:
         runtime.memory.track(Consumer.CACHES, lambda: execution.masks.nbytes, execution.masks.evict)
         runtime.memory.track(Consumer.INDEXES, lambda: self._file_cache.copied_bytes + self._interims.total_bytes)
         self._lanes = Lanes(READS_AT_ONCE)
-        self._repeated: WeakSet[BoundSegmentRead] = WeakSet()
-        """Prepared reads, which must release segments and indexes when this node does."""
         self._improving: Job | None = None
         self._improved_s = 0.0
         self._terms = HighestTerm()
@@ -161,6 +159,8 @@ class QueryNode:
                 if self._files.get(segment_id) is not files:
                     raise UnavailableError(f"segment {segment_id} was released while it was being loaded")
                 self._segments[segment_id] = segment
+                if segment.plans is None and not self._file_cache.is_limited:  # A plan would keep evicted files mapped.
+                    segment.plans = {}
             finally:
                 if segment_id not in self._segments:
                     self._files.pop(segment_id, None)
@@ -220,7 +220,7 @@ class QueryNode:
         segment.indexes = {one.field_id: near for one, near in opened if not is_scalar(one.resolved_type)}
         segment.scalar_indexes = tuple(BuiltScalar(one, near) for one, near in opened if is_scalar(one.resolved_type))
         segment.index_ids = index_ids
-        self._forget_repeats(segment)
+        self._forget_plans(segment)
         segment.entry = replace(segment.entry, indexes=entry.indexes, vectors=entry.vectors, texts=entry.texts)
         needed = {*entry.data_files, *(one.file for one in entry.indexes)}
         files.drop([file for file in files.all if file.ref not in needed])
@@ -363,7 +363,8 @@ class QueryNode:
         segment, files = self._segments.pop(segment_id, None), self._files.pop(segment_id, None)
         self._interims.forget(segment_id)
         if segment is not None:
-            self._forget_repeats(segment)
+            self._forget_plans(segment)
+            segment.plans = None
             self._decoded.forget(segment)
         if files is not None:
             files.drop(files.all)
@@ -386,21 +387,24 @@ class QueryNode:
         assert vector is not None
         if vector.params.get(BACKGROUND) and not self._can_hold_vectors(read):
             raise OverloadedError("measuring recall would evict data from memory or the cache")
-        if not self._may_need_fetch(read):
-            return (await self._run_reads(read, self._execution.search))[0]
-        # A node-level function chain must run once, on the merged hits of all segments.
-        before = replace(read.read, vector=replace(vector, node_chain=None))
-        parts = await self._run_reads(replace(read, read=before), self._execution.search)
+        parts: Sequence[Hits]
+        if vector.node_chain is None:
+            parts = await self._run_reads(read)
+        else:
+            # A node-level function chain must run once, on the merged hits of all segments.
+            parts = await self._run_reads(
+                replace(read, read=replace(read.read, vector=replace(vector, node_chain=None)))
+            )
+        if len(parts) == 1 and vector.node_chain is None:
+            return parts[0]
         return await run_or_offload(self._runtime.compute, merging_us(parts), merged_on_node, parts, vector)
 
     async def query(self, read: SegmentRead) -> QueryResult:
         if read.read.profiled:
             return await with_profile(self._profile(read), self.query(segment_read(read, profiled=False)))
-        parts = await self._run_reads(read, self._execution.query)
+        parts: Sequence[QueryResult] = await self._run_reads(read)
         if len(parts) == 1:
             return parts[0]
-        if read.read.count_only:
-            return QueryResult(row_count=sum(part.row_count for part in parts), read_timestamp=parts[0].read_timestamp)
         return await run_or_offload(self._runtime.compute, merging_us(parts), merge_query_results, parts, read.read)
 
     def _profile(self, read: SegmentRead) -> Span:
@@ -409,18 +413,14 @@ class QueryNode:
     async def read_segments(self, reads: SegmentReads) -> tuple[ReadOutcome, ...]:
         return await run_reads_singly(self, reads)
 
-    async def _run_reads(
-        self,
-        read: SegmentRead,
-        respond: Callable[[Sequence[SealedSegment], ShardRead, CollectionSchema, Visibility], Awaitable[R]],
-    ) -> Sequence[R]:
+    async def _run_reads(self, read: SegmentRead) -> Sequence[Any]:
         """Return one result for all segments, or one per segment if files may be evicted, so that few are pinned at
         once.
         """
         segments, visibility = self._ready(read), _visibility(read)
-        schema = segments[0].schema
+        schema, respond = segments[0].schema, self._execution.read
 
-        async def one(segment: SealedSegment) -> R:
+        async def one(segment: SealedSegment) -> Any:
             files = self._files.get(segment.entry.segment_id)
             if files is None:
                 raise SegmentNotFoundError(segment.entry.segment_id)
@@ -434,52 +434,40 @@ class QueryNode:
 
         if self._file_cache.is_limited:
             self._improve_soon()
-        if self._may_need_fetch(read):
+        if self._may_need_fetch(segments):
             return await self._lanes.each(segments, one)
         found = await respond(segments, read.read, schema, visibility)
-        for segment in segments:
-            self._note_decoded(segment)
+        self._note_decoded(*segments)
         return [found]
 
-    def repeat(self, read: SegmentRead) -> SealedSearchPlanner | None:
-        """Prepare a read of sealed segments (`prepared_search.contract`)."""
-        segments = tuple(self._segments[one] for one in read.segment_ids if one in self._segments)
-        version = read.schema_version
-        is_held = len(segments) == len(read.segment_ids) and all(one.schema.version == version for one in segments)
-        if not is_held or self._may_need_fetch(read):
+    def plan_read(self, read: SegmentRead, filter_: Filter, visibility: Visibility) -> ReadPlan[Any] | None:
+        """Return the plan that `search` or `query` would run, for a delegator in this process to run it.
+
+        Return None if they would have to do anything else first, or would fail.
+        """
+        shard_read, vector = read.read, read.read.vector
+        if shard_read.corpus is not None or (vector is not None and BACKGROUND in vector.params):
             return None
-        bound = BoundSegmentRead(prepare_segment_read(self._execution, read.read, segments[0].schema), segments)
-        decodes = read.read.filter or read.read.output_field_ids or read.read.expiry is not None
-        self._repeated.add(bound)
-
-        def plan(run: ReadRun, timestamp: int, deletes: RecentDeletes) -> Refusal | None:
-            if not bound.segments:
-                return Refusal.OUTDATED
-            for segment in bound.segments:
-                if segment.schema.version != version:
-                    return Refusal.OUTDATED
-                if segment.deletes_through < deletes.through and not _catches_up(segment, deletes, run.loop_time):
-                    return Refusal.NOT_AT_ONCE
-            if decodes:
-                run.afterwards.append(partial(self._note_all, bound.segments))
-            return None if bound.read.plan(run, bound.segments, timestamp, bound.plans) else Refusal.NOT_AT_ONCE
-
+        try:
+            segments = self._ready(read)
+        except (SegmentNotFoundError, DeletesBehindError, SchemaChangedError):
+            return None
+        if self._may_need_fetch(segments):
+            return None
+        plan = self._execution.plan(segments, shard_read, segments[0].schema, filter_, visibility)
+        if vector is None or shard_read.filter or shard_read.output_field_ids or shard_read.expiry is not None:
+            plan.on_done = partial(self._note_decoded, *segments)
         return plan
 
-    def _note_all(self, segments: Sequence[SealedSegment]) -> None:
-        """Account for any columns that a prepared read decoded."""
-        for segment in segments:
-            self._decoded.note(segment)
-
-    def _forget_repeats(self, segment: SealedSegment) -> None:
+    def _forget_plans(self, segment: SealedSegment) -> None:
+        """Drop the cached plans that may reference the segment's indexes."""
         self._execution.masks.forget_plans()
-        for bound in self._repeated:
-            bound.release_segment(segment)
+        if segment.plans:
+            segment.plans.clear()
 
-    def _may_need_fetch(self, read: SegmentRead) -> bool:
-        """Return whether the read may have to fetch a file first: any file with a cache limit, otherwise text files."""
-        held = (self._segments.get(segment_id) for segment_id in read.segment_ids)
-        return self._file_cache.is_limited or any(segment is not None and segment.entry.texts for segment in held)
+    def _may_need_fetch(self, segments: Sequence[SealedSegment]) -> bool:
+        """Return whether a read may have to fetch a file first: any file with a cache limit, otherwise text files."""
+        return self._file_cache.is_limited or any(map(_TEXT_FILES, segments))
 
     def _can_hold_vectors(self, read: SegmentRead) -> bool:
         """Return whether an exact search can read the raw vectors without displacing what other reads use."""
@@ -489,10 +477,11 @@ class QueryNode:
         fits_cache = self._file_cache.resident_bytes + missing_bytes <= self._file_cache.bytes_max
         return fits_cache and not 0 < self._process_bytes_max < RAW_VECTORS_SHARE * raw_bytes
 
-    def _note_decoded(self, segment: SealedSegment) -> None:
-        """Account for a segment's decoded columns after a read, unless it was released meanwhile."""
-        if self._segments.get(segment.entry.segment_id) is segment:
-            self._decoded.note(segment)
+    def _note_decoded(self, *segments: SealedSegment) -> None:
+        """Account for the segments' decoded columns after a read, unless they were released meanwhile."""
+        for segment in segments:
+            if self._segments.get(segment.entry.segment_id) is segment:
+                self._decoded.note(segment)
 
     def _ready(self, read: SegmentRead) -> list[SealedSegment]:
         through = read.deletes_through
@@ -520,16 +509,6 @@ class QueryNode:
             memory_bytes_max=self._memory_bytes_max,
             deleted={one: count for one, segment in self._segments.items() if (count := segment.deleted_count)},
         )
-
-
-def _catches_up(segment: SealedSegment, deletes: RecentDeletes, loop_time: LoopBudget) -> bool:
-    """Apply the missing deletes. Return False if some are only in files, or are too many for the event loop."""
-    reached = segment.deletes_through
-    missing = deletes.log.parts_between(reached, deletes.through)
-    if reached < deletes.after or not loop_time.covers(HIT_US * sum(map(len, missing))):
-        return False
-    segment.apply_deletes(concatenate_deletes(missing), deletes.through)
-    return True
 
 
 def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]:

@@ -41,7 +41,6 @@ from elanus.meta.store import Item, MetaStore, Snapshot
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.prepared_search.contract import SegmentSearchPreparer, ShardSearchPreparer
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ProxyCache, Query, SegmentLoad, ShardTarget, Streaming
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
@@ -371,8 +370,8 @@ class _InterceptedRole:
     def __init__(self, role: object, protocol: type, instead: dict[str, Callable[..., Any]]) -> None:
         for name in methods(protocol):
             setattr(self, name, instead.get(name) or getattr(role, name))
-        if isinstance(role, ShardSearchPreparer | SegmentSearchPreparer):
-            self.repeat = role.repeat
+        if hasattr(role, "plan_read"):
+            self.plan_read = role.plan_read
 
 
 def _sent(data: Payload | StoredRecord) -> np.ndarray | StoredRecord:

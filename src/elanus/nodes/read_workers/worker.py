@@ -17,7 +17,6 @@ from elanus.meta.store import Compare, Item, Operation, Snapshot, TransactionRes
 from elanus.model.channel import Position
 from elanus.model.errors import CollectionNotLoadedError, UnsupportedError
 from elanus.model.reads import Hits, QueryResult, ShardRead
-from elanus.nodes.prepared_search.contract import PreparedShardRead
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ShardWrite, Streaming, WriteReply
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_reads_singly
@@ -135,7 +134,7 @@ class LocalStreamingNode(Protocol):
 
     async def search(self, read: ShardRead) -> Hits: ...
     async def query(self, read: ShardRead) -> QueryResult: ...
-    def repeat(self, read: ShardRead) -> PreparedShardRead | None: ...
+    async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]: ...
 
 
 class LocalFirstReads:
@@ -155,12 +154,12 @@ class LocalFirstReads:
         return await self._read(read, self._near.query, self._owner.query)
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
-        """Read each shard separately, locally if possible."""
+        """Read all shards here, or else each separately where it can be read."""
+        if all(map(self._near.is_serving, reads.vchannels)):
+            outcomes = await self._near.read_shards(reads)
+            if not any(isinstance(one, ElanusError) and _may_differ(one) for one in outcomes):
+                return outcomes
         return await run_reads_singly(self, reads)
-
-    def repeat(self, read: ShardRead) -> PreparedShardRead | None:
-        """Prepare a read locally; the primary is behind an RPC boundary and cannot offer one."""
-        return self._near.repeat(read)
 
     async def _read(
         self, read: ShardRead, near: Callable[[ShardRead], Awaitable[T]], owner: Callable[[ShardRead], Awaitable[T]]

@@ -3,6 +3,10 @@
 A read takes the last applied record's timestamp and the matching set of segments (the view) in one step. All its parts
 therefore see the same MVCC snapshot, and can run concurrently however long each takes.
 
+*One plan.* `shard_plan` says which segments a read needs and where they are, and `search.plan` what to do on each. The
+growing segments, and those of a query node in this process, are read inline while the request's budget lasts. Only what
+is left is awaited: steps on threads, and calls to other query nodes.
+
 *Term check.* A newer owner could have acknowledged writes that this node lacks. So a Strong read first reads the
 channel's record, and proceeds only if it still has this node's term (like Raft's read index). Reads that arrive during
 a check share the next one. Bounded reads accept a check up to `BOUNDED_STALENESS_S` old. Session reads need one only
@@ -22,7 +26,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Final, NamedTuple, TypeVar
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -33,13 +38,14 @@ from elanus.base.errors import (
     StorageError,
     UnavailableError,
 )
-from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import HIT_US, run_or_offload
+from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.base.runtime.offload import HIT_US, LoopBudget, run_or_offload
 from elanus.base.telemetry.metrics import METRICS
-from elanus.base.telemetry.profile import note, stage
+from elanus.base.telemetry.profile import new_stage, note, stage
 from elanus.expr import Filter, parse_filter_offloaded
+from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.index.errors import SearchParameterError
-from elanus.model.channel import ORIGIN, Position
+from elanus.model.channel import Position
 from elanus.model.errors import (
     ChannelNotAvailableError,
     CollectionNotLoadedError,
@@ -47,9 +53,8 @@ from elanus.model.errors import (
     ReadTimeoutError,
     SegmentNotFoundError,
 )
-from elanus.model.reads import Hits, QueryResult, ShardRead
+from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema
-from elanus.model.segment import SegmentEntry
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.contracts import DeleteRange, Query, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.profiling import segment_read
@@ -57,6 +62,7 @@ from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.query_batching import UNBATCHED, QueryNodeCaller
 from elanus.nodes.streaming.shard import Shard, View
+from elanus.nodes.streaming.shard_plan import Route, is_seen, plan_shard
 from elanus.nodes.streaming.term_check import TermCheck
 from elanus.objects.store import ObjectNotFoundError
 from elanus.search.execute import SegmentExecutor
@@ -64,6 +70,7 @@ from elanus.search.fulltext.bm25_stats import apply_local_idf, pin_read_timestam
 from elanus.search.grouping.reduce import merge_searched
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
+from elanus.search.plan.drivers import ReadPlan
 from elanus.search.vector_pruning import ByNode
 from elanus.segment.deletes import Deletes, concatenate_deletes
 from elanus.segment.growing import GrowingReader
@@ -80,10 +87,19 @@ _SEGMENTS: Final = METRICS.counter(
     "Sealed segments considered by reads, by whether they were searched or pruned.",
     ("outcome",),
 )
-_SEARCHED: Final = _SEGMENTS.of("searched")
-_RULED_OUT: Final = _SEGMENTS.of("ruled_out")
+SEARCHED_SEGMENTS: Final = _SEGMENTS.of("searched")
+PRUNED_SEGMENTS: Final = _SEGMENTS.of("ruled_out")
+_READS: Final = METRICS.counter(
+    "elanus_shard_reads_total",
+    "Reads of a shard, by whether they ran inline or awaited threads or other query nodes.",
+    ("driver",),
+)
+_INLINE: Final = _READS.of("inline")
+_AWAITED: Final = _READS.of("awaited")
 
-R = TypeVar("R", Hits, QueryResult)
+_Call: TypeAlias = Callable[[], Awaitable[Any]]
+LocalPlanner: TypeAlias = Callable[[SegmentRead, Filter, Visibility], ReadPlan[Any] | None]
+"""`plan_read` of a query node in this process. Nodes behind an RPC boundary have none."""
 
 
 class Delegator:
@@ -112,43 +128,16 @@ class Delegator:
         self.segment_ratio = 0.0
         """See `search.vector_pruning`."""
 
-    async def search(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> Hits:
-        """Return the shard's best hits."""
-        vector = read.vector
-        assert vector is not None
-        _, parts = await self._read(read, caller.before(self._search_growing), caller.search)
-        if len(parts) == 1:
-            return parts[0]
-        with stage("reduce", parts=len(parts)):
-            return await run_or_offload(self._compute, merging_us(parts), merge_searched, parts, vector)
-
-    async def query(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> QueryResult:
-        """Return the shard's matching rows in primary key order, or their count."""
-        shard, parts = await self._read(read, caller.before(self._query_growing), caller.query)
-        position = shard.last_position
-        if read.count_only:
-            total = sum(part.row_count for part in parts)
-            return QueryResult(row_count=total, read_timestamp=parts[0].read_timestamp, read_position=position)
-        found = parts[0]
-        if len(parts) > 1:
-            with stage("reduce", parts=len(parts)):
-                found = await run_or_offload(self._compute, merging_us(parts), merge_query_results, parts, read)
-        return msgspec.structs.replace(found, read_position=position)
-
-    # --- one read, retried on newer views ---------------------------------------------------------------------------
-    async def _read(
-        self,
-        read: ShardRead,
-        growing: Callable[[CollectionSchema, list[GrowingReader], ShardRead, Visibility], Awaitable[R]],
-        sealed: Callable[[Query, SegmentRead], Awaitable[R]],
-    ) -> tuple[Shard, list[R]]:
+    async def read(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED, budget: LoopBudget | None = None) -> Any:
+        """Return the shard's best `Hits`, or a `QueryResult`. Reads of several shards share one `budget`."""
         for attempt in range(1, READ_ATTEMPTS_MAX + 1):
             with stage("wait") as span:
                 if span is not None:
                     span.note(consistency=read.level.name.title())
                 shard = await self._prepare(read)
             try:
-                return shard, await self._read_once(shard, read, growing, sealed)
+                parts = await self._read_parts(shard, read, caller, budget or LoopBudget(self._execution.inline_us_max))
+                break
             except CorruptedError as error:
                 await self._channel.report_damage(shard, error)
                 raise
@@ -156,7 +145,16 @@ class Delegator:
                 if attempt == READ_ATTEMPTS_MAX:
                     await self._channel.report_damage(shard, error)
                 await self._clock.sleep(_POLL_S)
-        raise UnavailableError(f"{read.vchannel}: its segments keep moving")
+        else:
+            raise UnavailableError(f"{read.vchannel}: its segments keep moving")
+        position, vector, result = shard.last_position, read.vector, parts[0]
+        if len(parts) > 1:
+            merge = (
+                partial(merge_query_results, parts, read) if vector is None else partial(merge_searched, parts, vector)
+            )
+            with stage("reduce", parts=len(parts)):
+                result = await run_or_offload(self._compute, merging_us(parts), merge)
+        return msgspec.structs.replace(result, read_position=position) if vector is None else result
 
     async def _prepare(self, read: ShardRead) -> Shard:
         """Meet the read's consistency level, and return the shard once it has a view to serve."""
@@ -210,103 +208,136 @@ class Delegator:
         await self._channel.settle()
         shard.last_timestamp = max(shard.last_timestamp, timestamp)
 
-    async def _read_once(
-        self,
-        shard: Shard,
-        read: ShardRead,
-        growing: Callable[[CollectionSchema, list[GrowingReader], ShardRead, Visibility], Awaitable[R]],
-        sealed: Callable[[Query, SegmentRead], Awaitable[R]],
-    ) -> list[R]:
-        shard.check_meaning(read)
-        schema = shard.schema
-        filter_ = None
-        if read.filter and read.terms is None:
-            filter_ = await parse_filter_offloaded(
-                self._compute, read.filter, schema, read.templates, read.timezone, read.casts
-            )
-        with shard.pin() as view:
-            if view is None:
-                raise SegmentNotFoundError(shard.vchannel)
-            if shard.schema is not schema:
+    async def _read_parts(
+        self, shard: Shard, read: ShardRead, caller: QueryNodeCaller, budget: LoopBudget
+    ) -> list[Any]:
+        """Read the shard's current view, and return the results of its query nodes and of its growing segments."""
+        filter_ = MATCH_ALL
+        while True:
+            schema = shard.schema
+            if read.schema_version != schema.version:
                 shard.check_meaning(read)
-                schema, filter_ = shard.schema, None
-            _check_readable(view, read)
-            timestamp = read.at_timestamp or shard.last_timestamp
-            visibility = visibility_of(shard, view, read, timestamp)
-            _check_parameters(view, read, visibility)
-            readers: list[GrowingReader] = (
-                [] if read.ignore_growing else [s.reader() for s in view.growing if s.row_count]
-            )
-            through = max(view.manifest.flushed_through, shard.deletes.last or ORIGIN)
+            if read.filter:
+                filter_ = await parse_filter_offloaded(
+                    self._compute, read.filter, schema, read.templates, read.timezone, read.casts
+                )
+            if shard.schema is schema:
+                break
+        if shard.view is None:
+            raise SegmentNotFoundError(shard.vchannel)
+        with shard.view as view:
+            if read.at_timestamp:
+                _check_readable(view, read)
             with stage("prune") as span:
-                by_node = self._segments_by_node(view, visibility, filter_)
+                plan = plan_shard(shard, view, read, filter_)
+                visibility, routes = plan.bind(read, read.at_timestamp or shard.last_timestamp)
+                by_node = self._choose_nodes(routes)
                 if span is not None:
                     count = len(view.manifest.segments)
                     span.note(segments=count, pruned=count - sum(map(len, by_node.values())))
-            narrowed = msgspec.structs.replace(
-                read,
-                at_timestamp=timestamp,
-                partition_ids=visibility.partition_ids,
-                dropped_partition_ids=visibility.dropped_partitions,
-            )
-            # Taken before the first await, because serving a newer view drops the deletes that its manifest holds.
-            unsent = {node_id: self._unsent_deletes(shard, view, node_id, through) for node_id in by_node}
+            if plan.pruned_count:
+                PRUNED_SEGMENTS.inc(plan.pruned_count)
+            vector, through, unsent = read.vector, view.manifest.flushed_through, {}
+            if vector is not None and vector.refusal:
+                _check_parameters(view, vector, visibility)
+            if (last := shard.deletes.last) is not None and last > through:
+                # Taken before the first await, because serving a newer view drops the deletes that its manifest holds.
+                through, unsent = last, {one: self._unsent_deletes(shard, view, one, last) for one in by_node}
+            readers = [] if read.ignore_growing else [one.reader() for one in view.growing if one.row_count]
             # Growing rows count toward the BM25 statistics even if they are not searched.
             if read.corpus is not None and (view.is_growing or not _are_whole(view, by_node)):
-                narrowed = await apply_local_idf(pin_read_timestamp(narrowed, timestamp), self.query)
-
-            def call(chosen: ByNode) -> list[Awaitable[R]]:
-                calls: list[Awaitable[R]] = []
-                for node_id, segment_ids in chosen.items():
-                    _SEARCHED.inc(len(segment_ids))
-                    request = SegmentRead(
-                        segment_ids=segment_ids,
-                        deletes_through=through,
-                        read=narrowed,
-                        schema_version=schema.version,
-                    )
-                    calls.append(
-                        self._call_query_node(shard, view, node_id, unsent.pop(node_id, None), request, sealed)
-                    )
-                return calls
-
-            look = None if read.vector is None else view.regions.plan_phases(read.vector, by_node, self.segment_ratio)
-            calls = call(by_node if look is None else look.first)
-            if readers or not calls:
-                # Last, so that the query nodes work while the growing rows are searched here.
-                calls.append(growing(schema, readers, narrowed, visibility))
-            parts = [await calls[0]] if len(calls) == 1 else list(await asyncio.gather(*calls))
-            if look is not None and read.vector is not None:
-                with stage("prune", by="vector bounds", segments=len(look.others)):
-                    left = await run_or_offload(self._compute, merging_us(parts), look.left, parts, read.vector)
-                    pruned = len(look.others) - sum(map(len, left.values()))
+                read = await apply_local_idf(pin_read_timestamp(read, visibility.timestamp), self.read)
+            snapshot = _Snapshot(shard, view, schema, read, filter_, visibility, through, unsent, caller, budget)
+            phases = None
+            if vector is not None and len(plan.entries) > 1:
+                phases = view.regions.plan_phases(vector, by_node, self.segment_ratio)
+            parts, calls = self._start(snapshot, by_node if phases is None else phases.first, readers)
+            (_AWAITED if calls else _INLINE).inc()
+            if calls:
+                parts += await _await_all(calls, caller)
+            if phases is not None and vector is not None:
+                with stage("prune", by="vector bounds", segments=len(phases.others)):
+                    left = await run_or_offload(self._compute, merging_us(parts), phases.left, parts, vector)
+                    pruned = len(phases.others) - sum(map(len, left.values()))
                     note(pruned=pruned)
-                _RULED_OUT.inc(pruned)
-                parts += await asyncio.gather(*call(left))
+                PRUNED_SEGMENTS.inc(pruned)
+                if left:
+                    further, calls = self._start(snapshot, left, ())
+                    parts += [*further, *await _await_all(calls, caller)]
             return parts
 
-    async def _call_query_node(
-        self,
-        shard: Shard,
-        view: View,
-        node_id: int,
-        unsent: _UnsentDeletes | None,
-        request: SegmentRead,
-        sealed: Callable[[Query, SegmentRead], Awaitable[R]],
-    ) -> R:
+    def _start(
+        self, snapshot: _Snapshot, by_node: ByNode, growing: Sequence[GrowingReader]
+    ) -> tuple[list[Any], list[_Call]]:
+        """Read these segments inline as far as possible. Return the results, and the calls that return the others."""
+        read, budget = snapshot.read, snapshot.budget
+        parts: list[Any] = []
+        calls: list[_Call] = []
+        for node_id, segment_ids in by_node.items():
+            SEARCHED_SEGMENTS.inc(len(segment_ids))
+            request = SegmentRead(
+                segment_ids=segment_ids,
+                deletes_through=snapshot.through,
+                read=read,
+                schema_version=snapshot.schema.version,
+            )
+            plan_read: LocalPlanner | None = getattr(self._nodes.get(node_id), "plan_read", None)
+            plan = None if plan_read is None else plan_read(request, snapshot.filter, snapshot.visibility)
+            if plan is None:
+                calls.append(partial(self._call_query_node, snapshot, node_id, request))
+                continue
+            if (span := new_stage("sealed", f"query node {node_id}", segments=len(segment_ids))) is not None:
+                plan.record(span)
+            if (result := plan.run_inline(budget)) is None:
+                calls.append(partial(self._execution.offloader.run, plan))
+            else:
+                parts.append(result)
+        if growing or not by_node:
+            builds = () if read.vector is None else self._interims.start(growing, read.vector)
+            if calls or builds:
+                # Last, so that the query nodes work while the growing rows are searched here.
+                calls.append(snapshot.caller.before(partial(self._read_growing, snapshot, growing, builds)))
+            elif (result := (plan := self._plan_growing(snapshot, growing)).run_inline(budget)) is None:
+                calls.append(partial(self._execution.offloader.run, plan))
+            else:
+                parts.append(result)
+        return parts, calls
+
+    def _plan_growing(self, snapshot: _Snapshot, readers: Sequence[GrowingReader]) -> ReadPlan[Any]:
+        plan = self._execution.plan(readers, snapshot.read, snapshot.schema, snapshot.filter, snapshot.visibility)
+        if (span := new_stage("growing", segments=len(readers))) is not None:
+            plan.record(span)
+        return plan
+
+    async def _read_growing(self, snapshot: _Snapshot, readers: Sequence[GrowingReader], builds: Sequence[Job]) -> Any:
+        for build in builds:
+            with stage("interim_index"):
+                await build.wait()
+        plan = self._plan_growing(snapshot, readers)
+        return plan.run_inline(snapshot.budget) or await self._execution.offloader.run(plan)
+
+    async def _call_query_node(self, snapshot: _Snapshot, node_id: int, request: SegmentRead) -> Hits | QueryResult:
         """Call a query node.
 
         Raises SegmentNotFoundError if another node should be tried, or DeletesBehindError if this one should be
         retried.
         """
+        shard, view, visibility = snapshot.shard, snapshot.view, snapshot.visibility
+        read = msgspec.structs.replace(
+            request.read,
+            at_timestamp=visibility.timestamp,
+            partition_ids=visibility.partition_ids,
+            dropped_partition_ids=visibility.dropped_partitions,
+        )
+        request = msgspec.structs.replace(request, read=read)
         try:
             node = self._node(node_id)
-            await self._send_deletes(view, node_id, unsent)
+            await self._send_deletes(view, node_id, snapshot.unsent.pop(node_id, None))
             try:
                 with stage("call") as span:
                     if span is None:
-                        return await sealed(node, request)
-                    found = await sealed(node, segment_read(request, profiled=True))
+                        return await snapshot.caller.read(node, request)
+                    found = await snapshot.caller.read(node, segment_read(request, profiled=True))
                     span.attach(found.profile, f"query node {node_id}")
                     return found
             except DeletesBehindError:
@@ -319,26 +350,18 @@ class Delegator:
             self._suspect[node_id] = self._clock.monotonic_s() + SUSPECT_S
             raise SegmentNotFoundError(f"at node {node_id}", prefix=error.message) from error
 
-    def _segments_by_node(
-        self, view: View, visibility: Visibility, filter_: Filter | None
-    ) -> dict[int, tuple[int, ...]]:
-        """Choose a node for each segment, rotating over replicas and avoiding nodes that failed recently.
-
-        Segments with no visible row that could match the filter are pruned.
-        """
-        by_node: dict[int, list[int]] = {}
+    def _choose_nodes(self, routes: Sequence[Route]) -> ByNode:
+        """Choose a node for each segment, rotating over replicas and avoiding nodes that failed recently."""
+        by_node: dict[int, tuple[int, ...]] = {}
         self._round_robin += 1
-        now_s = self._clock.monotonic_s() if self._suspect else 0.0
-        needed = view.ranges.needed(filter_)
-        _RULED_OUT.inc(len(view.manifest.segments) - len(needed))
-        for entry in needed:
-            if not is_seen(entry, visibility):
-                continue
-            nodes: Sequence[int] = view.locations[entry.segment_id]
-            if len(nodes) > 1:
-                nodes = [one for one in nodes if one in self._nodes and self._suspect.get(one, 0.0) <= now_s] or nodes
-            by_node.setdefault(nodes[self._round_robin % len(nodes)], []).append(entry.segment_id)
-        return {node_id: tuple(ids) for node_id, ids in by_node.items()}
+        for node_ids, segment_ids in routes:
+            node_id = node_ids[0]
+            if len(node_ids) > 1:
+                now_s = self._clock.monotonic_s()
+                healthy = [one for one in node_ids if one in self._nodes and self._suspect.get(one, 0.0) <= now_s]
+                node_id = (healthy or node_ids)[self._round_robin % len(healthy or node_ids)]
+            by_node[node_id] = by_node.get(node_id, ()) + segment_ids
+        return by_node
 
     def _node(self, node_id: int) -> Query:
         node = self._nodes.get(node_id)
@@ -380,20 +403,26 @@ class Delegator:
         except (StorageError, ObjectNotFoundError) as error:
             raise SegmentNotFoundError(f"at node {node_id}", prefix=error.message) from error
 
-    # --- growing segments -------------------------------------------------------------------------------------------
-    async def _search_growing(
-        self, schema: CollectionSchema, readers: list[GrowingReader], read: ShardRead, visibility: Visibility
-    ) -> Hits:
-        assert read.vector is not None
-        with stage("growing", segments=len(readers)):
-            await self._interims.consider(readers, read.vector)
-            return await self._execution.search(readers, read, schema, visibility)
 
-    async def _query_growing(
-        self, schema: CollectionSchema, readers: list[GrowingReader], read: ShardRead, visibility: Visibility
-    ) -> QueryResult:
-        with stage("growing", segments=len(readers)):
-            return await self._execution.query(readers, read, schema, visibility)
+class _Snapshot(msgspec.Struct, frozen=True):
+    """What all parts of one read share. Sealed segments need the deletes up to `through`, of which each node lacks
+    `unsent`."""
+
+    shard: Shard
+    view: View
+    schema: CollectionSchema
+    read: ShardRead
+    filter: Filter
+    visibility: Visibility
+    through: Position
+    unsent: dict[int, _UnsentDeletes | None]
+    caller: QueryNodeCaller
+    budget: LoopBudget
+
+
+async def _await_all(calls: Sequence[_Call], caller: QueryNodeCaller) -> list[Any]:
+    caller.start_waiting()
+    return [await calls[0]()] if len(calls) == 1 else list(await asyncio.gather(*[call() for call in calls]))
 
 
 class _UnsentDeletes(NamedTuple):
@@ -417,19 +446,9 @@ def _concatenate_deletes(unsent: _UnsentDeletes) -> DeleteRange:
     )
 
 
-def count_segments(searched: int, ruled_out: int) -> None:
-    """Record a read's searched and pruned segments in the metrics."""
-    _SEARCHED.inc(searched)
-    if ruled_out:
-        _RULED_OUT.inc(ruled_out)
-
-
-def is_seen(entry: SegmentEntry, visibility: Visibility) -> bool:
-    """Return whether any row of the segment may be visible to the read."""
-    partition_id, chosen = entry.partition_id, visibility.partition_ids
-    if partition_id in visibility.dropped_partitions or (chosen is not None and partition_id not in chosen):
-        return False
-    return entry.timestamp_min <= visibility.timestamp and entry.timestamp_max >= visibility.expire_before
+def count_reads() -> tuple[int, int]:
+    """Return how many reads of a shard this process has run inline, and how many it has awaited."""
+    return int(_INLINE.value), int(_AWAITED.value)
 
 
 def _are_whole(view: View, by_node: Mapping[int, Sequence[int]]) -> bool:
@@ -438,28 +457,17 @@ def _are_whole(view: View, by_node: Mapping[int, Sequence[int]]) -> bool:
 
 
 def _check_readable(view: View, read: ShardRead) -> None:
-    if read.at_timestamp and read.at_timestamp < view.manifest.readable_from:
+    if read.at_timestamp < view.manifest.readable_from:
         raise ReadTimeoutError(f"timestamp {read.at_timestamp} is older than what is kept")
-    if read.at_timestamp and 0 < read.living_at_us < view.manifest.expired_us:
+    if 0 < read.living_at_us < view.manifest.expired_us:
         raise ReadTimeoutError(
             "rows that were visible when this read began have since expired (TTL) and their data was purged: "
             "begin again"
         )
 
 
-def _check_parameters(view: View, read: ShardRead, visibility: Visibility) -> None:
+def _check_parameters(view: View, vector: VectorQuery, visibility: Visibility) -> None:
     """Reject invalid index parameters only if a visible segment has that index, as Milvus does."""
-    if read.vector is None or not read.vector.refusal:
-        return
     seen = (entry for entry in view.manifest.segments if is_seen(entry, visibility))
-    if any(index.field_id == read.vector.field_id for entry in seen for index in entry.indexes):
-        raise SearchParameterError(read.vector.refusal)
-
-
-def visibility_of(shard: Shard, view: View, read: ShardRead, timestamp: int) -> Visibility:
-    """Return the read's visibility at `timestamp`, restricted to the loaded partitions."""
-    partition_ids = read.partition_ids
-    if view.partition_ids is not None:
-        loaded = set(view.partition_ids)
-        partition_ids = tuple(loaded if partition_ids is None else loaded.intersection(partition_ids))
-    return Visibility(timestamp, partition_ids, tuple(sorted(shard.dropped_partitions)), read.expire_before)
+    if any(index.field_id == vector.field_id for entry in seen for index in entry.indexes):
+        raise SearchParameterError(vector.refusal)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
+from typing import Any
 
 import msgspec
 
@@ -10,8 +12,9 @@ from elanus.base.errors import (
     QuarantinedError,
 )
 from elanus.base.process.memory_budget import Consumer
+from elanus.base.runtime.offload import LoopBudget
 from elanus.base.telemetry.events import Events
-from elanus.base.telemetry.profile import Span, record_apart
+from elanus.base.telemetry.profile import record_apart
 from elanus.meta.catalog import fetch
 from elanus.meta.records import (
     Collection,
@@ -24,8 +27,6 @@ from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
 from elanus.model.wal_records import DdlOperation, ShardChange
 from elanus.nodes.cluster.term_fence import HighestTerm
-from elanus.nodes.prepared_search.contract import PreparedShardRead
-from elanus.nodes.prepared_search.shard import Searchers, prepare_shard_read
 from elanus.nodes.protocols.contracts import (
     Coordinator,
     FlushReply,
@@ -49,7 +50,7 @@ from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.ownership import ChannelOwnership, ChannelServices
-from elanus.nodes.streaming.query_batching import BatchingCaller, QueryNodeCaller
+from elanus.nodes.streaming.query_batching import UNBATCHED, BatchingCaller, QueryNodeCaller, ShardSequence
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.term_check import TermCheck
@@ -209,37 +210,31 @@ class StreamingNode:
                 shard.adopt_schema(stored.record.schema)
 
     async def search(self, read: ShardRead) -> Hits:
-        if read.profiled:
-            return await with_profile(self._profile(read), self.search(shard_read(read, profiled=False)))
-        await self._prepare_shard(read.vchannel, read.schema_version)
-        return await self._channels.of_shard(read.vchannel).delegator.search(read)
-
-    def repeat(self, read: ShardRead) -> PreparedShardRead | None:
-        """Prepare a read of a shard (`prepared_search.contract`)."""
-        return prepare_shard_read(Searchers(self._channels, self._nodes, self._execution, self._interims), read)
+        hits: Hits = await self._read(read, UNBATCHED)
+        return hits
 
     async def query(self, read: ShardRead) -> QueryResult:
-        if read.profiled:
-            return await with_profile(self._profile(read), self.query(shard_read(read, profiled=False)))
-        await self._prepare_shard(read.vchannel, read.schema_version)
-        return await self._channels.of_shard(read.vchannel).delegator.query(read)
+        result: QueryResult = await self._read(read, UNBATCHED)
+        return result
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
+        budget = LoopBudget(self._execution.inline_us_max)
+        if all(hasattr(node, "plan_read") for node in self._nodes.values()):
+            return await ShardSequence(reads.each, partial(self._read, budget=budget)).run()
         caller = BatchingCaller(self._storage.runtime.clock)
         return await gather_outcomes(self._read(one, caller) for one in reads.each)
 
-    def _profile(self, read: ShardRead) -> Span:
-        now_s = self._storage.runtime.clock.monotonic_s
-        return record_apart("shard", now_s, f"streaming node {self.node_id}", shard=read.vchannel)
-
-    async def _read(self, read: ShardRead, caller: QueryNodeCaller) -> Hits | QueryResult:
+    async def _read(self, read: ShardRead, caller: QueryNodeCaller, budget: LoopBudget | None = None) -> Any:
         if read.profiled:
-            return await with_profile(self._profile(read), self._read(shard_read(read, profiled=False), caller))
-        await self._prepare_shard(read.vchannel, read.schema_version)
-        delegator = self._channels.of_shard(read.vchannel).delegator
-        if read.vector is None:
-            return await delegator.query(read, caller)
-        return await delegator.search(read, caller)
+            now_s = self._storage.runtime.clock.monotonic_s
+            span = record_apart("shard", now_s, f"streaming node {self.node_id}", shard=read.vchannel)
+            return await with_profile(span, self._read(shard_read(read, profiled=False), caller, budget))
+        owned = self._channels.of_shard(read.vchannel)
+        shard = owned.channel.shards.get(read.vchannel)
+        if owned.channel.deferred or shard is None or read.schema_version > shard.schema.version:
+            await self._prepare_shard(read.vchannel, read.schema_version)
+            owned = self._channels.of_shard(read.vchannel)
+        return await owned.delegator.read(read, caller, budget)
 
     async def set_target(self, target: ShardTarget) -> None:
         await self._ownership.recover(target.manifest.vchannel)

@@ -19,11 +19,12 @@ from __future__ import annotations
 import asyncio
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
 from elanus.base.errors import InvariantError, QuarantinedError, UnavailableError, check
+from elanus.base.lru import LruCache
 from elanus.model.channel import Position
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, ChannelNotAvailableError, SchemaChangedError
@@ -39,6 +40,7 @@ from elanus.segment.deletes import DeleteLog, Deletes
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.reader import backfill_column
 
+PLANS_PER_VIEW_MAX: Final = 64
 SCHEMA_STEPS_MAX: Final = 8
 """Schema changes to remember. A proxy with an even older schema must refetch it from the coordinator."""
 
@@ -74,7 +76,8 @@ class View:
     """The segments that serve a read; `with view:` pins it.
 
     `locations`: the nodes that hold each segment. `partition_ids` is None if all are loaded. `ranges` and `regions` are
-    the pruning statistics of the manifest's segments.
+    the pruning statistics of the manifest's segments. `plans` caches the plans of reads (`shard_plan`), and `is_spread`
+    says that the segments are not all on the same nodes.
     """
 
     manifest: Manifest
@@ -84,10 +87,13 @@ class View:
     pins: list[int] = field(default_factory=lambda: [0])
     ranges: SegmentRanges = field(init=False)
     regions: SegmentRegions = field(init=False)
+    is_spread: bool = field(init=False)
+    plans: LruCache[object, Any] = field(init=False, default_factory=lambda: LruCache(PLANS_PER_VIEW_MAX))
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "ranges", SegmentRanges(self.manifest.segments))
         object.__setattr__(self, "regions", SegmentRegions(self.manifest.segments))
+        object.__setattr__(self, "is_spread", len(set(self.locations.values())) > 1)
 
     @property
     def is_pinned(self) -> bool:

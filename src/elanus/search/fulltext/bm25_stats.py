@@ -12,6 +12,7 @@ term counts.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -19,38 +20,25 @@ import numpy as np
 
 from elanus.base.chunked_numpy import distinct
 from elanus.base.errors import check
-from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import INLINE_US_MAX, run_or_offload
 from elanus.index.columns.sparse import PADDING, Dimensions, SparseVectors
 from elanus.index.contract import RowMask
 from elanus.index.inverted_index.bm25 import MEAN_LENGTH, term_weights
 from elanus.index.inverted_index.term_statistics import statistics_cost_us, term_statistics
 from elanus.model.reads import Corpus, QueryResult, ShardRead, TermStatistics, TermStatisticsRequest, VectorQuery
 from elanus.model.types import ConsistencyLevel, Metric
+from elanus.search.plan.drivers import Step
 from elanus.segment.reader import SegmentReader
 
 COUNTING_US: Final = 15.0
 """Cost per segment whose statistics are already available."""
 
 
-def count_terms_inline(
-    readers: Sequence[SegmentReader], request: TermStatisticsRequest, masks: Sequence[RowMask | None]
-) -> Sequence[TermStatistics] | None:
-    """Return each segment's statistics over its masked rows, or None if that is too slow for the event loop."""
-    columns = [(one.index(request.field_id), _texts_of(one, request.field_id)) for one in readers]
-    costs = (COUNTING_US + statistics_cost_us(*one, mask) for one, mask in zip(columns, masks, strict=True))
-    if sum(costs) > INLINE_US_MAX:
-        return None
-    return [term_statistics(*one, request.terms, mask) for one, mask in zip(columns, masks, strict=True)]
-
-
-async def count_segment_terms(
-    compute: Compute, reader: SegmentReader, request: TermStatisticsRequest, mask: RowMask | None
-) -> TermStatistics:
-    """Return one segment's statistics over its masked rows."""
+def plan_term_count(reader: SegmentReader, request: TermStatisticsRequest, mask: RowMask | None) -> Step:
+    """Return the step that counts one segment's statistics over its masked rows."""
     texts, index = _texts_of(reader, request.field_id), reader.index(request.field_id)
-    cost_us = statistics_cost_us(index, texts, mask)
-    return await run_or_offload(compute, cost_us, term_statistics, index, texts, request.terms, mask)
+    return COUNTING_US + statistics_cost_us(index, texts, mask), partial(
+        term_statistics, index, texts, request.terms, mask
+    )
 
 
 def _texts_of(reader: SegmentReader, field_id: int) -> SparseVectors:

@@ -16,21 +16,21 @@ at which point every query is done.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
 
-from elanus.base.runtime.interfaces import Compute
-from elanus.base.runtime.offload import HIT_US, run_or_offload
+from elanus.base.runtime.offload import HIT_US
 from elanus.index.contract import BestRows, Bools, Floats, RowMask
 from elanus.model.columns import Column, Rows
-from elanus.model.reads import Grouping, Hits, ShardRead, VectorQuery
+from elanus.model.reads import Grouping, Hits, VectorQuery
 from elanus.search.grouping.keys import cached_groups, group_values, row_groups, row_groups_us
 from elanus.search.grouping.reduce import Codes, group_codes, grouped_rows
 from elanus.search.merging.reduce import best_rows, key_ranks
+from elanus.search.plan.drivers import Steps
 from elanus.segment.reader import SegmentReader
 
 GROWTH: Final = 4
@@ -44,7 +44,7 @@ BATCHES_MAX: Final = 16
 DEEP_SHARE: Final = 16
 """A round is close to ranking every row once it fetches one row in this many."""
 
-Search: TypeAlias = Callable[[Rows, int, RowMask | None], Awaitable[BestRows]]
+Search: TypeAlias = Callable[[Rows, int, RowMask | None], Steps[BestRows]]
 """Finds the k nearest rows for the queries with the given indexes, within a mask (None: all eligible rows)."""
 
 
@@ -101,10 +101,9 @@ class GroupedSearch:
     mask: RowMask | None
     larger_is_better: bool
     nearest: Search
-    compute: Compute
 
-    async def run(self, read: ShardRead) -> Hits:
-        """Return the best groups of each query."""
+    def steps(self, field_ids: Sequence[int], timestamp: int) -> Steps[Hits]:
+        """Return the best groups of each query, with these fields, as read at `timestamp`."""
         first_k = max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * self.vector.k * self.grouping.size)
         shares = [_QueryBatch(np.arange(len(self.vector.queries)), first_k, np.empty(0, np.int64), _NOTHING)]
         ended: list[_Candidates] = []
@@ -112,21 +111,22 @@ class GroupedSearch:
             share = shares.pop()
             rest = self.mask
             if len(share.left_out):
-                rest = await run_or_offload(self.compute, self._rows_us, self._rest, share.left_out)
+                rest = yield self._rows_us, partial(self._rest, share.left_out)
             row_count = self.reader.row_count if rest is None else rest.count
             k = min(share.k, row_count)
             step = max(1, ENTRIES_MAX // max(k, 1))
             for start in range(0, len(share.queries), step):
                 request = share._replace(queries=share.queries[start : start + step], k=k)
-                found = await self.nearest(request.queries, k, rest) if k else None
+                found = (yield from self.nearest(request.queries, k, rest)) if k else None
                 cost_us = HIT_US * k * len(request.queries)
-                chosen, left = await run_or_offload(self.compute, cost_us, self._choose, request, found, k == row_count)
+                chosen, left = yield cost_us, partial(self._choose, request, found, k == row_count)
                 ended.append(chosen)
                 if left is not None:
                     cost_us += self._rows_us
-                    shares += await run_or_offload(self.compute, cost_us, self._next_batches, request, left)
+                    shares += yield cost_us, partial(self._next_batches, request, left)
         seen = _concatenate(ended)
-        return await run_or_offload(self.compute, HIT_US * len(seen.rows), self._as_hits, read, seen)
+        hits: Hits = yield HIT_US * len(seen.rows), partial(self._as_hits, field_ids, timestamp, seen)
+        return hits
 
     def _choose(
         self, share: _QueryBatch, nearest: BestRows | None, is_last: bool
@@ -230,10 +230,10 @@ class GroupedSearch:
         keep = keep if repeated is None else keep | repeated
         return RowMask.of(keep if self.mask is None else keep & self.mask.keep)
 
-    def _as_hits(self, read: ShardRead, seen: _Candidates) -> Hits:
+    def _as_hits(self, field_ids: Sequence[int], timestamp: int, seen: _Candidates) -> Hits:
         order = np.argsort(seen.queries, kind="stable")
         rows = seen.rows[order]
-        fields = {field_id: self.reader.column(field_id).take(rows) for field_id in read.output_field_ids}
+        fields = {field_id: self.reader.column(field_id).take(rows) for field_id in field_ids}
         is_output = self.grouping.field_id in fields and not self.grouping.path and not self.grouping.further_field_ids
         return Hits(
             counts=np.bincount(seen.queries, minlength=len(self.vector.queries)).astype(np.int64),
@@ -241,7 +241,7 @@ class GroupedSearch:
             scores=seen.scores[order],
             fields=fields,
             groups=fields[self.grouping.field_id] if is_output else group_values(self.reader, self.grouping, rows),
-            read_timestamp=read.at_timestamp,
+            read_timestamp=timestamp,
             searched_row_count=self.reader.row_count,
         )
 

@@ -13,6 +13,8 @@ from elanus.search.merging.reduce import key_ranks, merge_found, taken_rows
 
 def merge_query_results(parts: Sequence[QueryResult], read: ShardRead) -> QueryResult:
     """Merge one or more results into at most `read.limit` rows (or all groups), keeping each key's newest row."""
+    if read.count_only:
+        return QueryResult(row_count=sum([part.row_count for part in parts]), read_timestamp=parts[0].read_timestamp)
     if read.terms is not None:
         return merged_terms(parts, read.terms)
     if read.aggregation is not None:

@@ -7,7 +7,7 @@ element, the one with the best score is kept. Of rows with the same key, the new
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import gt, lt
+from operator import attrgetter, gt, lt
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +21,9 @@ from elanus.model.reads import Hits, QueryResult
 
 SMALL_HIT_COUNT: Final = 200
 """Up to this many keys, a Python set finds duplicates faster than NumPy."""
+_READ_TIMESTAMP: Final = attrgetter("read_timestamp")
+_READ_POSITION: Final = attrgetter("read_position")
+_SEARCHED_ROW_COUNT: Final = attrgetter("searched_row_count")
 
 
 def merging_us(parts: Sequence[Hits] | Sequence[QueryResult]) -> float:
@@ -28,7 +31,9 @@ def merging_us(parts: Sequence[Hits] | Sequence[QueryResult]) -> float:
     cost_us = 0.0
     for part in parts:
         count = len(part.scores) if isinstance(part, Hits) else part.row_count
-        cost_us += HIT_US * count + BYTE_US * part.nbytes
+        cost_us += HIT_US * count
+        if count > 1 and (count > SMALL_HIT_COUNT or part.fields):  # Sizing one row costs more than copying it.
+            cost_us += BYTE_US * part.nbytes
     return cost_us
 
 
@@ -48,8 +53,7 @@ def merge_hits(parts: Sequence[Hits], query_count: int, limit: int, larger_is_be
     """Merge one or more partial results into the top `limit` hits per query, with each key once."""
     if len(parts) == 1 and query_count == 1 and _is_merged(parts[0], larger_is_better):
         return _first_hits(parts[0], limit)
-    read_timestamp = max(part.read_timestamp for part in parts)
-    searched_row_count = sum(part.searched_row_count for part in parts)
+    read_timestamp, searched_row_count = max(map(_READ_TIMESTAMP, parts)), sum(map(_SEARCHED_ROW_COUNT, parts))
     parts = [part for part in parts if len(part.scores)] or list(parts[:1])
     scores = np.concatenate([part.scores for part in parts])
     keys = concatenate([part.keys for part in parts])
@@ -147,9 +151,10 @@ def position_in_run(sorted_values: npt.NDArray[Any]) -> Rows:
 
 def merge_found(parts: Sequence[QueryResult], limit: int) -> QueryResult:
     """Merge partial query results in key order, keeping each key's newest row and at most `limit` (-1: all)."""
-    read_timestamp = max(part.read_timestamp for part in parts)
-    read_position = max(part.read_position for part in parts)
+    read_timestamp, read_position = max(map(_READ_TIMESTAMP, parts)), max(map(_READ_POSITION, parts))
     parts = [part for part in parts if part.row_count] or list(parts[:1])
+    if len(parts) == 1 and parts[0].row_count == 1 and limit:
+        return msgspec.structs.replace(parts[0], read_timestamp=read_timestamp, read_position=read_position)
     keys = concatenate([_keys_of(part) for part in parts])
     timestamps = np.concatenate([_timestamps_of(part) for part in parts])
     selected = newest_rows(key_ranks(keys.values), timestamps, limit)

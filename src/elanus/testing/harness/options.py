@@ -15,6 +15,7 @@ from elanus.app.config.settings import CompactionSettings, LogSettings, SegmentS
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import StorageError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.query.node import QueryNode
@@ -37,6 +38,7 @@ class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
     retention_ms: int = 300_000
     compacts: bool = True
     eager_shards_max: int = 32
+    inline_us_max: float = INLINE_US_MAX
 
     def settings(self) -> Settings:
         """Return the `Settings` used to create the roles."""

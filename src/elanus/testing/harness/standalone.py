@@ -216,6 +216,7 @@ class World:
             Events(runtime.clock.now_ms, level=Level.ERROR, sink=discard),
             self.options.settings(),
             partial(runtime.files.free_bytes, directory),
+            inline_us_max=self.options.inline_us_max,
         )
 
     async def stop(self) -> None:

@@ -119,7 +119,15 @@ class Cluster:
         newest = NEWEST_VERSION + self._releases[host.name]
         protocol = ClusterProtocol(newest - 1, newest)
         context = ProcessContext(
-            runtime, meta, objects, log, events, self._settings, lambda: 1 << 40, protocol=protocol
+            runtime,
+            meta,
+            objects,
+            log,
+            events,
+            self._settings,
+            lambda: 1 << 40,
+            protocol=protocol,
+            inline_us_max=self.plan.inline_us_max,
         )
         transport = SimTransport(self.network, host)
         try:

@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.testing.sim.faults import BROKER, CONTAINED, DISK, META, NETWORK, OBJECTS, PROCESS, Fault, draw
 from elanus.testing.sim.workload import Load
 
@@ -65,6 +66,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     `log_on_broker` puts a cluster's log on a message broker instead of the object store. `mirrors` is the number of
     read workers of a standalone server. `installs` changes the release of a cluster's hosts.
     `on_windows` gives a standalone server's disk the rules of Windows. `eager_shards_max` is the `log` setting.
+    `inline_us_max` is a read's budget on the event loop.
     """
 
     seed: int
@@ -83,12 +85,15 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     on_windows: bool = False
     installs: tuple[Install, ...] = ()
     eager_shards_max: int = 32
+    inline_us_max: float = INLINE_US_MAX
 
 
 INDEXED_EVERY: Final = 8
 """One in this many seeds indexes its segments, which costs a few milliseconds per index."""
 DEFERRED_EVERY: Final = 5
 """One in this many seeds opens channels before their shards are recovered."""
+OFFLOADED_EVERY: Final = 7
+"""One in this many seeds lets a read take only a step or two inline, so that threads take over in the middle."""
 _CHEAP: Final = ("", "upsert", "patch", "delete", "insert", "query")
 _COSTLY: Final = ("flush", "compact", "balance")
 """Operations that each cause dozens of messages in a cluster."""
@@ -243,6 +248,8 @@ def plan_of(seed: int, shape: str) -> Plan:
     plan = SHAPES[shape].draw(seed)
     if seed % DEFERRED_EVERY == 0:
         plan = msgspec.structs.replace(plan, eager_shards_max=0)
+    if seed % OFFLOADED_EVERY == 0:
+        plan = msgspec.structs.replace(plan, inline_us_max=25.0)
     return plan if seed % INDEXED_EVERY else indexed(plan)
 
 

@@ -31,6 +31,8 @@ class Tally:
     failures: list[tuple[int, str]] = field(default_factory=list)
     lacked: Counter[str] = field(default_factory=Counter)
     """The reasons why runs did not count."""
+    inline_reads: int = 0
+    awaited_reads: int = 0
 
     def add(self, outcome: Outcome, cpu_s: float) -> None:
         """Add one run."""
@@ -42,6 +44,8 @@ class Tally:
         self.virtual_s += outcome.virtual_s
         self.exits += outcome.exits
         self.moves += outcome.moves
+        self.inline_reads += outcome.inline_reads
+        self.awaited_reads += outcome.awaited_reads
         self.calls += outcome.score.calls
         self.acknowledged += outcome.score.acknowledged
         self.unknown += outcome.score.unknown
@@ -80,6 +84,7 @@ class Tally:
             f"{calls / minutes:.0f} operations, {strikes / minutes:.0f} faults per CPU-minute",
             f"{calls} operations: {sum(self.acknowledged.values())} acknowledged, {self.refused} refused, "
             f"{self.unknown} unknown; {self.moves} channels moved, {self.exits} processes ended themselves",
+            f"{self.inline_reads} of {self.inline_reads + self.awaited_reads} shard reads ran inline",
             "acknowledged: " + ", ".join(f"{kind} {count}" for kind, count in sorted(self.acknowledged.items())),
             "not counted for want of: "
             + (", ".join(f"{why} {count}" for why, count in self.lacked.items()) or "nothing"),

@@ -29,7 +29,7 @@ from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
 from elanus.nodes.protocols.contracts import Frontend
-from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S
+from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S, count_reads
 from elanus.testing.client import Client
 from elanus.testing.fakes.virtual_time import Deadlock
 from elanus.testing.history import GuaranteeViolation
@@ -65,6 +65,8 @@ class Outcome:
     trace: Trace | None = None
     exits: int = 0
     moves: int = 0
+    inline_reads: int = 0
+    awaited_reads: int = 0
 
     @property
     def digest(self) -> str:
@@ -344,7 +346,7 @@ def play_steps(plan: Plan, steps: Steps, make: MakeShape | None = None, lasts_s_
     loop.set_exception_handler(on_error)
 
     async def main() -> None:
-        run = Run(plan, make)
+        run, (inline, awaited) = Run(plan, make), count_reads()
         outcome.trace, outcome.score, outcome.struck = run.trace, run.score, run.trace.struck
         try:
             async with asyncio.timeout(lasts_s_max):
@@ -354,6 +356,7 @@ def play_steps(plan: Plan, steps: Steps, make: MakeShape | None = None, lasts_s_
             await run.diagnose()
         finally:
             outcome.exits, outcome.moves = run.shape.exits, run.shape.moves
+            outcome.inline_reads, outcome.awaited_reads = count_reads()[0] - inline, count_reads()[1] - awaited
             for host in run.shape.hosts.values():
                 host.end()
 

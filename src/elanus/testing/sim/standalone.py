@@ -81,6 +81,7 @@ class Standalone:
         self._options = Options(
             pchannel_count=plan.pchannel_count,
             eager_shards_max=plan.eager_shards_max,
+            inline_us_max=plan.inline_us_max,
             growing_bytes_max=plan.growing_bytes_max,
             growing_idle_s=plan.growing_idle_s,
             log_file_bytes_max=4096,

@@ -2,8 +2,8 @@
 
 A request's *shape* is all of it except what clients vary from call to call: the filter text, the guarantee timestamp,
 a search's query vector and a query's template values. Protobuf takes those out, and the remaining bytes are the cache
-key. Requests of one shape share all other values, which must therefore not be modified, and carry the same `pattern`,
-under which the proxy caches their plan. A search with several vectors, with texts or by primary keys has no pattern.
+key. Requests of one shape share all other values, which must therefore not be modified. A search with several vectors,
+with texts or by primary keys is not cached.
 
 Most searches differ from a recent one in the vector alone. Comparing the bytes around it spares them protobuf too.
 """
@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import count
 from typing import Any, Final
 
 import numpy as np
@@ -31,7 +30,6 @@ SPLIT_BYTES_MAX: Final = 64 * 1024
 """A larger request is decoded at once, since parsing it twice would cost more than the cache saves."""
 _PLACEHOLDER, _VALUE = 1, 3
 """The protobuf field numbers on the path from a placeholder group to its vector."""
-_PATTERNS: Final = count(1)
 _RECENT: Final[dict[tuple[int, str], tuple[bytes, bytes, SearchRequest]]] = {}
 """The last search of each size and database: its bytes before and after the vector, and its request without it."""
 
@@ -70,7 +68,7 @@ def _search_by_shape(data: bytes, database: str) -> SearchRequest:
         is_dense = request.ids is None and request.queries.dtype != object and len(request.queries) == 1
         if is_dense and (start := _vector_start(group)):
             no_queries = np.empty((0, 0), request.queries.dtype)
-            shape.request = replace(request, queries=no_queries, filter="", pattern=next(_PATTERNS))
+            shape.request = replace(request, queries=no_queries, filter="")
             shape.head = group[:start]
         return request
     vector = np.frombuffer(group[len(shape.head) :], known.queries.dtype)
@@ -100,10 +98,10 @@ def query(data: bytes, database: str) -> QueryRequest:
     known: QueryRequest | None = shape.request
     if known is None:
         request = decode_data.query(data, database)
-        shape.request = replace(request, filter="", templates={}, pattern=next(_PATTERNS))
+        shape.request = replace(request, filter="", templates={})
         return request
     if has_templates:
-        return replace(decode_data.query(data, database), pattern=known.pattern)
+        return decode_data.query(data, database)
     consistency = Consistency(known.consistency.level, guarantee, known.consistency.use_default)
     return replace(known, filter=text, consistency=consistency)
 

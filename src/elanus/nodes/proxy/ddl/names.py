@@ -22,6 +22,8 @@ _FIRST_OF_PARTITION: Final = re.compile(r"[A-Za-z0-9_]")
 
 def collection_name_fault(name: str) -> str:
     """Return why the name is invalid. Empty for 1..255 letters, digits and underscores not starting with a digit."""
+    if name.isidentifier() and name.isascii() and len(name) <= NAME_LENGTH_MAX:
+        return ""
     if not name:
         return "collection name should not be empty"
     fault = name_fault("collection", name)

@@ -26,6 +26,9 @@ class Freshness(NamedTuple):
     at_timestamp: int = 0
 
 
+_UNTIMED: Final = {level: Freshness(level) for level in ConsistencyLevel}
+
+
 def freshness(sent: Consistency, entry: CollectionEntry, *, is_iterator: bool = False) -> Freshness:
     """Return the consistency requirement to send to the shards."""
     literal = sent.guarantee_timestamp if sent.guarantee_timestamp >= _LITERAL_MIN else 0
@@ -35,5 +38,5 @@ def freshness(sent: Consistency, entry: CollectionEntry, *, is_iterator: bool = 
     if level is ConsistencyLevel.STRONG and not sent.use_default and sent.guarantee_timestamp > 0:
         level = _SIGNS.get(sent.guarantee_timestamp, ConsistencyLevel.CUSTOMIZED)
     if level not in (ConsistencyLevel.SESSION, ConsistencyLevel.CUSTOMIZED):
-        return Freshness(level)
+        return _UNTIMED[level]
     return Freshness(level, max(literal, entry.view.description.updated_timestamp) if literal else 0)

@@ -1,11 +1,11 @@
-"""Chooses the reader for a search or query: prepared, paged, faceted, hybrid or plain."""
+"""Chooses the reader for a search or query: paged, faceted, hybrid or plain."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
+from typing import Final
 
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.telemetry.profile import is_recording
 from elanus.model.requests import (
     HybridSearchRequest,
     QueryReply,
@@ -13,8 +13,6 @@ from elanus.model.requests import (
     SearchReply,
     SearchRequest,
 )
-from elanus.nodes.prepared_search.collection import PreparedReads
-from elanus.nodes.protocols.contracts import Streaming
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.ddl.names import (
     check_collection,
@@ -28,42 +26,37 @@ from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.search_iterator import IteratorReader, is_page_request
 from elanus.nodes.proxy.shard_router import ShardRouter
 
+ITERATOR_KEYS: Final = frozenset(("iterator", "search_iter_v2"))
+
 
 class ReadDispatcher:
-    """The entry point of all reads. A profiled one is never prepared, because only the general path records stages."""
+    """The entry point of all reads."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        reader: Reader,
-        cache: CollectionCache,
-        routes: ShardRouter,
-        nodes: Mapping[int, Streaming],
-    ) -> None:
+    def __init__(self, runtime: Runtime, reader: Reader, cache: CollectionCache, routes: ShardRouter) -> None:
         self._runtime = runtime
         self._reader = reader
         self._cache = cache
-        self._prepared = PreparedReads(cache, reader, nodes)
         self._hybrid = HybridReader(reader, routes)
         self._facets = FacetReader(reader, routes)
         self._pages = IteratorReader(runtime, reader, routes)
         self._range_pages = LegacyIteratorReader(reader, routes)
 
     async def search(self, request: SearchRequest) -> SearchReply:
-        reply = await self._prepared.search(request) if request.pattern and not is_recording() else None
-        if reply is not None:
-            return reply
         check_known_name(request)
-        return await self._search_and_highlight(request, self._search)
+        search: Callable[[SearchRequest], Awaitable[SearchReply]] = self._reader.search
+        if request.aggregation:
+            search = self._facets.search
+        elif not ITERATOR_KEYS.isdisjoint(request.params):
+            search = self._iterate
+        if request.highlighter is None:
+            return await search(request)
+        return await self._search_and_highlight(request, search)
 
     async def hybrid_search(self, request: HybridSearchRequest) -> SearchReply:
         check_known_name(request)
         return await self._search_and_highlight(request, self._hybrid.search)
 
     async def query(self, request: QueryRequest) -> QueryReply:
-        reply = await self._prepared.query(request) if request.pattern and not is_recording() else None
-        if reply is not None:
-            return reply
         check_collection(request)
         return await self._reader.query(request)
 
@@ -76,9 +69,7 @@ class ReadDispatcher:
         schema = (await self._cache.get(request)).schema
         return await search_highlighted(self._runtime.compute, schema, request, search)
 
-    async def _search(self, request: SearchRequest) -> SearchReply:
-        if request.aggregation:
-            return await self._facets.search(request)
+    async def _iterate(self, request: SearchRequest) -> SearchReply:
         if is_page_request(request):
             return await self._pages.search(request)
         if is_range_page_request(request):

@@ -7,11 +7,11 @@ it skip the other partitions.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from typing import Any
 
 from elanus.base.chunked_numpy import distinct
+from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Compute
 from elanus.expr.binding.bound_tree import Always, Filter
 from elanus.expr.errors import FilterError, UnknownFunctionError
@@ -32,8 +32,10 @@ def checked_filter(
     `plan` is the word that Milvus uses in the error message. Timestamps without an offset are interpreted in `zone`, by
     default the collection's.
     """
-    with _refusing(plan):
+    try:
         bound = parse_filter(text, entry.schema, templates, zone or entry.timezone, entry.casts)
+    except FilterError as error:
+        raise _refusal(error, plan) from None
     return _loaded(entry, bound, plan)
 
 
@@ -41,20 +43,18 @@ async def checked_filter_offloaded(
     compute: Compute, entry: CollectionEntry, text: str, templates: Mapping[str, Any], zone: str, plan: str = "query"
 ) -> Filter:
     """Like `checked_filter`, but parse long filters on a thread."""
-    with _refusing(plan):
-        bound = await parse_filter_offloaded(compute, text, entry.schema, templates, zone, entry.casts)
-    return _loaded(entry, bound, plan)
-
-
-@contextmanager
-def _refusing(plan: str) -> Iterator[None]:
     try:
-        yield
-    except UnknownFunctionError as error:
-        raise RequestError(f"failed to query: Create retrieve plan by expr failed: {error.message}") from None
+        bound = await parse_filter_offloaded(compute, text, entry.schema, templates, zone, entry.casts)
     except FilterError as error:
-        reason = error.message.removesuffix(error.advice)
-        raise BadParameterError(f"failed to create {plan} plan: {reason}", advice=error.advice) from None
+        raise _refusal(error, plan) from None
+    return _loaded(entry, bound, plan) if entry.unloaded_field_ids else bound
+
+
+def _refusal(error: FilterError, plan: str) -> ElanusError:
+    if isinstance(error, UnknownFunctionError):
+        return RequestError(f"failed to query: Create retrieve plan by expr failed: {error.message}")
+    reason = error.message.removesuffix(error.advice)
+    return BadParameterError(f"failed to create {plan} plan: {reason}", advice=error.advice)
 
 
 def _loaded(entry: CollectionEntry, bound: Filter, plan: str) -> Filter:

@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from elanus.model.errors import BadParameterError
-from elanus.model.reads import Aggregate, Aggregation, OrderKey
+from elanus.model.reads import Aggregate, Aggregation, OrderKey, ShardRead
 from elanus.model.requests import QueryRequest
 from elanus.model.schema import FieldSchema
-from elanus.model.types import DataType
+from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.ordering import order_key, order_parts
 from elanus.nodes.proxy.reads.outputs import Outputs, resolve_outputs
@@ -55,6 +55,8 @@ class QueryPlan(NamedTuple):
     aggregation: Aggregation | None
     results: tuple[FieldSchema, ...]
     cursor: Cursor | None
+    read: ShardRead = ShardRead(vchannel="", level=ConsistencyLevel.STRONG)
+    """The shard read, without its partitions, filter and consistency."""
 
     @property
     def needs_limit(self) -> bool:
@@ -108,7 +110,7 @@ def _new_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
     if order and is_iterator:
         raise BadParameterError("ORDER BY with iterator is not supported")
     plain = () if is_count or aggregation is not None else request.output_fields
-    return QueryPlan(
+    plan = QueryPlan(
         limit=limit,
         offset=offset,
         time_form=time_form_of(params, entry.timezone),
@@ -121,6 +123,20 @@ def _new_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
         results=results,
         cursor=_cursor(params, is_iterator),
     )
+    read = ShardRead(
+        vchannel=entry.shards[0].vchannel,
+        level=entry.view.description.consistency_level,
+        schema_version=entry.schema.version,
+        timezone=plan.time_form.zone,
+        casts=entry.casts,
+        limit=plan.row_limit,
+        count_only=is_count,
+        order=order if aggregation is None else (),
+        aggregation=aggregation,
+        output_field_ids=plan.read_ids,
+        ignore_growing=plan.ignore_growing,
+    )
+    return plan._replace(read=read)
 
 
 def _check_identity(entry: CollectionEntry, params: Mapping[str, str]) -> None:

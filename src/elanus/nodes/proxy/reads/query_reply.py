@@ -65,13 +65,13 @@ def _reply(
         primary_field=entry.primary.name,
         fields=fields,
         output_fields=names,
-        session_timestamp=max(part.read_timestamp for part in parts),
+        session_timestamp=max([part.read_timestamp for part in parts]),
         element_places=positions,
     )
 
 
 def _check_size(columns: Iterable[Column]) -> None:
-    if sum(column.nbytes for column in columns) > OUTPUT_BYTES_MAX:
+    if sum([column.nbytes for column in columns]) > OUTPUT_BYTES_MAX:
         raise RequestError(f"query results exceed the maxOutputSize Limit {OUTPUT_BYTES_MAX}")
 
 

@@ -6,8 +6,9 @@ results. `ShardRouter` finds the node that serves each shard, and retries the wh
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Coroutine, Sequence
+from functools import partial
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -23,7 +24,8 @@ from elanus.functions.rankers import MAX
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
 from elanus.model.columns import Column, Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
-from elanus.model.reads import BoostSet, Corpus, Hits, QueryResult, ShardRead
+from elanus.model.reads import BoostSet, Corpus, Hits, QueryResult, ShardRead, VectorQuery
+from elanus.model.recall import TARGET_RECALL
 from elanus.model.requests import FunctionScore, QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.model.types import DataType, Metric
 from elanus.nodes.protocols.contracts import ShardRoute
@@ -36,7 +38,6 @@ from elanus.nodes.proxy.reads.filters import (
     checked_filter,
     checked_filter_offloaded,
     is_always_true,
-    listed_keys,
     pinned_partitions,
 )
 from elanus.nodes.proxy.reads.function_chains import chained_hits, checked_chains
@@ -66,6 +67,7 @@ RESPONSE_COPIES: Final = 4
 """Copies of an answer that exist at once while it is merged and encoded."""
 VARIABLE_VALUE_BYTES: Final = 256
 """The size assumed for a string, JSON or array value before it is read."""
+_TEXT: Final = DataType.VARCHAR
 
 
 class Reader:
@@ -78,16 +80,30 @@ class Reader:
         self._shards = ShardFanOut(routes)
         self.recall = RecallMonitor(runtime, self._search_shards, sampling)
 
-    async def search(self, request: SearchRequest) -> SearchReply:
+    def search(self, request: SearchRequest) -> Coroutine[Any, Any, SearchReply]:
         """Return the best hits of each query vector."""
-        return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
+        return self._routes.with_entry(request, partial(self._search, request))
 
-    async def query(self, request: QueryRequest) -> QueryReply:
+    def query(self, request: QueryRequest) -> Coroutine[Any, Any, QueryReply]:
         """Return the rows that match the filter, in primary key order, or their count."""
-        return await self._routes.with_entry(request, lambda entry: self._query(entry, request))
+        return self._routes.with_entry(request, partial(self._query, request))
 
-    async def _search(self, entry: CollectionEntry, request: SearchRequest) -> SearchReply:
+    async def _search(self, request: SearchRequest, entry: CollectionEntry) -> SearchReply:
         plan = search_plan(entry, request)
+        if request.function_score is None and not request.chains:
+            hits, recalls = await self._search_hits(entry, request, plan, (), plan.calculates_recall)
+        else:
+            hits, recalls = await self._search_and_rerank(entry, request, plan)
+        with stage("reply"):
+            if len(hits.scores) <= SMALL_ROWS and not plan.outputs.keys:
+                reply = page_reply(entry, plan, hits)
+            else:
+                reply = await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
+        return reply if recalls is None else msgspec.structs.replace(reply, recalls=recalls)
+
+    async def _search_and_rerank(
+        self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan
+    ) -> tuple[Hits, np.ndarray | None]:
         ranker = None
         if request.function_score is not None:
             ranker = ranker_of(request.function_score, entry.schema, query_count_of(request))
@@ -106,9 +122,7 @@ class Reader:
         elif chain is not None:
             with stage("rerank", ranker="function chain"):
                 hits = await chained_hits(entry, self.compute, hits, chain)
-        with stage("reply"):
-            reply = await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
-        return reply if recalls is None else msgspec.structs.replace(reply, recalls=recalls)
+        return hits, recalls
 
     async def search_hits(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, further_ids: Sequence[int]
@@ -125,14 +139,16 @@ class Reader:
         with_recalls: bool,
     ) -> tuple[Hits, np.ndarray | None]:
         """Return the hits, and `with_recalls` each query's recall against an exact search at the same timestamp."""
-        query_count, positions, is_page = query_count_of(request), None, iterates(request.params)
+        query_count, positions = query_count_of(request), None
+        is_page = "iterator" in request.params and iterates(request.params)
         fresh = freshness(request.consistency, entry, is_iterator=is_page)
         recalls = np.ones(query_count, np.float32) if with_recalls else None
         if request.ids is not None:
             request, positions = await self.with_stored_vectors(entry, request, plan, fresh)
             if not len(positions):
                 return no_hits(entry, query_count), recalls
-        read = with_fields(entry, await self.search_read(entry, request, plan, fresh), further_ids)
+        read = await self.search_read(entry, request, plan, fresh)
+        read = with_fields(entry, read, further_ids) if further_ids else read
         reads = [read] if recalls is None else [read, exact(read)]
         hits, *truth = found = await self.search_shards(entry, reads, one_timestamp=is_page)
         if recalls is not None:
@@ -146,47 +162,68 @@ class Reader:
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, fresh: Freshness
     ) -> ShardRead:
         """Build the shard read from the cached plan and this request's vectors, filter and consistency."""
-        read, bound = plan.read, None
+        read, bound, partition_ids = plan.read, None, plan.read.partition_ids
         if request.filter:
             zone = read.timezone or entry.timezone
             with stage("plan"):
                 bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
-            check_searched_elements(plan, bound)
-            partition_ids = pinned_partitions(entry, bound, read.partition_ids)
-            read = msgspec.structs.replace(
-                read, partition_ids=partition_ids, filter=request.filter, templates=request.templates
-            )
-        check_pinned(entry, bound)
-        queries = await self._queries(entry, plan, request)
-        chains = checked_chains(entry, plan, request)
-        on_segments, on_nodes = chains.get(Stage.SEGMENT), chains.get(Stage.NODE)
-        vector = msgspec.structs.replace(
-            plan.vector,
-            queries=queries,
-            boosting=None if request.function_score is None else self._boosting(entry, plan, request.function_score),
-            segment_chain=on_segments,
-            node_chain=on_nodes,
-        )
-        read = msgspec.structs.replace(
+            if bound.elements is not None:
+                check_searched_elements(plan, bound)
+        if entry.partition_key is not None:
+            check_pinned(entry, bound)
+            partition_ids = partition_ids if bound is None else pinned_partitions(entry, bound, partition_ids)
+        function = entry.functions.filling(plan.field.field_id) if request.query_type is _TEXT else None
+        if function is None:
+            queries = checked_queries(plan, request)
+        else:
+            with stage("embed", field=plan.field.name):
+                queries = await function.queries(request.queries.tolist(), request.params)
+        vector = msgspec.structs.replace(plan.vector, queries=queries)
+        if request.function_score is not None or request.chains:
+            read, vector = self._with_rescoring(entry, request, plan, vector)
+        read = self._bind(entry, read, request, fresh, partition_ids, vector, RESPONSE_BYTES_MAX)
+        return self.recall.with_effort(entry, read) if TARGET_RECALL in vector.params else read
+
+    def _bind(
+        self,
+        entry: CollectionEntry,
+        read: ShardRead,
+        request: SearchRequest | QueryRequest,
+        fresh: Freshness,
+        partition_ids: tuple[int, ...] | None,
+        vector: VectorQuery | None,
+        limit_bytes: int,
+    ) -> ShardRead:
+        """Return a plan's read with what differs from call to call. Every client's search and query passes here.
+
+        One shard's response may have `limit_bytes`, or less if the memory budget cannot hold that.
+        """
+        now_ms = self._runtime.clock.now_ms() if entry.has_ttl else 0
+        budget_bytes = self._runtime.memory.request_bytes_max // (RESPONSE_COPIES + len(entry.shards) - 1)
+        return msgspec.structs.replace(
             read,
             level=fresh.level,
             guarantee_timestamp=fresh.guarantee_timestamp,
             at_timestamp=fresh.at_timestamp,
+            partition_ids=partition_ids,
+            filter=request.filter,
+            templates=request.templates,
             vector=vector,
-            answer_bytes_max=self._response_bytes_max(entry, RESPONSE_BYTES_MAX),
-            expire_before=self._expire_before(entry),
-            expiry=entry.expiry(self._runtime.clock.now_ms()),
+            answer_bytes_max=min(limit_bytes, budget_bytes),
+            expire_before=entry.expire_before(now_ms) if entry.ttl_ms else 0,
+            expiry=entry.expiry(now_ms) if entry.ttl_field_id else None,
         )
-        named = [field_id for chain in (on_segments, on_nodes) if chain for field_id in chain.field_ids.values()]
-        return self.recall.with_effort(entry, with_fields(entry, read, named))
 
-    async def _queries(self, entry: CollectionEntry, plan: SearchPlan, request: SearchRequest) -> np.ndarray:
-        """Return the queries in the searched field's format. Text queries go through the field's function."""
-        function = entry.functions.filling(plan.field.field_id)
-        if function is None or request.query_type is not DataType.VARCHAR:
-            return checked_queries(plan, request)
-        with stage("embed", field=plan.field.name):
-            return await function.queries(request.queries.tolist(), request.params)
+    def _with_rescoring(
+        self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, vector: VectorQuery
+    ) -> tuple[ShardRead, VectorQuery]:
+        """Add the boosts and function chains that run on the nodes, and the fields that they read."""
+        chains = checked_chains(entry, plan, request)
+        on_segments, on_nodes = chains.get(Stage.SEGMENT), chains.get(Stage.NODE)
+        boosting = None if request.function_score is None else self._boosting(entry, plan, request.function_score)
+        vector = msgspec.structs.replace(vector, boosting=boosting, segment_chain=on_segments, node_chain=on_nodes)
+        named = [field_id for chain in (on_segments, on_nodes) if chain for field_id in chain.field_ids.values()]
+        return with_fields(entry, plan.read, named), vector
 
     def _boosting(self, entry: CollectionEntry, plan: SearchPlan, score: FunctionScore) -> BoostSet | None:
         boosting = boosting_of(score, entry.schema, self._runtime.random.below(1 << 62))
@@ -224,7 +261,9 @@ class Reader:
 
         Each shard serves all reads at one timestamp; with `one_timestamp`, the same one.
         """
-        size_bytes = sum([working_bytes(entry, read) for read in reads])
+        size_bytes = 0
+        for read in reads:
+            size_bytes += working_bytes(entry, read)
         if not size_bytes:
             found = await self._search_shards(entry, reads, one_timestamp)
         else:
@@ -238,30 +277,34 @@ class Reader:
     async def _search_shards(
         self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool
     ) -> list[Hits]:
-        corpus = Corpus(entry.readable_partition_ids)
         timestamps: Sequence[int] = ()
-        if len(entry.shards) == 1:
-            reads = [msgspec.structs.replace(read, corpus=corpus) if is_bm25_search(read) else read for read in reads]
-        else:
-            reads, timestamps = await self._with_bm25_stats(entry, reads, corpus, one_timestamp)
-        pinned = [pin_read_timestamp(read, min(timestamps)) for read in reads] if timestamps else reads
+        pinned = reads
+        if entry.schema.functions and any(map(is_bm25_search, reads)):
+            reads, timestamps = await self._with_bm25_stats(entry, reads, one_timestamp)
+            pinned = [pin_read_timestamp(read, min(timestamps)) for read in reads] if timestamps else reads
         by_shard = await self._shards.read(
             entry.shards, pinned, Hits, timestamps=timestamps, one_timestamp=one_timestamp
         )
-        return [
-            await self._reduce(entry, read, [hits[number] for hits in by_shard]) for number, read in enumerate(reads)
-        ]
+        found = []
+        for number, read in enumerate(reads):
+            assert read.vector is not None
+            if len(by_shard) == 1 and read.vector.grouping is None:
+                found.append(by_shard[0][number])
+            else:
+                found.append(await self._reduce(entry, read, [hits[number] for hits in by_shard]))
+        return found
 
     async def _with_bm25_stats(
-        self, entry: CollectionEntry, reads: Sequence[ShardRead], corpus: Corpus, one_timestamp: bool
+        self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool
     ) -> tuple[Sequence[ShardRead], Sequence[int]]:
         """Add collection-wide BM25 statistics to the full-text reads.
 
-        Returns the reads and each shard's read timestamp, or no timestamps if there is no full-text read.
+        Returns the reads and each shard's read timestamp. A single shard computes the statistics itself.
         """
+        corpus = Corpus(entry.readable_partition_ids)
+        if len(entry.shards) == 1:
+            return [msgspec.structs.replace(one, corpus=corpus) if is_bm25_search(one) else one for one in reads], ()
         texts = [number for number, read in enumerate(reads) if is_bm25_search(read)]
-        if not texts:
-            return reads, ()
         questions = [statistics_read(reads[number], corpus) for number in texts]
         counted = await self._shards.read(entry.shards, questions, QueryResult, one_timestamp=one_timestamp)
         reads = list(reads)
@@ -287,67 +330,44 @@ class Reader:
             responses.append((one, [own for (own,) in found]))
         return fill_groups(read, hits, responses)
 
-    def _response_bytes_max(self, entry: CollectionEntry, limit_bytes: int) -> int:
-        """Return the largest answer of one shard: `limit_bytes`, or less if the memory budget cannot hold that."""
-        return min(limit_bytes, self._runtime.memory.request_bytes_max // (RESPONSE_COPIES + len(entry.shards) - 1))
-
-    def with_ttl_now(self, entry: CollectionEntry, read: ShardRead) -> ShardRead:
-        """Return the read with its TTL evaluated at the current time."""
-        now_ms = self._runtime.clock.now_ms()
-        return msgspec.structs.replace(read, expire_before=entry.expire_before(now_ms), expiry=entry.expiry(now_ms))
-
-    def _expire_before(self, entry: CollectionEntry) -> int:
-        return entry.expire_before(self._runtime.clock.now_ms()) if entry.ttl_ms else 0
-
-    async def _query(self, entry: CollectionEntry, request: QueryRequest) -> QueryReply:
+    async def _query(self, request: QueryRequest, entry: CollectionEntry) -> QueryReply:
         plan = query_plan(entry, request)
         read, bound = await self.query_read(entry, request, plan)
-        owners = owners_of(entry, listed_keys(entry, bound, exact=False))
-        async with self._runtime.memory.reserve(working_bytes(entry, read)):
-            parts = await self.query_shards(owners, read, one_timestamp=plan.is_iterator)
-            with stage("reply", parts=len(parts)):
-                return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
+        owners = entry.shards if bound.keys is None or len(entry.shards) == 1 else owners_of(entry, Column(bound.keys))
+        if not (size_bytes := working_bytes(entry, read)):
+            return await self._query_owners(entry, plan, read, owners)
+        async with self._runtime.memory.reserve(size_bytes):
+            return await self._query_owners(entry, plan, read, owners)
+
+    async def _query_owners(
+        self, entry: CollectionEntry, plan: QueryPlan, read: ShardRead, owners: Sequence[ShardRoute]
+    ) -> QueryReply:
+        parts = await self.query_shards(owners, read, one_timestamp=plan.is_iterator)
+        with stage("reply", parts=len(parts)):
+            return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
 
     async def query_read(
         self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan
     ) -> tuple[ShardRead, Filter]:
         """Build the shard read from the cached plan and this request's filter, which is also returned."""
-        entry.check_partitions(request.partitions)
-        entry.require_loaded("query")
+        if request.partitions or not entry.is_loaded:
+            entry.check_partitions(request.partitions)
+            entry.require_loaded("query")
         zone = plan.time_form.zone or entry.timezone
         with stage("plan"):
             bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
-        if plan.needs_limit and plan.limit < 0 and is_always_true(bound):
+        if bound.keys is None and plan.needs_limit and plan.limit < 0 and is_always_true(bound):
             raise BadParameterError("empty expression should be used with limit")
-        check_elements(plan, bound)
-        partition_ids = pinned_partitions(entry, bound, entry.partitions_to_read(request.partitions, "query"))
+        if bound.elements is not None:
+            check_elements(plan, bound)
+        partition_ids = entry.partitions_to_read(request.partitions, "query")
+        if entry.partition_key is not None:
+            partition_ids = pinned_partitions(entry, bound, partition_ids)
         fresh = freshness(request.consistency, entry, is_iterator=plan.is_iterator)
         # Skipped rows and dynamic keys that are not asked for are read, but do not count against the output limit.
-        is_cut = plan.row_limit != plan.limit or bool(plan.outputs.keys)
-        read = ShardRead(
-            vchannel=entry.shards[0].vchannel,
-            level=fresh.level,
-            schema_version=entry.schema.version,
-            guarantee_timestamp=fresh.guarantee_timestamp,
-            at_timestamp=fresh.at_timestamp,
-            partition_ids=partition_ids,
-            filter=request.filter,
-            templates=request.templates,
-            timezone=plan.time_form.zone,
-            casts=entry.casts,
-            limit=plan.row_limit,
-            count_only=plan.is_count,
-            order=plan.order if plan.aggregation is None else (),
-            aggregation=plan.aggregation,
-            output_field_ids=plan.read_ids,
-            answer_bytes_max=self._response_bytes_max(
-                entry, INTERNAL_MESSAGE_BYTES_MAX if is_cut else OUTPUT_BYTES_MAX
-            ),
-            ignore_growing=plan.ignore_growing,
-            expire_before=self._expire_before(entry),
-            expiry=entry.expiry(self._runtime.clock.now_ms()),
-        )
-        return read, bound
+        is_cut = plan.read.limit != plan.limit or bool(plan.outputs.keys)
+        limit_bytes = INTERNAL_MESSAGE_BYTES_MAX if is_cut else OUTPUT_BYTES_MAX
+        return self._bind(entry, plan.read, request, fresh, partition_ids, None, limit_bytes), bound
 
     async def query_shards(
         self, shards: Sequence[ShardRoute], read: ShardRead, *, one_timestamp: bool = False
@@ -403,10 +423,10 @@ def search_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> Search
         primary_field=entry.primary.name,
         counts=hits.counts,
         keys=hits.keys,
-        scores=round_scores(hits.scores, plan.round_decimal),
-        fields=outgoing(plan.outputs, hits.fields, len(hits.keys), plan.time_form),
+        scores=hits.scores if plan.round_decimal < 0 else round_scores(hits.scores, plan.round_decimal),
+        fields=outgoing(plan.outputs, hits.fields, len(hits.scores), plan.time_form) if plan.outputs.fields else (),
         output_fields=plan.outputs.names,
-        groups=outgoing_groups(entry, plan.grouping, hits, plan.time_form),
+        groups=() if hits.groups is None else outgoing_groups(entry, plan.grouping, hits, plan.time_form),
         elements=hits.elements,
         session_timestamp=hits.read_timestamp,
         searched_row_count=hits.searched_row_count,

@@ -82,6 +82,7 @@ _HINTS: Final = ("", "iterative_filter", "disable")
 _NESTED_KEYS: Final = ("group_by_fields", "order_by_fields")
 """Clients that do not know these keys nest them in the index parameters."""
 _QUERY_CONVERSIONS: Final = (DataType.FLOAT16_VECTOR, DataType.BFLOAT16_VECTOR)
+_FLOAT_VECTOR: Final = DataType.FLOAT_VECTOR
 _NO_QUERIES: Final = np.empty((0, 0), np.float32)
 
 
@@ -107,6 +108,8 @@ class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
     order: tuple[OrderKey, ...] = ()
     collapse: Collapse | None = None
     calculates_recall: bool = False
+    one_query_shape: tuple[int, ...] = ()
+    """The shape of `queries` in a search for one dense vector."""
 
     @property
     def metric(self) -> str:
@@ -200,6 +203,7 @@ def _new_plan(entry: CollectionEntry, request: SearchRequest) -> SearchPlan:
         time_form=time_form,
         iterator=iterator,
         order=keys,
+        one_query_shape=(1, field.dimension),
         collapse=_collapse(engine.get("element_scope"), field, Metric(vector.metric)),
         calculates_recall=boolean(params, engine, ENABLE_RECALL_CALCULATION, f"invalid {ENABLE_RECALL_CALCULATION}"),
     )
@@ -514,6 +518,10 @@ def query_bytes(request: SearchRequest) -> bytes:
 def checked_queries(plan: SearchPlan, request: SearchRequest) -> np.ndarray:
     """Validate the query vectors and return them in the field's storage dtype."""
     field, queries = plan.field, request.queries
+    # A finite squared norm proves that all values are finite, and for one vector it is the faster check.
+    is_one = request.query_type is field.data_type is _FLOAT_VECTOR and queries.shape == plan.one_query_shape
+    if is_one and isfinite(np.vdot(queries, queries)):
+        return queries
     if field.holds_terms:
         raise text_query_required(request)
     kind = field.element_type if plan.finds_elements else field.data_type
@@ -536,10 +544,7 @@ def checked_queries(plan: SearchPlan, request: SearchRequest) -> np.ndarray:
             f"vector dimension mismatch, expected vector size(byte) {width * queries.dtype.itemsize}, "
             f"actual {queries[:1].nbytes}."
         )
-    # A finite squared norm proves that all values are finite, and for one vector it is the faster check.
-    is_one = kind is DataType.FLOAT_VECTOR and len(queries) == 1
-    if not (is_one and isfinite(np.vdot(queries, queries))):
-        check_finite_vectors(queries, kind)
+    check_finite_vectors(queries, kind)
     return queries
 
 

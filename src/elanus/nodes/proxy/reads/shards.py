@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
 from elanus.base.errors import ElanusError, InvariantError
-from elanus.base.telemetry.profile import Span, stage
+from elanus.base.telemetry.profile import Span, is_recording, stage
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.nodes.protocols.contracts import ShardRoute, Streaming
 from elanus.nodes.protocols.profiling import shard_read
@@ -40,6 +40,12 @@ class ShardFanOut:
         A shard serves all the reads at one timestamp: its entry in `timestamps`, if given. With `one_timestamp`, all
         shards use the same timestamp.
         """
+        if len(shards) == len(reads) == 1 and not shards[0].followers and not timestamps and not is_recording():
+            shard, read = shards[0], reads[0]
+            if read.vchannel != shard.vchannel:
+                read = msgspec.structs.replace(read, vchannel=shard.vchannel)
+            node: Any = self._routes.node(shard)
+            return ((await (node.query(read) if read.vector is None else node.search(read)),),)
         found = await self._read(shards, reads, kind, timestamps)
         if not one_timestamp:
             return found

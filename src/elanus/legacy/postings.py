@@ -1,10 +1,4 @@
-"""Fast path for one cheap sparse or BM25 query over the postings of several segments.
-
-Everything that depends only on the query and its parameters is computed once, and each segment skips rows that score
-below the top k of an earlier one. An extra segment therefore costs little more than its kernel call. The results equal
-those of the per-segment path in `execute`. That path serves all other searches: those that need more than a plain top
-k, and expensive ones, which it can spread over threads.
-"""
+"""A search of several segments' postings in one call. The plan of a search has replaced it."""
 
 from __future__ import annotations
 

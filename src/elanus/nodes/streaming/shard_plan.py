@@ -1,0 +1,87 @@
+"""Which sealed segments a read of a shard needs, and on which nodes they are.
+
+A plan is a function of a view, the segments that the filter does not rule out, and the partitions. It is cached in the
+view, so it ends with it. What depends on the time (the read timestamp, the TTL and the choice of a replica) is decided
+on each call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, TypeAlias
+
+from elanus.expr import Filter
+from elanus.model.reads import ShardRead
+from elanus.model.segment import SegmentEntry
+from elanus.nodes.streaming.shard import Shard, View
+from elanus.segment.reader import Visibility
+
+Route: TypeAlias = tuple[tuple[int, ...], tuple[int, ...]]
+"""The ids of some nodes, and of the segments that are on each of exactly these."""
+
+UNPRUNED_SEGMENTS_MAX: Final = 4
+"""Looking keys up in this many segments of one node is cheaper than comparing them with the segments' bounds."""
+
+
+class ShardPlan:
+    """The `entries` of a view that a read of some partitions needs. `pruned_count` were ruled out by its filter."""
+
+    def __init__(self, view: View, needed: Sequence[SegmentEntry], visibility: Visibility) -> None:
+        self._needed = needed  # The cache's key is its id.
+        self._locations = view.locations
+        self._visibility = visibility
+        self.pruned_count = len(view.manifest.segments) - len(needed)
+        self.entries = [entry for entry in needed if _is_in_partitions(entry, visibility)]
+        self._routes = self._route(self.entries)
+        self._all_written_at = max((entry.timestamp_min for entry in self.entries), default=0)
+        self._none_expired_at = min((entry.timestamp_max for entry in self.entries), default=0)
+
+    def bind(self, read: ShardRead, timestamp: int) -> tuple[Visibility, Sequence[Route]]:
+        """Return what the read sees at `timestamp`, and the segments that may have such a row, grouped by nodes."""
+        seen, before, expiry = self._visibility, read.expire_before, read.expiry
+        if timestamp != seen.timestamp or before != seen.expire_before or expiry is not seen.expiry:
+            seen = self._visibility = Visibility(timestamp, seen.partition_ids, seen.dropped_partitions, before, expiry)
+        if timestamp >= self._all_written_at and before <= self._none_expired_at:
+            return seen, self._routes
+        return seen, self._route([entry for entry in self.entries if is_seen(entry, seen)])
+
+    def _route(self, entries: Sequence[SegmentEntry]) -> Sequence[Route]:
+        routes: dict[tuple[int, ...], list[int]] = {}
+        for entry in entries:
+            routes.setdefault(self._locations[entry.segment_id], []).append(entry.segment_id)
+        return [(node_ids, tuple(segment_ids)) for node_ids, segment_ids in routes.items()]
+
+
+def plan_shard(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> ShardPlan:
+    """Return the plan of a read, from the view's cache if possible."""
+    needed: Sequence[SegmentEntry] = view.manifest.segments
+    if filter_.root is not None and (filter_.keys is None or len(needed) > UNPRUNED_SEGMENTS_MAX or view.is_spread):
+        needed = view.ranges.needed(filter_)
+    # Partitions are only ever added to the dropped ones, so their number identifies them.
+    key = id(needed), read.partition_ids, len(shard.dropped_partitions)
+    plan: ShardPlan | None = view.plans.peek(key)
+    if plan is None:
+        plan = ShardPlan(view, needed, visibility_of(shard, view, read, 0))
+        view.plans.put(key, plan)
+    return plan
+
+
+def visibility_of(shard: Shard, view: View, read: ShardRead, timestamp: int) -> Visibility:
+    """Return the read's visibility at `timestamp`, restricted to the loaded partitions."""
+    partition_ids = read.partition_ids
+    if view.partition_ids is not None:
+        loaded = set(view.partition_ids)
+        partition_ids = tuple(loaded if partition_ids is None else loaded.intersection(partition_ids))
+    dropped = tuple(sorted(shard.dropped_partitions))
+    return Visibility(timestamp, partition_ids, dropped, read.expire_before, read.expiry)
+
+
+def is_seen(entry: SegmentEntry, visibility: Visibility) -> bool:
+    """Return whether any row of the segment may be visible to the read."""
+    is_in_time = entry.timestamp_min <= visibility.timestamp and entry.timestamp_max >= visibility.expire_before
+    return is_in_time and _is_in_partitions(entry, visibility)
+
+
+def _is_in_partitions(entry: SegmentEntry, visibility: Visibility) -> bool:
+    partition_id, chosen = entry.partition_id, visibility.partition_ids
+    return partition_id not in visibility.dropped_partitions and (chosen is None or partition_id in chosen)

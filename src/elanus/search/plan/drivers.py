@@ -1,0 +1,203 @@
+"""Read plans, and the two drivers that run them: inline on the event loop, or in batches on threads.
+
+A plan is written once, as generators. The code between two yields runs on the event loop, so it may read what the loop
+modifies in place, such as deletes and caches. Work that grows with the data is yielded as a *step*: its estimated cost,
+and a call that may run on any thread. The driver sends back the call's result.
+
+`ReadPlan.run_inline` makes the calls itself while the request's budget covers them. If it does not, `Offloader.run`
+continues from the step at which it stopped, so no work is repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Generator, Sequence
+from contextvars import Context, copy_context
+from functools import partial
+from typing import Any, Final, Generic, TypeAlias, TypeVar
+
+import msgspec
+
+from elanus.base.runtime.interfaces import Compute
+from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget
+from elanus.base.telemetry.profile import Span, stage
+from elanus.index.scan.faiss_kernels import threads_set
+from elanus.search.parallel import Lanes
+from elanus.search.profiling import note_segment
+from elanus.segment.reader import SegmentReader
+
+T = TypeVar("T")
+
+Step: TypeAlias = tuple[float, Any]
+"""A cost in microseconds, and a call without arguments. A step that costs more than `INLINE_US_MAX` may instead have a
+list of calls, which run concurrently and return a list."""
+Steps: TypeAlias = Generator[Step, Any, T]
+
+BATCH_SEGMENTS_MAX: Final = 32
+"""Segments in one hand-off to a thread. Their masks exist at the same time, and are built without yielding the loop."""
+
+
+class ReadPlan(msgspec.Struct, Generic[T], eq=False):
+    """One read of some segments. It runs once.
+
+    Subclasses define the steps that read one segment and those that merge the results. `parts` holds the results so
+    far, by the position of their segment. `on_done` is called after the last step.
+    """
+
+    readers: Sequence[SegmentReader]
+    parts: dict[int, T] = {}
+    on_done: Callable[[], None] | None = None
+    is_background: bool = False
+    """Whether no client waits for the result, so that the steps run at low priority."""
+    _started: int = 0
+    _pending: tuple[Steps[None], Step] | None = None
+    """The step at which `run_inline` stopped."""
+    _profile: tuple[Span, Context] | None = None
+
+    def read_segment(self, position: int) -> Steps[None]:
+        """Read `readers[position]` and keep its result. Segments start in order, but may finish in any."""
+        raise NotImplementedError
+
+    def merge(self) -> Steps[None] | None:
+        """Return the steps that leave the result as the only one of `parts`, or None if it is already."""
+        raise NotImplementedError
+
+    def record(self, span: Span) -> None:
+        """Record the steps in a profile, within `span`: a stage that has not been entered, and ends with the plan."""
+        self._profile = span, copy_context()
+        self._profile[1].run(span.__enter__)
+
+    def run_inline(self, budget: LoopBudget, driver: str = "inline") -> T | None:
+        """Run steps while the budget covers them. Return the result, or None if an `Offloader` must do the rest."""
+        count = len(self.readers)
+        while self._started <= count:
+            if (steps := self._start_next()) is not None and (step := _resume(steps, None, budget)) is not None:
+                self._pending = steps, step
+                return None
+        if self.on_done is not None:
+            self.on_done()
+        if self._profile is not None:
+            span, context = self._profile
+            span.note(driver=driver)
+            context.run(span.__exit__, None, None, None)
+        (result,) = self.parts.values()
+        return result
+
+    @property
+    def unfinished_count(self) -> int:
+        """The segments that `run_inline` has not read to the end."""
+        return len(self.readers) - self._started + (self._pending is not None)
+
+    def _start_next(self) -> Steps[None] | None:
+        """Return the steps of the next segment or, after the last one, those of the merge."""
+        position = self._started
+        self._started = position + 1
+        steps = self.read_segment(position) if position < len(self.readers) else self.merge()
+        if self._profile is None or steps is None:
+            return steps
+        if position < len(self.readers):
+            steps = _in_segment_stage(self.readers[position], steps)
+        return _in_context(self._profile[1].copy(), steps)
+
+    def take_segment(self) -> tuple[Steps[None], Step] | None:
+        """Return the next step of a segment that no driver has taken, or None if none is left."""
+        if self._pending is not None and self._started <= len(self.readers):
+            return self.take_pending()
+        while self._started < len(self.readers):
+            if (steps := self._start_next()) is not None and (step := next(steps, None)) is not None:
+                return steps, step
+        return None
+
+    def take_pending(self) -> tuple[Steps[None], Step] | None:
+        """Return the step at which `run_inline` stopped, if no driver has taken it."""
+        pending, self._pending = self._pending, None
+        return pending
+
+
+class Offloader:
+    """Runs plans on at most `threads` compute threads."""
+
+    def __init__(self, compute: Compute, threads: int) -> None:
+        self._compute = compute
+        self._lanes = Lanes(threads)
+
+    async def run(self, plan: ReadPlan[T]) -> T:
+        """Run the steps that are left, and return the result."""
+        # Each turn takes at least one segment, and turns after the last segment do nothing.
+        await self._lanes.each(range(plan.unfinished_count), lambda _: self._run_batch(plan, _take_batch(plan)))
+        while True:  # What is left is the merge.
+            if (pending := plan.take_pending()) is not None:
+                await self._run_batch(plan, [pending])
+            if (result := plan.run_inline(LoopBudget(), "threads")) is not None:
+                return result
+
+    async def _run_batch(self, plan: ReadPlan[Any], batch: list[tuple[Steps[None], Step]]) -> None:
+        """Run these steps in one hand-off to a thread, and then those that follow them."""
+        while batch:
+            results = await self._call([step[1] for _, step in batch], plan.is_background)
+            budget = LoopBudget()
+            resumed = [(steps, _resume(steps, one, budget)) for (steps, _), one in zip(batch, results, strict=True)]
+            batch = [(steps, step) for steps, step in resumed if step is not None]
+
+    async def _call(self, calls: list[Any], is_background: bool) -> list[Any]:
+        """Return the result of each step's call. A list of calls gets a thread for each, and the others share one."""
+        if is_background:
+            return await self._compute.run_background(_call_on_one_core, calls)
+        single = [call for call in calls if not isinstance(call, list)]
+        results = iter(await self._compute.run(_call_all, single) if single else ())
+        return [
+            await asyncio.gather(*map(self._compute.run, call)) if isinstance(call, list) else next(results)
+            for call in calls
+        ]
+
+
+def _take_batch(plan: ReadPlan[Any]) -> list[tuple[Steps[None], Step]]:
+    """Take segments until their next steps are worth a hand-off to a thread."""
+    batch: list[tuple[Steps[None], Step]] = []
+    cost_us = 0.0
+    while cost_us <= INLINE_US_MAX and len(batch) < BATCH_SEGMENTS_MAX and (taken := plan.take_segment()) is not None:
+        batch.append(taken)
+        cost_us += taken[1][0]
+    return batch
+
+
+def _resume(steps: Steps[None], result: Any, budget: LoopBudget) -> Step | None:
+    """Send a step's result, and run further steps inline. Return the first that the budget does not cover, if any."""
+    try:
+        step = steps.send(result)
+        while step[0] <= budget.left_us:
+            budget.left_us -= step[0]
+            step = steps.send(step[1]())
+    except StopIteration:
+        return None
+    return step
+
+
+def _call_all(calls: Sequence[Any]) -> list[Any]:
+    return [_call_all(call) if isinstance(call, list) else call() for call in calls]
+
+
+def _call_on_one_core(calls: Sequence[Any]) -> list[Any]:
+    """Make the calls on a background thread, where the kernels would otherwise use all cores."""
+    with threads_set(1):
+        return _call_all(calls)
+
+
+def _in_segment_stage(reader: SegmentReader, steps: Steps[None]) -> Steps[None]:
+    with stage("segment") as span:
+        note_segment(span, reader)
+        yield from steps
+
+
+def _in_context(context: Context, steps: Steps[None]) -> Steps[None]:
+    """Run profiled steps in a context of their own, since their stages stay open while other segments' steps run."""
+    result = None
+    while True:
+        try:
+            cost_us, call = context.run(steps.send, result)
+        except StopIteration:
+            return
+        if isinstance(call, list):
+            result = yield cost_us, [partial(context.copy().run, one) for one in call]
+        else:
+            result = yield cost_us, partial(context.copy().run, call)

@@ -1,0 +1,157 @@
+"""The plans of reads without a vector: a query's matching rows, their count or aggregates, and BM25 statistics."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+import numpy as np
+
+from elanus.base.runtime.offload import BYTE_US, HIT_US
+from elanus.base.telemetry.profile import stage
+from elanus.expr import Filter, element_positions
+from elanus.model.columns import Column, Rows, Values
+from elanus.model.reads import ELEMENT_POSITIONS_ID, QueryResult, ShardRead
+from elanus.search.fulltext.bm25_stats import plan_term_count, sum_statistics
+from elanus.search.key_order_scan import scan_in_key_order, scans_in_key_order
+from elanus.search.masks import matching_rows
+from elanus.search.merging.aggregate import no_groups, partial_groups
+from elanus.search.merging.order_by import ordered_rows
+from elanus.search.merging.query_results import merge_query_results
+from elanus.search.merging.reduce import key_ranks, merging_us, newest_rows
+from elanus.search.plan.drivers import Steps
+from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, take_fields, take_keys, without_nulls
+from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
+from elanus.segment.growing import GrowingReader
+from elanus.segment.reader import SegmentReader
+
+
+class SegmentQueryPlan(FilteredPlan[QueryResult]):
+    """Finds at most `read.limit` matching rows in key order or in `read.order`, or their count or aggregates."""
+
+    def read_segment(self, position: int) -> Steps[None]:
+        reader, read, filter_ = self.readers[position], self.read, self.filter
+        timestamp = self.visibility.timestamp
+        if read.count_only and filter_.keys is None and filter_.elements is None:
+            mask = yield from self.filter_rows(reader)
+            count = reader.row_count if mask is None else mask.count
+            self.parts[position] = QueryResult(row_count=count, read_timestamp=timestamp)
+            return
+        if isinstance(reader, GrowingReader):
+            self.hold_columns(reader)
+        if filter_.keys is not None:
+            rows = yield SEGMENT_US + HIT_US * len(filter_.keys), partial(self._look_up, reader, filter_.keys)
+        else:
+            rows = yield from self._scan(reader)
+        if not len(rows):
+            return
+        found: QueryResult = yield result_cost_us(reader, len(rows), read), partial(self._fetch, reader, rows)
+        self.parts[position] = found
+        if found.row_count > SMALL_ROWS and not read.count_only:
+            yield from self.bound_memory(position)
+
+    def combine(self, parts: Sequence[QueryResult]) -> QueryResult:
+        return merge_query_results(parts, self.read)
+
+    def merge(self) -> Steps[None] | None:
+        if not self.parts:
+            self.parts[0] = self._empty_result()
+        return None if len(self.parts) == 1 else self._merge()
+
+    def _merge(self) -> Steps[None]:
+        parts = self.take_parts()
+        with stage("reduce", parts=len(parts)):
+            self.parts[0] = yield merging_us(parts), partial(self.combine, parts)
+
+    def _empty_result(self) -> QueryResult:
+        if self.read.aggregation is not None:
+            return no_groups(self.schema, self.read.aggregation, self.visibility.timestamp)
+        return QueryResult(row_count=0, read_timestamp=self.visibility.timestamp)
+
+    def _scan(self, reader: SegmentReader) -> Steps[Rows]:
+        """Return the visible rows that match, in ascending order: all, or at least the first `read.limit` keys'."""
+        if scans_in_key_order(self.read, self.filter):
+            with stage("filter", strategy="key order scan") as span:
+                rows = yield from scan_in_key_order(reader, self.filter, self.read.limit, self.visibility, self.masking)
+                if span is not None and rows is not None:
+                    span.note(passed=len(rows))
+            if rows is not None:
+                return rows
+        mask = yield from self.filter_rows(reader)
+        return np.arange(reader.row_count) if mask is None else mask.rows
+
+    # --- steps, which run on any thread -----------------------------------------------------------------------------
+    def _look_up(self, reader: SegmentReader, keys: Values) -> Rows:
+        """Return the matching rows among those with these keys, in ascending order."""
+        with stage("filter", strategy="primary key lookup") as span:
+            if self.read.with_deleted:
+                rows = np.sort(reader.find(keys)[1])
+            else:
+                rows = matching_rows(reader, self.filter, self.visibility, self.schema, self.masking)
+            if span is not None:
+                span.note(passed=len(rows))
+        return rows
+
+    def _fetch(self, reader: SegmentReader, rows: Rows) -> QueryResult:
+        with stage("fetch", fields=len(self.read.output_field_ids)):
+            return segment_result(reader, rows, self.read, self.filter, self.visibility.timestamp)
+
+
+class TermCountPlan(SegmentQueryPlan):
+    """Counts the BM25 statistics of `read.terms` over all visible rows. Its filter matches every row."""
+
+    def read_segment(self, position: int) -> Steps[None]:
+        reader, request = self.readers[position], self.read.terms
+        assert request is not None
+        mask = without_nulls(reader, request.field_id, (yield from self.filter_rows(reader)))
+        terms = yield plan_term_count(reader, request, mask)
+        self.parts[position] = QueryResult(row_count=0, terms=terms, read_timestamp=self.visibility.timestamp)
+
+    def _empty_result(self) -> QueryResult:
+        assert self.read.terms is not None
+        terms = sum_statistics((), self.read.terms)
+        return QueryResult(row_count=0, terms=terms, read_timestamp=self.visibility.timestamp)
+
+
+def segment_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, timestamp: int) -> QueryResult:
+    """Build one segment's query result from its matching rows."""
+    if read.count_only:
+        count = len(rows) if filter_.elements is None else len(element_positions(filter_.elements, reader, rows).values)
+        return QueryResult(row_count=count, read_timestamp=timestamp)
+    if read.aggregation is not None:
+        return partial_groups(reader, rows, read.aggregation, timestamp)
+    if len(rows) > 1 and reader.may_repeat_keys:
+        rows = rows[newest_rows(key_ranks(take_keys(reader, rows).values), reader.timestamps[rows], -1)]
+    if read.order:
+        columns = [reader.column(key.field_id).take(rows) for key in read.order]
+        rows = rows[ordered_rows(columns, read.order, np.arange(len(rows)), read.limit)]
+    elif read.limit >= 0:
+        rows = rows[: read.limit]
+    if len(rows) > SMALL_ROWS:
+        check_response_size(read, taken_bytes(reader, read.output_field_ids, rows))
+    fields = take_fields(reader, read.output_field_ids, rows)
+    if filter_.elements is not None:
+        fields[ELEMENT_POSITIONS_ID] = Column(element_positions(filter_.elements, reader, rows))
+    return QueryResult(
+        row_count=len(rows),
+        keys=take_keys(reader, rows),
+        timestamps=reader.timestamps[rows],
+        fields=fields,
+        read_timestamp=timestamp,
+    )
+
+
+def result_cost_us(reader: SegmentReader, row_count: int, read: ShardRead) -> float:
+    """Estimate the cost of `segment_result`: sorting or aggregating touches all rows, otherwise only the returned
+    ones."""
+    is_sorted = reader.may_repeat_keys or read.order or read.aggregation is not None
+    returned = row_count if read.limit < 0 or read.aggregation is not None else min(row_count, read.limit)
+    return HIT_US * row_count * bool(is_sorted) + BYTE_US * returned * row_bytes(reader, _result_fields(read))
+
+
+def _result_fields(read: ShardRead) -> tuple[int, ...]:
+    """Return the ids of the fields that the result is built from."""
+    if read.aggregation is None:
+        return read.output_field_ids
+    aggregated = (one.field_id for one in read.aggregation.aggregates if one.field_id)
+    return (*read.aggregation.group_field_ids, *aggregated)

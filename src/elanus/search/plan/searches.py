@@ -1,0 +1,418 @@
+"""The plan of a search: each segment's nearest rows within its mask, as hits, and their merge."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+from msgspec.structs import replace
+
+from elanus.base.errors import check
+from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX
+from elanus.base.telemetry.profile import stage
+from elanus.expr import Filter, parse_filter
+from elanus.index.columns.custom_metric import column_for_metric
+from elanus.index.columns.sparse import SparseVectors
+from elanus.index.columns.vector_arrays import MultiVectors
+from elanus.index.columns.whole_query_scan import ScoredVectors
+from elanus.index.contract import BestRows, RowMask, VectorIndex
+from elanus.index.effort import BACKGROUND, plan_search
+from elanus.index.inverted_index.sparse_index import PostingsIndex
+from elanus.index.planner import VectorSearch, VectorSearchPlan
+from elanus.index.vectors import Vectors
+from elanus.model.columns import Rows
+from elanus.model.reads import Hits, VectorQuery
+from elanus.model.schema import CollectionSchema
+from elanus.model.types import Metric
+from elanus.search.grouping.keys import row_groups_us, rows_among
+from elanus.search.grouping.reduce import group_positions, merge_searched
+from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HIT, GroupedSearch
+from elanus.search.masks import among_elements, row_mask
+from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
+from elanus.search.plan.drivers import Steps
+from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, take_fields, take_keys, without_nulls
+from elanus.search.profiling import note_vector_search
+from elanus.search.ranking.boost import apply_boosts
+from elanus.search.ranking.function_chain import apply_chain
+from elanus.search.sizing import (
+    HIT_BYTES,
+    SMALL_ROWS,
+    SORTING_BYTES,
+    check_response_size,
+    of_all_chunks,
+    query_chunks,
+    taken_bytes,
+)
+from elanus.segment.growing import GrowingReader
+from elanus.segment.reader import SegmentReader
+from elanus.segment.vector_columns import query_array
+
+PARALLEL_QUERIES_MIN: Final = 16
+GROWTH: Final = 4
+"""Factor by which k grows when the rows found so far do not determine the top k."""
+TARGETS_PER_SEGMENT_MAX: Final = 16
+"""The shapes of unfiltered searches for which a sealed segment caches its `SearchTarget`."""
+_FLOAT32: Final = np.dtype(np.float32)
+
+
+class SearchTarget(msgspec.Struct, frozen=True):
+    """What a search of one segment needs apart from its query vectors. It is cached, and references no segment.
+
+    `vector_index` is the segment's, which may have another `metric`. `passing` counts the rows in `mask` (None: all).
+    In an element-level search of `lists`, the vectors, the mask and the results refer to elements, not rows. `first_k`
+    rows are fetched in the first round, by `kernel` if that could be planned without the query vectors; `cost_us` is
+    then the cost of that round.
+    """
+
+    vector_index: VectorIndex | None
+    metric: Metric
+    vectors: Vectors | ScoredVectors
+    mask: RowMask | None
+    lists: MultiVectors | None
+    passing: int
+    may_repeat_keys: bool
+    orders_ties: bool
+    """Whether ties need extra work: they are broken by key, and the rows are not in key order."""
+    row_bytes: float
+    first_k: int
+    kernel: VectorSearchPlan | None = None
+    cost_us: float = 0.0
+
+
+class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
+    """Finds the top k hits of each query over all segments, with each key at most once.
+
+    `vector` is the read's. A step may split many queries among `threads` threads.
+    """
+
+    vector: VectorQuery
+    threads: int
+    _params: dict[str, Any] = {}
+    _shape: tuple[object, ...] = ()
+    """All that `_new_target` reads of the request."""
+    _is_rescored: bool = False
+    _boosts: Sequence[Filter] = ()
+    _floor: float = -np.inf
+    """A sparse query's rows that score at most this cannot be among the top k."""
+
+    def __post_init__(self) -> None:
+        vector, read = self.vector, self.read
+        queries, params = vector.queries, vector.params if vector.radius is None else with_range(vector)
+        if queries.dtype is not _FLOAT32 or not queries.flags.c_contiguous:
+            self.vector = _as_searched(vector, self.schema)
+        if vector.boosting is not None:
+            bind = partial(parse_filter, schema=self.schema, timezone=read.timezone, casts=read.casts)
+            self._boosts = [bind(boost.filter) for boost in vector.boosting.boosts]
+        self._params, self.is_background = params, BACKGROUND in params
+        self._is_rescored = rescored = vector.boosting is not None or vector.segment_chain is not None
+        shape = vector.field_id, vector.metric, vector.k, len(queries), rescored, read.output_field_ids
+        self._shape = shape, *params.items()
+
+    def read_segment(self, position: int) -> Steps[None]:
+        reader, vector, grouping = self.readers[position], self.vector, self.vector.grouping
+        if isinstance(reader, GrowingReader):
+            self.hold_columns(reader, self._boosts)
+        if self.filter.root is None and self._profile is None:
+            mask = row_mask(reader, self.filter, self.visibility, self.masking)
+        else:
+            mask = yield from self.filter_rows(reader)
+        if grouping is not None and grouping.among is not None:
+            mask = yield row_groups_us(reader, grouping), partial(rows_among, reader, grouping, grouping.among, mask)
+        if mask is not None and not mask.count:
+            return
+        # A target references its mask, so it is cached where it is evicted with the mask.
+        targets = reader.plans if mask is None else self.masking.cache.plans_of(mask)
+        index, target = reader.index(vector.field_id), None if targets is None else targets.get(self._shape)
+        if target is None or target.vector_index is not index:
+            target = self._new_target(reader, index, mask)
+            if targets is not None and target.kernel is not None and reader.plans is not None:
+                if len(targets) >= TARGETS_PER_SEGMENT_MAX:
+                    targets.clear()
+                targets[self._shape] = target
+        if not target.passing:
+            return
+        if grouping is not None or vector.k * len(vector.queries) > SMALL_ROWS:
+            self.parts[position] = yield from self._search_many(reader, target)
+            yield from self.bound_memory(position)
+        elif target.kernel is None or target.may_repeat_keys or self._is_rescored:
+            self.parts[position] = yield from self._search_rows(reader, target, vector)
+        else:  # The first round is final and its hits are few, so one step does it all.
+            self.parts[position] = yield target.cost_us, partial(self._search_once, reader, target, target.kernel)
+
+    def combine(self, parts: Sequence[Hits]) -> Hits:
+        return merge_searched(parts, replace(self.vector, node_chain=None))
+
+    def merge(self) -> Steps[None] | None:
+        return None if len(self.parts) == 1 and self.vector.node_chain is None else self._merge()
+
+    def _merge(self) -> Steps[None]:
+        if parts := self.take_parts():
+            with stage("reduce", parts=len(parts)):
+                self.parts[0] = yield merging_us(parts), partial(merged_on_node, parts, self.vector)
+        else:
+            count, field_ids = len(self.vector.queries), self.read.output_field_ids
+            self.parts[0] = without_hits(self.readers, count, field_ids, self.visibility.timestamp)
+
+    def _new_target(self, reader: SegmentReader, index: VectorIndex | None, mask: RowMask | None) -> SearchTarget:
+        vector, metric = self.vector, Metric(self.vector.metric)
+        column, mask = reader.vectors(vector.field_id), without_nulls(reader, vector.field_id, mask)
+        lists = column if isinstance(column, MultiVectors) and not metric.compares_lists else None
+        if lists is None:
+            vectors = column_for_metric(column, metric, vector.params)
+        else:
+            vectors = lists.elements
+            mask = among_elements(reader, self.filter, lists.elements_in(mask), self.masking.cache)
+        passing = len(vectors) if mask is None else mask.count
+        may_repeat_keys = reader.may_repeat_keys
+        orders_ties = may_repeat_keys and not self._is_rescored
+        size_bytes, k = row_bytes(reader, self.read.output_field_ids), min(vector.k + orders_ties, passing)
+        target = SearchTarget(index, metric, vectors, mask, lists, passing, may_repeat_keys, orders_ties, size_bytes, k)
+        # The cost of a sparse query or of a list of vectors depends on its values. A mask of the non-null vectors is
+        # in no cache, so nothing would account for it.
+        has_nulls = reader.column(vector.field_id).valid is not None
+        if not passing or has_nulls or isinstance(column, MultiVectors | SparseVectors):
+            return target
+        kernel = _plan_kernel(target, VectorSearch(vector.queries, k, metric, self._params))
+        hits_us = k * len(vector.queries) * (2 * HIT_US + BYTE_US * size_bytes)
+        return replace(target, kernel=kernel, cost_us=SEGMENT_US + kernel.cost_us + hits_us)
+
+    def _search_many(self, reader: SegmentReader, target: SearchTarget) -> Steps[Hits]:
+        """Search one segment, in chunks of queries if it has many hits. Raises RequestError if it has too many."""
+        vector, grouping = self.vector, self.vector.grouping
+        search = (
+            self._search_rows
+            if grouping is None
+            else self._search_groups
+            if target.lists is None
+            else self._search_owners
+        )
+        hit_count = min(vector.k * (1 if grouping is None else grouping.size), target.passing)
+        if hit_count * len(vector.queries) <= SMALL_ROWS:
+            return (yield from search(reader, target, vector))
+        field_bytes = sum(map(reader.value_bytes, self.read.output_field_ids))
+        if vector.radius is None and grouping is None:  # Otherwise there may be far fewer hits.
+            check_response_size(self.read, len(vector.queries) * hit_count * (HIT_BYTES + field_bytes))
+        chunks = query_chunks(vector.queries, hit_count * (SORTING_BYTES + field_bytes))
+        return (yield from self._search_chunks(search, reader, target, vector, chunks))
+
+    def _search_chunks(
+        self,
+        search: Callable[[SegmentReader, SearchTarget, VectorQuery], Steps[Hits]],
+        reader: SegmentReader,
+        target: SearchTarget,
+        vector: VectorQuery,
+        chunks: Sequence[np.ndarray],
+    ) -> Steps[Hits]:
+        parts: list[Hits] = []
+        size_bytes = 0
+        for queries in chunks:
+            parts.append((yield from search(reader, target, replace(vector, queries=queries))))
+            size_bytes += parts[-1].nbytes
+            check_response_size(self.read, size_bytes)
+        return parts[0] if len(parts) == 1 else (yield merging_us(parts), partial(of_all_chunks, parts))
+
+    def _search_rows(self, reader: SegmentReader, target: SearchTarget, vector: VectorQuery) -> Steps[Hits]:
+        """Return the top k hits of one segment."""
+        k, field_ids, queries = target.first_k, self.read.output_field_ids, vector.queries
+        while True:
+            nearest = yield from self._find_nearest(reader, target, queries, k)
+            if k == target.first_k and k * len(queries) > SMALL_ROWS and field_ids:
+                found = nearest.rows[nearest.rows >= 0]
+                rows = found if target.lists is None else target.lists.rows_of(found)
+                check_response_size(self.read, taken_bytes(reader, field_ids, rows))
+            with stage("fetch", fields=len(field_ids)):
+                cost_us = k * len(queries) * (HIT_US + BYTE_US * target.row_bytes)
+                fetch = self._rank_hits if target.may_repeat_keys or self._is_rescored else self._fetch_hits
+                hits: Hits = yield cost_us, partial(fetch, reader, target, nearest)
+            if not target.may_repeat_keys:
+                if isinstance(target.vector_index, PostingsIndex):
+                    self._raise_floor(hits)
+                return hits
+            if k >= target.passing or not _may_miss_hits(target, vector.k, nearest, hits):
+                return hits
+            k = min(GROWTH * k, target.passing)
+            if k * len(queries) > SMALL_ROWS:  # Ties can make k as large as the segment.
+                chunks = query_chunks(queries, k * (SORTING_BYTES + target.row_bytes))
+                if len(chunks) > 1:
+                    return (yield from self._search_chunks(self._search_rows, reader, target, vector, chunks))
+
+    def _raise_floor(self, hits: Hits) -> None:
+        """Let the remaining segments of one sparse query skip the rows that score below these k hits."""
+        vector = self.vector
+        if len(hits.scores) == vector.k and len(vector.queries) == 1 and vector.is_plain:
+            # Just below the worst score, because a row that ties with it may have a smaller key.
+            floor = float(np.nextafter(hits.scores.min(), np.float32(-np.inf)))
+            self._floor = max(floor, self._floor)
+
+    def _search_groups(self, reader: SegmentReader, target: SearchTarget, vector: VectorQuery) -> Steps[Hits]:
+        """Return the top k groups of one segment."""
+        assert vector.grouping is not None
+
+        def find_nearest(queries: Rows, k: int, mask: RowMask | None) -> Steps[BestRows]:
+            return self._find_nearest(reader, replace(target, mask=mask, kernel=None), vector.queries[queries], k)
+
+        search = GroupedSearch(
+            reader, vector, vector.grouping, target.mask, target.metric.larger_is_better, find_nearest
+        )
+        return search.steps(self.read.output_field_ids, self.visibility.timestamp)
+
+    def _search_owners(self, reader: SegmentReader, target: SearchTarget, vector: VectorQuery) -> Steps[Hits]:
+        """Return the k rows with the best elements, each with its best elements.
+
+        Fetch more and more of the nearest elements until there are enough rows (full ones, in a strict search).
+        """
+        grouping, passing = vector.grouping, target.passing
+        assert grouping is not None
+        k = min(max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * vector.k * grouping.size), passing)
+        while True:
+            nearest = yield from self._find_nearest(reader, target, vector.queries, k)
+            cost_us = nearest.rows.size * (HIT_US + BYTE_US * target.row_bytes)
+            hits: Hits = yield cost_us, partial(self._group_by_row, reader, target, vector, nearest, k == passing)
+            if k == passing:
+                return hits
+            queries = np.repeat(np.arange(len(hits.counts)), hits.counts)
+            groups = np.zeros(len(hits.counts), np.int64)
+            np.maximum.at(groups, queries, group_positions(hits) + 1)
+            is_full = hits.counts == vector.k * grouping.size if grouping.is_strict else groups == vector.k
+            if (is_full | (nearest.rows[:, -1] < 0)).all():
+                return hits
+            k = min(GROWTH * k, passing)
+
+    def _find_nearest(
+        self, reader: SegmentReader, target: SearchTarget, queries: np.ndarray, k: int
+    ) -> Steps[BestRows]:
+        """Return each query's k nearest rows."""
+        params, kernel = self._params, target.kernel
+        if self._floor > params.get("radius", -np.inf) and isinstance(target.vector_index, PostingsIndex):
+            params = params | {"radius": self._floor}
+        with stage("vector_search", k=k) as span:
+            if span is not None:
+                note_vector_search(span, reader, self.vector)
+            request = VectorSearch(queries, k, target.metric, params)
+            if kernel is None or k != target.first_k or len(queries) != len(self.vector.queries):
+                kernel = _plan_kernel(target, request)
+            cost_us = SEGMENT_US + kernel.cost_us + HIT_US * k * len(queries)
+            if cost_us <= INLINE_US_MAX or self.threads < 2 or len(queries) < PARALLEL_QUERIES_MIN:
+                nearest: BestRows = yield cost_us, partial(kernel.run, request)
+                return nearest
+            blocks = [VectorSearch(one, k, target.metric, params) for one in np.array_split(queries, self.threads)]
+            found = yield cost_us, [partial(_plan_kernel(target, block).run, block) for block in blocks]
+            return BestRows(*map(np.concatenate, zip(*found, strict=True)))
+
+    # --- steps, which run on any thread -----------------------------------------------------------------------------
+    def _search_once(self, reader: SegmentReader, target: SearchTarget, kernel: VectorSearchPlan) -> Hits:
+        request = VectorSearch(self.vector.queries, target.first_k, target.metric, self._params)
+        if self._profile is None:
+            return self._fetch_hits(reader, target, kernel.run(request))
+        with stage("vector_search", k=request.k) as span:
+            note_vector_search(span, reader, self.vector)
+            nearest = kernel.run(request)
+        with stage("fetch", fields=len(self.read.output_field_ids)):
+            return self._fetch_hits(reader, target, nearest)
+
+    def _fetch_hits(self, reader: SegmentReader, target: SearchTarget, nearest: BestRows) -> Hits:
+        """Convert the nearest rows to hits: drop the padding, and fetch keys and fields."""
+        if nearest.is_full:
+            counts = np.array([nearest.rows.shape[1]] * len(nearest.rows))
+            rows, scores = nearest.rows.ravel(), nearest.scores.ravel()
+        else:
+            found = nearest.rows >= 0
+            counts = found.sum(axis=1, dtype=np.int64)
+            rows, scores = nearest.rows[found], nearest.scores[found]
+        elements: Rows | None = None
+        if target.lists is not None:
+            rows, elements = target.lists.rows_of(rows), rows
+            elements = elements - target.lists.bounds[rows]
+        return Hits(
+            counts=counts,
+            keys=take_keys(reader, rows),
+            scores=scores,
+            fields=take_fields(reader, self.read.output_field_ids, rows) if self.read.output_field_ids else {},
+            elements=elements,
+            read_timestamp=self.visibility.timestamp,
+            searched_row_count=reader.row_count,
+        )
+
+    def _rank_hits(self, reader: SegmentReader, target: SearchTarget, nearest: BestRows) -> Hits:
+        """Like `_fetch_hits`, but apply boosts and the segment chain, and keep each key once."""
+        vector, larger = self.vector, target.metric.larger_is_better
+        if vector.boosting is not None:
+            nearest = apply_boosts(nearest, reader, vector.boosting, self._boosts, self.masking.rng, larger)
+        hits = self._fetch_hits(reader, target, nearest)
+        if vector.segment_chain is not None:
+            hits = apply_chain(hits, vector.segment_chain, turned=not larger)
+            larger |= vector.segment_chain.writes_score
+        return merge_hits([hits], len(hits.counts), vector.k, larger)
+
+    def _group_by_row(
+        self, reader: SegmentReader, target: SearchTarget, vector: VectorQuery, nearest: BestRows, is_last: bool
+    ) -> Hits:
+        """Group the nearest elements by row.
+
+        If rows are not in key order and more elements may follow, elements that tie with the last one are ignored: an
+        unseen element with the same score may have a smaller key.
+        """
+        if target.may_repeat_keys and not is_last:
+            is_open = (nearest.scores == nearest.scores[:, -1:]) & (nearest.rows[:, -1:] >= 0)
+            nearest = BestRows(nearest.scores, np.where(is_open, -1, nearest.rows))
+        hits = self._fetch_hits(reader, target, nearest)
+        return merge_searched([replace(hits, groups=hits.keys)], vector)
+
+
+def _plan_kernel(target: SearchTarget, request: VectorSearch) -> VectorSearchPlan:
+    index = target.vector_index
+    usable = index if index is not None and index.metric is target.metric else None
+    return plan_search(usable, target.vectors, request, target.mask)
+
+
+def _may_miss_hits(target: SearchTarget, limit: int, nearest: BestRows, hits: Hits) -> bool:
+    """Return whether `hits`, made from the `nearest` rows, need a round with more rows.
+
+    They do if duplicate keys left too few, or if rows beyond the last one may tie with it and have smaller keys.
+    """
+    if len(hits.counts) == 1 and len(hits.scores):  # The same test on scalars, in a tenth of the time.
+        is_tied = target.orders_ties and nearest.scores.item(-1) == hits.scores.item(-1)
+        return bool((is_tied or len(hits.scores) < limit) and nearest.rows.item(-1) >= 0)
+    is_open = hits.counts < limit
+    if target.orders_ties:
+        last = np.append(hits.scores, np.nan)[np.where(hits.counts > 0, np.cumsum(hits.counts) - 1, -1)]
+        is_open |= nearest.scores[:, -1] == last
+    return bool((is_open & (nearest.rows[:, -1] >= 0)).any())
+
+
+def merged_on_node(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
+    """Merge the hits of several segments and apply the node-level function chain."""
+    before = replace(vector, node_chain=None)
+    hits = parts[0] if len(parts) == 1 else merge_searched(parts, before)
+    if vector.node_chain is None:
+        return hits
+    hits = apply_chain(hits, vector.node_chain, turned=not before.larger_is_better)
+    return merge_hits([hits], len(vector.queries), vector.k, vector.larger_is_better)
+
+
+def without_hits(readers: Sequence[SegmentReader], query_count: int, field_ids: Sequence[int], timestamp: int) -> Hits:
+    """Return an empty result read at `timestamp`."""
+    hits = empty_hits(query_count, readers[0].keys if readers else None)
+    fields = {field_id: readers[0].column(field_id).slice(0, 0) for field_id in field_ids} if readers else {}
+    return replace(hits, fields=fields, read_timestamp=timestamp)
+
+
+def with_range(vector: VectorQuery) -> dict[str, Any]:
+    """Return the index search parameters, including the bounds of a range search."""
+    params = dict(vector.params)
+    if vector.radius is not None:
+        params["radius"] = vector.radius
+        if vector.range_filter is not None:
+            params["range_filter"] = vector.range_filter
+    return params
+
+
+def _as_searched(vector: VectorQuery, schema: CollectionSchema) -> VectorQuery:
+    """Return the query with its vectors converted to the dtype that the field's search uses."""
+    field = schema.field_by_id(vector.field_id)
+    check(field is not None, f"no field {vector.field_id}")
+    assert field is not None
+    return replace(vector, queries=query_array(vector.queries, field.vector_type))

@@ -1,0 +1,422 @@
+"""Both drivers of the read plan return the same bytes after any change, and cached plans equal fresh ones."""
+
+from __future__ import annotations
+
+import gc
+import inspect
+import random
+import textwrap
+import weakref
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from elanus.base.errors import ElanusError, UnavailableError
+from elanus.index.planner import VectorSearchPlan, plan_vector_search
+from elanus.index.scan import interim
+from elanus.model.requests import AddFieldRequest, Consistency, SearchReply
+from elanus.model.schema import FieldSchema
+from elanus.model.schema_changes import ChangeSchemaRequest, DropField
+from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
+from elanus.model.types import ConsistencyLevel, DataType
+from elanus.nodes.streaming import delegator, shard_plan
+from elanus.search.plan import searches
+from elanus.testing.harness.standalone import Options, World
+from elanus.wire.convert import encode_data
+from tests.nodes.node_calls import FIELDS, Client, python_values, row, rows, run
+
+BOUNDED = Consistency(level=ConsistencyLevel.BOUNDED)
+STRONG = Consistency(level=ConsistencyLevel.STRONG)
+SESSION = Consistency(level=ConsistencyLevel.SESSION)
+EXTRA = FieldSchema(0, "extra", DataType.INT64, nullable=True)
+SHAPES: tuple[dict[str, Any], ...] = (
+    {},
+    {"filter": "value % 2 == 0", "output_fields": ("value", "name")},
+    {"filter": "id > 2", "params": {"offset": "1", "round_decimal": "0"}},
+    {"filter": "id in [1, 2, 3, 7]", "output_fields": ("*",)},
+    {"filter": "extra is null"},
+    {"filter": "id > 7"},
+    {"filter": "value % 2 == 5", "output_fields": ("name",)},
+    {"partitions": ("_default",), "params": {"params": '{"radius": 20}', "round_decimal": "0"}},
+    {"partitions": ("p",), "params": {"order_by_fields": "value:desc"}, "output_fields": ("value",)},
+    {"params": {"order_by_fields": "value:desc", "offset": "1"}, "output_fields": ("value",)},
+    {"params": {"ignore_growing": "true"}},
+    {"params": {"group_by_field": "value"}},
+    {"limit": 1},
+    {"limit": 100, "output_fields": ("name",)},
+    {"consistency": STRONG},
+    {"consistency": SESSION, "filter": "value % 2 == 0", "output_fields": ("name",)},
+)
+QUERY_SHAPES: tuple[dict[str, Any], ...] = (
+    {},
+    {"fields": ("name",), "limit": 2, "offset": 1, "consistency": STRONG},
+    {"fields": ("value", "extra"), "consistency": SESSION},
+    {"partitions": ("p",), "limit": 3},
+    {"fields": ("count(*)",)},
+    {"fields": ("value",), "limit": 3, "order_by_fields": "value:desc"},
+)
+FILTERS = ("id in {0}", "id in {0}", "id == {1}", "id in {0} and value > 1", "value % 2 == 0", "id > {1}", "")
+CHANGES = ("seal", "seal", "seal", "compact", "reload", "index", "partition", "partition", "field", "restart")
+READS_PER_STEP = 5
+NO_MERGES = {"collection.autocompaction.enabled": "false"}
+
+
+def draw_steps(rng: random.Random) -> list[Any]:
+    """Return a random history of writes and other changes."""
+
+    def draw() -> Any:
+        keys = sorted(rng.sample(range(12), rng.randint(1, 5)))
+        write = rng.choice(["insert", "upsert"]), keys, rng.choice(["_default", "p"])
+        return rng.choice([write, write, ("delete", keys), rng.choice(CHANGES), rng.choice(CHANGES)])
+
+    return ["seal", *[draw() for _ in range(rng.randint(2, 10))]]
+
+
+async def encoded(reading: Awaitable[Any]) -> Any:
+    """Return the reply as the client receives it, and apart from that its read timestamp; or the error."""
+    try:
+        reply = await reading
+    except ElanusError as error:
+        return (type(error), error.message), 0
+    encode = encode_data.search if isinstance(reply, SearchReply) else encode_data.query
+    return encode(replace(reply, session_timestamp=0)), reply.session_timestamp
+
+
+def outcome(client: Client, vector: list[float], limit: int = 4, **shape: Any) -> Awaitable[Any]:
+    return encoded(client.search_reply(vector, limit, **{"consistency": BOUNDED, **shape}))
+
+
+def queried(client: Client, text: str, **shape: Any) -> Awaitable[Any]:
+    return encoded(client.query(text, **{"consistency": BOUNDED, **shape}))
+
+
+@contextmanager
+def awaiting(world: World, *, by_call: bool) -> Iterator[None]:
+    """Plan every read afresh and run all its steps on threads; `by_call`, call the query node as a cluster does."""
+
+    def plan_afresh(shard: Any, view: Any, read: Any, filter_: Any) -> shard_plan.ShardPlan:
+        return shard_plan.ShardPlan(view, view.manifest.segments, shard_plan.visibility_of(shard, view, read, 0))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(delegator, "plan_shard", plan_afresh)
+        for node in world.process.query.values():
+            patch.setattr(node._execution, "inline_us_max", -1.0)
+            patch.setattr(node._execution.masks, "plans_of", lambda mask: None)
+            for segment in node._segments.values():
+                patch.setattr(segment, "plans", None)
+            if by_call:
+                patch.setattr(node, "plan_read", None)
+        yield
+
+
+class Drivers:
+    """Counts the shard reads since its creation, by driver."""
+
+    def __init__(self) -> None:
+        self._before = delegator.count_reads()
+
+    @property
+    def counts(self) -> tuple[int, int]:
+        """The inline and the awaited reads."""
+        (inline, awaited), now = self._before, delegator.count_reads()
+        return now[0] - inline, now[1] - awaited
+
+
+class Player:
+    """Plays steps on a collection."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.client = Client(world)
+        self.turn = 0
+        self.written = 0
+        self.has_partition, self.has_extra = False, False
+
+    async def step(self, what: Any) -> None:
+        client = self.client
+        match what:
+            case ("insert" | "upsert") as kind, keys, partition:
+                write = client.insert if kind == "insert" else client.upsert
+                reply = await write(rows(keys, self.turn), partition=partition if self.has_partition else "")
+                self.written = reply.timestamp
+            case "delete", keys:
+                self.written = (await client.delete_ids(keys)).timestamp
+            case "seal":
+                await client.flush()
+                await self.world.settle(1.0)
+            case "compact":
+                await client.compact()
+            case "restart":
+                await self.world.restart()
+            case "reload":
+                await client.release()
+                await client.load()
+            case "index":
+                await client.index("value", {"index_type": "INVERTED"})
+            case "partition" if self.has_partition:
+                await client.release("p")
+                await client.drop_partition("p")
+                self.has_partition = False
+            case "partition":
+                await client.create_partition("p")
+                self.has_partition = True
+            case "field":
+                change = DropField("extra")
+                if self.has_extra:
+                    await client.proxy.change_schema(ChangeSchemaRequest(collection=client.name, change=change))
+                else:
+                    await client.proxy.add_field(AddFieldRequest(collection=client.name, field=EXTRA))
+                self.has_extra = not self.has_extra
+
+    async def play(self, steps: list[Any], shard_count: int, rng: random.Random) -> None:
+        await self.client.create(shard_count=shard_count, properties=NO_MERGES)
+        await self.client.insert(rows(range(6)))
+        # Few shapes, so that their plans are cached when the next change comes.
+        shapes, query_shapes = rng.sample(SHAPES, READS_PER_STEP), rng.sample(QUERY_SHAPES, READS_PER_STEP)
+        for what in steps:
+            self.turn += 1
+            await self.step(what)
+            for shape in shapes:
+                await self.compare(partial(outcome, self.client, [float(self.turn % 7), 0.25]), shape)
+            for shape in query_shapes:
+                keys = rng.sample(range(13), rng.randint(1, 4))
+                await self.compare(partial(queried, self.client, rng.choice(FILTERS).format(keys, keys[0])), shape)
+
+    async def compare(self, read: Callable[..., Awaitable[Any]], shape: dict[str, Any]) -> None:
+        if shape.get("consistency") is SESSION:
+            shape = {**shape, "consistency": replace(SESSION, guarantee_timestamp=self.written)}
+        cached = await read(**shape)
+        with awaiting(self.world, by_call=self.turn % 2 == 0):
+            fresh = await read(**shape)
+        drivers = Drivers()
+        assert cached[0] == fresh[0] and fresh == await read(**shape), (read, shape)
+        assert drivers.counts[1] == 0, "a repeated small read is inline"
+
+
+def play(seed: int, steps: list[Any] | None = None) -> None:
+    rng = random.Random(seed)
+    steps = steps or draw_steps(rng)
+    run(lambda world: Player(world).play(steps, rng.randint(1, 3), rng), Options(), seed=seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", [0, *[pytest.param(one, marks=pytest.mark.extended) for one in range(4, 204, 4)]])
+def test_drivers_agree_on_random_histories(first: int) -> None:
+    for seed in range(first, first + 4):
+        play(seed)
+
+
+PARTITION_STEPS = ["seal", "partition", ("insert", [8, 9, 10, 11], "p"), "seal", ("insert", [7], "p"), ("delete", [1])]
+MUTANTS = {
+    "plan ignores partitions": (shard_plan, "plan_shard", "read.partition_ids, len(", "len("),
+    "plan ignores pruning": (shard_plan, "plan_shard", "id(needed), ", ""),
+    "plan keeps its timestamp": (shard_plan.ShardPlan, "bind", "timestamp != seen.timestamp", "not seen.timestamp"),
+    "target ignores the limit": (searches.SegmentSearchPlan, "__post_init__", "vector.metric, vector.k,", ""),
+}
+
+
+def mutate(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, old: str, new: str) -> None:
+    """Replace a piece of a function's source, for all its callers."""
+    function = getattr(owner, name)
+    source = textwrap.dedent(inspect.getsource(function))
+    assert source.count(old) == 1
+    names: dict[str, Any] = {}
+    exec("from __future__ import annotations\n" + source.replace(old, new), function.__globals__, names)
+    monkeypatch.setattr(function, "__code__", names[name].__code__)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mutant", MUTANTS)
+def test_comparison_detects_a_stale_plan(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    mutate(monkeypatch, *MUTANTS[mutant])
+    with pytest.raises(AssertionError):
+        for seed in range(20):
+            play(seed, PARTITION_STEPS)
+
+
+@pytest.mark.parametrize("is_mutant", [False, True])
+def test_cached_plan_hides_a_partition_as_soon_as_it_is_dropped(
+    is_mutant: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The shard applies the drop before it gets a new view."""
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(3)))
+        assert await client.ids("id >= 0") == [0, 1, 2]
+        (shard,) = world.process.streaming.shards()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(shard, "dropped_partitions", set(shard.partition_ids))
+            assert await client.ids("id >= 0") == ([0, 1, 2] if is_mutant else [])
+
+    if is_mutant:
+        mutate(monkeypatch, shard_plan, "plan_shard", ", len(shard.dropped_partitions)", "")
+    run(scenario)
+
+
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_only_the_first_read_after_a_delete_awaits_the_query_node(shard_count: int) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+
+        async def count_awaited() -> int:
+            drivers = Drivers()
+            for number, level in enumerate((STRONG, BOUNDED, STRONG, BOUNDED)):
+                await outcome(client, [number, 0], consistency=level, filter=f"value != {number}")
+            assert sum(drivers.counts) == 4 * shard_count
+            return drivers.counts[1]
+
+        await client.create(shard_count=shard_count)
+        await client.insert(rows(range(8)))
+        assert await count_awaited() == 0
+        await client.flush()
+        await world.settle()
+        await client.insert(rows(range(8, 16)))
+        assert await count_awaited() == 0
+        await client.delete_ids(range(6))
+        assert await count_awaited() == shard_count
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("by_field", [False, True])
+def test_rows_expire_under_a_cached_plan(by_field: bool) -> None:
+    """Row 0 is sealed and row 1 is growing. They are written 10 s apart, and each lives for 20 s."""
+
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(*FIELDS, FieldSchema(0, "until", DataType.TIMESTAMPTZ)))
+        await client.create(properties={TTL_FIELD_PROPERTY: "until"} if by_field else {TTL_PROPERTY: "20"})
+        clock = world.process.runtime.clock
+
+        async def write(number: int) -> None:
+            await client.insert([row(number, until=1000 * clock.now_ms() + 20_000_000)])
+
+        await write(0)
+        await client.flush()
+        await world.settle(10.0)
+        await write(1)
+        drivers = Drivers()
+        for pause_s, expected in (0.0, [0, 1]), (13.0, [1]), (10.0, []):
+            await clock.sleep(pause_s)
+            hits = await client.search_reply([0, 0])
+            found = await client.rows("id in [0, 1]", ("id",))
+            assert python_values(hits.keys) == [one["id"] for one in found] == expected
+        assert drivers.counts == (6, 0)
+
+    run(scenario)
+
+
+def test_strong_inline_read_needs_the_term(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def superseded(_: object) -> int:
+        return 1 << 40
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(8)))
+        assert await client.rows("id in [1]", ("id",))
+        with monkeypatch.context() as patched:
+            patched.setattr(world.process.streaming._ownership, "current_term", superseded)
+            assert await client.rows("id in [1]", ("id",), consistency=BOUNDED)
+            with pytest.raises(UnavailableError):
+                await client.query("id in [1]")
+
+    run(scenario)
+
+
+def test_plan_of_filtered_search_is_evicted_with_its_mask(monkeypatch: pytest.MonkeyPatch) -> None:
+    masks: list[weakref.ref[Any]] = []
+
+    def noted(*request: Any) -> VectorSearchPlan:
+        masks.append(weakref.ref(request[3]))
+        return plan_vector_search(*request)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(8)))
+        await client.flush()
+        await world.settle()
+        for number in range(3):
+            await outcome(client, [number, 0], filter="id > 2", consistency=STRONG)
+        (mask,) = masks
+        assert mask() is not None
+        (node,) = world.process.query.values()
+        node._execution.masks.evict(1 << 30)
+        assert mask() is None
+
+    monkeypatch.setattr(searches, "plan_search", noted)
+    run(scenario)
+
+
+def test_first_search_of_many_growing_rows_waits_for_their_interim_index(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(8)))
+        drivers = Drivers()
+        await outcome(client, [0, 0])
+        monkeypatch.setattr(interim, "EXACT_US_MIN", 0.0)
+        for _ in range(3):
+            await outcome(client, [0, 0])
+        assert drivers.counts == (3, 1)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_search_over_the_inline_budget_goes_on_in_one_batch(shard_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No segment is searched twice, and a shard's remaining segments share one hand-off to a thread."""
+    searched: list[object] = []
+
+    def plan_noting(*arguments: Any) -> VectorSearchPlan:
+        plan = plan_vector_search(*arguments)
+        return VectorSearchPlan(100.0, lambda request: (searched.append(plan), plan.run(request))[1])
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=shard_count, properties=NO_MERGES)
+        for first in range(0, 80, 20):
+            await client.insert(rows(range(first, first + 20)))
+            await client.flush()
+        await world.settle()
+        expected = await outcome(client, [9, 0])
+        (node,) = world.process.query.values()
+        assert len(searched) == len(node.held) > 2 * shard_count
+        compute, hand_offs = world.process.runtime.compute, []
+        run_on_thread = compute.run
+        monkeypatch.setattr(compute, "run", lambda *call: (hand_offs.append(call), run_on_thread(*call))[1])
+        monkeypatch.setattr(node._execution, "inline_us_max", 150.0)
+        assert await outcome(client, [9, 0]) == expected
+        assert len(searched) == 2 * len(node.held)
+        assert len(hand_offs) == shard_count
+
+    monkeypatch.setattr(searches, "plan_search", plan_noting)
+    run(scenario)
+
+
+def test_cached_plans_keep_no_released_segment_alive() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(8)))
+        await client.flush()
+        await world.settle()
+        for text in ("", "id > 2"):
+            await outcome(client, [0, 0], filter=text)
+        (node,) = world.process.query.values()
+        (segment,) = node._segments.values()
+        assert segment.plans
+        references = weakref.ref(segment), weakref.ref(segment.vectors(segment.schema.vector_fields[0].field_id).values)
+        del segment
+        await client.release()
+        await world.settle()
+        gc.collect()
+        assert [one() for one in references] == [None, None]
+
+    run(scenario)

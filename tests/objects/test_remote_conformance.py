@@ -25,7 +25,7 @@ from elanus.objects import paths
 from elanus.objects.conditional_put_check import UnsafeStoreError, probe
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.remote import Location, StoreRefusesError, StoreTimeouts, connect_library, open_remote
-from elanus.objects.store import Content, ObjectExistsError, ObjectStore
+from elanus.objects.store import Content, ObjectExistsError, ObjectStore, delete_all
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.objects import (
     CASES,
@@ -100,6 +100,19 @@ def play(scenario: Callable[[Runtime], Awaitable[None]]) -> None:
 async def opened(runtime: Runtime, url: str, retry_timeout: StoreTimeouts | None = None) -> ObjectStore:
     """Open the store without the conditional put check of `open_objects`, which is tested separately."""
     return await open_remote(runtime, await remote_location(runtime, url, os.environ), retry_timeout)
+
+
+def test_many_objects_are_deleted_in_one_request_on_s3(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(runtime: Runtime) -> None:
+        store = await opened(runtime, url)
+        for name in "abc":
+            await store.put(f"log/{name}", b"x")
+        if url.startswith("s3"):
+            monkeypatch.setattr(store, "delete", None)
+        await delete_all(store, ["log/a", "log/absent", "log/c"])
+        assert await store.list("log/") == ["log/b"]
+
+    play(scenario)
 
 
 @pytest.mark.parametrize("case", CASES, ids=case_name)

@@ -269,6 +269,17 @@ class RemoteObjectStore:
         except ObjectNotFoundError:
             return
 
+    async def try_delete_batch(self, keys: Sequence[str]) -> bool:
+        if self._location.scheme != "s3":  # For the others, a missing object fails the batch.
+            return False
+        for key in keys:
+            check_key(key)
+        try:
+            await self._call(keys[0], lambda: self._in_time(keys[0], self._library.delete_async(self._store, keys)))
+        except (StorageError, ObjectNotFoundError):
+            return False
+        return True
+
     async def stat(self, key: str) -> ObjectInfo | None:
 
         check_readable_key(key)

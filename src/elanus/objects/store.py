@@ -20,12 +20,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final, Protocol, runtime_checkable
 
 import msgspec
 
 from elanus.base.errors import Action, ElanusError, InvariantError
+from elanus.base.runtime.tasks import run_concurrently
 from elanus.model.segment import FileRef
 
 Buffer = bytes | bytearray | memoryview
@@ -34,6 +35,9 @@ Content = Buffer | Sequence[Buffer]
 
 KEY_LENGTH_MAX: Final = 1024
 COMPONENT_BYTES_MAX: Final = 255
+DELETE_BATCH_MAX: Final = 1000
+"""S3's limit on the keys of one request."""
+DELETES_AT_ONCE: Final = 32
 CACHED_KEYS_MAX: Final = 4096
 """Size of the cache of key validation results."""
 _KEY: Final = re.compile(r"(?:[A-Za-z0-9_-]+/)*[A-Za-z0-9_-][A-Za-z0-9._-]*")
@@ -154,6 +158,23 @@ def size_of(data: Content) -> int:
     if isinstance(data, bytes):
         return len(data)
     return sum(view.nbytes for view in buffers(data))
+
+
+@runtime_checkable
+class BatchDeletingStore(Protocol):
+    """An `ObjectStore` that can delete many objects in one request."""
+
+    async def try_delete_batch(self, keys: Sequence[str]) -> bool:
+        """Delete up to `DELETE_BATCH_MAX` objects in one attempt. Return False if some may remain."""
+        ...
+
+
+async def delete_all(store: ObjectStore, keys: Sequence[str]) -> None:
+    """Delete the objects that exist: in batches if the store can, and otherwise one by one."""
+    for start in range(0, len(keys), DELETE_BATCH_MAX):
+        batch = keys[start : start + DELETE_BATCH_MAX]
+        if not isinstance(store, BatchDeletingStore) or not await store.try_delete_batch(batch):
+            await run_concurrently([partial(store.delete, key) for key in batch], min(len(batch), DELETES_AT_ONCE))
 
 
 @runtime_checkable

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -190,3 +191,21 @@ def test_channels_are_balanced_sticky_and_followed_on_other_nodes(
     left = [node for node in nodes if node != gone]
     if left and copies > 1:
         assert plan_owners(names, {names[0]: gone}, left, followers)[names[0]] in left
+
+
+@pytest.mark.parametrize("count", [4, 16])
+def test_second_node_gets_every_other_channel(count: int) -> None:
+    """A new collection's shards are on neighbouring channels."""
+    names = [f"c{number}" for number in range(count)]
+    owners = plan_owners(names, dict.fromkeys(names, 1), [1, 2])
+    assert all(owners[name] != owners[names[index - 1]] for index, name in enumerate(names))
+
+
+def test_channels_are_balanced_by_their_shards_and_only_on_request() -> None:
+    names = [f"c{number}" for number in range(8)]
+    collections = [("c0", "c2")] * 10
+    crowded = {name: 1 + index % 2 for index, name in enumerate(names)}
+    assert plan_owners(names, crowded, [1, 2], {}, collections, rebalances=False) == crowded
+    owners = plan_owners(names, crowded, [1, 2], {}, collections)
+    assert owners["c0"] != owners["c2"]
+    assert plan_owners(names, owners, [1, 2], {}, collections) == owners

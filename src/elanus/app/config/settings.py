@@ -215,8 +215,13 @@ class LogSettings(Section, frozen=True, kw_only=True):
 
     pchannel_count: Annotated[
         int,
-        Meta(ge=1, le=256, description="Number of physical channels (pchannels); fixed when the store is created."),
-    ] = 4
+        Meta(
+            ge=0,
+            le=256,
+            description="Number of physical channels (pchannels), and so of streaming nodes that can take writes. It "
+            "can be raised but not lowered. 0: the store's number; a new store gets 4, or 16 in a cluster.",
+        ),
+    ] = 0
     file_bytes_max: Annotated[
         int,
         Meta(ge=64 * KIB, le=4 * GIB, description="Size at which a new WAL file is started."),

@@ -20,6 +20,7 @@ from elanus.meta.records import NodeRecord
 from elanus.nodes.cluster.coordinator_client import RETRY_DEADLINE_S, active_coordinator
 from elanus.nodes.cluster.membership import Membership, Registration, allocate_node_id
 from elanus.nodes.cluster.protocol_version import VersionUpgrade
+from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
 from elanus.nodes.coordinator.election import Candidate, run_election_loop
 from elanus.nodes.data.node import DataNode
@@ -61,7 +62,8 @@ class ClusterProcess:
     async def start(cls, roles: Roles, transport: Transport, role_name: str) -> ClusterProcess:
         """Join the cluster and serve the role; a coordinator stands for election.
 
-        Raises IncompatibleReleaseError if this release cannot run together with the cluster.
+        Raises IncompatibleReleaseError if this release cannot run together with the cluster, and
+        ChannelCountError if a coordinator's `log.pchannel_count` is too low.
         """
         roles.context.protocol.active = roles.context.protocol.oldest  # until the registration tells the real one
         transport = SpillingTransport(transport, roles.spills())
@@ -70,6 +72,11 @@ class ClusterProcess:
         if role_name == "proxy":
             process._agree_on_access()
             roles.context.runtime.tasks.spawn(process._stay_agreed(), name="agreement on access")
+        if role_name == "coordinator":  # A standby would otherwise fail only when it is needed.
+            context = roles.context
+            await resolve_channel_count(
+                context.meta, context.protocol, context.settings.log.pchannel_count, is_cluster=True
+            )
         process.node_id = await allocate_node_id(process._context.runtime, process._context.meta)
         process.address = await transport.serve({**process._offered(), ProcessMonitoring: roles.monitor})
         await process._announce()

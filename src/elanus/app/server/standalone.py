@@ -30,7 +30,6 @@ from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.sqlite import open_sqlite
-from elanus.model.channel import pchannel_name
 from elanus.objects.posix import PosixObjectStore, open_posix
 from elanus.wal.local.log import FileLog
 
@@ -167,8 +166,7 @@ class Standalone:
         """Return why the server cannot serve, or an empty string."""
         if self._host.failure():
             return self._host.failure()
-        names = map(pchannel_name, range(self._settings.log.pchannel_count))
-        closed = [name for name in names if not self.roles.streaming.is_open(name)]
+        closed = [name for name in self.roles.coordinator.pchannels if not self.roles.streaming.is_open(name)]
         return f"the WAL is not open for the channels {', '.join(closed)}" if closed else ""
 
     def metrics(self) -> bytes:

@@ -39,6 +39,8 @@ PRUNES_DIRECTORIES: Final = 1
 """From this version, empty directories of a `file://` object store are removed."""
 RESOLVES_DELETES: Final = 2
 """From this version, delete files are resolved into deletion vectors."""
+STORED_CHANNEL_COUNT: Final = 2
+"""From this version, every coordinator serves all channels of the store, so their number may rise."""
 
 
 class IncompatibleReleaseError(ElanusError):

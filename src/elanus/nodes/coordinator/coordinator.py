@@ -35,6 +35,8 @@ class Coordinator:
         self._make = make
         self._ddl = ddl = DdlRunner()
         self.is_started = False
+        self.pchannels: tuple[str, ...] = ()
+        """The store's channels, as of this coordinator's last leadership."""
         access, indexing, views = AccessControl(ddl), IndexService(ddl), QueryViews(ddl)
         backups, health = Backups(ddl, access), Health(ddl)
         self._snapshots = Snapshots(ddl, backups)
@@ -70,7 +72,7 @@ class Coordinator:
         async with self._ddl.lock:
             leader = self._make(leadership)
             await leader.prepare()
-            self._ddl.active = leader
+            self._ddl.active, self.pchannels = leader, leader.pchannels
             allotment = RateLimitShares(leader.context.runtime.clock, leader.peers)
             leader.tasks.spawn(allotment.follow(), name="allotment of limits")
             await leader.start()

@@ -35,6 +35,7 @@ from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.allocators import IdAllocator, TimestampOracle
 from elanus.nodes.coordinator.backup.file_pins import FilePins
 from elanus.nodes.coordinator.balance.channel_assignment import ChannelAssigner
+from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
 from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.election import Leadership
@@ -75,7 +76,7 @@ DEFAULT_DATABASE_ID: Final = 1
 class LeaderLimits:
     """Settings of a leader.
 
-    `pchannel_count` is fixed when the store is created. `adopts`: channel owners may have survived from an earlier
+    `pchannel_count`: 0 if unset (`channel_count`). `adopts`: channel owners may have survived from an earlier
     leader. `storage`: the disk quotas.
     """
 
@@ -109,13 +110,13 @@ class Leader:
         self._adopts = limits.adopts or leadership.is_renewed
         self._scans_shards = self._adopts
         """Whether orphaned files are found shard by shard, rather than by one listing at the start."""
-        names = tuple(pchannel_name(number) for number in range(limits.pchannel_count))
-        self.channels = ChannelAssigner(context, peers, self.term, names, self._adopts)
+        self._limits = limits
+        self.channels = ChannelAssigner(context, peers, self.term, (), self._adopts)
         self.catalog = Catalog(context.meta)
         self.oracle = TimestampOracle(context.meta, context.runtime.clock, self.guard)
         self.ids = IdAllocator(context.meta, context.runtime.clock, self.guard)
         self.snapshots = CatalogCheckpoints(context, self.ids, self.guard)
-        self.ddl_lock = DdlLog(context, self.ids, self.snapshots, self.channels, names[0], self.term)
+        self.ddl_lock = DdlLog(context, self.ids, self.snapshots, self.channels, pchannel_name(0), self.term)
         self.node_groups = GroupReconciler(context, self.catalog, peers, self.guard)
         self.placement = Placement(context, self.catalog, self.channels, peers, self.node_groups, self.term)
         self.collector = Collector(context, self.guard, self.channels.open_term)
@@ -129,7 +130,6 @@ class Leader:
         self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.caches.announce)
         self.pins = FilePins(context, self.guard, self.collector, self.ddl_lock, self.mark)
         self.quarantine = Quarantine(context, self.catalog, self.guard, self.mark)
-        self._scrub = limits.scrub
         self._marked: OrderedDict[int, None] = OrderedDict()
         """The queue of collections to reconcile."""
         self._placing: set[int] = set()
@@ -159,6 +159,15 @@ class Leader:
 
     async def prepare(self) -> None:
         """Load the stored state. Read-only calls can be served afterwards."""
+        context, limits = self.context, self._limits
+        count = await resolve_channel_count(
+            context.meta, context.protocol, limits.pchannel_count, is_cluster=limits.adopts
+        )
+        if count < limits.pchannel_count:
+            context.events.warning(
+                "channels.not_added", channels=count, reason="the protocol version has not risen yet"
+            )
+        self.channels.add(tuple(map(pchannel_name, range(count))))
         await self.catalog.refresh()
         await self._ensure_default_database()
         await self.node_groups.learn()
@@ -173,12 +182,14 @@ class Leader:
             await self.placement.start()
         if not self._scans_shards:
             await self.collector.start(self.catalog)
-        await self.channels.start(self._channel_moved, self._channel_opened)
+        await self.channels.start(self._channel_moved, self._channel_opened, self._shard_channels)
         self.snapshots.start()
         await self.ddl.finish_all()
         await self.catalog.refresh()
         self.background.start(self.quarantine)
-        Scrubber(self.context, self.catalog, self.placement, self.peers, self.quarantine, self.mark).start(self._scrub)
+        Scrubber(self.context, self.catalog, self.placement, self.peers, self.quarantine, self.mark).start(
+            self._limits.scrub
+        )
         await self.imports.start()
         self.disk_quotas.start()
         self.context.runtime.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
@@ -238,6 +249,9 @@ class Leader:
         """Reassign nodes and replicas after the resource groups have changed."""
         self.node_groups.decide()
         self._mark_all()
+
+    def _shard_channels(self) -> list[tuple[str, ...]]:
+        return [tuple(map(pchannel_of, known.record.vchannels)) for known in self.catalog.collections.values()]
 
     def _channel_opened(self, pchannel: str) -> None:
         """Scan a channel's shards for orphans: it is open under the current term, so former owners are fenced."""

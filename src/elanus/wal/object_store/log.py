@@ -42,7 +42,7 @@ from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.objects import paths
-from elanus.objects.store import ObjectExistsError, ObjectStore
+from elanus.objects.store import ObjectExistsError, ObjectStore, delete_all
 from elanus.wal.append.admission import LogBatch
 from elanus.wal.append.pipelined import SLOT_STRIDE, SLOTS_IN_FLIGHT_MAX, AppendWindow
 from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError
@@ -372,9 +372,7 @@ class ObjectLog:
             await self._store.delete(paths.log_truncated(pchannel, *old))
         below = [key for key in await slots.all_keys() if key < mark]
         fences = await self._fences_among(slots, below)
-        names = [slots.name(key) for key in deletable(below, fences)]
-        for start in range(0, len(names), _CALLS_AT_ONCE):
-            await asyncio.gather(*(self._store.delete(name) for name in names[start : start + _CALLS_AT_ONCE]))
+        await delete_all(self._store, [slots.name(key) for key in deletable(below, fences)])
 
     async def _fences_among(self, slots: Slots, keys: Sequence[Key]) -> set[Key]:
         """Return the known fences, including those in `keys`. The owner's own term has none before its marker."""

@@ -17,8 +17,10 @@ if the node already holds it. A call to a crashed or paused node is abandoned wh
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import permutations
 from types import MappingProxyType
 from typing import Any, Final, TypeVar
 
@@ -37,6 +39,7 @@ T = TypeVar("T")
 RETRY_S: Final = 0.5
 RETRY_S_MAX: Final = 4.0
 RESIGN_RETRY_S: Final = 2.0
+UNEVEN: Final = 1.25
 
 
 def plan_owners(
@@ -44,31 +47,73 @@ def plan_owners(
     current: Mapping[str, int],
     nodes: Sequence[int],
     followers: Mapping[str, Collection[int]] = MappingProxyType({}),
+    collections: Iterable[Sequence[str]] = (),
+    *,
+    rebalances: bool = True,
 ) -> dict[str, int]:
-    """Choose each channel's owner.
+    """Choose each channel's owner. `collections` has the channel of each shard, by collection.
 
-    The current owner stays unless it has left or holds at least two more channels than another node. An orphaned
-    channel goes to one of its followers, if it has any.
+    An orphaned channel goes to one of its followers, if it has any. With `rebalances`, channels also leave a node that
+    has `UNEVEN` times the weight of the lightest. A channel weighs one, plus one for each shard.
     """
     if not nodes:
         return {}
-    target = {name: current[name] for name in names if current.get(name) in nodes}
-    held: dict[int, list[str]] = {node_id: [] for node_id in nodes}
-    for name, node_id in target.items():
-        held[node_id].append(name)
+    plan = _OwnerPlan(names, nodes, collections)
     for name in names:
-        if name not in target:
-            standbys = [one for one in nodes if one in followers.get(name, ())] or nodes
-            target[name] = min(standbys, key=lambda one: (len(held[one]), one))
-            held[target[name]].append(name)
-    while True:
-        most = max(nodes, key=lambda one: (len(held[one]), -one))
-        least = min(nodes, key=lambda one: (len(held[one]), one))
-        if len(held[most]) - len(held[least]) < 2:
-            return target
-        moved = held[most].pop()
-        held[least].append(moved)
-        target[moved] = least
+        if current.get(name) in nodes:
+            plan.give(name, current[name])
+    for name in names:
+        if name not in plan.owners:
+            plan.adopt(name, [one for one in nodes if one in followers.get(name, ())] or nodes)
+    while rebalances and plan.move_one():
+        pass
+    return plan.owners
+
+
+class _OwnerPlan:
+    """Owners that even out the weights and, where there is a choice, separate the shards of a collection."""
+
+    def __init__(self, names: Sequence[str], nodes: Sequence[int], collections: Iterable[Sequence[str]]) -> None:
+        self.owners: dict[str, int] = {}
+        self._loads = dict.fromkeys(nodes, 0)
+        self._weights = Counter(names)
+        self._related = {name: Counter[str]() for name in names}
+        """How many collections share each pair of channels. Neighbours count once, as a new collection gets those."""
+        spans = Counter(map(tuple, collections))
+        for channels, count in spans.items():
+            for name in channels:
+                self._weights[name] += count
+        spans.update(zip(names, (*names[1:], *names[:1]), strict=True))
+        for channels, count in spans.items():
+            for name, other in permutations(self._related.keys() & set(channels), 2):
+                self._related[name][other] += count
+
+    def give(self, name: str, node_id: int) -> None:
+        """Make the node the channel's owner."""
+        if name in self.owners:
+            self._loads[self.owners[name]] -= self._weights[name]
+        self.owners[name] = node_id
+        self._loads[node_id] += self._weights[name]
+
+    def adopt(self, name: str, nodes: Sequence[int]) -> None:
+        """Give an orphaned channel to the lightest of these nodes."""
+        self.give(name, min(nodes, key=lambda one: (self._loads[one], self._affinity(name, one), one)))
+
+    def move_one(self) -> bool:
+        """Move a channel to the lightest node if that narrows the gap to its owner. Return whether one was moved."""
+        loads = self._loads
+        least = min(loads, key=lambda one: (loads[one], one))
+        moves = [
+            (loads[owner], self._affinity(name, owner) - self._affinity(name, least), self._weights[name], rank, name)
+            for rank, (name, owner) in enumerate(self.owners.items())
+            if loads[owner] > UNEVEN * loads[least] and loads[least] + self._weights[name] < loads[owner]
+        ]
+        if moves:
+            self.give(max(moves)[-1], least)
+        return bool(moves)
+
+    def _affinity(self, name: str, node_id: int) -> int:
+        return sum(count for other, count in self._related[name].items() if self.owners.get(other) == node_id)
 
 
 def plan_followers(
@@ -94,26 +139,25 @@ class ChannelAssigner:
     def __init__(
         self, context: CoordinatorContext, peers: Peers, term: int, names: tuple[str, ...], adopts: bool
     ) -> None:
-        self.names = names
+        self.names: tuple[str, ...] = ()
         self.owners: dict[str, int] = {}
         self._context = context
         self._peers = peers
         self._term = term
         self._guard = elected(term)
         self._adopts = adopts
-        self._unknown = set(names) if adopts else set[str]()
+        self._unknown = set[str]()
         self._start_errors: list[ElanusError] = []
         self._terms: dict[str, int] = {}
         self._target: dict[str, int] = {}
         self._needing_term: set[str] = set()
         """Channels that need a new term to reopen: the WAL handle has failed, or a newer term may be stored."""
-        pace = LoopSchedule(retry_s=RETRY_S, retry_s_max=RETRY_S_MAX)
-        self._loops = {
-            name: Loop(context.runtime, "owners of channels", partial(self._keep, name), pace, context.events)
-            for name in names
-        }
-        self._settled = {name: asyncio.Event() for name in names}
-        self.followers: dict[str, set[int]] = {name: set() for name in names}
+        self._loops: dict[str, Loop] = {}
+        self._settled: dict[str, asyncio.Event] = {}
+        self.followers: dict[str, set[int]] = {}
+        self._shard_channels: Callable[[], Iterable[Sequence[str]]] = tuple
+        self._balanced_over: set[int] = set()
+        """The nodes of the last plan. Channels are rebalanced only when these change, since a move stalls writes."""
         self._copies: dict[str, int] = {}
         self._updating_followers: set[tuple[str, int]] = set()
         self._resigning: set[tuple[str, int]] = set()
@@ -121,8 +165,20 @@ class ChannelAssigner:
         self._opened: Callable[[str], None] | None = None
         self._leave: Callable[[], None] | None = None
         self._reach = StreamingProbe(context.runtime, peers.streaming, self._ping, lambda: self._plan(self._target))
+        self.add(names)
 
     # --- public interface -------------------------------------------------------------------------------------------
+    def add(self, names: Sequence[str]) -> None:
+        """Add channels. Must be called before `start`."""
+        context, schedule = self._context, LoopSchedule(retry_s=RETRY_S, retry_s_max=RETRY_S_MAX)
+        self.names += tuple(names)
+        for name in names:
+            keep = partial(self._keep, name)
+            self._loops[name] = Loop(context.runtime, "owners of channels", keep, schedule, context.events)
+            self._settled[name], self.followers[name] = asyncio.Event(), set()
+            if self._adopts:
+                self._unknown.add(name)
+
     def owner_of(self, pchannel: str) -> Streaming:
         """Return the streaming node that owns a channel. Raises UnavailableError if it has no owner."""
         node = self._peers.streaming.get(self.owners.get(pchannel, 0))
@@ -169,22 +225,29 @@ class ChannelAssigner:
             self.followers[pchannel].discard(node_id)
             self._reconcile_followers()
 
-    async def start(self, moved: Callable[[str, int], Awaitable[None]], opened: Callable[[str], None]) -> None:
+    async def start(
+        self,
+        moved: Callable[[str, int], Awaitable[None]],
+        opened: Callable[[str], None],
+        shard_channels: Callable[[], Iterable[Sequence[str]]] = tuple,
+    ) -> None:
         """Start reconciling and wait until every channel has an owner.
 
         `moved` is called when a node starts or stops serving a channel, `opened` when a channel opens under a new term.
-        With a sole coordinator, an error in opening a channel is raised.
+        `shard_channels` returns the channels of each collection's shards. With a sole coordinator, an
+        error in opening a channel is raised.
         """
-        self._moved, self._opened = moved, opened
+        self._moved, self._opened, self._shard_channels = moved, opened, shard_channels
         current = {}
         for name in self.names:
             channel = await fetch_channel(self._context.meta, name)
             if channel is not None:
                 current[name] = channel.owner.record.owner
+        self._balanced_over = set(current.values())
         self._plan(current)
         self._leave = self._peers.changes.subscribe(lambda: self._plan(self._target))
-        for parent_pid in self._loops.values():
-            parent_pid.start(at_once=True)
+        for loop in self._loops.values():
+            loop.start(at_once=True)
         if self._adopts:
             self._reach.start()
         for event in self._settled.values():
@@ -203,9 +266,11 @@ class ChannelAssigner:
         for known in self.followers.values():
             known.intersection_update(streaming)
         nodes = self._reach.within(self._peers.non_draining(streaming) or sorted(streaming))
-        self._target = plan_owners(self.names, current, nodes, self.followers)
-        for parent_pid in self._loops.values():
-            parent_pid.wake()
+        rebalances, self._balanced_over = set(nodes) != self._balanced_over, set(nodes)
+        collections = self._shard_channels() if rebalances else ()
+        self._target = plan_owners(self.names, current, nodes, self.followers, collections, rebalances=rebalances)
+        for loop in self._loops.values():
+            loop.wake()
         self._reconcile_followers()
 
     async def _ping(self, node_id: int, node: Streaming) -> None:

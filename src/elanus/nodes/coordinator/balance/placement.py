@@ -7,7 +7,7 @@
 3. Release the segments that no read can still use.
 
 It runs after every change to a manifest, a load record, cluster membership or a channel's owner. If it is interrupted,
-the next run completes the work.
+the next run completes the work. A shard that has settled is skipped until something that its plan depends on changes.
 
 `held` is this coordinator's view of what the query nodes have loaded: what it told them to load, plus what they
 reported when it was elected. A moved segment is released from its old node once no read uses an older manifest. If the
@@ -22,7 +22,7 @@ from collections import Counter, UserDict
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -102,6 +102,20 @@ class ShardState:
     """(segment, node) pairs requested in or since the last completed round."""
     surplus: set[tuple[int, int]] = field(default_factory=set)
     """(segment, node) pairs to release in the next round."""
+    settled_for: _PlanInputs | None = None
+    """The inputs of the last round, if it left no work."""
+
+
+class _PlanInputs(NamedTuple):
+    """What a shard's placement depends on. `departures` counts the query nodes that have left with their segments."""
+
+    manifest_version: int
+    delegators: tuple[int, ...]
+    collection: Collection
+    load: LoadRecord
+    load_id: int
+    groups: Groups
+    departures: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +181,7 @@ class Placement:
         """The shards that have surplus segments."""
         self._unlimited: set[int] = set()
         """Query nodes without a memory limit, whose status a load need not ask for."""
+        self._departures = 0
 
     async def start(self) -> None:
         """Ask the query nodes what they have loaded under earlier leaders."""
@@ -349,11 +364,25 @@ class Placement:
         settled = True
         for vchannel in collection.vchannels:
             state = await self.shard_as_seen(vchannel)
-            if state is not None:
-                settled &= await self._serve(collection, load, state, groups)
+            if state is not None and not self._is_settled(collection, load, state, groups):
+                inputs, state.settled_for = self._inputs(collection, load, state, groups), None
+                if await self._serve(collection, load, state, groups):
+                    state.settled_for = inputs
+                else:
+                    settled = False
         if self._catalog.loads.get(collection.collection_id) is not None:
             self._expected.discard(collection.collection_id)
         return settled
+
+    def _inputs(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> _PlanInputs:
+        delegators = self._owners.delegators(pchannel_of(state.manifest.vchannel))
+        load_id = self._catalog.load_id(collection.collection_id)
+        return _PlanInputs(state.manifest.version, delegators, collection, load, load_id, groups, self._departures)
+
+    def _is_settled(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> bool:
+        inputs = self._inputs(collection, load, state, groups)
+        is_served = state.served_version >= 0 and all(node_id in state.targets for node_id in inputs.delegators)
+        return is_served and state.settled_for == inputs
 
     async def quarantine(self, collection: Collection, reason: str) -> None:
         """Unload a collection, and have its delegators fail reads with `reason`."""
@@ -375,6 +404,7 @@ class Placement:
     def _forget_gone(self) -> None:
         for node_id in [node_id for node_id in self.held if node_id not in self._peers.query]:
             del self.held[node_id]
+            self._departures += 1
         self._unlimited.intersection_update(self._peers.query)
 
     async def _serve(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> bool:
@@ -387,12 +417,9 @@ class Placement:
             await self._set_target(state, delegators[0], ShardTarget(manifest=manifest, loaded=True, ready=False))
         if desired and not groups:
             raise UnavailableError(f"there is no query node now in {', '.join(sorted(set(load.group_of_each)))}")
-        others = [
-            entry
-            for vchannel in collection.vchannels
-            if vchannel != manifest.vchannel and vchannel in self.shards
-            for entry in entries_to_load(self.shards[vchannel].manifest, load)
-        ]
+        siblings = [self.shards[one] for one in collection.vchannels if one != manifest.vchannel and one in self.shards]
+        unsettled = [one for one in siblings if not self._is_settled(collection, load, one, groups)]
+        others = [entry for sibling in unsettled for entry in entries_to_load(sibling.manifest, load)]
         locations = self._plan(state, desired, others, groups)
         requested = {(segment_id, node_id) for segment_id, nodes in locations.items() for node_id in nodes}
         state.requested |= requested
@@ -413,14 +440,17 @@ class Placement:
         if state.surplus:
             self._releasing[manifest.vchannel] = state
         state.requested = requested
-        # One move may call for further moves.
+        # One move may call for further moves, also in other shards.
         has_moved = any(locations.get(segment_id, nodes) != nodes for segment_id, nodes in before.items())
+        if has_moved:
+            for sibling in siblings:
+                sibling.settled_for = None
         return await self._release(state) and not has_moved
 
     def _plan(
         self, state: ShardState, target: Sequence[SegmentEntry], others: Sequence[SegmentEntry], groups: Groups
     ) -> SegmentNodes:
-        """Choose nodes for the `target` segments. `others` are the segments of the collection's other shards."""
+        """Choose nodes for the `target` segments. `others` belong to other shards that are still to be placed."""
         if all(len(group) == 1 for group in groups):
             return {entry.segment_id: tuple(node_id for (node_id,) in groups) for entry in target}
         # List the serving location first: a moved segment also stays on its old node until reads there finish.
@@ -428,9 +458,8 @@ class Placement:
         loads = dict(self._loading_weight)
         for node_id, segments in self.held.items():
             loads[node_id] = loads.get(node_id, 0) + segments.weight
-            for segment_id, nodes in current.items():
-                if segment_id in segments:
-                    nodes.append(node_id)
+            for segment_id in current.keys() & segments.data.keys():
+                current[segment_id].append(node_id)
         leaving = {pair for one in self._releasing.values() for pair in one.surplus}
         leaving |= {(one, node_id) for one, nodes in state.locations.items() if one not in current for node_id in nodes}
         for segment_id, node_id in leaving:

@@ -1,0 +1,91 @@
+"""The number of channels can rise but not fall, and planning follows what has changed."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from elanus.base.runtime.interfaces import Runtime
+from elanus.meta.catalog import assign
+from elanus.meta.catalog import run as run_transaction
+from elanus.meta.memory import open_memory
+from elanus.model.channel import pchannel_name
+from elanus.nodes.cluster.protocol_version import ClusterProtocol
+from elanus.nodes.coordinator.balance.channel_count import ChannelCountError, resolve_channel_count
+from elanus.nodes.coordinator.balance.placement import Placement
+from elanus.testing.client import Client, rows
+from elanus.testing.fakes.virtual_time import run
+from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
+from elanus.testing.invariants import check_all
+
+
+@pytest.mark.parametrize(
+    ("stored", "configured", "version", "is_cluster", "expected"),
+    [
+        (0, 0, 2, False, 4),
+        (0, 0, 2, True, 16),
+        (0, 0, 1, True, 4),
+        (0, 3, 1, True, 3),
+        (12, 0, 2, True, 12),
+        (4, 8, 2, True, 8),
+        (4, 8, 1, True, 4),
+    ],
+)
+def test_channel_count(stored: int, configured: int, version: int, is_cluster: bool, expected: int) -> None:
+    async def main(runtime: Runtime) -> None:
+        meta = open_memory(runtime)
+        for number in range(stored):
+            await run_transaction(meta, assign(None, pchannel_name(number), 1)[0])
+        protocol = ClusterProtocol(active=version)
+        assert await resolve_channel_count(meta, protocol, configured, is_cluster=is_cluster) == expected
+
+    run(main)
+
+
+@pytest.mark.slow
+def test_coordinator_adds_channels_and_refuses_to_drop_any() -> None:
+    async def scenario(world: ClusterWorld) -> None:
+        old, new = Client(cast("Any", world), "old"), Client(cast("Any", world), "new")
+        await old.create(shard_count=2)
+        await old.insert(rows(range(10)))
+        world.options = msgspec.structs.replace(world.options, pchannel_count=1)
+        with pytest.raises(ChannelCountError, match="pchannel_count is 1, but the store has 2"):
+            await world.join("coordinator")
+        for count in (3, 0):
+            world.options = msgspec.structs.replace(world.options, pchannel_count=count)
+            await world.kill(world.active)
+            await world.join("coordinator")
+            await world.sleep(5)
+            assert len(world.process.leader.pchannels) == 3
+        await new.create(shard_count=3)
+        await new.insert(rows(range(10)))
+        assert await old.count() == await new.count() == 10
+
+    play_cluster(scenario, ClusterOptions(pchannel_count=2), check=check_all)
+
+
+@pytest.mark.slow
+def test_flush_of_one_shard_plans_only_that_shard(monkeypatch: pytest.MonkeyPatch) -> None:
+    planned: list[tuple[str, int]] = []
+    plan = Placement._plan
+
+    def record(self: Placement, state: Any, target: Any, others: Any, groups: Any) -> Any:
+        planned.append((state.manifest.vchannel, len(others)))
+        return plan(self, state, target, others, groups)
+
+    async def scenario(world: ClusterWorld) -> None:
+        client = Client(cast("Any", world))
+        await client.create(shard_count=4)
+        await client.insert(rows(range(40)))
+        await client.flush()
+        await world.sleep(5)
+        monkeypatch.setattr(Placement, "_plan", record)
+        await client.insert(rows([40]))
+        await client.flush()
+        await world.sleep(0.5)
+        assert [others for _, others in set(planned)] == [0]
+        assert await client.count() == 41
+
+    play_cluster(scenario, ClusterOptions(compacts=False), check=check_all)

@@ -44,6 +44,8 @@ ROLE_COUNT_MAX: Final = 10
 TOP_K_MAX: Final = 16384
 QUERY_COUNT_MAX: Final = 16384
 RESULT_WINDOW_MAX: Final = 16384
+LARGE_TOP_K_MAX: Final = 1_000_000
+"""Replaces `TOP_K_MAX` and `RESULT_WINDOW_MAX` in a collection with `query_mode=large_topk`."""
 QUERY_GROUP_COUNT_MAX: Final = 1_000_000
 
 # --- log and growing data -------------------------------------------------------------------------------------------

@@ -169,4 +169,18 @@ class ModelRanker(msgspec.Struct, frozen=True, kw_only=True):
     input_field_id: int
 
 
-AnyRanker: TypeAlias = ReciprocalRank | WeightedRanker | Decay | ModelRanker
+class MmrRanker(msgspec.Struct, frozen=True, kw_only=True):
+    """Maximal marginal relevance: picks `count` of the best `candidates`, avoiding similar vectors of the input field.
+
+    This is not a `Ranker`, because a row's score depends on the rows before it. `weight` is that of relevance, from 0
+    to 1. `fusion` first combines the searches of a hybrid search. `count` and `candidates` are 0 until they are known.
+    """
+
+    weight: float
+    candidates: int
+    fusion: ReciprocalRank
+    input_field_id: int
+    count: int = 0
+
+
+AnyRanker: TypeAlias = ReciprocalRank | WeightedRanker | Decay | ModelRanker | MmrRanker

@@ -12,6 +12,8 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+import msgspec
+
 from elanus.functions.parameters import BOOLEANS, Parameters, lowercase_keys
 from elanus.functions.providers.models import ranking_provider
 from elanus.functions.rankers import (
@@ -21,6 +23,7 @@ from elanus.functions.rankers import (
     SUM,
     AnyRanker,
     Decay,
+    MmrRanker,
     ModelRanker,
     ReciprocalRank,
     WeightedRanker,
@@ -34,6 +37,11 @@ from elanus.model.types import DataType
 RERANK_FUNCTION_TYPE: Final = 3
 _TYPE_NAMES: Final = {0: "Unknown", 1: "BM25", 2: "TextEmbedding", 3: "Rerank"}
 RRF_K_MAX: Final = 16384
+MMR_CANDIDATES_DEFAULT: Final = 100
+MMR_CANDIDATES_MAX: Final = 2048
+"""Each pick is compared with every candidate."""
+_MMR_KEYS: Final = frozenset(("reranker", "lambda", "candidates", "k", "weights"))
+_MMR_TYPES: Final = (DataType.FLOAT_VECTOR, DataType.FLOAT16_VECTOR, DataType.BFLOAT16_VECTOR, DataType.INT8_VECTOR)
 SHAPES: Final = ("gauss", "linear", "exp")
 
 
@@ -70,9 +78,11 @@ def _ranker(function: FunctionSchema, schema: CollectionSchema, query_count: int
             return _decay(function, _inputs(function, schema), params)
         case "model":
             return _by_model(function, _inputs(function, schema), query_count)
+        case "mmr":
+            return _mmr(_inputs(function, schema), params)
         case "boost":
             return None
-    raise RequestError(f"unsupported rerank function: [{kind}] , list of supported [decay,model,rrf,weighted]")
+    raise RequestError(f"unsupported rerank function: [{kind}] , list of supported [decay,mmr,model,rrf,weighted]")
 
 
 def _inputs(function: FunctionSchema, schema: CollectionSchema) -> list[FieldSchema]:
@@ -199,6 +209,7 @@ def legacy_ranker(rank_params: Mapping[str, str]) -> AnyRanker:
 
 def check_search_count(ranker: AnyRanker | None, count: int) -> None:
     """Raise BadParameterError unless the ranker has no weights or one per search."""
+    ranker = ranker.fusion if isinstance(ranker, MmrRanker) else ranker
     weights = ranker.weights if isinstance(ranker, WeightedRanker | ReciprocalRank) else ()
     if weights and len(weights) != count:
         raise BadParameterError(
@@ -265,6 +276,36 @@ def _by_model(function: FunctionSchema, inputs: Sequence[FieldSchema], query_cou
             f"queries: [{queries}]"
         )
     return ModelRanker(queries=tuple(queries), params=function.params, input_field_id=inputs[0].field_id)
+
+
+# --- maximal marginal relevance -------------------------------------------------------------------------------------
+def _mmr(inputs: Sequence[FieldSchema], params: Mapping[str, str]) -> MmrRanker:
+    if len(inputs) != 1 or inputs[0].data_type not in _MMR_TYPES:
+        raise RequestError("the mmr reranker takes one dense vector field as its input")
+    if unknown := sorted(params.keys() - _MMR_KEYS):
+        raise RequestError(
+            f"the mmr reranker has no parameter {unknown[0]}; it takes lambda, candidates, k and weights"
+        )
+    weight, candidates = _number(params, "lambda", 0.5), _number(params, "candidates")
+    if weight is None or not 0 <= weight <= 1:
+        raise RequestError(f"mmr param lambda should be in range [0, 1], but got {params['lambda']}")
+    if candidates is not None and not (1 <= candidates <= MMR_CANDIDATES_MAX and candidates.is_integer()):
+        raise RequestError(
+            f"mmr param candidates should be an integer in [1, {MMR_CANDIDATES_MAX}], but got {params['candidates']}"
+        )
+    text = params.get("weights", "")
+    fusion = _reciprocal(_number(params, "k", RRF_K_DEFAULT), _listed_weights(text) if text else [], text)
+    return MmrRanker(weight=weight, candidates=int(candidates or 0), fusion=fusion, input_field_id=inputs[0].field_id)
+
+
+def fit_to_window(ranker: MmrRanker, count: int, *, is_grouped: bool) -> MmrRanker:
+    """Return the ranker for a search that needs `count` hits (offset + limit). Raises RequestError if it cannot be."""
+    if is_grouped:
+        raise RequestError("the mmr reranker cannot be combined with grouping")
+    candidates = ranker.candidates or min(max(MMR_CANDIDATES_DEFAULT, 2 * count), MMR_CANDIDATES_MAX)
+    if count > candidates:
+        raise RequestError(f"offset + limit is {count}, but the mmr reranker has only {candidates} candidates")
+    return msgspec.structs.replace(ranker, count=count, candidates=candidates)
 
 
 # --- boosts ---------------------------------------------------------------------------------------------------------

@@ -13,6 +13,8 @@ AUTO_COMPACTION_PROPERTY: Final = "collection.autocompaction.enabled"
 SUPPLIED_OUTPUTS_PROPERTY: Final = "collection.function.allowInsertNonBM25FunctionOutputs"
 SKIP_FUNCTION_CHECK_PROPERTY: Final = "disable_func_runtime_check"
 DESCRIPTION_PROPERTY: Final = "collection.description"
+QUERY_MODE_PROPERTY: Final = "query_mode"
+LARGE_TOP_K: Final = "large_topk"
 
 _OFF: Final = ("", "false", "f", "0")
 _UNSET: Final = ("",)
@@ -27,7 +29,6 @@ REJECTED: Final[Mapping[str, tuple[str, ...]]] = {
     "namespace.enabled": _OFF,
     "namespace.mode": _UNSET,
     "namespace.sharding.enabled": _OFF,
-    "query_mode": _UNSET,
     "replicate.endTS": _UNSET,
     "replicate.id": _UNSET,
     "rls.enabled": _OFF,

@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from elanus.base.limits import LARGE_TOP_K_MAX, RESULT_WINDOW_MAX
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import CollectionNotLoadedError, PartitionNotLoadedError, RequestError
 from elanus.model.index import CastPath, IndexDefinition
+from elanus.model.properties import LARGE_TOP_K, QUERY_MODE_PROPERTY
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY, Expiry, expire_before, ttl_ms
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute
@@ -46,6 +48,7 @@ class CollectionEntry(RowRules):
         "ttl_ms",
         "unloaded_field_ids",
         "view",
+        "window_max",
     )
 
     def __init__(self, view: CollectionView, services: Services) -> None:
@@ -71,6 +74,9 @@ class CollectionEntry(RowRules):
         self.ttl_field_id = 0 if ttl_field is None else ttl_field.field_id
         self.has_ttl = bool(self.ttl_ms or self.ttl_field_id)
         self.denied = view.denied
+        is_large = description.properties.get(QUERY_MODE_PROPERTY) == LARGE_TOP_K
+        self.window_max = LARGE_TOP_K_MAX if is_large else RESULT_WINDOW_MAX
+        """The largest offset + limit of a search or query."""
         self.plans: dict[Any, Any] = {}
         self._ignored: set[tuple[str, str]] = set()
 

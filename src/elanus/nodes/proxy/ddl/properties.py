@@ -11,6 +11,8 @@ from elanus.model.errors import BadParameterError, CollectionLoadedError, Unsupp
 from elanus.model.index import WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
 from elanus.model.properties import (
     AUTO_COMPACTION_PROPERTY,
+    LARGE_TOP_K,
+    QUERY_MODE_PROPERTY,
     REJECTED,
     SKIP_FUNCTION_CHECK_PROPERTY,
     SUPPLIED_OUTPUTS_PROPERTY,
@@ -49,6 +51,7 @@ def check_collection_properties(properties: Mapping[str, str]) -> None:
     for key in _BOOLEAN_KEYS:
         _check_boolean(key, properties)
     check_any_properties(properties)
+    _check_query_mode(properties)
     if TTL_PROPERTY in properties:
         _check_ttl(properties[TTL_PROPERTY])
     if TARGET_RECALL in properties:
@@ -71,6 +74,12 @@ def check_any_properties(properties: Mapping[str, str]) -> None:
             raise UnsupportedError(f"property {key}={properties[key]}")
     if TIMEZONE_PROPERTY in properties:
         check_timezone(properties[TIMEZONE_PROPERTY])
+
+
+def _check_query_mode(properties: Mapping[str, str]) -> None:
+    for key, value in properties.items():
+        if key.lower() == QUERY_MODE_PROPERTY and (key != QUERY_MODE_PROPERTY or value not in ("", LARGE_TOP_K)):
+            raise BadParameterError(f"invalid property {key}={value}, expected: {QUERY_MODE_PROPERTY}={LARGE_TOP_K}")
 
 
 def _check_boolean(key: str, properties: Mapping[str, str]) -> None:

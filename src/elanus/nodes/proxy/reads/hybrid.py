@@ -15,8 +15,8 @@ import msgspec
 from elanus.base.limits import TOP_K_MAX
 from elanus.base.runtime.offload import run_or_offload
 from elanus.functions.chains import Stage, merging_chain
-from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker
-from elanus.functions.score_parameters import check_search_count, legacy_ranker, ranker_of
+from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker, MmrRanker
+from elanus.functions.score_parameters import check_search_count, fit_to_window, legacy_ranker, ranker_of
 from elanus.model.chains import Chain
 from elanus.model.columns import Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
@@ -231,18 +231,22 @@ def _ranking(entry: CollectionEntry, request: HybridSearchRequest, query_count: 
     elif request.function_score is not None and request.function_score.functions:
         ranker = ranker_of(request.function_score, entry.schema, query_count)
         if ranker is None:
-            raise RequestError("unsupported rerank function: [boost] , list of supported [decay,model,rrf,weighted]")
+            raise RequestError(
+                "unsupported rerank function: [boost] , list of supported [decay,mmr,model,rrf,weighted]"
+            )
     else:
         ranker = legacy_ranker(params)
     if "limit" not in request.rank_params:
         raise RequestError("limit not found in rank_params")
-    limit, offset = result_window(request.rank_params)
+    limit, offset = result_window(request.rank_params, entry.window_max)
     decimals = check_round_decimal(params.get("round_decimal", "-1"))
     grouping = grouping_of(entry, params)
     scorer = params.get("rank_group_scorer", "") or MAX
     if scorer not in (MAX, SUM, AVERAGE):
         raise RequestError(f"input group scorer type: {scorer} is not supported")
     check_search_count(ranker, len(request.requests))
+    if isinstance(ranker, MmrRanker):
+        ranker = fit_to_window(ranker, offset + limit, is_grouped=grouping is not None)
     order = None if grouping is None else GroupOrder(grouping.size, scorer)
     if chain is not None and grouping is not None:
         raise UnsupportedError("function_chains with grouping")

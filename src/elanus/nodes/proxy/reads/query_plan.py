@@ -92,7 +92,7 @@ def _new_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
     _check_identity(entry, params)
     is_iterator = boolean(params, {}, "iterator", "value for iterator field is invalid")
     boolean(params, {}, "reduce_stop_for_best", "value for reduce_stop_for_best is invalid")
-    limit, offset = _window(params)
+    limit, offset = _window(params, entry.window_max)
     groups = _fields_of(entry, params.get("group_by_fields", ""))
     aggregates = [(name, found) for name in request.output_fields if (found := _AGGREGATE.fullmatch(name.strip()))]
     is_count = bool(aggregates) and not groups and [_is_row_count(found) for _, found in aggregates] == [True]
@@ -147,11 +147,11 @@ def _check_identity(entry: CollectionEntry, params: Mapping[str, str]) -> None:
         )
 
 
-def _window(params: Mapping[str, str]) -> tuple[int, int]:
+def _window(params: Mapping[str, str], window_max: int) -> tuple[int, int]:
     """Return the limit (-1: none) and the offset. An offset without a limit is ignored."""
     if not params.get("limit"):
         return -1, 0
-    return result_window(params)
+    return result_window(params, window_max)
 
 
 def _cursor(params: Mapping[str, str], is_iterator: bool) -> Cursor | None:

@@ -14,13 +14,19 @@ import msgspec
 import numpy as np
 
 from elanus.base.chunked_numpy import distinct
-from elanus.base.limits import INTERNAL_MESSAGE_BYTES_MAX, OUTPUT_BYTES_MAX, QUERY_COUNT_MAX, RESPONSE_BYTES_MAX
+from elanus.base.limits import (
+    INTERNAL_MESSAGE_BYTES_MAX,
+    OUTPUT_BYTES_MAX,
+    QUERY_COUNT_MAX,
+    RESPONSE_BYTES_MAX,
+    TOP_K_MAX,
+)
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import run_or_offload
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter
 from elanus.functions.chains import Stage
-from elanus.functions.rankers import MAX
+from elanus.functions.rankers import MAX, MmrRanker
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
 from elanus.model.columns import Column, Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
@@ -46,7 +52,7 @@ from elanus.nodes.proxy.reads.outputs import outgoing
 from elanus.nodes.proxy.reads.query_plan import QueryPlan, query_plan
 from elanus.nodes.proxy.reads.query_reply import check_elements, query_reply
 from elanus.nodes.proxy.reads.reduce import merge_parts, page_of, reduce_hits, round_scores
-from elanus.nodes.proxy.reads.rerank import check_model, rank
+from elanus.nodes.proxy.reads.rerank import check_model, deepen_for_mmr, rank
 from elanus.nodes.proxy.reads.search_by_ids import no_hits, query_source_field, read_of_ids, spread, with_vectors
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, iterates, search_plan
 from elanus.nodes.proxy.reads.shards import ShardFanOut
@@ -61,7 +67,7 @@ from elanus.search.merging.order_by import ordered_hits
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
 from elanus.search.recall import recalls_of
-from elanus.search.sizing import HIT_BYTES, SMALL_ROWS
+from elanus.search.sizing import HIT_BYTES, SMALL_ROWS, SORTING_BYTES
 
 RESPONSE_COPIES: Final = 4
 """Copies of an answer that exist at once while it is merged and encoded."""
@@ -109,6 +115,10 @@ class Reader:
             ranker = ranker_of(request.function_score, entry.schema, query_count_of(request))
             check_search_count(ranker, 1)
             check_model(entry, ranker)
+        if isinstance(ranker, MmrRanker):
+            if iterates(request.params):
+                raise UnsupportedError("the mmr reranker in a search iterator")
+            plan, ranker = deepen_for_mmr(plan, ranker)
         if ranker is not None and plan.order:
             raise BadParameterError("order_by and function rerank cannot be used together: both order the hits")
         chain = checked_chains(entry, plan, request).get(Stage.WHOLE)
@@ -267,12 +277,26 @@ class Reader:
         if not size_bytes:
             found = await self._search_shards(entry, reads, one_timestamp)
         else:
+            size_bytes += self._sorting_bytes(reads)
             async with self._runtime.memory.reserve(min(size_bytes, self._runtime.memory.request_bytes_max)):
                 found = await self._search_shards(entry, reads, one_timestamp)
         for read in reads:
             assert read.vector is not None
             self.recall.offer(entry, read, read.vector.queries)
         return found
+
+    def _sorting_bytes(self, reads: Sequence[ShardRead]) -> int:
+        """Return the memory for sorting one query's hits above `TOP_K_MAX`, which cannot be split into chunks.
+
+        Raises RequestError if the budget can never hold it."""
+        depth = max(read.limit for read in reads)
+        depth_max = max(TOP_K_MAX, self._runtime.memory.request_bytes_max // SORTING_BYTES)
+        if depth > depth_max:
+            raise RequestError(
+                f"offset + limit is {depth}, but this server's memory allows {depth_max}: "
+                "use a search iterator, or raise memory.limit (--memory)"
+            )
+        return depth * SORTING_BYTES if depth > TOP_K_MAX else 0
 
     async def _search_shards(
         self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool

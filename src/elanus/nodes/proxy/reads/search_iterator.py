@@ -24,11 +24,12 @@ from elanus.base.lru import LruCache
 from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.interfaces import Runtime
 from elanus.expr.filters import template_key
+from elanus.functions.rankers import MmrRanker
 from elanus.functions.score_parameters import check_search_count, ranker_of
 from elanus.index.contract import Floats
 from elanus.index.parameters import FLOAT32_MAX
 from elanus.model.columns import Column, concatenate
-from elanus.model.errors import RequestError
+from elanus.model.errors import RequestError, UnsupportedError
 from elanus.model.reads import Hits, ShardRead
 from elanus.model.requests import SearchReply, SearchRequest
 from elanus.model.timestamp import physical_ms
@@ -116,6 +117,8 @@ class IteratorReader:
         ranker = None
         if request.function_score is not None:
             ranker = ranker_of(request.function_score, entry.schema, 1)
+            if isinstance(ranker, MmrRanker):
+                raise UnsupportedError("the mmr reranker in a search iterator")
             check_search_count(ranker, 1)
             check_model(entry, ranker)
         begin, name = plan.iterator.position, plan.iterator.token or self._new_name()

@@ -168,7 +168,7 @@ def _new_plan(entry: CollectionEntry, request: SearchRequest) -> SearchPlan:
     _check_collection_id(entry, params)
     _check_hints(str(params.get("hints") or engine.get("hints") or ""))
     iterator = _iterator(params)
-    limit, offset = _window(params, is_iterator=iterator is not None)
+    limit, offset = _window(params, entry.window_max, is_iterator=iterator is not None)
     field = _anns_field(entry, params.get("anns_field", ""))
     entry.require_field(field)
     vector = _vector_query(entry, request, field, engine, limit + offset)
@@ -227,8 +227,9 @@ def _vector_query(
     if field.data_type is DataType.ARRAY_OF_VECTOR:
         _check_vector_list(request, checked, metric)
     target = _target_recall(entry, engine, checked)
-    # A row that an approximate index misses in one batch of an iterator would never be returned.
-    if iterates(params) or target == 1:
+    # A row that an approximate index misses in one batch of an iterator would never be returned. And the
+    # indexes are calibrated for small k: above `TOP_K_MAX` they would miss rows, or be slower than a scan.
+    if iterates(params) or target == 1 or k > TOP_K_MAX:
         checked[EXACT] = True
     elif target is not None and field.dimension:  # Sparse searches are exact.
         checked[TARGET_RECALL] = target
@@ -326,7 +327,7 @@ def _literal(text: str) -> Any:
         return text
 
 
-def result_window(params: Mapping[str, str]) -> tuple[int, int]:
+def result_window(params: Mapping[str, str], window_max: int = RESULT_WINDOW_MAX) -> tuple[int, int]:
     """Return `limit` and `offset`, checking that their sum is within the result window."""
     fault = "invalid max query result window, "
     limit, offset = integer(params, "limit", 0), integer(params, "offset", 0)
@@ -334,10 +335,8 @@ def result_window(params: Mapping[str, str]) -> tuple[int, int]:
         raise RequestError(f"{fault}limit [{limit}] is invalid, should be greater than 0")
     if offset < 0:
         raise RequestError(f"{fault}offset [{offset}] is invalid, should be gte than 0")
-    if limit + offset > RESULT_WINDOW_MAX:
-        raise RequestError(
-            f"{fault}(offset+limit) should be in range [1, {RESULT_WINDOW_MAX}], but got {limit + offset}"
-        )
+    if limit + offset > window_max:
+        raise RequestError(f"{fault}(offset+limit) should be in range [1, {window_max}], but got {limit + offset}")
     return limit, offset
 
 
@@ -362,20 +361,20 @@ def boolean(params: Mapping[str, str], engine: Mapping[str, Any], key: str, faul
     return text in ("true", "1")
 
 
-def _window(params: Mapping[str, str], *, is_iterator: bool) -> tuple[int, int]:
+def _window(params: Mapping[str, str], window_max: int, *, is_iterator: bool) -> tuple[int, int]:
     if is_iterator:
         return integer(params, "search_iter_batch_size", None), 0
     limit = integer(params, "topk", None)
     if iterates(params):
         limit = min(limit, TOP_K_MAX)
-    if not 1 <= limit <= TOP_K_MAX:
-        raise RequestError(f"topk [{limit}] is invalid, it should be in range [1, {TOP_K_MAX}], but got {limit}")
+    if not 1 <= limit <= window_max:
+        raise RequestError(f"topk [{limit}] is invalid, it should be in range [1, {window_max}], but got {limit}")
     offset = integer(params, "offset", 0)
-    if not 0 <= offset <= TOP_K_MAX:
-        raise RequestError(f"offset [{offset}] is invalid, it should be in range [0, {TOP_K_MAX}], but got {offset}")
-    if limit + offset > TOP_K_MAX:
+    if not 0 <= offset <= window_max:
+        raise RequestError(f"offset [{offset}] is invalid, it should be in range [0, {window_max}], but got {offset}")
+    if limit + offset > window_max:
         raise RequestError(
-            f"offset+topk [{limit + offset}] is invalid, it should be in range [1, {TOP_K_MAX}], "
+            f"offset+topk [{limit + offset}] is invalid, it should be in range [1, {window_max}], "
             f"but got {limit + offset}"
         )
     return limit, offset

@@ -303,7 +303,7 @@ class Timeless(QueryNode):
     """Ignores the read timestamp and reads the latest state."""
 
     def plan_read(self, *arguments: Any) -> None:
-        """Decline, so that the delegator calls `query` and a delete can arrive meanwhile."""
+        """Decline, so that the delegator calls `query`."""
 
     async def query(self, read: Any) -> Any:
         late = msgspec.structs.replace(read.read, at_timestamp=TIMESTAMP_MAX)

@@ -80,7 +80,7 @@ class AliasFinder:
         if name not in self.members:
             return None
         others = (finder.find_spec(name, path, target) for finder in sys.meta_path if finder is not self)
-        spec = next(filter(None, others), None) or ModuleSpec(name, None)
+        spec = next(filter(None, others), None) or ModuleSpec(name, None, is_package=True)
         spec.loader = cast("Loader", _AliasingLoader(spec.loader, self))
         return spec
 

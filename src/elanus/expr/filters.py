@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping, Sized
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
@@ -13,6 +14,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from elanus.base.limits import MIB
+from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.expr.binding.binder import Context, bind
@@ -39,7 +41,7 @@ from elanus.expr.parsing.parse_tree import Node
 from elanus.expr.parsing.parser import parse
 from elanus.model.columns import Values
 from elanus.model.index import CastPath
-from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.schema import CollectionSchema
 
 MEMO_ENTRIES_MAX: Final = 1024
 """The number of entries in each of the bound filter and parse tree caches."""
@@ -82,12 +84,31 @@ def parse_filter(
     ISO literals without an offset. At the paths in `casts`, numeric strings are compared as numbers. Bound filters are
     cached, and so are parse trees, for reuse with other template values.
     """
+    if timezone != "UTC":
+        zone_of(timezone)
     if not text:
         return MATCH_ALL
+    is_short = len(text) <= MEMO_TEXT_CHARACTERS_MAX
+    return (is_short and _KEY_LISTS.bind(text, schema, templates)) or _parse_cached(
+        text, schema, templates, timezone, casts
+    )
+
+
+def _parse_cached(
+    text: str,
+    schema: CollectionSchema,
+    templates: Mapping[str, object] | None,
+    timezone: str,
+    casts: tuple[CastPath, ...],
+) -> Filter:
     template_values = template_key(templates) if templates else b""
     request = _Request((text, id(schema), timezone, casts, template_values))
     request.schema, request.templates = schema, templates or {}
-    return cached_filter(request) if request.size <= MEMO_TEXT_CHARACTERS_MAX else _LONG_FILTERS.of(request)
+    return (
+        cached_filter(request)
+        if len(text) + len(template_values) <= MEMO_TEXT_CHARACTERS_MAX
+        else _LONG_FILTERS.of(request)
+    )
 
 
 async def parse_filter_offloaded(
@@ -99,12 +120,17 @@ async def parse_filter_offloaded(
     casts: tuple[CastPath, ...] = (),
 ) -> Filter:
     """Run `parse_filter`, on a thread if the text or its templates are long."""
+    if parsing_us(text, templates) <= INLINE_US_MAX:
+        return parse_filter(text, schema, templates, timezone, casts)
+    return await compute.run(parse_filter, text, schema, templates, timezone, casts)
+
+
+def parsing_us(text: str, templates: Mapping[str, object] | None) -> float:
+    """Estimate the cost of `parse_filter` for a filter that is not cached."""
     cost_us = _CHARACTER_US * len(text)
     if templates:
         cost_us += _TEMPLATE_VALUE_US * sum(len(value) for value in templates.values() if isinstance(value, Sized))
-    if cost_us <= INLINE_US_MAX:
-        return parse_filter(text, schema, templates, timezone, casts)
-    return await compute.run(parse_filter, text, schema, templates, timezone, casts)
+    return cost_us
 
 
 @lru_cache(maxsize=MEMO_ENTRIES_MAX)
@@ -148,7 +174,6 @@ def parsed_tree(text: str) -> Node | None:
 def _bound(request: _Request) -> Filter:
     (text, _, timezone, casts, template_values), schema = request, request.schema
     zone = zone_of(timezone)
-    primary = next((field for field in schema.fields if field.is_primary), None)
     identity = f"{schema.name}\0{schema.version}\0{timezone}\0{casts}\0"
     if request.size > MEMO_TEXT_CHARACTERS_MAX:
         identity += hashlib.blake2b(
@@ -158,8 +183,6 @@ def _bound(request: _Request) -> Filter:
         identity += f"{text}\0{template_values.decode('latin-1')}"
     try:
         require_unicode(text)
-        if primary is not None and (listed := _bind_key_list(request, primary, identity)) is not None:
-            return listed
         node = parsed_tree(text) if len(text) <= MEMO_TEXT_CHARACTERS_MAX else parse(text)
         if node is None:
             return Filter(text, None, frozenset(), identity)
@@ -173,22 +196,49 @@ def _bound(request: _Request) -> Filter:
     fields: frozenset[int] = frozenset() if predicate.tree is None else _field_ids(predicate.tree)
     key = identity if predicate.sample is None else None
     bound = Filter(text, predicate.tree, fields, key, predicate.sample, predicate.elements)
+    primary = next((field for field in schema.fields if field.is_primary), None)
     return bound if primary is None else msgspec.structs.replace(bound, keys=named_values(bound, primary.field_id))
 
 
-def _bind_key_list(request: _Request, primary: FieldSchema, cache_key: str) -> Filter | None:
-    """Bind a plain list of primary keys without the parser, or return None if the filter is anything else."""
-    keys = parse_key_list(request[0], primary, request.templates)
-    if keys is None:
-        return None
-    try:
-        empty = parse_filter(f"{primary.name} in []", request.schema)
-    except FilterError:  # The name is a keyword.
-        return None
-    if not isinstance(empty.root, InSet):
-        return None
-    members = NumberSet.of_sorted(keys) if isinstance(keys, np.ndarray) else StringSet(keys)
-    return Filter(request[0], InSet(empty.root.operand, members), empty.field_ids, cache_key, keys=keys)
+class _KeyLists:
+    """Binds plain lists of primary keys without the parser. They are new on almost every call, and so bypass its cache.
+
+    Threads may share it: at worst, a list is bound twice.
+    """
+
+    def __init__(self) -> None:
+        self._schemas: LruCache[int, tuple[CollectionSchema, Any, Any]] = LruCache(MEMO_ENTRIES_MAX)
+        """By a schema's id: the schema, its primary key, and `key in []` bound against it (None: no such filter)."""
+        self._last: tuple[object, object, object, Filter | None] = None, None, None, None
+        """A read binds its filter once on each role."""
+
+    def bind(self, text: str, schema: CollectionSchema, templates: Mapping[str, object] | None) -> Filter | None:
+        """Return the filter if the text is such a list, and otherwise None."""
+        last_text, last_schema, last_templates, bound = self._last
+        if text is last_text and schema is last_schema and not templates and not last_templates:
+            return bound
+        _, primary, empty = self._schemas.peek(id(schema)) or self._learn(schema)
+        keys = None if empty is None else parse_key_list(text, primary, templates)
+        if keys is None:
+            bound = None
+        else:
+            members = NumberSet.of_sorted(keys) if isinstance(keys, np.ndarray) else StringSet(keys)
+            cache_key = f"{text}\0{template_key(templates)!r}" if templates else text
+            bound = Filter(text, InSet(empty.root.operand, members), empty.field_ids, cache_key, keys=keys)
+        self._last = text, schema, templates, bound
+        return bound
+
+    def _learn(self, schema: CollectionSchema) -> tuple[CollectionSchema, Any, Any]:
+        primary = next((field for field in schema.fields if field.is_primary), None)
+        empty = None
+        with suppress(FilterError):  # The name may be a keyword.
+            empty = None if primary is None else _parse_cached(f"{primary.name} in []", schema, None, "UTC", ())
+        return self._schemas.put(
+            id(schema), (schema, primary, empty if empty and isinstance(empty.root, InSet) else None)
+        )
+
+
+_KEY_LISTS: Final = _KeyLists()
 
 
 def _printable(text: str) -> str:

@@ -23,6 +23,9 @@ _INTEGER: Final = r"(?:0|-?[1-9][0-9]{0,18})"
 _STRING: Final = r"""(?:"[^"\\\r\n]*"|'[^'\\\r\n]*')"""
 _TEMPLATE: Final = r"\{([A-Za-z_][A-Za-z0-9_]*)\}"
 _STRINGS: Final = re.compile(_STRING)
+_INT64: Final = np.dtype(np.int64)
+_SHORT_INTEGER: Final = 19
+"""An integer with fewer characters fits in 64 bits."""
 _INT64_END: Final = 1 << 63
 
 
@@ -37,7 +40,12 @@ def parse_key_list(text: str, primary: FieldSchema, templates: Mapping[str, Any]
     if match is None:
         return None
     keys: Any
-    if listed := match[1] or match[2]:
+    listed = match[1] or match[2]
+    if listed and not is_string and len(listed) < _SHORT_INTEGER and "," not in listed:
+        return np.array((int(listed),), _INT64)
+    if listed:
+        if is_string and not listed.isascii() and not listed.isprintable():  # It may have a lone surrogate.
+            return None
         keys = [quoted[1:-1] for quoted in _STRINGS.findall(listed)] if is_string else map(int, listed.split(","))
     else:
         provided = (templates or {}).get(match[3] or match[4])

@@ -68,6 +68,6 @@ class SegmentExecutor:
         )
         visibility = visibility if read.expiry is None else replace(visibility, expiry=read.expiry)
         plan = self.plan(readers, read, schema, filter_, visibility)
-        if (span := new_stage("plan", segments=len(readers))) is not None:
+        if (span := new_stage("steps")) is not None:
             plan.record(span)
         return plan.run_inline(LoopBudget(self.inline_us_max)) or await self.offloader.run(plan)

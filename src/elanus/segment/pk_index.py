@@ -25,6 +25,8 @@ _SHORT_ROWS: Final = 256
 _FEW_KEYS: Final = 16
 """Up to this many new keys go to a dictionary, which costs less than merging them into a run."""
 _NOTHING: Final = (np.empty(0, np.int64), np.empty(0, np.int64))
+_FIRST: Final = np.frombuffer(bytes(8), np.int64)
+"""The read-only array [0]."""
 
 
 Key = int | str
@@ -68,6 +70,11 @@ def has_duplicates(sorted_keys: Values) -> bool:
 
 def find_rows(sorted_keys: Values, probes: Values) -> tuple[Rows, Rows]:
     """Return all pairs (index in `probes`, index in `sorted_keys`) with equal keys, as two int64 arrays."""
+    if isinstance(sorted_keys, np.ndarray) and len(probes) == 1:  # One binary search is enough for a unique key.
+        rows, key = sorted_keys.searchsorted(probes), probes.item()
+        following = sorted_keys[rows.item() : rows.item() + 2].tolist()
+        if (count := following.count(key)) < 2:
+            return (_FIRST, rows) if count else _NOTHING
     if isinstance(sorted_keys, np.ndarray) and len(sorted_keys) and len(probes) > _SHORT_ROWS:
         inside = np.flatnonzero((probes >= sorted_keys[0]) & (probes <= sorted_keys[-1]))
         if 2 * len(inside) < len(probes):

@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import BYTE_US, run_or_offload
+from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX
 from elanus.model.caller import Caller
 from elanus.model.errors import BadParameterError, CallerError, ReadTimeoutError, RequestError
 from elanus.model.requests import MutationReply, OutgoingField, QueryReply, SearchReply
@@ -117,8 +117,12 @@ class RpcDispatcher:
             if self.gate is not None:
                 user = await self.gate.identify(caller)
             if data is not None:
-                cost_us = _DECODED_BYTE_US * len(data)
-                request = await run_or_offload(compute, cost_us, call.decode, data, caller.database)
+                is_small = _DECODED_BYTE_US * len(data) <= INLINE_US_MAX
+                request = (
+                    call.decode(data, caller.database)
+                    if is_small
+                    else await compute.run(call.decode, data, caller.database)
+                )
             handling = self._run_handler(call, request, user)
             if observer is not None and observer.is_alert and (recording := observer.begin(name, request, caller)):
                 handling = recording.run(handling)
@@ -127,7 +131,8 @@ class RpcDispatcher:
                 reply, code = await (self.run_shielded(name, handling) if call.mutates else handling), 0
                 return reply
             reply = await handling
-            response = await run_or_offload(compute, BYTE_US * _column_bytes(reply), call.encode, request, reply)
+            is_small = BYTE_US * _column_bytes(reply) <= INLINE_US_MAX
+            response = call.encode(request, reply) if is_small else await compute.run(call.encode, request, reply)
             if len(response) > RESPONSE_BYTES_MAX:
                 raise AnswerTooLargeError(len(response))
             return response
@@ -226,16 +231,13 @@ def _code_of(error: Exception) -> int:
 
 def _column_bytes(reply: Any) -> int:
     """Estimate the encoding cost of a reply as a number of column bytes."""
-    match reply:
-        case SearchReply():
-            return reply.keys.nbytes + reply.scores.nbytes + sum(map(_FIELD_BYTES, reply.fields))
-        case QueryReply():
-            return sum(map(_FIELD_BYTES, reply.fields))
-        case MutationReply() if reply.keys is not None:
-            return reply.keys.nbytes
-        case Analysis():
-            return ANALYZED_BYTE_COST * reply.size_bytes
-    return 0
+    if isinstance(reply, SearchReply):
+        return reply.keys.nbytes + reply.scores.nbytes + sum(map(_FIELD_BYTES, reply.fields))
+    if isinstance(reply, QueryReply):
+        return sum(map(_FIELD_BYTES, reply.fields))
+    if isinstance(reply, MutationReply) and reply.keys is not None:
+        return reply.keys.nbytes
+    return ANALYZED_BYTE_COST * reply.size_bytes if isinstance(reply, Analysis) else 0
 
 
 async def _settle(outcome: asyncio.Future[T], work: Coroutine[Any, Any, T]) -> None:

@@ -12,17 +12,21 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
+import numpy as np
 import pytest
 from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.index.planner import VectorSearchPlan, plan_vector_search
 from elanus.index.scan import interim
-from elanus.model.requests import AddFieldRequest, Consistency, SearchReply
+from elanus.model.columns import Column
+from elanus.model.reads import ShardRead
+from elanus.model.requests import AddFieldRequest, Consistency, SearchReply, SearchRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
+from elanus.nodes.proxy.reads.search_plan import is_plain_search, search_plan
 from elanus.nodes.streaming import delegator, shard_plan
 from elanus.search.plan import searches
 from elanus.testing.harness.standalone import Options, World
@@ -95,21 +99,20 @@ def queried(client: Client, text: str, **shape: Any) -> Awaitable[Any]:
 
 
 @contextmanager
-def awaiting(world: World, *, by_call: bool) -> Iterator[None]:
-    """Plan every read afresh and run all its steps on threads; `by_call`, call the query node as a cluster does."""
+def awaiting(world: World) -> Iterator[None]:
+    """Plan every read afresh, call the query node as a cluster does, and run all steps on threads."""
 
     def plan_afresh(shard: Any, view: Any, read: Any, filter_: Any) -> shard_plan.ShardPlan:
         return shard_plan.ShardPlan(view, view.manifest.segments, shard_plan.visibility_of(shard, view, read, 0))
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(delegator, "plan_shard", plan_afresh)
+        patch.setattr(delegator.Delegator, "read_inline", lambda *_: None)
         for node in world.process.query.values():
             patch.setattr(node._execution, "inline_us_max", -1.0)
             patch.setattr(node._execution.masks, "plans_of", lambda mask: None)
             for segment in node._segments.values():
                 patch.setattr(segment, "plans", None)
-            if by_call:
-                patch.setattr(node, "plan_read", None)
         yield
 
 
@@ -190,7 +193,7 @@ class Player:
         if shape.get("consistency") is SESSION:
             shape = {**shape, "consistency": replace(SESSION, guarantee_timestamp=self.written)}
         cached = await read(**shape)
-        with awaiting(self.world, by_call=self.turn % 2 == 0):
+        with awaiting(self.world):
             fresh = await read(**shape)
         drivers = Drivers()
         assert cached[0] == fresh[0] and fresh == await read(**shape), (read, shape)
@@ -371,7 +374,7 @@ def test_first_search_of_many_growing_rows_waits_for_their_interim_index(monkeyp
 
 @pytest.mark.parametrize("shard_count", [1, 2])
 def test_search_over_the_inline_budget_goes_on_in_one_batch(shard_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No segment is searched twice, and a shard's remaining segments share one hand-off to a thread."""
+    """A shard's remaining segments share one hand-off to a thread, and only the first such read repeats a step."""
     searched: list[object] = []
 
     def plan_noting(*arguments: Any) -> VectorSearchPlan:
@@ -393,7 +396,10 @@ def test_search_over_the_inline_budget_goes_on_in_one_batch(shard_count: int, mo
         monkeypatch.setattr(compute, "run", lambda *call: (hand_offs.append(call), run_on_thread(*call))[1])
         monkeypatch.setattr(node._execution, "inline_us_max", 150.0)
         assert await outcome(client, [9, 0]) == expected
-        assert len(searched) == 2 * len(node.held)
+        searched.clear()
+        hand_offs.clear()
+        assert await outcome(client, [9, 0]) == expected
+        assert len(searched) == len(node.held)
         assert len(hand_offs) == shard_count
 
     monkeypatch.setattr(searches, "plan_search", plan_noting)
@@ -418,5 +424,29 @@ def test_cached_plans_keep_no_released_segment_alive() -> None:
         await world.settle()
         gc.collect()
         assert [one() for one in references] == [None, None]
+
+    run(scenario)
+
+
+def test_every_field_of_a_shard_read_is_known_to_the_inline_driver() -> None:
+    """Decide where a new field takes effect. One that only `Delegator.read` or a query node's `search` and `query` act
+    on must make `Delegator.read_inline` or `QueryNode.plan_read` decline."""
+    before_both_drivers = "vchannel level guarantee_timestamp profiled"
+    in_shard_plan = "at_timestamp partition_ids dropped_partition_ids ignore_growing expire_before expiry living_at_us"
+    in_filter = "filter templates timezone casts schema_version"
+    in_segment_plan = "vector limit count_only order aggregation terms output_field_ids answer_bytes_max with_deleted"
+    declined = "corpus"
+    known = " ".join((before_both_drivers, in_shard_plan, in_filter, in_segment_plan, declined))
+    assert sorted(known.split()) == sorted(ShardRead.__struct_fields__)
+
+
+@pytest.mark.parametrize("feature", [{"highlighter": {}}, {"ids": Column(np.array([1]))}, {"pattern": 1}])
+def test_search_with_any_further_field_is_not_plain(feature: dict[str, Any]) -> None:
+    async def scenario(world: World) -> None:
+        await Client(world).create()
+        queries = np.zeros((1, 2), np.float32)
+        request = SearchRequest(collection="c", queries=queries, query_type=DataType.FLOAT_VECTOR, params={"topk": "3"})
+        plan = search_plan(await world.process.proxy._cache.get(request), request)
+        assert is_plain_search(plan, request) and not is_plain_search(plan, replace(request, **feature))
 
     run(scenario)

@@ -124,11 +124,10 @@ async def run_reads_singly(node: _Reading, reads: ShardReads | SegmentReads) -> 
 
 async def gather_outcomes(calls: Iterable[Awaitable[Hits | QueryResult]]) -> tuple[ReadOutcome, ...]:
     """Run the calls concurrently and return each one's result or error."""
-    return tuple(await asyncio.gather(*map(outcome_of, calls)))
+    return tuple(await asyncio.gather(*map(_outcome, calls)))
 
 
-async def outcome_of(call: Awaitable[Hits | QueryResult]) -> ReadOutcome:
-    """Return the call's result or error."""
+async def _outcome(call: Awaitable[Hits | QueryResult]) -> ReadOutcome:
     try:
         return await call
     except InvariantError:

@@ -27,7 +27,7 @@ from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.quotas.errors import DiskQuotaError, RateLimitError
 from elanus.quotas.limiter import Limiter, RateLimit
-from elanus.quotas.rates import RATE_LIMIT_PROPERTIES, LevelRates, Quota, QuotaLevel, QuotaLimits, rate_of_property
+from elanus.quotas.rates import LevelRates, Quota, QuotaLevel, QuotaLimits, rate_of_property
 
 _DENIED_BY: Final[Mapping[Quota, tuple[str, ...]]] = {
     **dict.fromkeys((Quota.INSERT, Quota.UPSERT, Quota.DELETE, Quota.IMPORT), ("writing",)),
@@ -81,10 +81,7 @@ class CallAdmission:
         if self._limits.denied or quota in self._limits.rates or not isinstance(request, CollectionRequest):
             return False
         entry = self._cache.peek(request)
-        if entry is None or entry.denied:
-            return False
-        description = entry.view.description
-        return not description.full_partition_ids and RATE_LIMIT_PROPERTIES.isdisjoint(description.properties)
+        return entry is not None and not entry.has_limits
 
     def denied_calls(self) -> Iterator[Restriction]:
         """Yield the restrictions that the settings impose."""

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from elanus.base.limits import LARGE_TOP_K_MAX, RESULT_WINDOW_MAX
+from elanus.base.lru import LruCache
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import CollectionNotLoadedError, PartitionNotLoadedError, RequestError
@@ -18,6 +19,7 @@ from elanus.model.properties import LARGE_TOP_K, QUERY_MODE_PROPERTY
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY, Expiry, expire_before, ttl_ms
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute
+from elanus.quotas.rates import RATE_LIMIT_PROPERTIES
 from elanus.rows.rules import RowRules
 
 PLAN_COUNT_MAX: Final = 256
@@ -35,6 +37,7 @@ class CollectionEntry(RowRules):
         "collection_id",
         "denied",
         "functions",
+        "has_limits",
         "has_ttl",
         "indexes",
         "is_loaded",
@@ -77,7 +80,9 @@ class CollectionEntry(RowRules):
         is_large = description.properties.get(QUERY_MODE_PROPERTY) == LARGE_TOP_K
         self.window_max = LARGE_TOP_K_MAX if is_large else RESULT_WINDOW_MAX
         """The largest offset + limit of a search or query."""
-        self.plans: dict[Any, Any] = {}
+        has_rates = not RATE_LIMIT_PROPERTIES.isdisjoint(description.properties)
+        self.has_limits = bool(view.denied or description.full_partition_ids or has_rates)
+        self.plans: LruCache[Any, Any] = LruCache(PLAN_COUNT_MAX)
         self._ignored: set[tuple[str, str]] = set()
 
     def warn_of_ignored(self, call: str, index_type: str, keys: Iterable[str]) -> None:
@@ -92,9 +97,7 @@ class CollectionEntry(RowRules):
 
     def remember_plan(self, key: Any, plan: Any) -> None:
         """Cache a plan, evicting the oldest if the cache is full."""
-        if len(self.plans) >= PLAN_COUNT_MAX:
-            del self.plans[next(iter(self.plans))]
-        self.plans[key] = plan
+        self.plans.put(key, plan)
 
     def expire_before(self, now_ms: int) -> int:
         """Return the timestamp below which rows have expired, or 0 without a TTL."""

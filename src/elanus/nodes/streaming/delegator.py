@@ -3,9 +3,10 @@
 A read takes the last applied record's timestamp and the matching set of segments (the view) in one step. All its parts
 therefore see the same MVCC snapshot, and can run concurrently however long each takes.
 
-*One plan.* `shard_plan` says which segments a read needs and where they are, and `search.plan` what to do on each. The
-growing segments, and those of a query node in this process, are read inline while the request's budget lasts. Only what
-is left is awaited: steps on threads, and calls to other query nodes.
+*One plan, two drivers.* `shard_plan` says which segments a read needs and where they are, and `search.plan` what to do
+on each. If nothing must be awaited, `Delegator.read_inline` runs the plan at once, on the growing segments and on those
+of query nodes in this process. Otherwise `Delegator.read` pins the view and calls the query nodes, which run the same
+plan.
 
 *Term check.* A newer owner could have acknowledged writes that this node lacks. So a Strong read first reads the
 channel's record, and proceeds only if it still has this node's term (like Raft's read index). Reads that arrive during
@@ -26,7 +27,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -38,12 +38,13 @@ from elanus.base.errors import (
     StorageError,
     UnavailableError,
 )
-from elanus.base.runtime.interfaces import Job, Runtime
-from elanus.base.runtime.offload import HIT_US, LoopBudget, run_or_offload
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.offload import HIT_US, INLINE_US_MAX, LoopBudget, run_or_offload
 from elanus.base.telemetry.metrics import METRICS
-from elanus.base.telemetry.profile import new_stage, note, stage
-from elanus.expr import Filter, parse_filter_offloaded
+from elanus.base.telemetry.profile import bind_to_profile, discard_stages_after, new_stage, note, stage
+from elanus.expr import Filter, parse_filter, parse_filter_offloaded
 from elanus.expr.binding.bound_tree import MATCH_ALL
+from elanus.expr.filters import parsing_us
 from elanus.index.errors import SearchParameterError
 from elanus.model.channel import Position
 from elanus.model.errors import (
@@ -62,7 +63,7 @@ from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.query_batching import UNBATCHED, QueryNodeCaller
 from elanus.nodes.streaming.shard import Shard, View
-from elanus.nodes.streaming.shard_plan import Route, is_seen, plan_shard
+from elanus.nodes.streaming.shard_plan import Route, ShardPlan, is_seen, plan_shard
 from elanus.nodes.streaming.term_check import TermCheck
 from elanus.objects.store import ObjectNotFoundError
 from elanus.search.execute import SegmentExecutor
@@ -80,7 +81,11 @@ BOUNDED_STALENESS_S: Final = 5.0
 READ_ATTEMPTS_MAX: Final = 5
 READ_WAIT_S: Final = 10.0
 SUSPECT_S: Final = 1.0
+AWAITED_TURNS: Final = 16
+"""After a read ran out of its budget and was run again, this many reads of the same segments are not tried inline."""
 _POLL_S: Final = 0.02
+_STRONG: Final = ConsistencyLevel.STRONG
+_BOUNDED: Final = ConsistencyLevel.BOUNDED
 
 _SEGMENTS: Final = METRICS.counter(
     "elanus_read_segments_total",
@@ -97,7 +102,6 @@ _READS: Final = METRICS.counter(
 _INLINE: Final = _READS.of("inline")
 _AWAITED: Final = _READS.of("awaited")
 
-_Call: TypeAlias = Callable[[], Awaitable[Any]]
 LocalPlanner: TypeAlias = Callable[[SegmentRead, Filter, Visibility], ReadPlan[Any] | None]
 """`plan_read` of a query node in this process. Nodes behind an RPC boundary have none."""
 
@@ -128,16 +132,79 @@ class Delegator:
         self.segment_ratio = 0.0
         """See `search.vector_pruning`."""
 
-    async def read(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED, budget: LoopBudget | None = None) -> Any:
-        """Return the shard's best `Hits`, or a `QueryResult`. Reads of several shards share one `budget`."""
+    def must_wait(self, read: ShardRead) -> bool:
+        """Return whether the read has to `wait` before it may see the shard as it is now."""
+        shard = self._channel.shards.get(read.vchannel)
+        if shard is None or shard.view is None or read.level is _STRONG:
+            return True
+        if read.guarantee_timestamp > shard.last_timestamp or read.at_timestamp > shard.last_timestamp:
+            return True
+        return read.level is _BOUNDED and self._term_check.is_older(BOUNDED_STALENESS_S)
+
+    def read_inline(self, read: ShardRead, budget: LoopBudget) -> Any:
+        """Return what `read` would, or None if that takes a call, a thread or more than the budget.
+
+        The caller has just finished `wait`, or found that it need not.
+        """
+        shard = self._channel.shards.get(read.vchannel)
+        view = None if shard is None else shard.view
+        if shard is None or view is None or read.schema_version != shard.schema.version or read.corpus is not None:
+            return None
+        vector, schema, filter_ = read.vector, shard.schema, MATCH_ALL
+        if read.filter:
+            if parsing_us(read.filter, read.templates) > INLINE_US_MAX:
+                return None
+            filter_ = parse_filter(read.filter, schema, read.templates, read.timezone, read.casts)
+        plan, visibility, routes, through = _bind(shard, view, read, filter_)
+        if plan.awaited_turns or (vector is not None and plan.has_regions):
+            plan.awaited_turns = max(0, plan.awaited_turns - 1)
+            return None
+        plans, searched_count = [], 0
+        for node_ids, segment_ids in routes:
+            request = SegmentRead(
+                segment_ids=segment_ids, deletes_through=through, read=read, schema_version=schema.version
+            )
+            plan_read: LocalPlanner | None = getattr(self._nodes.get(node_ids[0]), "plan_read", None)
+            if plan_read is None or (sealed := plan_read(request, filter_, visibility)) is None:
+                return None
+            plans.append(("sealed", sealed))
+            searched_count += len(segment_ids)
+        growing = () if read.ignore_growing else view.growing_readers()
+        if growing or not plans:
+            if vector is not None and self._interims.are_due(growing, vector):
+                return None
+            plans.append(("growing", self._execution.plan(growing, read, schema, filter_, visibility)))
+        parts = []
+        for name, one in plans:
+            if (span := new_stage(name, segments=len(one.readers))) is not None:
+                one.record(span)
+            try:
+                parts.append(one.run_inline(budget))
+            except CorruptedError:
+                return None  # The other driver meets the damage too, and reports it.
+            if parts[-1] is None:
+                plan.awaited_turns = AWAITED_TURNS
+                return None
+        _INLINE.value += 1
+        SEARCHED_SEGMENTS.value += searched_count
+        PRUNED_SEGMENTS.value += plan.pruned_count
+        return parts[0] if len(parts) == 1 and vector is not None else _merge(parts, read, shard.last_position)
+
+    async def read(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> Any:
+        """Return the shard's best `Hits`, or a `QueryResult`."""
         for attempt in range(1, READ_ATTEMPTS_MAX + 1):
             with stage("wait") as span:
                 if span is not None:
                     span.note(consistency=read.level.name.title())
-                shard = await self._prepare(read)
+                if self.must_wait(read):
+                    await self.wait(read)
+            if (result := self.read_inline(read, LoopBudget(self._execution.inline_us_max))) is not None:
+                return result
+            if span is not None:
+                discard_stages_after(span)
+            shard = self._channel.shard(read.vchannel)
             try:
-                parts = await self._read_parts(shard, read, caller, budget or LoopBudget(self._execution.inline_us_max))
-                break
+                parts = await self._read_parts(shard, read, caller)
             except CorruptedError as error:
                 await self._channel.report_damage(shard, error)
                 raise
@@ -145,19 +212,16 @@ class Delegator:
                 if attempt == READ_ATTEMPTS_MAX:
                     await self._channel.report_damage(shard, error)
                 await self._clock.sleep(_POLL_S)
-        else:
-            raise UnavailableError(f"{read.vchannel}: its segments keep moving")
-        position, vector, result = shard.last_position, read.vector, parts[0]
-        if len(parts) > 1:
-            merge = (
-                partial(merge_query_results, parts, read) if vector is None else partial(merge_searched, parts, vector)
-            )
-            with stage("reduce", parts=len(parts)):
-                result = await run_or_offload(self._compute, merging_us(parts), merge)
-        return msgspec.structs.replace(result, read_position=position) if vector is None else result
+            else:
+                _AWAITED.inc()
+                cost_us = merging_us(parts) if len(parts) > 1 else 0.0
+                return await run_or_offload(
+                    self._compute, cost_us, bind_to_profile(_merge), parts, read, shard.last_position
+                )
+        raise UnavailableError(f"{read.vchannel}: its segments keep moving")
 
-    async def _prepare(self, read: ShardRead) -> Shard:
-        """Meet the read's consistency level, and return the shard once it has a view to serve."""
+    async def wait(self, read: ShardRead) -> None:
+        """Meet the read's consistency level, and return once the shard has a view to serve."""
         shard = self._channel.shard(read.vchannel)
         term = self._channel.term
         if read.level is ConsistencyLevel.STRONG:
@@ -182,7 +246,6 @@ class Delegator:
             if shard.unloaded_reason:
                 raise QuarantinedError(f"the collection is quarantined: {shard.unloaded_reason}")
             raise CollectionNotLoadedError(shard.manifest.collection_id)
-        return shard
 
     async def confirm_newest(self) -> None:
         """Return once this node has applied every write that was acknowledged or exposed before the call."""
@@ -208,15 +271,12 @@ class Delegator:
         await self._channel.settle()
         shard.last_timestamp = max(shard.last_timestamp, timestamp)
 
-    async def _read_parts(
-        self, shard: Shard, read: ShardRead, caller: QueryNodeCaller, budget: LoopBudget
-    ) -> list[Any]:
+    async def _read_parts(self, shard: Shard, read: ShardRead, caller: QueryNodeCaller) -> list[Any]:
         """Read the shard's current view, and return the results of its query nodes and of its growing segments."""
         filter_ = MATCH_ALL
         while True:
             schema = shard.schema
-            if read.schema_version != schema.version:
-                shard.check_meaning(read)
+            shard.check_meaning(read)
             if read.filter:
                 filter_ = await parse_filter_offloaded(
                     self._compute, read.filter, schema, read.templates, read.timezone, read.casts
@@ -226,95 +286,50 @@ class Delegator:
         if shard.view is None:
             raise SegmentNotFoundError(shard.vchannel)
         with shard.view as view:
-            if read.at_timestamp:
-                _check_readable(view, read)
-            with stage("prune") as span:
-                plan = plan_shard(shard, view, read, filter_)
-                visibility, routes = plan.bind(read, read.at_timestamp or shard.last_timestamp)
-                by_node = self._choose_nodes(routes)
-                if span is not None:
-                    count = len(view.manifest.segments)
-                    span.note(segments=count, pruned=count - sum(map(len, by_node.values())))
-            if plan.pruned_count:
-                PRUNED_SEGMENTS.inc(plan.pruned_count)
-            vector, through, unsent = read.vector, view.manifest.flushed_through, {}
-            if vector is not None and vector.refusal:
-                _check_parameters(view, vector, visibility)
-            if (last := shard.deletes.last) is not None and last > through:
-                # Taken before the first await, because serving a newer view drops the deletes that its manifest holds.
-                through, unsent = last, {one: self._unsent_deletes(shard, view, one, last) for one in by_node}
-            readers = [] if read.ignore_growing else [one.reader() for one in view.growing if one.row_count]
+            plan, visibility, routes, through = _bind(shard, view, read, filter_)
+            PRUNED_SEGMENTS.inc(plan.pruned_count)
+            by_node, vector = self._choose_nodes(routes), read.vector
+            growing = () if read.ignore_growing else view.growing_readers()
+            # Taken before the first await, because serving a newer view drops the deletes that its manifest holds.
+            unsent = {node_id: self._unsent_deletes(shard, view, node_id, through) for node_id in by_node}
             # Growing rows count toward the BM25 statistics even if they are not searched.
             if read.corpus is not None and (view.is_growing or not _are_whole(view, by_node)):
                 read = await apply_local_idf(pin_read_timestamp(read, visibility.timestamp), self.read)
-            snapshot = _Snapshot(shard, view, schema, read, filter_, visibility, through, unsent, caller, budget)
-            phases = None
-            if vector is not None and len(plan.entries) > 1:
-                phases = view.regions.plan_phases(vector, by_node, self.segment_ratio)
-            parts, calls = self._start(snapshot, by_node if phases is None else phases.first, readers)
-            (_AWAITED if calls else _INLINE).inc()
-            if calls:
-                parts += await _await_all(calls, caller)
+            snapshot = _Snapshot(shard, view, schema, read, visibility, through, unsent, caller)
+            phases = None if vector is None else view.regions.plan_phases(vector, by_node, self.segment_ratio)
+            calls = self._call_query_nodes(snapshot, by_node if phases is None else phases.first)
+            if growing or not calls:
+                # Last, so that the query nodes work while the growing rows are searched here.
+                calls.append(caller.before(self._read_growing)(snapshot, growing))
+            parts = [await calls[0]] if len(calls) == 1 else list(await asyncio.gather(*calls))
             if phases is not None and vector is not None:
                 with stage("prune", by="vector bounds", segments=len(phases.others)):
                     left = await run_or_offload(self._compute, merging_us(parts), phases.left, parts, vector)
                     pruned = len(phases.others) - sum(map(len, left.values()))
                     note(pruned=pruned)
                 PRUNED_SEGMENTS.inc(pruned)
-                if left:
-                    further, calls = self._start(snapshot, left, ())
-                    parts += [*further, *await _await_all(calls, caller)]
+                parts += await asyncio.gather(*self._call_query_nodes(snapshot, left))
             return parts
 
-    def _start(
-        self, snapshot: _Snapshot, by_node: ByNode, growing: Sequence[GrowingReader]
-    ) -> tuple[list[Any], list[_Call]]:
-        """Read these segments inline as far as possible. Return the results, and the calls that return the others."""
-        read, budget = snapshot.read, snapshot.budget
-        parts: list[Any] = []
-        calls: list[_Call] = []
+    async def _read_growing(self, snapshot: _Snapshot, readers: Sequence[GrowingReader]) -> Any:
+        read = snapshot.read
+        with stage("growing", segments=len(readers)):
+            if read.vector is not None:
+                await self._interims.consider(readers, read.vector)
+            return await self._execution.read(readers, read, snapshot.schema, snapshot.visibility)
+
+    def _call_query_nodes(self, snapshot: _Snapshot, by_node: ByNode) -> list[Awaitable[Any]]:
+        calls: list[Awaitable[Any]] = []
         for node_id, segment_ids in by_node.items():
             SEARCHED_SEGMENTS.inc(len(segment_ids))
             request = SegmentRead(
                 segment_ids=segment_ids,
                 deletes_through=snapshot.through,
-                read=read,
+                read=snapshot.read,
                 schema_version=snapshot.schema.version,
             )
-            plan_read: LocalPlanner | None = getattr(self._nodes.get(node_id), "plan_read", None)
-            plan = None if plan_read is None else plan_read(request, snapshot.filter, snapshot.visibility)
-            if plan is None:
-                calls.append(partial(self._call_query_node, snapshot, node_id, request))
-                continue
-            if (span := new_stage("sealed", f"query node {node_id}", segments=len(segment_ids))) is not None:
-                plan.record(span)
-            if (result := plan.run_inline(budget)) is None:
-                calls.append(partial(self._execution.offloader.run, plan))
-            else:
-                parts.append(result)
-        if growing or not by_node:
-            builds = () if read.vector is None else self._interims.start(growing, read.vector)
-            if calls or builds:
-                # Last, so that the query nodes work while the growing rows are searched here.
-                calls.append(snapshot.caller.before(partial(self._read_growing, snapshot, growing, builds)))
-            elif (result := (plan := self._plan_growing(snapshot, growing)).run_inline(budget)) is None:
-                calls.append(partial(self._execution.offloader.run, plan))
-            else:
-                parts.append(result)
-        return parts, calls
-
-    def _plan_growing(self, snapshot: _Snapshot, readers: Sequence[GrowingReader]) -> ReadPlan[Any]:
-        plan = self._execution.plan(readers, snapshot.read, snapshot.schema, snapshot.filter, snapshot.visibility)
-        if (span := new_stage("growing", segments=len(readers))) is not None:
-            plan.record(span)
-        return plan
-
-    async def _read_growing(self, snapshot: _Snapshot, readers: Sequence[GrowingReader], builds: Sequence[Job]) -> Any:
-        for build in builds:
-            with stage("interim_index"):
-                await build.wait()
-        plan = self._plan_growing(snapshot, readers)
-        return plan.run_inline(snapshot.budget) or await self._execution.offloader.run(plan)
+            calls.append(self._call_query_node(snapshot, node_id, request))
+        return calls
 
     async def _call_query_node(self, snapshot: _Snapshot, node_id: int, request: SegmentRead) -> Hits | QueryResult:
         """Call a query node.
@@ -412,17 +427,43 @@ class _Snapshot(msgspec.Struct, frozen=True):
     view: View
     schema: CollectionSchema
     read: ShardRead
-    filter: Filter
     visibility: Visibility
     through: Position
     unsent: dict[int, _UnsentDeletes | None]
     caller: QueryNodeCaller
-    budget: LoopBudget
 
 
-async def _await_all(calls: Sequence[_Call], caller: QueryNodeCaller) -> list[Any]:
-    caller.start_waiting()
-    return [await calls[0]()] if len(calls) == 1 else list(await asyncio.gather(*[call() for call in calls]))
+def _bind(
+    shard: Shard, view: View, read: ShardRead, filter_: Filter
+) -> tuple[ShardPlan, Visibility, Sequence[Route], Position]:
+    """Return the read's plan, what it sees, its sealed segments, and the position up to which those need the deletes.
+
+    Raises if the view cannot serve the read.
+    """
+    if read.at_timestamp:
+        _check_readable(view, read)
+    with stage("prune") as span:
+        plan = plan_shard(shard, view, read, filter_)
+        visibility, routes = plan.bind(read, read.at_timestamp or shard.last_timestamp)
+    if span is not None:
+        count = len(view.manifest.segments)
+        span.note(segments=count, pruned=count - sum(len(segment_ids) for _, segment_ids in routes))
+    if read.vector is not None and read.vector.refusal:
+        _check_parameters(view, read.vector, visibility)
+    flushed, deleted = view.manifest.flushed_through, shard.deletes.last
+    return plan, visibility, routes, flushed if deleted is None else max(flushed, deleted)
+
+
+def _merge(parts: Sequence[Any], read: ShardRead, position: Position) -> Hits | QueryResult:
+    """Merge the results of a shard's segments. `position` is that of the shard's last record."""
+    result = parts[0]
+    if len(parts) > 1:
+        with stage("reduce", parts=len(parts)):
+            result = merge_query_results(parts, read) if read.vector is None else merge_searched(parts, read.vector)
+    merged: Hits | QueryResult = (
+        msgspec.structs.replace(result, read_position=position) if read.vector is None else result
+    )
+    return merged
 
 
 class _UnsentDeletes(NamedTuple):

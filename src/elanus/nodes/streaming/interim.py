@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from elanus.base.errors import OverloadedError, UnforeseenError
 from elanus.base.runtime.error_isolation import isolate_errors
-from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.vectors import Vectors
@@ -28,27 +28,33 @@ class InterimBuilds:
         self._events = events
         self._enabled = enabled
 
-    def start(self, readers: Sequence[GrowingReader], vector: VectorQuery) -> list[Job]:
-        """Start the builds that are worthwhile for this search, and return those that it should wait for.
+    async def consider(self, readers: Sequence[GrowingReader], vector: VectorQuery) -> None:
+        """Start the builds that are worthwhile for this search. Called on every search of growing segments.
 
         A search that finds a segment without any index waits for the first build, which costs about thirty unindexed
         searches.
         """
-        first_builds: list[Job] = []
         if not self._enabled:
-            return first_builds
-        metric, field_id = Metric(vector.metric), vector.field_id
-        for reader in readers:
-            if reader.segment.is_virtual(field_id):
-                continue
-            vectors, heads = reader.vectors(field_id), reader.segment.interim
-            if heads.begin(field_id, vectors, metric):
-                is_first = heads.index(field_id, vectors) is None
+            return
+        metric = Metric(vector.metric)
+        for reader in _with_vectors(readers, vector):
+            vectors, heads = reader.vectors(vector.field_id), reader.segment.interim
+            if heads.begin(vector.field_id, vectors, metric):
+                is_first = heads.index(vector.field_id, vectors) is None
                 build = self._build(heads, vectors, vector)
-                job = self._runtime.tasks.spawn(build, name=f"interim index of field {field_id}")
+                job = self._runtime.tasks.spawn(build, name=f"interim index of field {vector.field_id}")
                 if is_first:
-                    first_builds.append(job)
-        return first_builds
+                    await job.wait()
+
+    def are_due(self, readers: Sequence[GrowingReader], vector: VectorQuery) -> bool:
+        """Return whether `consider` would start a build."""
+        if not self._enabled:
+            return False
+        metric, field_id = Metric(vector.metric), vector.field_id
+        return any(
+            reader.segment.interim.wants(field_id, reader.vectors(field_id), metric)
+            for reader in _with_vectors(readers, vector)
+        )
 
     async def _build(self, heads: InterimHeads, vectors: Vectors | ScoredVectors, vector: VectorQuery) -> None:
         """Build an interim index. If the thread pool is full, a later search tries again."""
@@ -64,3 +70,8 @@ class InterimBuilds:
             return
         heads.end(vector.field_id, head)
         self._events.info("index.interim_built", field=vector.field_id, rows=len(vectors), used=head is not None)
+
+
+def _with_vectors(readers: Sequence[GrowingReader], vector: VectorQuery) -> list[GrowingReader]:
+    """Return the readers of segments in which the searched field is not virtual."""
+    return [reader for reader in readers if not reader.segment.is_virtual(vector.field_id)]

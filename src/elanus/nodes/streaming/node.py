@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -50,7 +49,7 @@ from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.ownership import ChannelOwnership, ChannelServices
-from elanus.nodes.streaming.query_batching import UNBATCHED, BatchingCaller, QueryNodeCaller, ShardSequence
+from elanus.nodes.streaming.query_batching import UNBATCHED, BatchingCaller, QueryNodeCaller
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.term_check import TermCheck
@@ -210,31 +209,41 @@ class StreamingNode:
                 shard.adopt_schema(stored.record.schema)
 
     async def search(self, read: ShardRead) -> Hits:
-        hits: Hits = await self._read(read, UNBATCHED)
+        hits: Hits = self._read_inline(read, LoopBudget(self._execution.inline_us_max)) or await self._read(read)
         return hits
 
     async def query(self, read: ShardRead) -> QueryResult:
-        result: QueryResult = await self._read(read, UNBATCHED)
+        result: QueryResult = self._read_inline(read, LoopBudget(self._execution.inline_us_max)) or await self._read(
+            read
+        )
         return result
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
-        budget = LoopBudget(self._execution.inline_us_max)
-        if all(hasattr(node, "plan_read") for node in self._nodes.values()):
-            return await ShardSequence(reads.each, partial(self._read, budget=budget)).run()
-        caller = BatchingCaller(self._storage.runtime.clock)
-        return await gather_outcomes(self._read(one, caller) for one in reads.each)
+        each, budget = reads.each, LoopBudget(self._execution.inline_us_max)
+        outcomes: list[ReadOutcome] = []
+        for read in each:
+            if (result := self._read_inline(read, budget)) is None:
+                break
+            outcomes.append(result)
+        if left := each[len(outcomes) :]:
+            caller = BatchingCaller(self._storage.runtime.clock)
+            outcomes += await gather_outcomes(self._read(one, caller) for one in left)
+        return tuple(outcomes)
 
-    async def _read(self, read: ShardRead, caller: QueryNodeCaller, budget: LoopBudget | None = None) -> Any:
+    def _read_inline(self, read: ShardRead, budget: LoopBudget) -> Any:
+        """Return the read's result if nothing must be awaited for it, and otherwise None."""
+        owned = self._channels.get(pchannel_of(read.vchannel))
+        if owned is None or read.profiled or owned.channel.deferred or owned.delegator.must_wait(read):
+            return None
+        return owned.delegator.read_inline(read, budget)
+
+    async def _read(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> Any:
         if read.profiled:
             now_s = self._storage.runtime.clock.monotonic_s
             span = record_apart("shard", now_s, f"streaming node {self.node_id}", shard=read.vchannel)
-            return await with_profile(span, self._read(shard_read(read, profiled=False), caller, budget))
-        owned = self._channels.of_shard(read.vchannel)
-        shard = owned.channel.shards.get(read.vchannel)
-        if owned.channel.deferred or shard is None or read.schema_version > shard.schema.version:
-            await self._prepare_shard(read.vchannel, read.schema_version)
-            owned = self._channels.of_shard(read.vchannel)
-        return await owned.delegator.read(read, caller, budget)
+            return await with_profile(span, self._read(shard_read(read, profiled=False), caller))
+        await self._prepare_shard(read.vchannel, read.schema_version)
+        return await self._channels.of_shard(read.vchannel).delegator.read(read, caller)
 
     async def set_target(self, target: ShardTarget) -> None:
         await self._ownership.recover(target.manifest.vchannel)

@@ -1,4 +1,4 @@
-"""How the shards of one read reach their query nodes: individually, in sequence, or with batched calls.
+"""How delegators call query nodes: individually, or batched across the shards of one read.
 
 Batching sends near-simultaneous requests for the same query node in one call, which is cheaper than many. Only parts of
 the same read are batched, because a call returns with its slowest part, and reads should not wait for each other.
@@ -7,16 +7,15 @@ the same read are batched, because a call returns with its slowest part, and rea
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, cast
 
 from elanus.base.errors import ElanusError, ReplyLostError
 from elanus.base.runtime.interfaces import Clock
-from elanus.base.runtime.tasks import create_detached_future, mark_retrieved, settle
-from elanus.model.reads import Hits, QueryResult, ShardRead
+from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.model.reads import Hits, QueryResult
 from elanus.nodes.protocols.contracts import Query, SegmentRead
-from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, outcome_of, run_read, run_reads_singly
+from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
 
 P = ParamSpec("P")
@@ -36,49 +35,12 @@ class QueryNodeCaller:
         """Return the node's result of a search or query."""
         return run_read(node, read)
 
-    def start_waiting(self) -> None:
-        """Note that the read cannot go on inline."""
-
     def before(self, growing: Callable[P, Awaitable[R]]) -> Callable[P, Awaitable[R]]:
         """Wrap the local read `growing` so that it starts after the calls to the query nodes are sent."""
         return growing
 
 
 UNBATCHED: Final = QueryNodeCaller()
-
-
-class ShardSequence(QueryNodeCaller):
-    """Reads shards whose query nodes are in this process: one after another, which needs no task for each.
-
-    As soon as one has to wait, all that have not begun start concurrently.
-    """
-
-    def __init__(
-        self, reads: Sequence[ShardRead], read: Callable[[ShardRead, QueryNodeCaller], Awaitable[Any]]
-    ) -> None:
-        self._left = deque(reads)
-        self._read = read
-        self._others: asyncio.Future[list[ReadOutcome]] | None = None
-
-    async def run(self) -> tuple[ReadOutcome, ...]:
-        """Return each shard's result or error."""
-        outcomes = []
-        try:
-            while self._left:
-                outcomes.append(await outcome_of(self._read(self._left.popleft(), self)))
-            return (*outcomes, *(() if self._others is None else await self._others))
-        finally:
-            if self._others is not None:
-                self._others.cancel()
-
-    def start_waiting(self) -> None:
-        if self._left:
-            reads, self._left = self._left, deque()
-            self._others = asyncio.gather(*[self._read_concurrently(one) for one in reads])
-            self._others.add_done_callback(mark_retrieved)
-
-    async def _read_concurrently(self, read: ShardRead) -> ReadOutcome:
-        return await outcome_of(self._read(read, UNBATCHED))
 
 
 class _Part(NamedTuple):

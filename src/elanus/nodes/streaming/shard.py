@@ -37,7 +37,7 @@ from elanus.nodes.streaming.usage import GrowingUsage
 from elanus.search.pruning import SegmentRanges
 from elanus.search.vector_pruning import SegmentRegions
 from elanus.segment.deletes import DeleteLog, Deletes
-from elanus.segment.growing import GrowingSegment
+from elanus.segment.growing import GrowingReader, GrowingSegment
 from elanus.segment.reader import backfill_column
 
 PLANS_PER_VIEW_MAX: Final = 64
@@ -104,6 +104,10 @@ class View:
     def is_growing(self) -> bool:
         """Whether the view has growing rows."""
         return any(segment.row_count for segment in self.growing)
+
+    def growing_readers(self) -> list[GrowingReader]:
+        """Return readers of the growing rows as they are now."""
+        return [segment.reader() for segment in self.growing if segment.row_count]
 
     def __enter__(self) -> View:
         self.pins[0] += 1

@@ -32,6 +32,10 @@ class ShardPlan:
         self._visibility = visibility
         self.pruned_count = len(view.manifest.segments) - len(needed)
         self.entries = [entry for entry in needed if _is_in_partitions(entry, visibility)]
+        self.has_regions = len(self.entries) > 1 and any(entry.regions for entry in self.entries)
+        """Whether a search's query vectors may rule out further segments (`search.vector_pruning`)."""
+        self.awaited_turns = 0
+        """How many of the next reads should not be tried inline."""
         self._routes = self._route(self.entries)
         self._all_written_at = max((entry.timestamp_min for entry in self.entries), default=0)
         self._none_expired_at = min((entry.timestamp_max for entry in self.entries), default=0)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final
 
 import msgspec
@@ -55,6 +55,7 @@ GROWTH: Final = 4
 """Factor by which k grows when the rows found so far do not determine the top k."""
 TARGETS_PER_SEGMENT_MAX: Final = 16
 """The shapes of unfiltered searches for which a sealed segment caches its `SearchTarget`."""
+CACHED_COUNTS_MAX: Final = 32
 _FLOAT32: Final = np.dtype(np.float32)
 
 
@@ -316,7 +317,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     def _fetch_hits(self, reader: SegmentReader, target: SearchTarget, nearest: BestRows) -> Hits:
         """Convert the nearest rows to hits: drop the padding, and fetch keys and fields."""
         if nearest.is_full:
-            counts = np.array([nearest.rows.shape[1]] * len(nearest.rows))
+            counts = _full_counts(*nearest.rows.shape)
             rows, scores = nearest.rows.ravel(), nearest.scores.ravel()
         else:
             found = nearest.rows >= 0
@@ -360,6 +361,14 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             nearest = BestRows(nearest.scores, np.where(is_open, -1, nearest.rows))
         hits = self._fetch_hits(reader, target, nearest)
         return merge_searched([replace(hits, groups=hits.keys)], vector)
+
+
+@lru_cache(maxsize=CACHED_COUNTS_MAX)
+def _full_counts(query_count: int, k: int) -> Rows:
+    """Return the read-only counts of queries that all have k hits."""
+    counts = np.full(query_count, k)
+    counts.flags.writeable = False
+    return counts
 
 
 def _plan_kernel(target: SearchTarget, request: VectorSearch) -> VectorSearchPlan:

@@ -5,7 +5,8 @@ a search's query vector and a query's template values. Protobuf takes those out,
 key. Requests of one shape share all other values, which must therefore not be modified. A search with several vectors,
 with texts or by primary keys is not cached.
 
-Most searches differ from a recent one in the vector alone. Comparing the bytes around it spares them protobuf too.
+Most searches differ from a recent one in the vector alone, and most queries in the filter. Comparing the bytes around
+it spares them protobuf too.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Any, Final
 import numpy as np
 from msgspec.structs import replace
 
+from elanus.base.lru import LruCache
 from elanus.model.requests import Consistency, QueryRequest, SearchRequest
 from elanus.wire.convert import decode_data
 from elanus.wire.proto import reader
@@ -30,8 +32,10 @@ SPLIT_BYTES_MAX: Final = 64 * 1024
 """A larger request is decoded at once, since parsing it twice would cost more than the cache saves."""
 _PLACEHOLDER, _VALUE = 1, 3
 """The protobuf field numbers on the path from a placeholder group to its vector."""
-_RECENT: Final[dict[tuple[int, str], tuple[bytes, bytes, SearchRequest]]] = {}
-"""The last search of each size and database: its bytes before and after the vector, and its request without it."""
+_RECENT: Final[LruCache[tuple[int, str], tuple[bytes, bytes, SearchRequest]]] = LruCache(RECENT_SEARCHES_MAX)
+"""The last search of each size and database: its bytes before and after the vector, and its request."""
+_RECENT_QUERIES: Final[LruCache[tuple[int, str], tuple[bytes, bytes, QueryRequest]]] = LruCache(RECENT_SEARCHES_MAX)
+"""The same for queries, around the filter text."""
 
 
 @dataclass(slots=True)
@@ -44,12 +48,12 @@ class _Shape:
 
 def search(data: bytes, database: str) -> SearchRequest:
     """Decode a search like `decode_data.search`, using the cache if possible."""
-    recent = _RECENT.get((len(data), database))
+    recent = _RECENT.peek((len(data), database))
     if recent is not None:
         before, after, request = recent
         if data.startswith(before) and data.endswith(after):
-            vector = np.frombuffer(data[len(before) : len(data) - len(after)], request.queries.dtype)
-            return replace(request, queries=vector[None])
+            vector = data[len(before) : len(data) - len(after)]
+            return replace(request, queries=np.ndarray(request.queries.shape, request.queries.dtype, vector))
     return decode_data.search(data, database) if len(data) > SPLIT_BYTES_MAX else _search_by_shape(data, database)
 
 
@@ -73,17 +77,24 @@ def _search_by_shape(data: bytes, database: str) -> SearchRequest:
         return request
     vector = np.frombuffer(group[len(shape.head) :], known.queries.dtype)
     consistency = Consistency(known.consistency.level, guarantee, known.consistency.use_default)
-    request = replace(known, filter=text, consistency=consistency)
+    request = replace(known, filter=text, consistency=consistency, queries=vector[None])
     # Bytes that occur only once are the field that protobuf has read.
     if len(text) <= CACHED_REQUEST_BYTES_MAX and (start := data.find(group)) == data.rfind(group):
-        if len(_RECENT) >= RECENT_SEARCHES_MAX:
-            _RECENT.clear()
-        _RECENT[len(data), database] = data[: start + len(shape.head)], data[start + len(group) :], request
-    return replace(request, queries=vector[None])
+        _RECENT.put((len(data), database), (data[: start + len(shape.head)], data[start + len(group) :], request))
+    return request
 
 
 def query(data: bytes, database: str) -> QueryRequest:
     """Decode a query like `decode_data.query`, using the cache if possible."""
+    recent = _RECENT_QUERIES.peek((len(data), database))
+    if recent is not None:
+        before, after, request = recent
+        if (
+            data.startswith(before)
+            and data.endswith(after)
+            and (raw := data[len(before) : len(data) - len(after)]).isascii()
+        ):
+            return replace(request, filter=raw.decode())
     if len(data) > SPLIT_BYTES_MAX:
         return decode_data.query(data, database)
     message = messages().QueryRequest.FromString(data)
@@ -103,7 +114,10 @@ def query(data: bytes, database: str) -> QueryRequest:
     if has_templates:
         return decode_data.query(data, database)
     consistency = Consistency(known.consistency.level, guarantee, known.consistency.use_default)
-    return replace(known, filter=text, consistency=consistency)
+    request = replace(known, filter=text, consistency=consistency)
+    if text and len(data) <= CACHED_REQUEST_BYTES_MAX and (start := data.find(raw := text.encode())) == data.rfind(raw):
+        _RECENT_QUERIES.put((len(data), database), (data[:start], data[start + len(raw) :], request))
+    return request
 
 
 @lru_cache(maxsize=CACHED_REQUESTS_MAX)

@@ -79,7 +79,7 @@ class QueryPlan(NamedTuple):
 def query_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
     """Return the cached plan, or validate the query's parameters and make one. Raises client-facing errors."""
     key = (tuple(request.params.items()), request.output_fields)
-    plan: QueryPlan | None = entry.plans.get(key)
+    plan: QueryPlan | None = entry.plans.peek(key)
     if plan is None:
         plan = _new_plan(entry, request)
         if plan.cursor is None:

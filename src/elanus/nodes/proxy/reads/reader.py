@@ -54,7 +54,7 @@ from elanus.nodes.proxy.reads.query_reply import check_elements, query_reply
 from elanus.nodes.proxy.reads.reduce import merge_parts, page_of, reduce_hits, round_scores
 from elanus.nodes.proxy.reads.rerank import check_model, deepen_for_mmr, rank
 from elanus.nodes.proxy.reads.search_by_ids import no_hits, query_source_field, read_of_ids, spread, with_vectors
-from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, iterates, search_plan
+from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, is_plain_search, iterates, search_plan
 from elanus.nodes.proxy.reads.shards import ShardFanOut
 from elanus.nodes.proxy.reads.strict_groups import FurtherRead, fill_groups, further_reads, needs_filling
 from elanus.nodes.proxy.recall.monitor import RecallMonitor, RecallSampling
@@ -96,15 +96,19 @@ class Reader:
 
     async def _search(self, request: SearchRequest, entry: CollectionEntry) -> SearchReply:
         plan = search_plan(entry, request)
+        if is_plain_search(plan, request):
+            read = await self.search_read(entry, request, plan, freshness(request.consistency, entry))
+            assert read.vector is not None
+            parts = await self._shards.read_once(entry.shards, read, Hits)
+            self.recall.offer(entry, read, read.vector.queries)
+            with stage("reply"):
+                return page_reply(entry, plan, parts[0] if len(parts) == 1 else reduce_hits(parts, read.vector))
         if request.function_score is None and not request.chains:
             hits, recalls = await self._search_hits(entry, request, plan, (), plan.calculates_recall)
         else:
             hits, recalls = await self._search_and_rerank(entry, request, plan)
         with stage("reply"):
-            if len(hits.scores) <= SMALL_ROWS and not plan.outputs.keys:
-                reply = page_reply(entry, plan, hits)
-            else:
-                reply = await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
+            reply = await run_or_offload(self.compute, merging_us([hits]), page_reply, entry, plan, hits)
         return reply if recalls is None else msgspec.structs.replace(reply, recalls=recalls)
 
     async def _search_and_rerank(
@@ -150,15 +154,14 @@ class Reader:
     ) -> tuple[Hits, np.ndarray | None]:
         """Return the hits, and `with_recalls` each query's recall against an exact search at the same timestamp."""
         query_count, positions = query_count_of(request), None
-        is_page = "iterator" in request.params and iterates(request.params)
+        is_page = iterates(request.params)
         fresh = freshness(request.consistency, entry, is_iterator=is_page)
         recalls = np.ones(query_count, np.float32) if with_recalls else None
         if request.ids is not None:
             request, positions = await self.with_stored_vectors(entry, request, plan, fresh)
             if not len(positions):
                 return no_hits(entry, query_count), recalls
-        read = await self.search_read(entry, request, plan, fresh)
-        read = with_fields(entry, read, further_ids) if further_ids else read
+        read = with_fields(entry, await self.search_read(entry, request, plan, fresh), further_ids)
         reads = [read] if recalls is None else [read, exact(read)]
         hits, *truth = found = await self.search_shards(entry, reads, one_timestamp=is_page)
         if recalls is not None:
@@ -271,9 +274,7 @@ class Reader:
 
         Each shard serves all reads at one timestamp; with `one_timestamp`, the same one.
         """
-        size_bytes = 0
-        for read in reads:
-            size_bytes += working_bytes(entry, read)
+        size_bytes = sum([working_bytes(entry, read) for read in reads])
         if not size_bytes:
             found = await self._search_shards(entry, reads, one_timestamp)
         else:
@@ -309,14 +310,9 @@ class Reader:
         by_shard = await self._shards.read(
             entry.shards, pinned, Hits, timestamps=timestamps, one_timestamp=one_timestamp
         )
-        found = []
-        for number, read in enumerate(reads):
-            assert read.vector is not None
-            if len(by_shard) == 1 and read.vector.grouping is None:
-                found.append(by_shard[0][number])
-            else:
-                found.append(await self._reduce(entry, read, [hits[number] for hits in by_shard]))
-        return found
+        return [
+            await self._reduce(entry, read, [hits[number] for hits in by_shard]) for number, read in enumerate(reads)
+        ]
 
     async def _with_bm25_stats(
         self, entry: CollectionEntry, reads: Sequence[ShardRead], one_timestamp: bool
@@ -358,17 +354,14 @@ class Reader:
         plan = query_plan(entry, request)
         read, bound = await self.query_read(entry, request, plan)
         owners = entry.shards if bound.keys is None or len(entry.shards) == 1 else owners_of(entry, Column(bound.keys))
-        if not (size_bytes := working_bytes(entry, read)):
-            return await self._query_owners(entry, plan, read, owners)
-        async with self._runtime.memory.reserve(size_bytes):
-            return await self._query_owners(entry, plan, read, owners)
-
-    async def _query_owners(
-        self, entry: CollectionEntry, plan: QueryPlan, read: ShardRead, owners: Sequence[ShardRoute]
-    ) -> QueryReply:
-        parts = await self.query_shards(owners, read, one_timestamp=plan.is_iterator)
-        with stage("reply", parts=len(parts)):
-            return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
+        if not plan.is_iterator and bound.keys is not None and len(bound.keys) <= SMALL_ROWS:
+            parts = await self._shards.read_once(owners, read, QueryResult)  # Too few rows to reserve memory for.
+            with stage("reply", parts=len(parts)):
+                return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
+        async with self._runtime.memory.reserve(working_bytes(entry, read)):
+            parts = await self.query_shards(owners, read, one_timestamp=plan.is_iterator)
+            with stage("reply", parts=len(parts)):
+                return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
 
     async def query_read(
         self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan
@@ -397,7 +390,9 @@ class Reader:
         self, shards: Sequence[ShardRoute], read: ShardRead, *, one_timestamp: bool = False
     ) -> Sequence[QueryResult]:
         """Query these shards and return their results in order; with `one_timestamp`, all at the same timestamp."""
-        by_shard = await self._shards.read(shards, [read], QueryResult, one_timestamp=one_timestamp)
+        if not one_timestamp:
+            return await self._shards.read_once(shards, read, QueryResult)
+        by_shard = await self._shards.read(shards, [read], QueryResult, one_timestamp=True)
         return [found for (found,) in by_shard]
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -26,6 +26,20 @@ class ShardFanOut:
     def __init__(self, routes: ShardRouter) -> None:
         self._routes = routes
 
+    async def read_once(self, shards: Sequence[ShardRoute], read: ShardRead, kind: type[P]) -> Sequence[P]:
+        """Return each shard's result of one read."""
+        first = shards[0]
+        if len(shards) == 1 and not first.followers and not is_recording():
+            read = read if read.vchannel == first.vchannel else msgspec.structs.replace(read, vchannel=first.vchannel)
+            node: Any = self._routes.node(first)
+            return (await (node.query(read) if read.vector is None else node.search(read)),)
+
+        def read_at(node: Streaming, positions: Sequence[int]) -> Awaitable[Sequence[P]]:
+            vchannels = tuple([shards[position].vchannel for position in positions])
+            return _read_all(node, vchannels, read, (read.at_timestamp,) * len(positions), kind)
+
+        return await self._routes.read(shards, read_at)
+
     async def read(
         self,
         shards: Sequence[ShardRoute],
@@ -40,12 +54,6 @@ class ShardFanOut:
         A shard serves all the reads at one timestamp: its entry in `timestamps`, if given. With `one_timestamp`, all
         shards use the same timestamp.
         """
-        if len(shards) == len(reads) == 1 and not shards[0].followers and not timestamps and not is_recording():
-            shard, read = shards[0], reads[0]
-            if read.vchannel != shard.vchannel:
-                read = msgspec.structs.replace(read, vchannel=shard.vchannel)
-            node: Any = self._routes.node(shard)
-            return ((await (node.query(read) if read.vector is None else node.search(read)),),)
         found = await self._read(shards, reads, kind, timestamps)
         if not one_timestamp:
             return found

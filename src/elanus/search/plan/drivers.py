@@ -54,8 +54,11 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
     """The step at which `run_inline` stopped."""
     _profile: tuple[Span, Context] | None = None
 
-    def read_segment(self, position: int) -> Steps[None]:
-        """Read `readers[position]` and keep its result. Segments start in order, but may finish in any."""
+    def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
+        """Return the steps that read `readers[position]` into `parts`. Segments start in order, but finish in any.
+
+        Steps that the budget covers may run here instead, which spares a small read the generator.
+        """
         raise NotImplementedError
 
     def merge(self) -> Steps[None] | None:
@@ -71,7 +74,7 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         """Run steps while the budget covers them. Return the result, or None if an `Offloader` must do the rest."""
         count = len(self.readers)
         while self._started <= count:
-            if (steps := self._start_next()) is not None and (step := _resume(steps, None, budget)) is not None:
+            if (steps := self._start_next(budget)) is not None and (step := _resume(steps, None, budget)) is not None:
                 self._pending = steps, step
                 return None
         if self.on_done is not None:
@@ -88,23 +91,28 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         """The segments that `run_inline` has not read to the end."""
         return len(self.readers) - self._started + (self._pending is not None)
 
-    def _start_next(self) -> Steps[None] | None:
+    def _start_next(self, budget: LoopBudget) -> Steps[None] | None:
         """Return the steps of the next segment or, after the last one, those of the merge."""
         position = self._started
         self._started = position + 1
-        steps = self.read_segment(position) if position < len(self.readers) else self.merge()
-        if self._profile is None or steps is None:
-            return steps
-        if position < len(self.readers):
-            steps = _in_segment_stage(self.readers[position], steps)
-        return _in_context(self._profile[1].copy(), steps)
+        if self._profile is not None:
+            return _in_context(self._profile[1].copy(), self._record_steps(position))
+        return self.read_segment(position, budget) if position < len(self.readers) else self.merge()
+
+    def _record_steps(self, position: int) -> Steps[None]:
+        if position == len(self.readers):
+            yield from self.merge() or ()
+            return
+        with stage("segment") as span:
+            note_segment(span, self.readers[position])
+            yield from self.read_segment(position, LoopBudget(-1.0)) or ()
 
     def take_segment(self) -> tuple[Steps[None], Step] | None:
         """Return the next step of a segment that no driver has taken, or None if none is left."""
         if self._pending is not None and self._started <= len(self.readers):
             return self.take_pending()
         while self._started < len(self.readers):
-            if (steps := self._start_next()) is not None and (step := next(steps, None)) is not None:
+            if (steps := self._start_next(LoopBudget(-1.0))) is not None and (step := next(steps, None)) is not None:
                 return steps, step
         return None
 
@@ -181,12 +189,6 @@ def _call_on_one_core(calls: Sequence[Any]) -> list[Any]:
     """Make the calls on a background thread, where the kernels would otherwise use all cores."""
     with threads_set(1):
         return _call_all(calls)
-
-
-def _in_segment_stage(reader: SegmentReader, steps: Steps[None]) -> Steps[None]:
-    with stage("segment") as span:
-        note_segment(span, reader)
-        yield from steps
 
 
 def _in_context(context: Context, steps: Steps[None]) -> Steps[None]:

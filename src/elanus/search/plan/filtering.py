@@ -98,7 +98,7 @@ def without_nulls(reader: SegmentReader, field_id: int, mask: RowMask | None) ->
 def take_keys(reader: SegmentReader, rows: Rows) -> Column:
     """Return the primary keys of these rows."""
     keys = reader.keys
-    return Column(keys[rows]) if isinstance(keys, np.ndarray) else Column(keys).take(rows)
+    return Column(keys.take(rows)) if isinstance(keys, np.ndarray) else Column(keys).take(rows)
 
 
 def take_fields(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> dict[int, Column]:

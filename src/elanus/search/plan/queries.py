@@ -7,7 +7,7 @@ from functools import partial
 
 import numpy as np
 
-from elanus.base.runtime.offload import BYTE_US, HIT_US
+from elanus.base.runtime.offload import BYTE_US, HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, element_positions
 from elanus.model.columns import Column, Rows, Values
@@ -29,7 +29,20 @@ from elanus.segment.reader import SegmentReader
 class SegmentQueryPlan(FilteredPlan[QueryResult]):
     """Finds at most `read.limit` matching rows in key order or in `read.order`, or their count or aggregates."""
 
-    def read_segment(self, position: int) -> Steps[None]:
+    def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
+        reader, keys = self.readers[position], self.filter.keys
+        if keys is None or self.read.with_deleted or not budget.covers(SEGMENT_US + HIT_US * len(keys)):
+            return self._query(position, None)
+        rows = matching_rows(reader, self.filter, self.visibility, self.schema, self.masking)
+        if not len(rows):
+            return None
+        if len(rows) > SMALL_ROWS or not budget.covers(result_cost_us(reader, len(rows), self.read)):
+            return self._query(position, rows)
+        self.parts[position] = segment_result(reader, rows, self.read, self.filter, self.visibility.timestamp)
+        return None
+
+    def _query(self, position: int, rows: Rows | None) -> Steps[None]:
+        """Read a segment whose matching `rows` may be known already."""
         reader, read, filter_ = self.readers[position], self.read, self.filter
         timestamp = self.visibility.timestamp
         if read.count_only and filter_.keys is None and filter_.elements is None:
@@ -39,9 +52,9 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             return
         if isinstance(reader, GrowingReader):
             self.hold_columns(reader)
-        if filter_.keys is not None:
+        if rows is None and filter_.keys is not None:
             rows = yield SEGMENT_US + HIT_US * len(filter_.keys), partial(self._look_up, reader, filter_.keys)
-        else:
+        if rows is None:
             rows = yield from self._scan(reader)
         if not len(rows):
             return
@@ -100,7 +113,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
 class TermCountPlan(SegmentQueryPlan):
     """Counts the BM25 statistics of `read.terms` over all visible rows. Its filter matches every row."""
 
-    def read_segment(self, position: int) -> Steps[None]:
+    def read_segment(self, position: int, budget: LoopBudget) -> Steps[None]:
         reader, request = self.readers[position], self.read.terms
         assert request is not None
         mask = without_nulls(reader, request.field_id, (yield from self.filter_rows(reader)))

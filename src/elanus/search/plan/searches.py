@@ -11,7 +11,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from elanus.base.errors import check
-from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX
+from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX, LoopBudget
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, parse_filter
 from elanus.index.columns.custom_metric import column_for_metric
@@ -30,7 +30,7 @@ from elanus.model.types import Metric
 from elanus.search.grouping.keys import row_groups_us, rows_among
 from elanus.search.grouping.reduce import group_positions, merge_searched
 from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HIT, GroupedSearch
-from elanus.search.masks import among_elements, row_mask
+from elanus.search.masks import among_elements, row_mask, uncached_mask
 from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
 from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, take_fields, take_keys, without_nulls
@@ -64,8 +64,8 @@ class SearchTarget(msgspec.Struct, frozen=True):
 
     `vector_index` is the segment's, which may have another `metric`. `passing` counts the rows in `mask` (None: all).
     In an element-level search of `lists`, the vectors, the mask and the results refer to elements, not rows. `first_k`
-    rows are fetched in the first round, by `kernel` if that could be planned without the query vectors; `cost_us` is
-    then the cost of that round.
+    rows are fetched in the first round, by `kernel` if that could be planned without the query vectors. If that round
+    is final and its hits are few, `cost_us` is its whole cost.
     """
 
     vector_index: VectorIndex | None
@@ -80,7 +80,7 @@ class SearchTarget(msgspec.Struct, frozen=True):
     row_bytes: float
     first_k: int
     kernel: VectorSearchPlan | None = None
-    cost_us: float = 0.0
+    cost_us: float = np.inf
 
 
 class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
@@ -112,36 +112,50 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         shape = vector.field_id, vector.metric, vector.k, len(queries), rescored, read.output_field_ids
         self._shape = shape, *params.items()
 
-    def read_segment(self, position: int) -> Steps[None]:
-        reader, vector, grouping = self.readers[position], self.vector, self.vector.grouping
+    def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
+        reader, filter_ = self.readers[position], self.filter
         if isinstance(reader, GrowingReader):
             self.hold_columns(reader, self._boosts)
-        if self.filter.root is None and self._profile is None:
-            mask = row_mask(reader, self.filter, self.visibility, self.masking)
-        else:
-            mask = yield from self.filter_rows(reader)
+        is_known = filter_.root is None or uncached_mask(reader, filter_, self.masking.cache) is None
+        if is_known and self.vector.grouping is None and self._profile is None:
+            return self._search_mask(position, row_mask(reader, filter_, self.visibility, self.masking), budget)
+        return self._filter_and_search(position)
+
+    def _filter_and_search(self, position: int) -> Steps[None]:
+        reader, grouping = self.readers[position], self.vector.grouping
+        mask = yield from self.filter_rows(reader)
         if grouping is not None and grouping.among is not None:
             mask = yield row_groups_us(reader, grouping), partial(rows_among, reader, grouping, grouping.among, mask)
+        yield from self._search_mask(position, mask, LoopBudget(-1.0)) or ()
+
+    def _search_mask(self, position: int, mask: RowMask | None, budget: LoopBudget) -> Steps[None] | None:
+        """Search the rows in `mask` (None: all), like `read_segment`."""
         if mask is not None and not mask.count:
-            return
+            return None
+        reader = self.readers[position]
         # A target references its mask, so it is cached where it is evicted with the mask.
         targets = reader.plans if mask is None else self.masking.cache.plans_of(mask)
-        index, target = reader.index(vector.field_id), None if targets is None else targets.get(self._shape)
+        index, target = reader.index(self.vector.field_id), None if targets is None else targets.get(self._shape)
         if target is None or target.vector_index is not index:
             target = self._new_target(reader, index, mask)
             if targets is not None and target.kernel is not None and reader.plans is not None:
                 if len(targets) >= TARGETS_PER_SEGMENT_MAX:
                     targets.clear()
                 targets[self._shape] = target
-        if not target.passing:
-            return
-        if grouping is not None or vector.k * len(vector.queries) > SMALL_ROWS:
+        if target.kernel is not None and target.cost_us <= budget.left_us:
+            budget.left_us -= target.cost_us
+            nearest = target.kernel.run(VectorSearch(self.vector.queries, target.first_k, target.metric, self._params))
+            self.parts[position] = self._fetch_hits(reader, target, nearest)
+            return None
+        return self._search(position, target) if target.passing else None
+
+    def _search(self, position: int, target: SearchTarget) -> Steps[None]:
+        reader, vector = self.readers[position], self.vector
+        if vector.grouping is None and vector.k * len(vector.queries) <= SMALL_ROWS:
+            self.parts[position] = yield from self._search_rows(reader, target, vector)
+        else:
             self.parts[position] = yield from self._search_many(reader, target)
             yield from self.bound_memory(position)
-        elif target.kernel is None or target.may_repeat_keys or self._is_rescored:
-            self.parts[position] = yield from self._search_rows(reader, target, vector)
-        else:  # The first round is final and its hits are few, so one step does it all.
-            self.parts[position] = yield target.cost_us, partial(self._search_once, reader, target, target.kernel)
 
     def combine(self, parts: Sequence[Hits]) -> Hits:
         return merge_searched(parts, replace(self.vector, node_chain=None))
@@ -177,6 +191,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if not passing or has_nulls or isinstance(column, MultiVectors | SparseVectors):
             return target
         kernel = _plan_kernel(target, VectorSearch(vector.queries, k, metric, self._params))
+        if may_repeat_keys or self._is_rescored or k * len(vector.queries) > SMALL_ROWS:
+            return replace(target, kernel=kernel)
         hits_us = k * len(vector.queries) * (2 * HIT_US + BYTE_US * size_bytes)
         return replace(target, kernel=kernel, cost_us=SEGMENT_US + kernel.cost_us + hits_us)
 
@@ -304,16 +320,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             return BestRows(*map(np.concatenate, zip(*found, strict=True)))
 
     # --- steps, which run on any thread -----------------------------------------------------------------------------
-    def _search_once(self, reader: SegmentReader, target: SearchTarget, kernel: VectorSearchPlan) -> Hits:
-        request = VectorSearch(self.vector.queries, target.first_k, target.metric, self._params)
-        if self._profile is None:
-            return self._fetch_hits(reader, target, kernel.run(request))
-        with stage("vector_search", k=request.k) as span:
-            note_vector_search(span, reader, self.vector)
-            nearest = kernel.run(request)
-        with stage("fetch", fields=len(self.read.output_field_ids)):
-            return self._fetch_hits(reader, target, nearest)
-
     def _fetch_hits(self, reader: SegmentReader, target: SearchTarget, nearest: BestRows) -> Hits:
         """Convert the nearest rows to hits: drop the padding, and fetch keys and fields."""
         if nearest.is_full:

@@ -101,8 +101,10 @@ class Reader:
             assert read.vector is not None
             parts = await self._shards.read_once(entry.shards, read, Hits)
             self.recall.offer(entry, read, read.vector.queries)
-            with stage("reply"):
-                return page_reply(entry, plan, parts[0] if len(parts) == 1 else reduce_hits(parts, read.vector))
+            if len(parts) == 1:
+                return page_reply(entry, plan, parts[0])
+            with stage("reduce", parts=len(parts)):
+                return page_reply(entry, plan, reduce_hits(parts, read.vector))
         if request.function_score is None and not request.chains:
             hits, recalls = await self._search_hits(entry, request, plan, (), plan.calculates_recall)
         else:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from math import isfinite
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
@@ -85,6 +84,7 @@ _NESTED_KEYS: Final = ("group_by_fields", "order_by_fields")
 """Clients that do not know these keys nest them in the index parameters."""
 _QUERY_CONVERSIONS: Final = (DataType.FLOAT16_VECTOR, DataType.BFLOAT16_VECTOR)
 _FLOAT_VECTOR: Final = DataType.FLOAT_VECTOR
+_LITTLE_FLOAT32: Final = np.dtype("<f4")
 _NO_QUERIES: Final = np.empty((0, 0), np.float32)
 
 
@@ -551,10 +551,11 @@ def query_bytes(request: SearchRequest) -> bytes:
 def checked_queries(plan: SearchPlan, request: SearchRequest) -> np.ndarray:
     """Validate the query vectors and return them in the field's storage dtype."""
     field, queries = plan.field, request.queries
-    # A finite squared norm proves that all values are finite, and for one vector it is the faster check.
-    is_one = request.query_type is field.data_type is _FLOAT_VECTOR and queries.shape == plan.one_query_shape
-    if is_one and isfinite(np.vdot(queries, queries)):
-        return queries
+    if request.query_type is field.data_type is _FLOAT_VECTOR and queries.shape == plan.one_query_shape:
+        # Infinities and NaNs have all exponent bits set. For one vector, this test is far cheaper than NumPy's.
+        exponents = queries.tobytes()[3::4]
+        if queries.dtype is _LITTLE_FLOAT32 and 0x7F not in exponents and 0xFF not in exponents:
+            return queries
     if field.holds_terms:
         raise text_query_required(request)
     kind = field.element_type if plan.finds_elements else field.data_type

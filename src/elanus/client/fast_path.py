@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from pymilvus.grpc_gen import common_pb2
 
+from elanus.base.lru import LruCache
 from elanus.base.protobuf import chunk, integer
 from elanus.client import results
 from elanus.client.internals import SharedCaches, keys_filter
@@ -95,8 +96,8 @@ class FastPath:
     def __init__(self, caches: SharedCaches, route_of: Callable[[str], Route]) -> None:
         self._caches = caches
         self._routes = {method: route_of(method) for method in (*_VARIABLE_FIELDS, "Insert", "Upsert")}
-        self._templates: dict[bytes, _Template] = {}
-        self._packers: dict[tuple[str, str], RowPacker] = {}
+        self._templates: LruCache[bytes, _Template] = LruCache(TEMPLATES_MAX)
+        self._packers: LruCache[tuple[str, str], RowPacker] = LruCache(PACKERS_MAX)
 
     def search(
         self,
@@ -202,11 +203,11 @@ class FastPath:
         schema = self._caches.schema(collection)
         if schema is None or type(data) not in (list, dict):
             return None
-        packer = self._packers.get((method, collection))
+        packer = self._packers.peek((method, collection))
         if packer is None or packer.schema is not schema:
-            if len(self._packers) >= PACKERS_MAX:
-                self._packers.clear()
-            packer = self._packers[method, collection] = RowPacker(collection, schema, is_upsert=method == "Upsert")
+            packer = self._packers.put(
+                (method, collection), RowPacker(collection, schema, is_upsert=method == "Upsert")
+            )
         request = packer.pack([data] if type(data) is dict else data, partition or "")
         return FastCall(self._routes[method], request, timeout, partial(self._written, method, collection))
 
@@ -220,15 +221,13 @@ class FastPath:
     def _template(self, call: FastCall, shape: tuple[Any, ...], options: dict[str, Any]) -> _Template | None:
         """Return the shape's template, or arrange for `call` to learn it. Raises ValueError if it cannot have one."""
         key = marshal.dumps(shape, _MARSHAL_VERSION)
-        template = self._templates.get(key)
+        template = self._templates.peek(key)
         if template is None and len(key) <= SHAPE_BYTES_MAX and options.keys() <= _OPTIONS:
             call.learn = partial(self._learn, key, call.route.method)
         return template
 
     def _learn(self, key: bytes, method: str, request: Any) -> None:
-        if len(self._templates) >= TEMPLATES_MAX:
-            self._templates.clear()
-        self._templates[key] = _template_of(request, _VARIABLE_FIELDS[method])
+        self._templates.put(key, _template_of(request, _VARIABLE_FIELDS[method]))
 
     def _timestamp(self, number: int, template: _Template, collection: str) -> bytes:
         """Return the `guarantee_timestamp` field. As in pymilvus, it is 1 if the client has not written."""

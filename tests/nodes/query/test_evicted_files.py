@@ -110,7 +110,7 @@ def test_a_segment_released_while_it_is_read_is_forgotten() -> None:
             await asyncio.sleep(0)
         await node.release(node.held, world.process.leader.term)
         await asyncio.gather(*reading, return_exceptions=True)
-        assert set(node._decoded._held) <= set(node._segments.values())
+        assert dict(node._decoded._held.items()).keys() <= set(node._segments.values())
 
     run(scenario)
 

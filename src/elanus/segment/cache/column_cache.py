@@ -5,8 +5,10 @@ Decoded data can be rebuilt from the files, so all segments share one memory lim
 
 from __future__ import annotations
 
-from collections import OrderedDict
+import sys
 from typing import Protocol
+
+from elanus.base.lru import LruCache
 
 
 class DecodedDataHolder(Protocol):
@@ -26,29 +28,26 @@ class DecodedMemory:
     """Evicts the decoded data of the least recently read segments above `bytes_max` (0: no limit)."""
 
     def __init__(self, bytes_max: int = 0) -> None:
-        self.total_bytes = 0
-        self._bytes_max = bytes_max
-        self._held: OrderedDict[DecodedDataHolder, int] = OrderedDict()
-        """Decoded bytes by segment, least recently used first."""
+        self._held: LruCache[DecodedDataHolder, int] = LruCache(
+            bytes_max=bytes_max or sys.maxsize, on_evict=lambda holder, _: holder.forget_decoded()
+        )
+        """Decoded bytes by segment."""
+
+    @property
+    def total_bytes(self) -> int:
+        """The decoded data of all segments, as of their last reads."""
+        return self._held.nbytes
 
     def note(self, used: DecodedDataHolder) -> None:
         """Record a read of the segment, then evict until the total is within the limit."""
         held = used.decoded_bytes
-        self.total_bytes += held - self._held.pop(used, 0)
-        self._held[used] = held
-        if 0 < self._bytes_max < self.total_bytes:
-            self.evict(self.total_bytes - self._bytes_max)
+        if self._held.get(used) != held:
+            self._held.put(used, held, held)
 
     def evict(self, needed_bytes: int) -> int:
         """Free at least `needed_bytes`, or everything, and return how much that was."""
-        freed = 0
-        while self._held and freed < needed_bytes:
-            oldest, held = self._held.popitem(last=False)
-            freed += held
-            oldest.forget_decoded()
-        self.total_bytes -= freed
-        return freed
+        return self._held.evict(needed_bytes)
 
     def forget(self, gone: DecodedDataHolder) -> None:
         """Stop tracking a released segment."""
-        self.total_bytes -= self._held.pop(gone, 0)
+        self._held.pop(gone)

@@ -4,7 +4,9 @@
 `base/compat_aliases.txt`, whose forms `base/compat.py` describes.
 """
 
+import inspect
 import re
+import sys
 from importlib import import_module
 from pathlib import Path
 
@@ -12,7 +14,9 @@ import pytest
 from tools import list_api
 
 from elanus.app import cli
+from elanus.base.compat import AliasFinder, MemberAlias
 
+ALIASES = AliasFinder()
 LINES = (Path(__file__).parent / "released.txt").read_text(encoding="utf-8").splitlines()
 COMMANDS = [line.removeprefix("$ elanus ").split() for line in LINES if line.startswith("$")]
 SETTINGS = [line for line in LINES if " = " in line]
@@ -57,6 +61,38 @@ def test_every_released_call_binds():
         lines += ["If these were only renamed, `python tools/list_api.py --aliases` appends them:", *aliases]
     if lines:
         pytest.fail("\n".join(["The aliases are in src/elanus/base/compat_aliases.txt.", *lines]), pytrace=False)
+
+
+@pytest.mark.slow
+def test_old_and_new_path_are_the_same_module():
+    for old, new in ALIASES.moved.items():
+        assert import_module(old) is import_module(new)
+
+
+@pytest.mark.slow
+def test_every_alias_resolves_and_hides_no_current_name():
+    for name, members in ALIASES.members.items():
+        if name.rpartition(".")[2] in list_api.WINDOWS_ONLY and sys.platform != "win32":
+            continue
+        module = import_module(name)
+        for old, new in members:
+            if old == "*":
+                import_module(new)
+            elif old.isidentifier():
+                assert old not in vars(module), f"{name}.{old} was reused for something else"
+                assert hasattr(module, old), f"the target of {name}:{old} is gone; correct or delete its alias"
+            elif "(" in old:
+                path, _, keyword = old.removesuffix(")").partition("(")
+                outer, _, function = path.rpartition(".")
+                if hasattr(owner := vars(module).get(outer) if outer else module, function):
+                    current = [one.name for one in list_api.parameters_of(owner, function) or ()]
+                    assert keyword not in current, f"{name}:{old} is a current parameter; delete its alias"
+            elif inspect.isclass(cls := vars(module).get(old.partition(".")[0])):
+                member = old.partition(".")[2]
+                is_alias = isinstance(vars(cls)[member], MemberAlias) and member not in list_api.assigned_attributes(
+                    cls
+                )
+                assert is_alias, f"{name}:{old} is a current member; delete its alias"
 
 
 @pytest.mark.parametrize(

@@ -5,46 +5,12 @@ import dataclasses
 import importlib
 import inspect
 import sys
-from operator import attrgetter
 
 import pytest
-from tools.list_api import WINDOWS_ONLY, assigned_attributes, parameters_of
 
 from elanus.base.array_types import Ints32
-from elanus.base.compat import AliasFinder, MemberAlias
+from elanus.base.compat import AliasFinder
 from elanus.wal.log import LogWriter
-
-ALIASES = AliasFinder()
-
-
-@pytest.mark.slow
-def test_old_and_new_path_are_the_same_module():
-    for old, new in ALIASES.moved.items():
-        assert importlib.import_module(old) is importlib.import_module(new)
-
-
-@pytest.mark.slow
-def test_every_alias_resolves_and_hides_no_current_name():
-    for name, members in ALIASES.members.items():
-        if name.rpartition(".")[2] in WINDOWS_ONLY and sys.platform != "win32":
-            continue
-        module = importlib.import_module(name)
-        for old, new in members:
-            if old == "*":
-                importlib.import_module(new)
-            elif old.isidentifier():
-                assert old not in vars(module), f"{name}.{old} was reused for something else"
-                attrgetter(old)(module)
-            elif "(" in old:
-                path, _, keyword = old.removesuffix(")").partition("(")
-                outer, _, function = path.rpartition(".")
-                if hasattr(owner := vars(module).get(outer) if outer else module, function):
-                    current = [one.name for one in parameters_of(owner, function) or ()]
-                    assert keyword not in current, f"{name}:{old} is a current parameter; delete its alias"
-            elif inspect.isclass(cls := vars(module).get(old.partition(".")[0])):
-                member = old.partition(".")[2]
-                is_alias = isinstance(vars(cls)[member], MemberAlias) and member not in assigned_attributes(cls)
-                assert is_alias, f"{name}:{old} is a current member; delete its alias"
 
 
 def test_old_names_lead_to_current_objects():
@@ -110,6 +76,8 @@ elanus.sample:Shelf.take read
 elanus.sample:Store.open(folder) directory
 elanus.sample:deleted(old) new
 elanus.sample:Deleted.old new
+elanus.gone:* elanus.sample
+elanus.gone.child elanus.sample
 """
 
 
@@ -132,6 +100,13 @@ def test_old_keywords_reach_every_kind_of_callable(finder):
     assert sample.Pair(first=1) == (1,)
     assert sample.Shelf().take(name=1) == "read 1"
     assert sample.Store.open(folder="d") == "d"
+
+
+def test_modules_of_a_removed_package_import(finder):
+    try:
+        assert importlib.import_module("elanus.gone.child").scale is importlib.import_module("elanus.gone").scale
+    finally:
+        del sys.modules["elanus.gone.child"], sys.modules["elanus.gone"], sys.modules["elanus"].gone
 
 
 def test_adapter_gets_only_the_calls_that_the_current_function_cannot_take(finder):

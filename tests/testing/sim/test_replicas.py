@@ -1,12 +1,28 @@
-"""With two replicas, a paused node delays no read for long."""
+"""Replicas hide a paused node, and followers follow the owner. Mutants show that each rule of following is needed."""
 
 from __future__ import annotations
 
+import asyncio
+from typing import Any
+
 import pytest
 
+from elanus.base.errors import ElanusError
+from elanus.model.channel import pchannel_of
+from elanus.model.reads import ShardRead
+from elanus.model.types import ConsistencyLevel
+from elanus.nodes.protocols.replication import TailRecords
+from elanus.nodes.streaming import node as streaming_node
+from elanus.nodes.streaming import wal_tail
+from elanus.nodes.streaming.channel import Channel
+from elanus.nodes.streaming.replication import ReplicationService
+from elanus.nodes.streaming.wal_tail import WalTail
 from elanus.testing.client import Client, rows
+from elanus.testing.sim.bucket import BucketClient
 from elanus.testing.sim.scenario import VirtualCluster, simulate
-from tests.testing.sim.outages import BOUNDED, client_via, slowest_s
+from elanus.wal.object_store.log import ObjectWriter
+from tests.testing.sim.outages import BOUNDED, client_via, leader, other, owner, slowest_s, streaming
+from tests.testing.sim.timeouts import answered
 
 pytestmark = pytest.mark.slow
 
@@ -26,7 +42,7 @@ async def replicated(cluster: VirtualCluster, shard_count: int = 1) -> Client:
     return client
 
 
-@pytest.mark.parametrize("victim", ["streaming-1"])
+@pytest.mark.parametrize("victim", ["streaming-1", "query-1"])
 def test_bounded_reads_go_on_beside_a_paused_node(victim: str) -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         client = await replicated(cluster, shard_count=2)
@@ -38,3 +54,168 @@ def test_bounded_reads_go_on_beside_a_paused_node(victim: str) -> None:
         assert await slowest_s(cluster, read, 6) < 0.5
 
     simulate(scenario)
+
+
+@pytest.mark.extended
+def test_followers_do_not_use_the_object_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    requests: list[str] = []
+
+    def count(name: str) -> None:
+        call = getattr(BucketClient, name)
+
+        async def counted(self: BucketClient, key: str) -> Any:
+            requests.append(key)
+            return await call(self, key)
+
+        monkeypatch.setattr(BucketClient, name, counted)
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        count("get")
+        count("list")
+        client = await replicated(cluster)
+        assert any(key.startswith("wal/") for key in requests)
+        await cluster.sleep(5)
+        requests.clear()
+        for key in range(20, 24):
+            await client.insert(rows([key]))
+            assert await client.count() == await client.count() == key - 9
+        assert not [key for key in requests if key.startswith("wal/")]
+
+    simulate(scenario)
+
+
+def slow_acknowledgements(cluster: VirtualCluster, name: str) -> None:
+    """Make the owner on this host learn ten seconds late that its next appends are stored."""
+    for owned in streaming(cluster, name)._channels.values():
+        if owned.channel.is_owned:
+            recording: Any = owned.channel._writer
+            writer: ObjectWriter = recording._writer
+
+            async def append(records: Any, append: Any = writer.append) -> Any:
+                first = await append(records)
+                await asyncio.sleep(10)
+                return first
+
+            writer.append = append  # type: ignore[method-assign]
+
+
+async def strong_count_at(cluster: VirtualCluster, name: str) -> int | None:
+    """Count the rows at one streaming node, bypassing the proxies. Return None if it refuses."""
+    node, incarnation = streaming(cluster, name), cluster.shape.hosts[name].incarnation
+    assert incarnation is not None
+    (shard,) = node.shards()
+    read = ShardRead(vchannel=shard.vchannel, level=ConsistencyLevel.STRONG, count_only=True)
+
+    async def count() -> int | None:
+        try:
+            return (await node.query(read)).row_count
+        except ElanusError:
+            return None
+
+    return await incarnation.start(count(), "read")
+
+
+@pytest.mark.extended
+def test_strong_read_does_not_wait_for_an_unacknowledged_write() -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        client = await replicated(cluster)
+        slow_acknowledgements(cluster, owner(cluster))
+        writing = asyncio.ensure_future(client.insert(rows([20])))
+        await cluster.sleep(0.5)
+        for name in ("streaming-1", "streaming-2"):
+            assert await strong_count_at(cluster, name) == 10
+        assert not writing.done()
+        await writing
+
+    simulate(scenario)
+
+
+async def strong_reads_never_go_back(cluster: VirtualCluster, *, is_older_follower: bool = False) -> None:
+    """The follower finds a record in the WAL that the owner has not applied yet."""
+    client = await replicated(cluster)
+    first = owner(cluster)
+    if is_older_follower:
+        cluster.shape.processes[first]._context.protocol.active = 1
+        for owned in streaming(cluster, other(first))._channels.values():
+            owned.channel.confirmed = None
+    slow_acknowledgements(cluster, first)
+    cluster.cut(first, other(first))
+    writing = asyncio.ensure_future(client.insert(rows([20])))
+    await cluster.sleep(4)
+    at_follower = await strong_count_at(cluster, other(first))
+    assert at_follower in (None, await strong_count_at(cluster, first)), "went back"
+    await writing
+
+
+async def strong_reads_never_go_back_beside_an_older_follower(cluster: VirtualCluster) -> None:
+    await strong_reads_never_go_back(cluster, is_older_follower=True)
+
+
+async def follower_that_was_cut_off_misses_nothing(cluster: VirtualCluster) -> None:
+    client = await replicated(cluster)
+    follower = other(owner(cluster))
+    cluster.pause(follower)
+    for key in range(20, 26):
+        await client.insert(rows(range(200 * key, 200 * key + 20)))
+    cluster.resume(follower)
+    assert await strong_count_at(cluster, follower) == 130, "missed rows"
+
+
+async def former_owner_gives_no_read_index(cluster: VirtualCluster) -> None:
+    client = await replicated(cluster)
+    old = owner(cluster)
+    node, incarnation = streaming(cluster, old), cluster.shape.hosts[old].incarnation
+    assert incarnation is not None
+    (shard,) = node.shards()
+    for name in (leader(cluster), "proxy-1"):
+        cluster.cut(old, name)
+    await cluster.sleep(12)
+    await answered(cluster, lambda: client.upsert(rows([20])))
+
+    async def is_refused() -> bool:
+        try:
+            await node.replication_service.read_index(pchannel_of(shard.vchannel))
+        except ElanusError:
+            return True
+        return False
+
+    assert await incarnation.start(is_refused(), "read index"), "stale index"
+
+
+async def _unchecked_index(self: ReplicationService, pchannel: str) -> Any:
+    return self._owned(pchannel).channel.applied
+
+
+def _read_across_gaps(self: WalTail, after: Any, applied: Any, read: Any = WalTail.read) -> TailRecords:
+    return read(self, max(after, self._begins), applied)  # type: ignore[no-any-return]
+
+
+RULES = {
+    "tail-with-a-gap": (follower_that_was_cut_off_misses_nothing, (WalTail, "read", _read_across_gaps), "missed rows"),
+    "read-index-without-a-term-check": (
+        former_owner_gives_no_read_index,
+        (ReplicationService, "read_index", _unchecked_index),
+        "stale index",
+    ),
+    "follower-ahead-of-its-owner": (
+        strong_reads_never_go_back,
+        (Channel, "check_confirmed", lambda _: None),
+        "went back",
+    ),
+    "owner-ignores-older-followers": (
+        strong_reads_never_go_back_beside_an_older_follower,
+        (streaming_node, "CONFIRMING_FOLLOWERS", 1),
+        "went back",
+    ),
+}
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("name", RULES)
+def test_rule_holds_and_its_mutant_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    scenario, mutation, failure = RULES[name]
+    monkeypatch.setattr(wal_tail, "TAIL_BYTES_MAX", 8192)
+    simulate(scenario)
+    monkeypatch.setattr(*mutation)
+    with pytest.raises(AssertionError, match=failure):
+        simulate(scenario)

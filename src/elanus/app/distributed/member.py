@@ -26,11 +26,13 @@ from elanus.nodes.coordinator.election import Candidate, run_election_loop
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import Coordinator, Data, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
+from elanus.nodes.protocols.replication import Replication
 from elanus.nodes.protocols.spill import SpillingTransport
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
+from elanus.nodes.streaming.replication import ReplicationPeers
 from elanus.objects.store import PinningStore
 
 ROLE_NAMES: Final = ("coordinator", "streaming", "query", "data", "proxy")
@@ -113,6 +115,17 @@ class ClusterProcess:
     def _active(self, retry_timeout_s: float) -> Coordinator:
         return active_coordinator(self._context.runtime.clock, self._context.meta, self._transport, retry_timeout_s)
 
+    def _replication_peers(self) -> ReplicationPeers | None:
+        """Return None for a WAL on a broker, which pushes records to its followers itself."""
+        if not self._context.settings.cluster.wal.lower().startswith("store:"):
+            return None
+
+        def connect(node_id: int) -> Replication | None:
+            record = self.membership.peers.records.get(node_id)
+            return None if record is None else self._transport.connect(record.address, Replication)
+
+        return ReplicationPeers(connect, self._context.protocol)
+
     def _offered(self) -> dict[type, object]:
         peers = self.membership.peers
         match self.role_name:
@@ -121,8 +134,8 @@ class ClusterProcess:
                 return {Coordinator: self.coordinator}
             case "streaming":
                 self.streaming = self._roles.streaming(self.node_id)
-                self.streaming.connect(self._active(RETRY_DEADLINE_S), peers.query)
-                return {Streaming: self.streaming}
+                self.streaming.connect(self._active(RETRY_DEADLINE_S), peers.query, self._replication_peers())
+                return {Streaming: self.streaming, Replication: self.streaming.replication_service}
             case "query":
                 self.query = self._roles.query()
                 return {Query: self.query}

@@ -41,6 +41,8 @@ RESOLVES_DELETES: Final = 2
 """From this version, delete files are resolved into deletion vectors."""
 STORED_CHANNEL_COUNT: Final = 2
 """From this version, every coordinator serves all channels of the store, so their number may rise."""
+CONFIRMING_FOLLOWERS: Final = 2
+"""From this version, no follower of a WAL in an object store shows a Strong read what the owner has not applied."""
 
 
 class IncompatibleReleaseError(ElanusError):

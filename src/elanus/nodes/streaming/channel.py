@@ -80,6 +80,7 @@ from elanus.nodes.streaming.deferred_shard import DeferredShard
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
 from elanus.nodes.streaming.usage import GrowingUsage, LogMeter
+from elanus.nodes.streaming.wal_tail import WalTail
 from elanus.nodes.streaming.write_conflicts import TouchedKeys
 from elanus.objects import paths
 from elanus.segment.growing import APPEND_BYTE_US
@@ -189,6 +190,9 @@ class Channel:
         self._appender: Job | None = None
         self.is_closed = False
         self.follows = False
+        self.confirmed: Position | None = None
+        """For a follower of the owner: an owner has applied everything through this position (`replication`)."""
+        self.tail = WalTail(runtime.clock)
         self.skipped_records: frozenset[str] = frozenset()
         """The `record_name` of each write that the operator has given up. It is applied as an empty write."""
 
@@ -201,7 +205,7 @@ class Channel:
     def own(self, term: int, writer: LogWriter) -> None:
         """Start accepting writes, once the WAL is opened, confirmed and replayed."""
         self.term = term
-        self.follows = False
+        self.follows, self.confirmed = False, None
         self._writer = writer
         if self._appender is None:
             self._appender = self._runtime.tasks.spawn(self._append_for_ever(), name=f"append {self.pchannel}")
@@ -228,6 +232,11 @@ class Channel:
         """Become a follower, which applies the owner's records and rejects writes."""
         self.follows = True
         self._closed_by = ChannelNotAvailableError(self.pchannel)
+
+    def check_confirmed(self) -> None:
+        """Raise ChannelNotAvailableError if a Strong read would now see a record that the owner may not have."""
+        if self.confirmed is not None and self.applied > self.confirmed:
+            raise ChannelNotAvailableError(self.pchannel)
 
     async def close(self) -> None:
         """Append the queued writes, reject later ones, close the WAL, and wake reads that wait for a view."""
@@ -390,7 +399,9 @@ class Channel:
                 self._fail(writer, error)
             return
         await self._stage(records, size_bytes)
-        self._apply_batch(batch, records, [memoryview(payload).nbytes for payload in payloads], first)
+        before, sizes = self.applied, [memoryview(payload).nbytes for payload in payloads]
+        self._apply_batch(batch, records, sizes, first)
+        self.tail.add(before, first, payloads, sum(sizes))
 
     async def _stage(self, records: Sequence[Record], size_bytes: int) -> None:
         """Copy a large insert on a thread, so that applying it does not block the event loop."""
@@ -607,6 +618,10 @@ class Channel:
         """
         if self._in_flight is not None:
             await self._in_flight.wait()
+        self.check_owned()
+
+    def check_owned(self) -> None:
+        """Raise UnavailableError while the WAL is being reopened."""
         if not self.is_owned:
             raise UnavailableError(f"{self.pchannel} lost its WAL handle and is being reopened")
 

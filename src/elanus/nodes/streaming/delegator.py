@@ -13,14 +13,15 @@ channel's record, and proceeds only if it still has this node's term (like Raft'
 a check share the next one. Bounded reads accept a check up to `BOUNDED_STALENESS_S` old. Session reads need one only
 for a timestamp above the last applied one, and Eventually reads never do.
 
-*Followers.* A follower instead checks that it has read to the end of the WAL. It can thus expose a record before the
-owner knows that the record is stored. So an owner whose WAL can be followed makes Strong reads wait for in-flight
-appends, and rejects them while an append's outcome is unknown.
+*Followers.* A follower instead checks that it has every acknowledged record (`follower`). One that tails the WAL can
+expose a record before the owner knows that it is stored, so the owner makes Strong reads wait for in-flight appends,
+unless its followers are of the kind that never does (`replication`). While an append's outcome is unknown, the owner
+rejects Strong reads.
 
 *Query nodes.* A query node must have applied all deletes up to the position in the read. If not, it says so, is sent
-the missing deletes, and is called again. If a node lacks a segment or does not respond, the read is retried on the
-newest view, and other nodes are preferred for a while. If no other node has the segment, this one is told to load it
-immediately, so that reads need not wait for the coordinator to notice.
+the missing deletes, and is called again. If a node lacks a segment or is late, another replica is called
+(`cluster.replica_choice`), and if that fails too, the read is retried on the newest view. If no other node has the
+segment, this one is told to load it immediately, so that reads need not wait for the coordinator to notice.
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ from elanus.model.errors import (
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import ConsistencyLevel
+from elanus.nodes.cluster.replica_choice import Parts, ReplicaChooser
 from elanus.nodes.protocols.contracts import DeleteRange, Query, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.profiling import segment_read
 from elanus.nodes.streaming.channel import Channel
@@ -80,7 +82,6 @@ from elanus.segment.reader import Visibility
 BOUNDED_STALENESS_S: Final = 5.0
 READ_ATTEMPTS_MAX: Final = 5
 READ_WAIT_S: Final = 10.0
-SUSPECT_S: Final = 1.0
 AWAITED_TURNS: Final = 16
 """After a read ran out of its budget and was run again, this many reads of the same segments are not tried inline."""
 _POLL_S: Final = 0.02
@@ -127,10 +128,12 @@ class Delegator:
         self._execution = execution
         self._interims = interims
         self._sent: dict[tuple[int, str, int], Position] = {}
-        self._suspect: dict[int, float] = {}
-        self._round_robin = 0
+        self.replicas = ReplicaChooser(runtime.clock, runtime.tasks, nodes)
+        """The delegators of one node share one."""
         self.segment_ratio = 0.0
         """See `search.vector_pruning`."""
+        self.followers_confirm: Callable[[], bool] = bool
+        """Returns whether every follower obeys `Channel.check_confirmed`."""
 
     def must_wait(self, read: ShardRead) -> bool:
         """Return whether the read has to `wait` before it may see the shard as it is now."""
@@ -155,6 +158,8 @@ class Delegator:
             if parsing_us(read.filter, read.templates) > INLINE_US_MAX:
                 return None
             filter_ = parse_filter(read.filter, schema, read.templates, read.timezone, read.casts)
+        if read.level is _STRONG:
+            self._channel.check_confirmed()
         plan, visibility, routes, through = _bind(shard, view, read, filter_)
         if plan.awaited_turns or (vector is not None and plan.has_regions):
             plan.awaited_turns = max(0, plan.awaited_turns - 1)
@@ -230,7 +235,7 @@ class Delegator:
             await self._term_check.verify_within(term, BOUNDED_STALENESS_S)
         required = max(read.guarantee_timestamp, read.at_timestamp)
         if required > shard.last_timestamp:
-            await self._term_check.verify_afresh(term)
+            await self._term_check.verify_any(term)
             if not self._channel.follows:
                 await self._reach(shard, required)
             elif read.at_timestamp > shard.last_timestamp:
@@ -249,10 +254,16 @@ class Delegator:
 
     async def confirm_newest(self) -> None:
         """Return once this node has applied every write that was acknowledged or exposed before the call."""
-        await self._term_check.verify_afresh(self._channel.term)
-        if self._channel.log_is_shared and not self._channel.follows:
+        channel = self._channel
+        if channel.follows:
+            await self._term_check.verify_any(channel.term)
+            return
+        await self._term_check.verify_afresh(channel.term)
+        if self.followers_confirm():
+            channel.check_owned()
+        elif channel.log_is_shared:
             # A follower may have exposed a record whose append has not returned here yet.
-            await self._channel.settle()
+            await channel.settle()
 
     async def _reach(self, shard: Shard, timestamp: int) -> None:
         """Wait until the shard is complete through `timestamp`: all earlier records are applied, and no more can come.
@@ -285,13 +296,15 @@ class Delegator:
                 break
         if shard.view is None:
             raise SegmentNotFoundError(shard.vchannel)
+        if read.level is _STRONG:
+            self._channel.check_confirmed()
         with shard.view as view:
             plan, visibility, routes, through = _bind(shard, view, read, filter_)
             PRUNED_SEGMENTS.inc(plan.pruned_count)
             by_node, vector = self._choose_nodes(routes), read.vector
             growing = () if read.ignore_growing else view.growing_readers()
             # Taken before the first await, because serving a newer view drops the deletes that its manifest holds.
-            unsent = {node_id: self._unsent_deletes(shard, view, node_id, through) for node_id in by_node}
+            unsent = {one: self._unsent_deletes(shard, view, one, through) for nodes, _ in routes for one in nodes}
             # Growing rows count toward the BM25 statistics even if they are not searched.
             if read.corpus is not None and (view.is_growing or not _are_whole(view, by_node)):
                 read = await apply_local_idf(pin_read_timestamp(read, visibility.timestamp), self.read)
@@ -301,22 +314,22 @@ class Delegator:
             if growing or not calls:
                 # Last, so that the query nodes work while the growing rows are searched here.
                 calls.append(caller.before(self._read_growing)(snapshot, growing))
-            parts = [await calls[0]] if len(calls) == 1 else list(await asyncio.gather(*calls))
+            parts = await _gather_parts(calls)
             if phases is not None and vector is not None:
                 with stage("prune", by="vector bounds", segments=len(phases.others)):
                     left = await run_or_offload(self._compute, merging_us(parts), phases.left, parts, vector)
                     pruned = len(phases.others) - sum(map(len, left.values()))
                     note(pruned=pruned)
                 PRUNED_SEGMENTS.inc(pruned)
-                parts += await asyncio.gather(*self._call_query_nodes(snapshot, left))
+                parts += await _gather_parts(self._call_query_nodes(snapshot, left))
             return parts
 
-    async def _read_growing(self, snapshot: _Snapshot, readers: Sequence[GrowingReader]) -> Any:
+    async def _read_growing(self, snapshot: _Snapshot, readers: Sequence[GrowingReader]) -> list[Any]:
         read = snapshot.read
         with stage("growing", segments=len(readers)):
             if read.vector is not None:
                 await self._interims.consider(readers, read.vector)
-            return await self._execution.read(readers, read, snapshot.schema, snapshot.visibility)
+            return [await self._execution.read(readers, read, snapshot.schema, snapshot.visibility)]
 
     def _call_query_nodes(self, snapshot: _Snapshot, by_node: ByNode) -> list[Awaitable[Any]]:
         calls: list[Awaitable[Any]] = []
@@ -328,8 +341,25 @@ class Delegator:
                 read=snapshot.read,
                 schema_version=snapshot.schema.version,
             )
-            calls.append(self._call_query_node(snapshot, node_id, request))
+            calls.append(self._read_sealed(snapshot, node_id, request))
         return calls
+
+    async def _read_sealed(self, snapshot: _Snapshot, node_id: int, request: SegmentRead) -> list[Hits | QueryResult]:
+        """Read the segments at this query node, or at other replicas if it is late or fails."""
+        locations = snapshot.view.locations
+        if request.read.corpus is not None:  # The node computes the BM25 statistics, so it needs all segments.
+            holders = [
+                one
+                for one in locations[request.segment_ids[0]]
+                if all(one in locations[id_] for id_ in request.segment_ids)
+            ]
+            locations = dict.fromkeys(request.segment_ids, tuple(holders))
+
+        def call(at_node: int, segment_ids: tuple[int, ...]) -> Awaitable[Hits | QueryResult]:
+            return self._call_query_node(snapshot, at_node, msgspec.structs.replace(request, segment_ids=segment_ids))
+
+        parts = Parts(node_id, request.segment_ids, locations.__getitem__)
+        return await self.replicas.read(parts, call, (SegmentNotFoundError,))
 
     async def _call_query_node(self, snapshot: _Snapshot, node_id: int, request: SegmentRead) -> Hits | QueryResult:
         """Call a query node.
@@ -362,19 +392,15 @@ class Delegator:
                 await self._fetch(shard, view, node_id, request.segment_ids)
                 raise
         except (UnavailableError, ReplyLostError, SegmentNotFoundError) as error:
-            self._suspect[node_id] = self._clock.monotonic_s() + SUSPECT_S
             raise SegmentNotFoundError(f"at node {node_id}", prefix=error.message) from error
 
     def _choose_nodes(self, routes: Sequence[Route]) -> ByNode:
-        """Choose a node for each segment, rotating over replicas and avoiding nodes that failed recently."""
+        """Choose a node for each segment."""
+        if len(routes) == 1 and len(routes[0][0]) == 1:
+            return {routes[0][0][0]: routes[0][1]}
         by_node: dict[int, tuple[int, ...]] = {}
-        self._round_robin += 1
-        for node_ids, segment_ids in routes:
-            node_id = node_ids[0]
-            if len(node_ids) > 1:
-                now_s = self._clock.monotonic_s()
-                healthy = [one for one in node_ids if one in self._nodes and self._suspect.get(one, 0.0) <= now_s]
-                node_id = (healthy or node_ids)[self._round_robin % len(healthy or node_ids)]
+        chosen = self.replicas.choose([node_ids for node_ids, _ in routes])
+        for node_id, (_, segment_ids) in zip(chosen, routes, strict=True):
             by_node[node_id] = by_node.get(node_id, ()) + segment_ids
         return by_node
 
@@ -431,6 +457,12 @@ class _Snapshot(msgspec.Struct, frozen=True):
     through: Position
     unsent: dict[int, _UnsentDeletes | None]
     caller: QueryNodeCaller
+
+
+async def _gather_parts(calls: Sequence[Awaitable[list[Any]]]) -> list[Any]:
+    if len(calls) == 1:
+        return await calls[0]
+    return [part for parts in await asyncio.gather(*calls) for part in parts]
 
 
 def _bind(

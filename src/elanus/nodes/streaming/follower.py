@@ -1,15 +1,15 @@
 """Channel followers: a node that tails and applies the WAL without being its owner.
 
 A follower serves reads, and can take over quickly because it has little left to replay. It lags the owner only
-slightly. For a Strong read it proves that it is up to date without calling the owner: after the read arrived, it must
-have reached the end of the WAL (`wal.log.Follower.at_end`). If the WAL is truncated past its position, it has missed
-records, so it drops the shards and the coordinator has it start over.
+slightly. For a Strong read it proves that it is up to date: after the read arrived, it must have reached the owner's
+read index (`replication`) or the end of the WAL (`wal.log.Follower.at_end`). If the WAL is truncated past its position,
+it has missed records, so it drops the shards and the coordinator has it start over.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -31,11 +31,19 @@ AGAIN_S: Final = 0.5
 class ChannelFollower:
     """Tails one channel's WAL and applies the records."""
 
-    def __init__(self, runtime: Runtime, channel: Channel, follower: Follower, lost: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        channel: Channel,
+        follower: Follower,
+        lost: Callable[[], None],
+        read_index: Callable[[], Awaitable[Position]] | None = None,
+    ) -> None:
         self._runtime = runtime
         self._channel = channel
         self._follower = follower
         self._lost = lost
+        self._read_index = read_index
         self._job: Job | None = None
         self._moved = asyncio.Event()
         """Set and replaced whenever records are applied, and on stop."""
@@ -75,6 +83,13 @@ class ChannelFollower:
                 await self._runtime.compute.run(shard.active.stage, record.batch)
 
     async def prove(self) -> None:
+        """Wait until everything is applied that was acknowledged before this call. Raises UnavailableError."""
+        if self._read_index is None:
+            await self.prove_from_wal()
+        else:
+            await self.reach(await self._read_index())
+
+    async def prove_from_wal(self) -> None:
         """Wait until everything is applied up to an end of the WAL that was observed after this call began."""
         try:
             end_s = self._runtime.clock.monotonic_s() + CATCH_UP_S_MAX

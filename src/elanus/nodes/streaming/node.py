@@ -25,6 +25,8 @@ from elanus.model.health import Condition, ConditionKind
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
 from elanus.model.wal_records import DdlOperation, ShardChange
+from elanus.nodes.cluster.protocol_version import CONFIRMING_FOLLOWERS
+from elanus.nodes.cluster.replica_choice import ReplicaChooser
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.protocols.contracts import (
     Coordinator,
@@ -51,6 +53,7 @@ from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.ownership import ChannelOwnership, ChannelServices
 from elanus.nodes.streaming.query_batching import UNBATCHED, BatchingCaller, QueryNodeCaller
 from elanus.nodes.streaming.recovery import ChannelRecovery
+from elanus.nodes.streaming.replication import ReplicationPeers, ReplicationService
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.term_check import TermCheck
 from elanus.nodes.streaming.usage_report import wal_usage
@@ -85,20 +88,28 @@ class StreamingNode:
         self._truncator = WalTruncator(storage, log, events)
         self._dropped = DroppedShards(storage, self._channels, self._truncator)
         self._terms = HighestTerm()
+        self.replication_service = ReplicationService(storage.runtime.tasks, self._channels)
         self.host_conditions = storage.conditions
         self._interims = InterimBuilds(storage.runtime, events, enabled=limits.interim_indexes)
 
-    def connect(self, coordinator: Coordinator, nodes: Mapping[int, Query]) -> None:
-        """Set the node's peers. Must be called before any channel is assigned."""
+    def connect(
+        self, coordinator: Coordinator, nodes: Mapping[int, Query], replication: ReplicationPeers | None = None
+    ) -> None:
+        """Set the node's peers. Must be called before any channel is assigned.
+
+        With `replication`, followers get records from a channel's owner instead of tailing the WAL.
+        """
+        self._replication = replication
         self._coordinator = coordinator
         self._nodes = nodes
+        self._replicas = ReplicaChooser(self._storage.runtime.clock, self._storage.runtime.tasks, nodes)
         self._flusher = Flusher(self._storage, coordinator, self._limits.retention_ms)
         runtime, channels = self._storage.runtime, self._channels
         self._scheduler = FlushScheduler(runtime, channels, self._flusher, self._truncator, self._events)
         self._policy = FlushPolicy(runtime, self._limits, channels, self._scheduler, self._truncator)
         runtime.memory.track(Consumer.GROWING, channels.growing_bytes, self._policy.reclaim)
         services = ChannelServices(
-            self._new_channel, self.recovery, self._flusher, self._policy, self._truncator, self._limits
+            self._new_channel, self.recovery, self._flusher, self._policy, self._truncator, self._limits, replication
         )
         self._ownership = ChannelOwnership(self.node_id, self._storage, self._log, self._events, channels, services)
 
@@ -126,10 +137,11 @@ class StreamingNode:
         channel = Channel(runtime, pchannel, self._coordinator, self, log_is_shared=isinstance(self._log, SharedLog))
         channel.skipped_records = self._limits.skipped_records
         term_check = TermCheck(runtime.clock, lambda: self._ownership.current_term(channel))
-        if channel.log_is_shared:
-            term_check.add_fallback(runtime.tasks, channel.unfenced_term)
         delegator = Delegator(runtime, channel, term_check, self._nodes, self._execution, self._interims)
-        delegator.segment_ratio = self._limits.segment_ratio
+        delegator.segment_ratio, delegator.replicas = self._limits.segment_ratio, self._replicas
+        if (replication := self._replication) is not None:
+            term_check.add_fallback(runtime.tasks, lambda: self._ownership.term_from_wal(channel))
+            delegator.followers_confirm = lambda: replication.protocol.active >= CONFIRMING_FOLLOWERS
         return OpenChannel(channel, delegator, term_check)
 
     def new_shard(self, change: ShardChange, before: Position) -> Shard:

@@ -20,7 +20,7 @@ then dropped and reloaded. An owner that learns that a higher term has opened dr
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -46,6 +46,7 @@ from elanus.nodes.streaming.follower import ChannelFollower
 from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.recovery import ChannelRecovery
+from elanus.nodes.streaming.replication import OwnerFollower, ReplicationPeers
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.wal.log import Log, SharedLog
 
@@ -61,6 +62,7 @@ class ChannelServices(NamedTuple):
     policy: FlushPolicy
     truncator: WalTruncator
     limits: StreamingLimits
+    replication: ReplicationPeers | None
 
 
 class ChannelOwnership:
@@ -80,7 +82,13 @@ class ChannelOwnership:
         self._log = log
         self._events = events
         self._channels = channels
-        self._new_channel, self._recovery, self._flusher, self._policy, self._truncator, self._limits = services
+        self._new_channel = services.new_channel
+        self._recovery = services.recovery
+        self._flusher = services.flusher
+        self._policy = services.policy
+        self._truncator = services.truncator
+        self._limits = services.limits
+        self._replication = services.replication
         self._opening: dict[str, asyncio.Lock] = {}
 
     async def assign(self, pchannel: str, term: int) -> None:
@@ -146,10 +154,11 @@ class ChannelOwnership:
         """Follow the channel, and return once it has caught up."""
         async with self._opening.setdefault(pchannel, asyncio.Lock()):
             owned = self._channels.get(pchannel)
-            following = None if owned is None else owned.following
-            await (following or await self._begin_to_follow(pchannel)).prove()
+            if owned is None or owned.following is None:
+                owned = await self._begin_to_follow(pchannel)
+            await owned.term_check.verify_any(owned.channel.term)
 
-    async def _begin_to_follow(self, pchannel: str) -> ChannelFollower:
+    async def _begin_to_follow(self, pchannel: str) -> OpenChannel:
         """Start following from scratch, dropping any state from owning the channel: the node may have missed its
         resignation.
         """
@@ -166,11 +175,15 @@ class ChannelOwnership:
         await self._recovery.list_shards(channel)
         await self._recovery.load_shards(channel)
         channel.applied = record.replay_from.record.position
-        follower = self._log.follow(pchannel, channel.applied)
-        owned.following = ChannelFollower(self._storage.runtime, channel, follower, partial(self._lose, channel))
+        runtime, lost = self._storage.runtime, partial(self._lose, channel)
+        if self._replication is None:
+            owned.following = ChannelFollower(runtime, channel, self._log.follow(pchannel, channel.applied), lost)
+        else:
+            source = OwnerFollower(self._storage, self._log, channel, self._replication)
+            owned.following = ChannelFollower(runtime, channel, source, lost, source.read_index)
         owned.following.start()
         self._channels[pchannel] = owned
-        return owned.following
+        return owned
 
     async def unfollow(self, pchannel: str) -> None:
         """Drop the channel if it is followed."""
@@ -210,7 +223,7 @@ class ChannelOwnership:
         """
         pchannel = channel.pchannel
         if channel.follows:
-            await self._prove(channel)
+            await self._prove(channel, ChannelFollower.prove)
             return channel.term
         stored = await fetch(self._storage.meta, Pchannel, owner_key(pchannel))
         owned = self._channels.get(pchannel)
@@ -221,13 +234,20 @@ class ChannelOwnership:
             return owned.channel.term
         return 0 if stored is None else stored.record.term
 
-    async def _prove(self, channel: Channel) -> None:
+    async def term_from_wal(self, channel: Channel) -> int:
+        """Like `current_term`, but ask only the WAL."""
+        if not channel.follows:
+            return await channel.unfenced_term()
+        await self._prove(channel, ChannelFollower.prove_from_wal)
+        return channel.term
+
+    async def _prove(self, channel: Channel, prove: Callable[[ChannelFollower], Awaitable[None]]) -> None:
         """Wait until a followed channel has applied every acknowledged write.
 
         Raises UnavailableError if it is no longer followed, even if that happened during the wait: it then stopped
         applying records, and a newer channel of the same name does not count.
         """
-        await self._following(channel).prove()
+        await prove(self._following(channel))
         self._following(channel)
 
     def _following(self, channel: Channel) -> ChannelFollower:
@@ -248,7 +268,9 @@ class ChannelOwnership:
             await run(meta, Transaction(), (guard,))
 
         replay_from = record.replay_from.record.position
-        writer = await self._log.open(channel.pchannel, term, replay_from, confirm)
+        # Opening a WAL in an object store fetches every object from the start that it is given.
+        start = max(replay_from, channel.applied) if followed and self._replication is not None else replay_from
+        writer = await self._log.open(channel.pchannel, term, start, confirm)
         if followed and replay_from > channel.applied:
             raise UnavailableError(f"{channel.pchannel}: this follower was overtaken")
         if owned.owner is None and not followed:

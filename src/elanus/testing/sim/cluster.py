@@ -14,6 +14,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
 
+import msgspec
+
 from elanus.access.authorize import Authorizer
 from elanus.app.config.settings import (
     AccessSettings,
@@ -118,13 +120,17 @@ class Cluster:
         events = Events(runtime.clock.now_ms, level=Level.INFO, sink=self._noting(host))
         newest = NEWEST_VERSION + self._releases[host.name]
         protocol = ClusterProtocol(newest - 1, newest)
+        wal = "kafka://simulated" if self.log_on_broker else "store://"
+        settings = msgspec.structs.replace(
+            self._settings, cluster=msgspec.structs.replace(self._settings.cluster, wal=wal)
+        )
         context = ProcessContext(
             runtime,
             meta,
             objects,
             log,
             events,
-            self._settings,
+            settings,
             lambda: 1 << 40,
             protocol=protocol,
             inline_us_max=self.plan.inline_us_max,

@@ -132,16 +132,18 @@ def elanus(*words: str) -> subprocess.CompletedProcess[str]:
 _start_helper = embedded_link.start_helper
 
 
-def start_helper(directory: str, socket_dir: str, verdict: int) -> None:
+def start_helper(directory: str, socket_dir: str, verdict: int, is_read_only: bool = False) -> None:
     """Start the embedded server through the fork server; replaces `elanus.app.embedded_link.start_helper`.
 
     Unless a test asks for it, the helper finishes no jobs, which would compete with later tests.
     """
     environment = {"ELANUS_EMBEDDED_FINISH_JOBS": "false", **os.environ}
     if forked.serves(os.environ):
-        forked.Forked([forked.HELPER, directory, socket_dir], verdict, environment).stdout.close()
+        forked.Forked(
+            [forked.HELPER, directory, socket_dir, *["read-only"] * is_read_only], verdict, environment
+        ).stdout.close()
     else:
-        _start_helper(directory, socket_dir, verdict)
+        _start_helper(directory, socket_dir, verdict, is_read_only)
 
 
 def without_lag_warnings(said: str) -> str:

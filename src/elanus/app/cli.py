@@ -49,6 +49,7 @@ from elanus.base.platform import SYSTEM
 
 FLAGS = (
     "--data",
+    "--read-only",
     "--host",
     "--port",
     "--processes",

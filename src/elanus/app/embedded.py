@@ -31,9 +31,9 @@ from collections.abc import Awaitable, Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from elanus.app.embedded_endpoint import stop_helper
+from elanus.app.embedded_endpoint import reader_token, stop_helper
 from elanus.app.embedded_link import HelperLink, keep_serving, leave_helper, link_to, store_directory
-from elanus.base.errors import ElanusError, OutcomeUnknownError, UnavailableError
+from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, UnavailableError
 from elanus.client.idempotence import is_idempotent, unknown_outcome_text
 
 if TYPE_CHECKING:
@@ -50,17 +50,20 @@ _FACTORY = "elanus.client.factory"
 _SERVER_URL = re.compile(r"(?:https?|tcp)://|unix:/")
 
 
-def connect(path: str | os.PathLike[str], **options: Any) -> ElanusClient:
+def connect(path: str | os.PathLike[str], *, read_only: bool = False, **options: Any) -> ElanusClient:
     """Return a `pymilvus.MilvusClient` for the directory `path`, which is created if missing, or for a server's URL.
 
     `options` are passed to MilvusClient (`token`, `db_name`, …). Any number of processes may connect to one
     directory, and all see the same data. Close or drop the client to let the helper process exit, or call `stop`.
 
-    Raises InUseError if a server other than a helper holds the directory, or StorageError if it is unusable.
+    With `read_only`, the client refuses writes, and the directory may be one that cannot be written to.
+
+    Raises InUseError if a server other than a helper holds the directory, or if read-only clients keep a writer out,
+    or StorageError if it is unusable.
     """
-    if _is_url(path):
+    if _is_url(path) and not read_only:
         return _import_client()(path, **options)
-    link = link_to(path)
+    link = _link_to(path, read_only)
     link.begin()
     create_client = _import_client()  # imports pymilvus while the helper starts
     import grpc
@@ -86,10 +89,10 @@ def connect(path: str | os.PathLike[str], **options: Any) -> ElanusClient:
     return client
 
 
-async def connect_async(path: str | os.PathLike[str], **options: Any) -> AsyncElanusClient:
+async def connect_async(path: str | os.PathLike[str], *, read_only: bool = False, **options: Any) -> AsyncElanusClient:
     """Like `connect`, but return a connected `pymilvus.AsyncMilvusClient` for the running event loop."""
     in_thread = import_module("asyncio").to_thread
-    link = None if _is_url(path) else link_to(path)
+    link = None if _is_url(path) and not read_only else _link_to(path, read_only)
     if link is not None:
         await in_thread(link.begin)
     factory = await in_thread(import_module, _FACTORY)
@@ -109,10 +112,20 @@ def _is_url(path: str | os.PathLike[str]) -> bool:
     return isinstance(path, str) and _SERVER_URL.match(path) is not None
 
 
+def _link_to(path: str | os.PathLike[str], read_only: bool) -> HelperLink:
+    if _is_url(path):
+        raise StorageError("read_only is for a directory; start a server with --read-only, or log in as a reader")
+    return link_to(path, read_only=read_only)
+
+
 def _embedded_options(link: HelperLink, options: dict[str, Any]) -> dict[str, Any]:
     # Without a database name, pymilvus 2.6.7 to 2.6.9 mistake the socket's directory for one.
     own = {"uri": link.address, "dedicated": True, "embedded": link, "db_name": options.get("db_name") or "default"}
-    secret = {"token": link.endpoint.token, "user": "", "password": ""} if link.endpoint.token else {}
+    token = link.endpoint.token
+    if link.is_read_only:
+        token = reader_token(token)
+        own["uri"] = link.endpoint._replace(token=link.endpoint.token and token).uri
+    secret = {"token": token, "user": "", "password": ""} if token else {}
     return options | own | secret
 
 

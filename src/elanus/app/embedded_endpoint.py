@@ -4,6 +4,7 @@ Both derive the same runtime directory from the store's path. It is private to t
 
     LOCK       held for the helper's life, so there is at most one per store
     log        the helper's output since it began to serve
+    read-only  locked while the helper is one that does not write
     s          the Unix socket for Milvus clients
     p          the Unix socket for presence: every client keeps one connection open to it
 
@@ -30,6 +31,7 @@ SERVER_SOCKET: Final = "s"
 PRESENCE_SOCKET: Final = "p"
 SERVICE_FILE: Final = "service"
 PRESENCE_FILE: Final = "presence"
+READ_ONLY_FILE: Final = "read-only"
 LOOPBACK: Final = "127.0.0.1"
 GREETING: Final = b"elanus\n"
 """The helper's reply to a presence connection that it has counted."""
@@ -60,6 +62,23 @@ class HelperEndpoint(NamedTuple):
     def uri(self) -> str:
         """The URI for `MilvusClient`."""
         return f"http://{self.token}@{self.target}" if self.token else self.target
+
+
+def reader_token(token: str) -> str:
+    """Return the token with which a client gives up writing, for a helper whose own token may be empty."""
+    return f"{token or 'elanus:'}-read-only"
+
+
+def mark_read_only(runtime_dir: str) -> None:
+    """Show until this process ends that it is a read-only helper. It must hold LOCK."""
+    descriptor = SYSTEM.open(f"{runtime_dir}/{READ_ONLY_FILE}", os.O_RDWR | os.O_CREAT)
+    os.write(descriptor, b"1")
+    SYSTEM.lock(descriptor, wait=True)  # Clients hold the lock only to probe it.
+
+
+def is_helper_read_only(runtime_dir: str) -> bool:
+    """Return whether a read-only helper is running."""
+    return bool(_number_if_locked(f"{runtime_dir}/{READ_ONLY_FILE}"))
 
 
 def runtime_directory(directory: str, socket_name: str = SERVER_SOCKET) -> str:

@@ -17,8 +17,18 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from elanus.app.embedded_endpoint import BUSY, READY, REFUSED, UNUSABLE, HelperEndpoint, join_helper, runtime_directory
-from elanus.app.server.data_directory import check_directory
+from elanus.app.embedded_endpoint import (
+    BUSY,
+    READY,
+    REFUSED,
+    UNUSABLE,
+    HelperEndpoint,
+    is_helper_read_only,
+    join_helper,
+    runtime_directory,
+    stop_helper,
+)
+from elanus.app.server.data_directory import check_directory, check_store_exists
 from elanus.base.errors import ElanusError, InUseError, StorageError, UnavailableError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.backoff import Backoff
@@ -82,15 +92,18 @@ def leave_helper(directory: str) -> None:
             link.drop()
 
 
-def link_to(path: str | os.PathLike[str]) -> HelperLink:
-    """Return a link to the helper of a directory, which is created if missing. Raises StorageError if unusable."""
+def link_to(path: str | os.PathLike[str], *, read_only: bool = False) -> HelperLink:
+    """Return a link to the helper of a directory, which a writer creates if missing. Raises StorageError."""
     directory = store_directory(path)
-    check_directory(directory)
-    _check_writable(directory)
-    with suppress(OSError):  # The helper tries again, and explains a failure.
-        os.makedirs(SYSTEM.native_path(directory), 0o700, exist_ok=True)
+    if read_only:
+        check_store_exists(directory)
+    else:
+        check_directory(directory)
+        _check_writable(directory)
+        with suppress(OSError):  # The helper tries again, and explains a failure.
+            os.makedirs(SYSTEM.native_path(directory), 0o700, exist_ok=True)
     directory = SYSTEM.canonical_path(directory)  # Only the file system knows which spellings mean the same.
-    return HelperLink(directory, runtime_directory(directory))
+    return HelperLink(directory, runtime_directory(directory), is_read_only=read_only)
 
 
 def store_directory(path: str | os.PathLike[str]) -> str:
@@ -123,9 +136,13 @@ def _check_writable(directory: str) -> None:
 
 
 class HelperLink:
-    """A client's connection to its helper's presence socket. Starts helpers as needed. Thread-safe."""
+    """A client's connection to its helper's presence socket. Starts helpers as needed. Thread-safe.
 
-    def __init__(self, directory: str, socket_dir: str) -> None:
+    A read-only link joins any helper, and starts read-only ones. Any other link replaces an unused read-only helper.
+    """
+
+    def __init__(self, directory: str, socket_dir: str, *, is_read_only: bool = False) -> None:
+        self.is_read_only = is_read_only
         self.directory = directory
         self._socket_dir = socket_dir
         self._lock = threading.Lock()
@@ -157,7 +174,7 @@ class HelperLink:
         with self._lock:
             self._presence = self._connect_and_greet()
             if self._presence is None:
-                self._launched = Launch(self.directory, self._socket_dir)
+                self._launched = Launch(self.directory, self._socket_dir, self.is_read_only)
 
     def ensure(self) -> None:
         """Wait until a helper is running, which takes a microsecond if it already is.
@@ -207,7 +224,10 @@ class HelperLink:
             presence = None if self._launched else self._connect_and_greet()
             if presence is not None:
                 return presence
-            launched, self._launched = self._launched or Launch(self.directory, self._socket_dir), None
+            launched, self._launched = (
+                self._launched or Launch(self.directory, self._socket_dir, self.is_read_only),
+                None,
+            )
             verdict = launched.verdict(deadline)
             if verdict.startswith(REFUSED):
                 raise InUseError(verdict.removeprefix(REFUSED))
@@ -229,6 +249,13 @@ class HelperLink:
         if joined is None:
             return None
         presence, endpoint = joined
+        if not self.is_read_only and is_helper_read_only(self._socket_dir):
+            presence.close()
+            try:
+                stop_helper(self.directory)
+            except InUseError as error:
+                raise InUseError(f"cannot write to a store that is open read-only: {error.message}") from None
+            return None
         if self._endpoint not in (None, endpoint):
             presence.close()
             raise UnavailableError(f"the helper of {self.directory} had to move to another address; connect again")
@@ -246,21 +273,21 @@ def is_open(presence: socket.socket) -> bool:
         return False
 
 
-def start_helper(directory: str, socket_dir: str, verdict: int) -> None:
+def start_helper(directory: str, socket_dir: str, verdict: int, is_read_only: bool = False) -> None:
     """Start a detached helper that writes its startup status to the descriptor `verdict`."""
     package_parent = str(Path(__file__).resolve().parents[2])
     path = os.environ.get("PYTHONPATH")
     environment = os.environ | {"PYTHONPATH": f"{path}{os.pathsep}{package_parent}" if path else package_parent}
-    SYSTEM.start_daemon(LAUNCH, (directory, socket_dir), verdict, environment)
+    SYSTEM.start_daemon(LAUNCH, (directory, socket_dir, *["read-only"] * is_read_only), verdict, environment)
 
 
 class Launch:
     """A starting helper process, and the pipe on which it reports its startup status."""
 
-    def __init__(self, directory: str, socket_dir: str) -> None:
+    def __init__(self, directory: str, socket_dir: str, is_read_only: bool = False) -> None:
         self._pipe, theirs = os.pipe()
         try:
-            start_helper(directory, socket_dir, theirs)
+            start_helper(directory, socket_dir, theirs, is_read_only)
         finally:
             os.close(theirs)
 

@@ -18,7 +18,7 @@ import sqlite3
 import struct
 import zlib
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, InUseError, StorageError
@@ -27,7 +27,7 @@ from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.thread_pools import thread_lock
 from elanus.meta.local import LocalMetaStore
-from elanus.meta.sqlite_journal import commit_frames
+from elanus.meta.sqlite_journal import commit_frames, recover
 from elanus.meta.state import State
 from elanus.meta.store import NO_LEASE, Item, WatchBatch
 
@@ -93,6 +93,15 @@ async def open_sqlite(
     opened = await runtime.compute.run_io(_open, runtime, path, bytes_max)
     journal = SqliteJournal(runtime, path, opened, free_space)
     return LocalMetaStore(runtime, State(opened.items, opened.revision + 1), journal)
+
+
+async def load_sqlite(runtime: Runtime, path: str) -> LocalMetaStore:
+    """Return a copy in memory of the store at `path`, with the commits in sqlite's journal. No file is changed.
+
+    Raises FileNotFoundError, or CorruptedError as `open_sqlite` does.
+    """
+    revision, items = await runtime.compute.run_io(_translate_errors, path, _load_image, runtime, path)
+    return LocalMetaStore(runtime, State(items, revision + 1), None)
 
 
 class SqliteJournal:
@@ -189,7 +198,7 @@ def _open_file(path: str, bytes_max: int, commits: list[int]) -> _OpenDatabase:
             connection.execute(pragma)
         connection.execute(f"PRAGMA max_page_count = {bytes_max // _PAGE_BYTES}")
         if commits:
-            _check_recovery(connection, path, commits)
+            _check_recovery(path, commits, connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()[1])
         connection.execute("BEGIN IMMEDIATE")
         _ensure_tables(connection, path)
         revision, items = _load(connection, path)
@@ -200,9 +209,23 @@ def _open_file(path: str, bytes_max: int, commits: list[int]) -> _OpenDatabase:
     return _OpenDatabase(connection, revision, items)
 
 
-def _check_recovery(connection: sqlite3.Connection, path: str, commits: list[int]) -> None:
+def _load_image(runtime: Runtime, path: str) -> tuple[int, list[Item]]:
+    """Recover and read the database in memory, because sqlite writes beside a file even to read it. Blocking."""
+    image, journal = bytearray(runtime.files.read(path)), f"{path}-wal"
+    if len(image) < _PAGE_BYTES_MIN:
+        raise CorruptedError(f"{path}: the file is truncated")
+    if runtime.files.exists(journal):
+        content = runtime.files.read(journal)
+        _check_recovery(path, commit_frames(content), recover(image, content))
+    image[18:20] = b"\x01\x01"  # The header's file format versions: a database in memory has no write-ahead file.
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        connection.deserialize(image)
+        _ensure_tables(connection, path)
+        return _load(connection, path)
+
+
+def _check_recovery(path: str, commits: list[int], recovered: int) -> None:
     """Raise CorruptedError if sqlite's recovery dropped more than one commit of its write-ahead file."""
-    recovered = connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()[1]
     lost = [frame for frame in commits if frame > recovered]
     if len(lost) > 1:
         raise CorruptedError(f"{path}-wal: damaged after frame {recovered}, and {len(lost)} commits follow the damage")

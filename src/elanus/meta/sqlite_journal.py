@@ -1,4 +1,4 @@
-"""Detects commits that sqlite's recovery would silently drop.
+"""Reads sqlite's write-ahead file: detects commits that its recovery would silently drop, and recovers in memory.
 
 Recovery of sqlite's write-ahead file stops at the first frame with a wrong checksum, whatever follows. That is correct
 for a commit torn by a crash. Only the last commit can be torn, because the next one starts after its sync. Two or more
@@ -40,13 +40,42 @@ def commit_frames(content: bytes) -> list[int]:
     return found
 
 
+def recover(database: bytearray, content: bytes) -> int:
+    """Apply the valid commits of a write-ahead file to the database's image, and return the last one's frame number."""
+    if len(content) <= _HEADER_BYTES or not _header_is_whole(content):
+        return 0
+    page_bytes, order = struct.unpack_from(">I", content, 8)[0], _byte_order(content)
+    sums, recovered = struct.unpack_from(">2I", content, 24), 0
+    frame_bytes = _FRAME_HEADER_BYTES + page_bytes
+    pending: dict[int, bytes] = {}
+    for number, start in enumerate(range(_HEADER_BYTES, len(content) - frame_bytes + 1, frame_bytes), 1):
+        page_number, page_count, salts, *stored = struct.unpack_from(">2I8s2I", content, start)
+        page = content[start + _FRAME_HEADER_BYTES : start + frame_bytes]
+        sums = _checksum(order, content[start : start + 8] + page, *sums)
+        if salts != content[16:24] or not page_number or sums != tuple(stored):
+            break
+        pending[page_number] = page
+        if page_count:
+            database += bytes(max(0, page_count * page_bytes - len(database)))
+            for page_number, page in pending.items():
+                database[(page_number - 1) * page_bytes : page_number * page_bytes] = page
+            del database[page_count * page_bytes :]
+            pending, recovered = {}, number
+    return recovered
+
+
 def _header_is_whole(content: bytes) -> bool:
     """Verify the header checksum as sqlite does."""
-    magic = struct.unpack_from(">I", content)[0]
-    order = "<" if magic == _LITTLE_ENDIAN_MAGIC else ">"
-    words = struct.unpack_from(f"{order}6I", content)
-    first = second = 0
-    for even, odd in zip(words[::2], words[1::2], strict=True):
+    return _checksum(_byte_order(content), content[:24], 0, 0) == struct.unpack_from(">2I", content, 24)
+
+
+def _byte_order(content: bytes) -> str:
+    return "<" if struct.unpack_from(">I", content)[0] == _LITTLE_ENDIAN_MAGIC else ">"
+
+
+def _checksum(order: str, data: bytes, first: int, second: int) -> tuple[int, int]:
+    """Continue sqlite's running checksum over `data`."""
+    for even, odd in struct.iter_unpack(f"{order}2I", data):
         first = (first + even + second) & 0xFFFFFFFF
         second = (second + odd + first) & 0xFFFFFFFF
-    return (first, second) == struct.unpack_from(">2I", content, 24)
+    return first, second

@@ -73,6 +73,16 @@ class UnsupportedError(ElanusError):
         super().__init__(f"{what}: service unimplemented")
 
 
+class ReadOnlyError(ElanusError):
+    """The store was opened read-only. Nothing was done."""
+
+    code = 1400
+    action = Action.FIX_REQUEST
+
+    def __init__(self, call: str) -> None:
+        super().__init__(f"{call} is refused because the store is open read-only; open it without that option to write")
+
+
 class _NamedError(ElanusError):
     """An error whose message has the form `[prefix: ]template[key=value]...`."""
 

@@ -37,6 +37,8 @@ Report: TypeAlias = Callable[[BaseException], None]
 """Called with every unexpected exception and every broken invariant."""
 Observe: TypeAlias = Callable[[str, int, float], None]
 """Called for every completed call with its name, its Milvus code (0: success) and its duration in seconds."""
+CheckWrite: TypeAlias = Callable[[str, Caller], None]
+"""Called with the name of every mutating call. Raises to refuse it."""
 ANALYZED_BYTE_COST: Final = 500
 """Cost of tokenizing one byte of text, relative to encoding one byte."""
 _FIELD_BYTES: Final[Callable[[OutgoingField], int]] = attrgetter("column.nbytes")
@@ -72,7 +74,9 @@ class RpcDispatcher:
         observe: Observe,
         gate: Gate | None = None,
         observer: RequestObserver | None = None,
+        check_write: CheckWrite | None = None,
     ) -> None:
+        self._check_write = check_write
         self.gate = gate
         self.observer = observer
         self._monotonic_s = runtime.clock.monotonic_s
@@ -123,6 +127,8 @@ class RpcDispatcher:
                     if is_small
                     else await compute.run(call.decode, data, caller.database)
                 )
+            if call.mutates and self._check_write is not None:
+                self._check_write(name, caller)
             handling = self._run_handler(call, request, user)
             if observer is not None and observer.is_alert and (recording := observer.begin(name, request, caller)):
                 handling = recording.run(handling)

@@ -17,6 +17,7 @@ from elanus.base.errors import DiskFullError, StorageError
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime import system_files as module
 from elanus.base.runtime.interfaces import UNKNOWN_FREE_BYTES
+from elanus.base.runtime.overlay_files import OverlayFiles
 from elanus.base.runtime.system_files import SystemFiles
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.files import CASES, Case
@@ -29,6 +30,33 @@ cases = pytest.mark.parametrize("case", CASES, ids=case_name)
 @cases
 def test_real_disk(case: Case, tmp_path: Path) -> None:
     case(SystemFiles(), str(tmp_path))
+
+
+@cases
+def test_overlay_leaves_the_disk_empty(case: Case, tmp_path: Path) -> None:
+    case(OverlayFiles(SystemFiles()), str(tmp_path))
+    assert not os.listdir(tmp_path)
+
+
+def test_overlay_hides_and_renames_files_of_the_disk(tmp_path: Path) -> None:
+    (tmp_path / "old").mkdir()
+    for name in "ab":
+        (tmp_path / "old" / name).write_text(name)
+    files = OverlayFiles(SystemFiles())
+    files.link(f"{tmp_path}/old/a", f"{tmp_path}/first")
+    files.rename(f"{tmp_path}/old/b", f"{tmp_path}/second")
+    assert not files.remove_directory(f"{tmp_path}/old")
+    files.remove(f"{tmp_path}/old/a")
+    assert files.remove_directory(f"{tmp_path}/old")
+    assert {name: files.read(f"{tmp_path}/{name}") for name in files.list(str(tmp_path))} == {
+        "first": b"a",
+        "second": b"b",
+    }
+    files.make_directory(f"{tmp_path}/old")
+    assert files.list(f"{tmp_path}/old") == []
+    with pytest.raises(FileNotFoundError):
+        files.map(f"{tmp_path}/old/a")
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["a", "b", "old"]
 
 
 @cases

@@ -59,6 +59,7 @@ FLAGS: Final[dict[str, Flag]] = {
         "FILE",
         "certificate authority (CA) that must have signed client certificates (mutual TLS)",
     ),
+    "--read-only": Flag("storage.read_only", "", "serve the data directory without changing it, and refuse writes"),
     "--access": Flag("access.enabled", "", "require a password and enforce RBAC"),
     "--reset-root-password": Flag(
         "access.reset_root_password", "", "with --access: give root the password in $ELANUS_ROOT_PASSWORD"

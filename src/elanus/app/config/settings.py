@@ -191,6 +191,9 @@ class StorageSettings(Section, frozen=True, kw_only=True):
     """The data directory and snapshot locations."""
 
     data: Annotated[str, Meta(min_length=1, description="Data directory; created if missing.")] = "./elanus-data"
+    read_only: Annotated[
+        bool, Meta(description="Serve the data directory without changing it, and refuse writes. Not for clusters.")
+    ] = False
     free_bytes_min: Annotated[
         int,
         Meta(ge=0, description="Writes get a retriable error while the disk has fewer free bytes than this."),

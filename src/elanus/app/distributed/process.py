@@ -69,6 +69,10 @@ class Node:
         for name in ("meta", "store"):
             if not getattr(settings.cluster, name):
                 raise SettingsError(f"cluster.{name} (--{name}) is needed: it names a store that all processes share")
+        if settings.storage.read_only:
+            raise SettingsError(
+                "storage.read_only is for a standalone server; in a cluster, grant read privileges only"
+            )
         node = cls(role_name, settings, metrics_slot)
         try:
             await node._host.unless_failed(node._open())

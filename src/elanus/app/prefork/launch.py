@@ -124,6 +124,8 @@ def process_count(settings: Settings) -> int:
         why = "only Linux spreads the connections of one port over processes"
     elif server.unix_path:
         why = "one process listens on a Unix socket (server.unix_path)"
+    elif settings.storage.read_only:
+        why = "a read-only server has one process (start several servers instead)"
     if why:
         if requested > 1:
             raise SettingsError(f"server.processes = {requested}, but {why}: leave it at 1")

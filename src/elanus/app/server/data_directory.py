@@ -7,7 +7,9 @@ its data look lost, so Elanus rejects them.
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Final
 
 from elanus.app.embedded_endpoint import stop_helper
@@ -27,13 +29,47 @@ def lock_directory(directory: str) -> DirectoryLock:
     return take_lock(directory, make=True)
 
 
+def lock_for_reading(directory: str) -> DirectoryLock:
+    """Lock an existing store against writers. Raises InUseError if a writer holds it, or StorageError."""
+    check_store_exists(directory)
+    return _displace_helper(directory, partial(_acquire_for_reading, directory))
+
+
 def take_lock(directory: str, *, make: bool = False) -> DirectoryLock:
     """Lock a directory like `DirectoryLock.acquire`. An embedded store's helper that has no client gives way."""
+    return _displace_helper(directory, partial(_acquire_for_writing, directory, make))
+
+
+def _acquire_for_reading(directory: str) -> DirectoryLock:
+    """Share the lock file. A store that was shipped without it is locked by its catalog file instead."""
+    if not (lock := DirectoryLock.acquire_existing(directory, shared=True)).held():
+        lock = DirectoryLock.acquire_existing(directory, META_NAME, shared=True)
+        with _released_on_error(lock):  # A writer may have come in between.
+            DirectoryLock.acquire_existing(directory, shared=True).release()
+    return lock
+
+
+def _acquire_for_writing(directory: str, make: bool) -> DirectoryLock:
+    with _released_on_error(lock := DirectoryLock.acquire(directory, make=make)):
+        DirectoryLock.acquire_existing(directory, META_NAME, shared=False).release()
+    return lock
+
+
+@contextmanager
+def _released_on_error(lock: DirectoryLock) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        lock.release()
+        raise
+
+
+def _displace_helper(directory: str, acquire: Callable[[], DirectoryLock]) -> DirectoryLock:
     with suppress(InUseError):
-        return DirectoryLock.acquire(directory, make=make)
+        return acquire()
     with suppress(StorageError):  # Without a usable runtime directory, this user has no helper.
         stop_helper(directory)
-    return DirectoryLock.acquire(directory, make=make)
+    return acquire()
 
 
 def is_of_milvus_lite(path: str) -> bool:
@@ -55,6 +91,13 @@ def check_directory(directory: str) -> None:
     if is_of_milvus_lite(directory):
         advice = _advice("pymilvus and 'milvus-lite>=3'")
         raise StorageError(f"{directory} is a store of milvus-lite, which Elanus cannot read. {advice}")
+
+
+def check_store_exists(directory: str) -> None:
+    """Raise StorageError unless `directory` is an Elanus data directory that this user can read."""
+    check_directory(directory)
+    if not os.access(SYSTEM.native_path(f"{directory}/{META_NAME}"), os.R_OK):
+        raise StorageError(f"cannot open {directory} read-only: it holds no Elanus store, or this user may not read it")
 
 
 def _advice(packages: str) -> str:

@@ -1,6 +1,6 @@
 """The helper process behind `elanus.connect`: serves one directory to one user, and exits when idle.
 
-`app.embedded_link` starts it as `main(data, socket_dir)`, detached from the first client. `app.embedded_endpoint`
+`app.embedded_link` starts it as `main`, detached from the first client. `app.embedded_endpoint`
 describes the files in `socket_dir`.
 
 Until it serves, standard error is a pipe to the client that started it. One line on it reports the startup status:
@@ -48,6 +48,7 @@ from elanus.app.embedded_endpoint import (
     STOP,
     UNUSABLE,
     HelperEndpoint,
+    mark_read_only,
     store_endpoint,
     stored_endpoint,
 )
@@ -64,8 +65,8 @@ SECRET_BYTES = 24
 DIRECTORY_POLL_S = 0.1
 
 
-def main(data: str, socket_dir: str) -> None:
-    """Serve the directory `data` on the sockets in `socket_dir` until idle."""
+def main(data: str, socket_dir: str, mode: str = "") -> None:
+    """Serve the directory `data` on the sockets in `socket_dir` until idle. `mode` is empty, or `read-only`."""
     os.umask(0o077)
     SYSTEM.use_utf8_output()
     try:
@@ -74,20 +75,24 @@ def main(data: str, socket_dir: str) -> None:
         _report_status(BUSY)
         return
     try:
-        _run(data, socket_dir)
+        _run(data, socket_dir, is_read_only=bool(mode))
     except ElanusError as error:
         _report_status(f"{REFUSED if isinstance(error, InUseError) else UNUSABLE}{error.message}")
     leave(0)
 
 
-def _run(data: str, socket_dir: str) -> None:
+def _run(data: str, socket_dir: str, *, is_read_only: bool) -> None:
     flags: dict[str, str | int] = {
         "storage.data": data,
+        "storage.read_only": str(is_read_only).lower(),
         "server.metrics_port": -1,
         # The helper is private: it needs neither passwords nor certificates meant for a server's port.
         "access.enabled": "false",
         **dict.fromkeys(("server.unix_path", "server.tls_certificate", "server.tls_key", "server.tls_authority"), ""),
     }
+    if is_read_only:
+        mark_read_only(socket_dir)
+        flags["embedded.finish_jobs"] = "false"
     token = ""
     if SYSTEM.has_unix_sockets and not settings.load(environment=os.environ, flags=flags).embedded.loopback:
         flags["server.unix_path"] = f"{socket_dir}/{SERVER_SOCKET}"

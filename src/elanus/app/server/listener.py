@@ -35,19 +35,23 @@ async def open_listener(
     *,
     node_id: int,
     token: str = "",
+    reader_token: str = "",
     shares_port: bool = False,
     run_step: Callable[[Callable[[], Awaitable[Gate]]], Awaitable[Gate]] = call,
 ) -> Listener:
     """Serve the proxy to clients, with all the access control and encryption that the settings require.
 
-    If `token` is set, every request must carry it. `shares_port` lets other processes listen on the port too.
+    If `token` is set, every request must carry it or `reader_token`, with which writes are refused.
+    `shares_port` lets other processes listen on the port too.
     `run_step` runs the step that needs the coordinator, and may retry it. Raises SettingsError, CertificateError or
     InUseError.
     """
     chosen, gate = settings.server, None
     if settings.access.enabled:
         gate = await run_step(partial(create_gate, proxy, node_id, host, settings))
-    server = create_server(proxy, host, chosen, gate=gate, token=token)
+    server = create_server(
+        proxy, host, chosen, gate=gate, token=token, reader_token=reader_token, is_read_only=settings.storage.read_only
+    )
     if chosen.unix_path:
         await server.start((f"unix:{chosen.unix_path}",))
         return Listener(server, f"unix:{chosen.unix_path}")
@@ -55,7 +59,16 @@ async def open_listener(
     return Listener(server, f"{chosen.host}:{port}")
 
 
-def create_server(proxy: Proxy, host: Host, settings: ServerSettings, *, gate: Gate | None, token: str) -> HttpServer:
+def create_server(
+    proxy: Proxy,
+    host: Host,
+    settings: ServerSettings,
+    *,
+    gate: Gate | None,
+    token: str,
+    reader_token: str = "",
+    is_read_only: bool = False,
+) -> HttpServer:
     """Create the server of `open_listener`, not yet started. Raises CertificateError."""
     is_grpc_only = settings.transport == "grpc" and not token
     if is_grpc_only:
@@ -69,6 +82,8 @@ def create_server(proxy: Proxy, host: Host, settings: ServerSettings, *, gate: G
         observer=host.telemetry.observer(proxy.resolve),
         certificates=_watch_certificates(host, settings) if settings.tls_certificate else None,
         token=token,
+        reader_token=reader_token,
+        is_read_only=is_read_only,
         backups=proxy.files,
         has_console=settings.console,
         is_grpc_only=is_grpc_only,

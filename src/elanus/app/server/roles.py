@@ -10,7 +10,9 @@ import os
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, TypeVar, cast
+
+import msgspec
 
 from elanus.app.config.object_store_urls import StoreUrlError, open_location, parse_locations
 from elanus.app.config.settings import Settings, SettingsError
@@ -52,6 +54,8 @@ from elanus.text.grpc_tokenizer import TokenizerAllowlist
 from elanus.wal.log import Log
 
 T = TypeVar("T")
+
+NEVER_S: Final = 1e9
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,6 +183,8 @@ class Roles:
             eager_shards_max=settings.log.eager_shards_max,
             skipped_records=frozenset(settings.log.skip_records.replace(",", " ").split()),
         )
+        if settings.storage.read_only:  # A flush would only copy rows within memory.
+            limits = msgspec.structs.replace(limits, growing_idle_s=NEVER_S, log_age_s_max=NEVER_S)
         return self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
 
     def query(self) -> QueryNode:
@@ -249,7 +255,15 @@ class Roles:
         )
         scrub = ScrubLimits(settings.storage.scrub_interval_s, settings.storage.scrub_bytes_per_s)
         storage, counts = settings.quotas.limits().storage, settings.quotas.counts()
-        limits = LeaderLimits(background, settings.log.pchannel_count, adopts, storage, scrub, counts)
+        limits = LeaderLimits(
+            background,
+            settings.log.pchannel_count,
+            adopts,
+            storage,
+            scrub,
+            counts,
+            runs_jobs=not settings.storage.read_only,
+        )
         return CoordinatorRole(lambda leadership: self.leader(leadership, peers, limits))
 
     def leader(self, leadership: Leadership, peers: Peers, limits: LeaderLimits) -> Leader:

@@ -3,18 +3,22 @@
 Components start bottom-up and stop in reverse order. The directory holds `LOCK` (held while the process lives),
 `meta.db` (the catalog), `wal/` (WAL files), `objects/` (sealed data), `jobs/` (the crash journal) and `reserve/` (space
 for a full disk).
+
+A read-only server shares the lock, copies the catalog into memory, and recovers on `OverlayFiles`. It runs no jobs.
 """
 
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 
 from elanus.app.config.settings import Settings
+from elanus.app.embedded_endpoint import reader_token
 from elanus.app.prefork.primary import PrimaryAddress, ReadWorkerConfig
 from elanus.app.server.access import is_unauthenticated
 from elanus.app.server.cluster_id import settle_cluster_id
-from elanus.app.server.data_directory import lock_directory
+from elanus.app.server.data_directory import lock_directory, lock_for_reading
 from elanus.app.server.disk_reserve import HEADROOM_BYTES, REFILL_S, DiskReserve
 from elanus.app.server.high_water_marks import StoreMarks, torn_conditions
 from elanus.app.server.listener import open_listener
@@ -26,10 +30,11 @@ from elanus.app.server.telemetry import ProcessIdentity
 from elanus.base.errors import CorruptedError
 from elanus.base.platform import SYSTEM
 from elanus.base.process.directory_lock import DirectoryLock
+from elanus.base.runtime.overlay_files import OverlayFiles
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.link.transport import Link, StreamTransport
 from elanus.meta.local import LocalMetaStore
-from elanus.meta.sqlite import open_sqlite
+from elanus.meta.sqlite import load_sqlite, open_sqlite
 from elanus.objects.posix import PosixObjectStore, open_posix
 from elanus.wal.local.log import FileLog
 
@@ -54,7 +59,10 @@ class Standalone:
         self._mode = mode
         self._directory = SYSTEM.absolute_path(settings.storage.data)
         self._host = Host(settings, fault=self.fault, identify=self._identify)
+        self._is_read_only = settings.storage.read_only
         self.runtime = self._host.runtime
+        if self._is_read_only:
+            self.runtime = replace(self.runtime, files=OverlayFiles(self.runtime.files))
         self.events = self._host.events
         self.address = ""
 
@@ -72,8 +80,11 @@ class Standalone:
         Raises InUseError, DiskFullError, or CorruptedError naming the file.
         """
         directory = SYSTEM.absolute_path(settings.storage.data)
-        DiskReserve(directory).free_space()
-        lock = lock_directory(directory)
+        if settings.storage.read_only:
+            lock = lock_for_reading(directory)
+        else:
+            DiskReserve(directory).free_space()
+            lock = lock_directory(directory)
         try:
             server = cls(settings, lock, worker_config, token=token, mode=mode)
             await server._host.unless_failed(server._open(directory))
@@ -90,9 +101,7 @@ class Standalone:
             note = "other users of this machine may be able to read the rows and password hashes; run chmod 700 on it"
             self.events.warning("directory.not_private", directory=directory, note=note)
         self._reserve = DiskReserve(directory)
-        self.meta: LocalMetaStore = await open_sqlite(
-            self.runtime, f"{directory}/meta.db", free_space=self._reserve.free_space
-        )
+        self.meta = await self._open_meta(f"{directory}/meta.db")
         self.objects: PosixObjectStore = await open_posix(
             self.runtime,
             f"{directory}/objects",
@@ -115,13 +124,28 @@ class Standalone:
         self._leadership = await self._store.start()
         # These block on purpose: if they yielded, collections would start to load and delay the first request.
         (await self._marks()).record(is_synced=False)
-        self._reserve.refill()
-        Loop(self.runtime, "disk reserve", self._refill_reserve, LoopSchedule(REFILL_S)).start()
+        if not self._is_read_only:
+            self._reserve.refill()
+            Loop(self.runtime, "disk reserve", self._refill_reserve, LoopSchedule(REFILL_S)).start()
         self._wire, self.address = await open_listener(
-            self.roles.proxy, host, self._settings, node_id=NODE_ID, token=self._token, shares_port=workers is not None
+            self.roles.proxy,
+            host,
+            self._settings,
+            node_id=NODE_ID,
+            token=self._token,
+            reader_token=reader_token(self._token) if self._mode == "embedded" else "",
+            shares_port=workers is not None,
         )
         if workers is not None:
             workers.notify(PrimaryAddress(self._store.worker_address, cluster_id, workers.directory))
+
+    async def _open_meta(self, path: str) -> LocalMetaStore:
+        if not self._is_read_only:
+            return await open_sqlite(self.runtime, path, free_space=self._reserve.free_space)
+        if not self._lock.held():
+            note = "its file system has no locks, so nothing keeps a writer out; do not start one"
+            self.events.warning("directory.not_locked", directory=self._directory, note=note)
+        return await load_sqlite(self.runtime, path)
 
     async def _marks(self) -> StoreMarks:
         return StoreMarks(self.runtime.files, self._directory, await self.meta.snapshot(""))
@@ -130,8 +154,9 @@ class Standalone:
         await self.runtime.compute.run_io(self._reserve.refill)
 
     def _before_log_write(self) -> None:
-        self._lock.check()
-        self._reserve.free_space()
+        if not self._is_read_only:
+            self._lock.check()
+            self._reserve.free_space()
 
     def _context(self, directory: str) -> ProcessContext:
         settings, runtime = self._settings, self.runtime
@@ -152,7 +177,7 @@ class Standalone:
             lambda: runtime.files.free_bytes(directory) + self._reserve.held_bytes,
             serving_threads=self._host.serving_threads,
             building_threads=self._host.building_threads,
-            crash_directory=f"{directory}/jobs",
+            crash_directory="" if self._is_read_only else f"{directory}/jobs",
             monitor=self._host.telemetry.monitor,
             storage_conditions=partial(torn_conditions, runtime.files, directory),
         )
@@ -160,7 +185,8 @@ class Standalone:
     # --- running ----------------------------------------------------------------------------------------------------
     def _identify(self) -> ProcessIdentity:
         is_open = bool(self.address) and is_unauthenticated(self._settings)
-        return ProcessIdentity(self._mode, NODE_ID, (), self._directory, self.address, is_open)
+        directory = "" if self._is_read_only else self._directory  # Its free space does not matter then.
+        return ProcessIdentity(self._mode, NODE_ID, (), directory, self.address, is_open)
 
     def fault(self) -> str:
         """Return why the server cannot serve, or an empty string."""

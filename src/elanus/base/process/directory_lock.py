@@ -1,4 +1,4 @@
-"""Exclusive lock on a directory: a lock on a file that is never unlinked.
+"""A writer's exclusive lock on a directory, or a reader's shared one: a lock on a file that is never unlinked.
 
 The design avoids these failures, each observed on Linux:
 
@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import os
 import weakref
+from contextlib import ExitStack, suppress
 from typing import Final
 
 from elanus.base.errors import InUseError, StorageError
@@ -26,7 +27,7 @@ _PID_BYTES_MAX: Final = 32
 
 
 class DirectoryLock:
-    """This process's exclusive write lock on a directory, held until `release` or process exit."""
+    """This process's lock on a directory, held until `release` or process exit."""
 
     __slots__ = ("__weakref__", "_descriptor", "_directory", "_pid")
 
@@ -65,6 +66,20 @@ class DirectoryLock:
                 "grant this process write access"
             ) from error
 
+    @classmethod
+    def acquire_existing(cls, directory: str, name: str = LOCK_FILE_NAME, *, shared: bool) -> DirectoryLock:
+        """Lock a directory by one of its files, without changing anything. Raises InUseError.
+
+        The result is not `held` if the file is missing or unreadable, or its file system has no locks.
+        """
+        with ExitStack() as unless_locked, suppress(OSError, StorageError):
+            descriptor = SYSTEM.open(f"{directory}/{name}", os.O_RDONLY)
+            unless_locked.callback(os.close, descriptor)
+            _lock(descriptor, directory, shared=shared)
+            unless_locked.pop_all()
+            return cls(descriptor, directory)
+        return cls(-1, directory)
+
     def held(self) -> bool:
         """Return whether this process holds the lock: false after release and in a forked child. Takes under 0.2 us."""
         return self._descriptor >= 0 and os.getpid() == self._pid
@@ -83,11 +98,17 @@ class DirectoryLock:
             self._descriptor = -1
 
 
-def _lock(descriptor: int, directory: str) -> None:
+def _lock(descriptor: int, directory: str, *, shared: bool = False) -> None:
     """Take the lock. Raises InUseError if another process holds it, StorageError if locks are unsupported."""
     try:
-        SYSTEM.lock(descriptor, wait=False)
+        SYSTEM.lock(descriptor, wait=False, shared=shared)
     except BlockingIOError:
+        with suppress(BlockingIOError):
+            SYSTEM.lock(descriptor, wait=False, shared=True)
+            SYSTEM.unlock(descriptor)
+            raise InUseError(
+                f"{directory} is in use by a process that has opened it read-only: close it first"
+            ) from None
         holder = SYSTEM.read_at(descriptor, _PID_BYTES_MAX, 0).decode(errors="replace").strip() or "unknown"
         raise InUseError(f"{directory} is in use by process {holder}") from None
     except OSError as error:

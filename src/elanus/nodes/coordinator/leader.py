@@ -77,7 +77,7 @@ class LeaderLimits:
     """Settings of a leader.
 
     `pchannel_count`: 0 if unset (`channel_count`). `adopts`: channel owners may have survived from an earlier
-    leader. `storage`: the disk quotas.
+    leader. `storage`: the disk quotas. `runs_jobs`: whether it starts builds, compactions and unfinished imports.
     """
 
     background: BackgroundLimits
@@ -86,6 +86,7 @@ class LeaderLimits:
     storage: StorageQuotas = field(default_factory=dict)
     scrub: ScrubLimits = field(default_factory=ScrubLimits)
     counts: CountLimits = field(default_factory=CountLimits)
+    runs_jobs: bool = True
 
 
 @dataclass(slots=True)
@@ -186,11 +187,12 @@ class Leader:
         self.snapshots.start()
         await self.ddl.finish_all()
         await self.catalog.refresh()
-        self.background.start(self.quarantine)
+        if self._limits.runs_jobs:
+            self.background.start(self.quarantine)
         Scrubber(self.context, self.catalog, self.placement, self.peers, self.quarantine, self.mark).start(
             self._limits.scrub
         )
-        await self.imports.start()
+        await self.imports.start(resumes=self._limits.runs_jobs)
         self.disk_quotas.start()
         self.context.runtime.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
         self._placement_loop.start()

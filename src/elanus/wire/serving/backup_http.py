@@ -100,4 +100,7 @@ def _row(name: str, path: _Path, method: Callable[..., Awaitable[Any]]) -> Call:
     async def handle(_: Any, request: Any) -> Any:
         return await (method() if path.argument is None else method(request))
 
-    return Call(name, path.need, Quota.NONE, decode, handle, lambda _, reply: msgspec.msgpack.encode(reply))
+    def encode(_: Any, reply: Any) -> bytes:
+        return msgspec.msgpack.encode(reply)
+
+    return Call(name, path.need, Quota.NONE, decode, handle, encode, mutates=path.need is _RESTORE)

@@ -18,6 +18,7 @@ from elanus.model.errors import CallerError
 from elanus.nodes.protocols.backup import Backups
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.wire.auth.authenticate import caller_of
+from elanus.wire.auth.read_only import WriteGuard
 from elanus.wire.dispatch import Gate, Observe, Report, RpcDispatcher, too_large
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.dispatch import RestDispatcher
@@ -52,6 +53,8 @@ class HttpServer:
         observer: RequestObserver | None = None,
         certificates: Certificates | None = None,
         token: str = "",
+        reader_token: str = "",
+        is_read_only: bool = False,
         backups: Backups | None = None,
         has_console: bool = False,
         is_grpc_only: bool = False,
@@ -61,12 +64,18 @@ class HttpServer:
         """Create the server.
 
         `gate` checks every call. `certificates` require TLS, except on Unix sockets. If `token` is set, every request
-        must carry it. `backups` serves `elanus backup` and `elanus restore`. `is_grpc_only` leaves only Milvus's gRPC
-        methods and the health check. A connection older than `connection_age_s_max` (with 10% jitter; 0: never) is
-        closed gracefully, so that clients behind a TCP load balancer are redistributed over the current servers. See
-        `rest.origin_check` for `web_origins`.
+        must carry it or `reader_token`. Writes are refused with the latter, and always if `is_read_only`. `backups`
+        serves `elanus backup` and `elanus restore`. `is_grpc_only` leaves only Milvus's gRPC methods and the health
+        check. A connection older than `connection_age_s_max` (with 10% jitter; 0: never) is closed gracefully, so that
+        clients behind a TCP load balancer are redistributed. See `rest.origin_check` for `web_origins`.
         """
-        self.calls = RpcDispatcher(frontend, runtime, report=report, observe=observe, gate=gate, observer=observer)
+        guard = (
+            WriteGuard(is_read_only=is_read_only, reader_token=reader_token) if is_read_only or reader_token else None
+        )
+        self.calls = RpcDispatcher(
+            frontend, runtime, report=report, observe=observe, gate=gate, observer=observer, check_write=guard
+        )
+        self._reader_token = reader_token
         self.certificates = certificates
         self.token = token
         self.backups = backups
@@ -101,7 +110,7 @@ class HttpServer:
         With `shares_port`, other processes may listen on the same ports. Raises InUseError if an address cannot be
         bound.
         """
-        site = require_token(self._build_site(), self.token) if self.token else self._build_site()
+        site = require_token(self._build_site(), self.token, self._reader_token) if self.token else self._build_site()
         limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large, connections_max=connections_max())
         self._server = server = Server(site, report=self.calls.report, limits=limits)
         server.set_clock(lambda: self._runtime.clock.now_ms() / 1000)

@@ -14,10 +14,11 @@ from elanus.http.headers import Headers
 REFUSAL: Final = "this embedded server needs its secret: use the URI from elanus.address(), and pass no other token"
 
 
-def require_token(site: Site, token: str) -> Site:
-    """Return the site's unary methods and HTTP routes, for requests that carry `token` (`user:secret`) only."""
-    encoded = b64encode(token.encode())
-    forms = (encoded, b"Basic " + encoded, b"Bearer " + token.encode())
+def require_token(site: Site, token: str, *others: str) -> Site:
+    """Return the site's unary methods and routes, for requests that carry one of the tokens (`user:secret`)."""
+    forms: list[bytes] = []
+    for plain in map(str.encode, filter(None, (token, *others))):
+        forms += (b64encode(plain), b"Basic " + b64encode(plain), b"Bearer " + plain)
 
     def is_admitted(headers: Headers) -> bool:
         return any(compare_digest(value, form) for name, value in headers if name == b"authorization" for form in forms)

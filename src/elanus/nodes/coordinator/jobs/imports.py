@@ -95,11 +95,11 @@ class ImportJobRunner:
         self._loading: set[int] = set()
         """Committed jobs whose rows are still being loaded."""
 
-    async def start(self) -> None:
-        """Resume the jobs that earlier leaders left unfinished."""
+    async def start(self, *, resumes: bool = True) -> None:
+        """Load the jobs of earlier leaders, and resume the unfinished ones if `resumes`."""
         for stored in await fetch_all(self._context.meta, ImportJob, IMPORTS):
             self._jobs[stored.record.job_id] = stored
-            if not stored.record.state.is_over:
+            if resumes and not stored.record.state.is_over:
                 self._spawn(stored.record.job_id)
 
     def works_on(self, collection_id: int) -> bool:

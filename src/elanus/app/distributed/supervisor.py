@@ -188,10 +188,10 @@ async def supervise(plan: Plan, print_line: PrintLine) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop_requested.set)
     async with contextlib.AsyncExitStack() as stack:
-        plan.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not plan.meta:
             plan = await _with_etcd(plan, stack, print_line)
-        (plan.directory / "cache").mkdir(parents=True, exist_ok=True)
+        plan.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (plan.directory / "cache").mkdir(exist_ok=True)
         if plan.sockets is not None and not holds_sockets(plan.sockets):
             plan = replace(plan, sockets=None)
         print_line(f"metadata on {plan.meta}, objects on {plan.store}\n")
@@ -219,8 +219,9 @@ async def _with_etcd(plan: Plan, stack: contextlib.AsyncExitStack, print_line: P
     """Start an etcd with its data in the plan's directory, to be stopped last. Raises UnsafeEtcdError."""
     program = find_etcd()
     check_version(await _version_of(program))
+    plan.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     directory = plan.directory / "etcd"
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(exist_ok=True)
     client, peer = _free_ports(2)
     url, peer_url = f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
     command = [program, "--data-dir", str(directory), "--listen-client-urls", url, "--advertise-client-urls", url]

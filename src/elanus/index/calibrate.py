@@ -41,7 +41,7 @@ from elanus.index.duplicates import find_originals
 from elanus.index.file import Effort
 from elanus.index.scan.brute_force import score_all, search_exact
 from elanus.index.scan.faiss_kernels import thread_limit, threads_set
-from elanus.index.vectors import Vectors, normalize
+from elanus.index.vectors import Vectors, normalize, prepare
 from elanus.model.types import Metric
 
 POINTS_VERSION: Final = 2
@@ -182,7 +182,8 @@ def sample_dense(vectors: Floats, metric: Metric) -> Sample:
     if len(vectors) <= RANKS[0]:
         return Sample(vectors[rows], rows, {})
     rows = rows[np.unique(find_originals(vectors[rows]))]  # A frequent vector would be a frequent, easy query.
-    kinds = [vectors[rows], _perturb(column, rows)]
+    anchors = prepare(vectors[rows], metric)
+    kinds = [anchors, _perturb(column, anchors, metric)]
     if (offset := offset_of(vectors, metric)) is not None:
         kinds.append(kinds[-1] - offset)
     queries = np.concatenate(kinds).astype(np.float32)
@@ -202,31 +203,35 @@ def offset_of(vectors: Floats, metric: Metric) -> Floats | None:
     """
     if metric is not Metric.IP or not len(vectors):
         return None
-    spread = _spread(vectors)
+    spread = draw_rows(vectors, SPREAD_ROWS).astype(np.float64)
     mean, squares = spread.mean(axis=0), np.einsum("ij,ij->i", spread, spread)
     (low, high), square = np.quantile(squares, (0.1, 0.9)), float(mean @ mean)
     matters = high > NORM_SQUARE_RATIO * low and square > OFFSET_SQUARE_SHARE * (squares.mean() - square)
     return mean.astype(np.float32) if matters else None
 
 
-def _spread(vectors: Floats) -> np.ndarray:
-    """Return random rows as float64. Evenly spaced ones could all be copies of one."""
-    count = min(SPREAD_ROWS, len(vectors))
-    rows = np.random.default_rng(SAMPLE_SEED).choice(len(vectors), count, replace=False)
-    return np.asarray(vectors[np.sort(rows)], np.float64)
+def draw_rows(vectors: Floats, count: int) -> Floats:
+    """Return `count` random rows, or all if there are no more. Evenly spaced ones could all be copies of one."""
+    if len(vectors) <= count:
+        return vectors
+    return vectors[np.sort(np.random.default_rng(SAMPLE_SEED).choice(len(vectors), count, replace=False))]
 
 
-def _perturb(column: Vectors, rows: Rows) -> Floats:
-    """Turn each of these rows about the data's mean, until it has moved as far as its nearest neighbour is."""
-    anchors, spread = column.take(rows), _spread(column.values)
-    squares = search_exact(column, anchors, min(len(column), RANKS[-1] + 1), Metric.L2).scores
+def _perturb(column: Vectors, anchors: Floats, metric: Metric) -> Floats:
+    """Turn each of these prepared rows about the data's mean, until it has moved as far as its nearest neighbour is."""
+    spread = prepare(draw_rows(column.values, SPREAD_ROWS), metric).astype(np.float64)
+    count = min(len(column), RANKS[-1] + 1)
+    if metric is Metric.COSINE:
+        squares = 2 - 2 * search_exact(column, anchors, count, metric).scores
+    else:
+        squares = search_exact(column, anchors, count, Metric.L2).scores
     neighbours = (squares > DUPLICATE_SQUARE_SHARE * squares[:, -1:]).argmax(axis=1)
     mean = spread.mean(axis=0)
-    signs = np.random.default_rng(SAMPLE_SEED).choice(np.array([-1, 1], np.float32), (len(rows), len(spread)))
+    signs = np.random.default_rng(SAMPLE_SEED).choice(np.array([-1, 1], np.float32), (len(anchors), len(spread)))
     directions = normalize(signs @ normalize((spread - mean).astype(np.float32)))
     centred = anchors - mean
     radii = np.linalg.norm(centred, axis=1)
-    moved = np.divide(squares[np.arange(len(rows)), neighbours], radii**2, out=np.zeros_like(radii), where=radii > 0)
+    moved = np.divide(squares[np.arange(len(anchors)), neighbours], radii**2, out=np.zeros_like(radii), where=radii > 0)
     cosines = np.clip(1 - moved / 2, 0, 1)
     turned = cosines[:, None] * centred + (np.sqrt(1 - cosines**2) * radii)[:, None] * directions
     return np.asarray(mean + turned, np.float32)

@@ -34,6 +34,7 @@ from elanus.index.file import read_trailer
 from elanus.index.graphs.diskann import DiskAnn
 from elanus.index.graphs.hnsw import Hnsw
 from elanus.index.graphs.hnsw_quantized import HnswPq, HnswPrq, HnswSq
+from elanus.index.inverted_file.ivf import IvfType
 from elanus.index.inverted_file.ivf_binary import BinIvfFlat
 from elanus.index.inverted_file.ivf_types import IvfFlat, IvfPq, IvfRabitq, IvfSq8
 from elanus.index.inverted_file.scann import Scann
@@ -271,6 +272,14 @@ def is_readable(file: IndexFile) -> bool:
 def resident_bytes(index_type: str, file_bytes: int, params: Mapping[str, str]) -> int:
     """Estimate the memory that an index uses when loaded and searched; see `contract.FileIndexType`."""
     return (_SCALARS.get(index_type) or _file_type(index_type)).resident_bytes(file_bytes, params)
+
+
+def streamed_build_bytes(resolved: ResolvedIndex, field: FieldSchema, row_count: int) -> int | None:
+    """Estimate the memory of a build that streams the field's mapped vectors; None if the build copies them."""
+    kind = _BY_FILE.get(resolved.index_type)
+    if not isinstance(kind, IvfType) or field.data_type is not DataType.FLOAT_VECTOR or field.nullable:
+        return None
+    return kind.build_bytes(row_count, field.dimension, resolved.params)
 
 
 def answers_alone(index_type: str) -> bool:

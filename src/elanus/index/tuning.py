@@ -1,20 +1,21 @@
 """Compares index types on a sample of a collection, and chooses one for a recall, latency or memory target.
 
-Each candidate is built and searched with the server's own code. Its figures are then scaled from the sample to the
-whole collection: memory with the rows, and latency with their logarithm for a graph, their square root for IVF, and
-their number for a scan.
+Each candidate is built and searched with the server's own code. Its figures are then scaled from the sample to a full
+segment: memory with the rows, and latency with their logarithm for a graph, their square root for IVF, and their number
+for a scan. The whole collection costs that for each of its segments.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 import msgspec
 import numpy as np
 
+from elanus.base.limits import GIB
 from elanus.index import registry
 from elanus.index.contract import BestRows, Floats, SearchParams, VectorIndex
 from elanus.index.effort import EFFORT, scaled_params
@@ -31,6 +32,8 @@ EFFORTS: Final = tuple(2 ** (step / 2) for step in range(-6, 9))
 RECALL_MAX: Final = 0.998
 """Higher efforts are not measured once this is reached."""
 TIE_TOLERANCE: Final = 1e-6
+SEGMENT_BYTES: Final = GIB
+"""The default size of a full segment. Each has an index of its own."""
 WARM_UP_QUERIES: Final = 8
 _GRAPH_PARAMS: Final = {"M": 16, "efConstruction": 200}
 _FURTHER_PARAMS: Final[dict[str, dict[str, int | bool]]] = {"HNSW_SQ": {"refine": True}, "IVF_RABITQ": {"refine": True}}
@@ -111,6 +114,11 @@ class Sample:
     row_count: int
     k: int
 
+    @property
+    def vector_bytes(self) -> int:
+        """The size of all rows' vectors as float32."""
+        return 4 * self.row_count * self.field.dimension
+
 
 def build_params(index_type: str, row_count: int) -> dict[str, int | bool]:
     """Return a candidate's build parameters for this many rows."""
@@ -118,6 +126,11 @@ def build_params(index_type: str, row_count: int) -> dict[str, int | bool]:
         return {}
     lists = {"nlist": min(65536, 1 << round(math.log2(2 * math.sqrt(row_count))))}
     return {**(_GRAPH_PARAMS if _is_graph(index_type) else lists), **_FURTHER_PARAMS.get(index_type, {})}
+
+
+def _trained_bytes(index_type: str, params: Mapping[str, int | bool], dimension: int) -> int:
+    """Return the size of an index's centroids and rotation, which does not grow with its rows."""
+    return 4 * dimension * (params.get("nlist", 0) + (dimension if index_type == "IVF_RABITQ" else 0))
 
 
 def _is_graph(index_type: str) -> bool:
@@ -134,11 +147,12 @@ class Tuner:
         self._column = Vectors(sample.vectors)
         self._truth = search_planned(None, self._column, VectorSearch(sample.queries, sample.k, sample.metric))
         self._growth = max(1.0, sample.row_count / len(sample.vectors))
+        self._segment_count = max(1, math.ceil(sample.vector_bytes / SEGMENT_BYTES))
 
     def trial(self, index_type: str) -> Trial:
         """Build and measure one of `CANDIDATES`. Raises IndexParameterError if it does not suit the field."""
         sample, count = self._sample, len(self._sample.vectors)
-        params = build_params(index_type, sample.row_count)
+        params = build_params(index_type, math.ceil(sample.row_count / self._segment_count))
         if index_type == FLAT:
             point = self._point(lambda one: search_planned(None, self._column, one), self._growth)
             size_bytes = round(sample.vectors.nbytes * self._growth)
@@ -151,13 +165,16 @@ class Tuner:
         parts = registry.build(registry.resolve(definition, sample.field), sample.vectors, self._threads)
         build_s = self._cpu_s() - started_s
         index = registry.load(memoryview(b"".join(parts)), in_memory=True)
-        slowdown = math.log(count * self._growth, count) if _is_graph(index_type) else math.sqrt(self._growth)
+        growth, dimension = self._growth / self._segment_count, sample.field.dimension
+        slowdown = math.log(count * growth, count) if _is_graph(index_type) else math.sqrt(growth)
+        rows_bytes = index.size_bytes - _trained_bytes(index_type, build_params(index_type, count), dimension)
+        segment_bytes = rows_bytes * growth + _trained_bytes(index_type, params, dimension)
         return Trial(
             index_type=index_type,
             params=params,
-            memory_bytes=round(index.size_bytes * self._growth),
+            memory_bytes=round(segment_bytes * self._segment_count),
             build_s=build_s,
-            points=self._points(index, slowdown),
+            points=self._points(index, slowdown * self._segment_count),
         )
 
     def _points(self, index: VectorIndex, slowdown: float) -> tuple[Point, ...]:

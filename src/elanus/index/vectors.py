@@ -19,6 +19,7 @@ import numpy.typing as npt
 
 from elanus.base.errors import check
 from elanus.index.contract import Floats, Rows
+from elanus.model.types import Metric
 
 SAFE_SQUARE_MIN: Final = 1e-30
 SAFE_SQUARE_MAX: Final = 1e30
@@ -59,6 +60,11 @@ def normalize(vectors: Floats, out: Floats | None = None) -> Floats:
     lengths = _lengths(squares, vectors.shape[1], vectors.__getitem__)
     lengths[lengths == 0] = 1
     return np.divide(vectors, lengths[:, None], out=out)
+
+
+def prepare(vectors: Floats, metric: Metric) -> Floats:
+    """Return contiguous float32 vectors, normalized for COSINE so that their inner products are the scores."""
+    return normalize(vectors) if metric is Metric.COSINE else np.ascontiguousarray(vectors, np.float32)
 
 
 def as_float32(values: Stored) -> Floats:

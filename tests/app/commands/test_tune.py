@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import textwrap
+import time
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -12,7 +13,9 @@ import pytest
 
 import elanus
 from elanus.app import cli
-from elanus.index.tuning import Goal, Point, Trial
+from elanus.index.tuning import Goal, Point, Sample, Trial, Tuner
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType, Metric
 
 
 def trial(index_type: str, memory_bytes: int, *points: tuple[float, float]) -> Trial:
@@ -45,6 +48,17 @@ def test_the_choice_keeps_the_limits_and_is_best_in_the_rest(goal: Goal, expecte
 
 
 @pytest.mark.extended
+def test_rabitq_is_chosen_when_ten_million_vectors_get_a_tenth_of_their_size() -> None:
+    rng, field = np.random.default_rng(0), FieldSchema(100, "v", DataType.FLOAT_VECTOR, type_params={"dim": "768"})
+    vectors = (rng.standard_normal((2020, 8)) @ rng.standard_normal((8, 768))).astype(np.float32)
+    tuner = Tuner(Sample(field, Metric.COSINE, vectors[20:], vectors[:20], 10**7, 10), time.process_time, 1)
+    best = Goal(recall=0.95, memory_bytes=3 * 10**9).best([tuner.trial(one) for one in ("IVF_SQ8", "IVF_RABITQ")])
+    assert best is not None and best[0].index_type == "IVF_RABITQ"
+    assert best[0].params["nlist"] == 1024  # for a segment, not for all rows
+    assert 768 / 8 < best[0].memory_bytes / 10**7 < 300
+
+
+@pytest.mark.extended
 def test_the_recommendation_can_be_applied(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     rng = np.random.default_rng(0)
     vectors = (rng.standard_normal((4100, 8)) @ rng.standard_normal((8, 32))).astype(np.float32)
@@ -73,7 +87,7 @@ def test_the_recommendation_can_be_applied(tmp_path: Path, capsys: pytest.Captur
 
     cli.main([*tune, "--recall", "0.9", "--index", "FLAT,IVF_FLAT,IVF_SQ8", "--memory", "400K"])
     text = capsys.readouterr().out
-    assert "Recommended: IVF_SQ8." in text
+    assert "Recommended: IVF_SQ8." in text and "from disk" in text
     exec(textwrap.dedent(text.partition("loaded again:")[2]), {"client": client})
     assert client.describe_index("c", "vector")["index_type"] == "IVF_SQ8"
     assert float(client.describe_collection("c")["properties"]["target_recall"]) >= 0.9

@@ -57,7 +57,11 @@ def run_tune(args: argparse.Namespace) -> None:
         report = {"rows": sample.row_count, "sampled": len(sample.vectors), "trials": trials, "recommended": chosen}
         sys.stdout.write(msgspec.json.format(msgspec.json.encode(report)).decode() + "\n")
     else:
-        advice = () if best is None else ("", *_recommendation(args.collection, sample, *best))
+        advice = (
+            ()
+            if best is None
+            else ("", *_disk_note(sample, goal, best[0]), *_recommendation(args.collection, sample, *best))
+        )
         sys.stdout.write("\n".join((*_table(sample, goal, trials), *advice)) + "\n")
     if args.plot:
         try:
@@ -162,6 +166,17 @@ def _table(sample: Sample, goal: Goal, trials: Sequence[Trial]) -> list[str]:
         )
         lines.append(f"{trial.index_type:<12}{figures}")
     return lines
+
+
+def _disk_note(sample: Sample, goal: Goal, trial: Trial) -> list[str]:
+    """Return a note if the choice fits into the memory only because its vectors stay on disk."""
+    if goal.memory_bytes is None or sample.vector_bytes <= goal.memory_bytes:
+        return []
+    return [
+        f"The vectors ({size(sample.vector_bytes)} as float32) do not fit into {size(goal.memory_bytes)}.",
+        f"{trial.index_type} reads its candidates' vectors from disk, which the latency above leaves out.",
+        "",
+    ]
 
 
 def _recommendation(name: str, sample: Sample, trial: Trial, point: Point) -> list[str]:

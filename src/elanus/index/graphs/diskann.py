@@ -47,7 +47,7 @@ from elanus.index.graphs.diskann_build import (
 from elanus.index.graphs.diskann_layout import WORD_BYTES, DiskGraph, FileGroups, Layout, MappedGroups, NodeGroups, pack
 from elanus.index.parameters import INT32_MAX, IntegerParameter, NumberParameter, Setting
 from elanus.index.scan.brute_force import empty_best_rows
-from elanus.index.vectors import normalize
+from elanus.index.vectors import prepare
 from elanus.model.schema import FieldSchema
 from elanus.model.types import Metric
 
@@ -112,7 +112,7 @@ class DiskAnnIndex:
         check(queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
         result = empty_best_rows(len(queries), k, self.metric)
         if self.row_count:
-            prepared = _prepared(queries, self.metric)
+            prepared = prepare(queries, self.metric)
             list_size, is_distance = self._list_size(k, params), self.metric is Metric.L2
             advance = step.soon if self._compiles else step.now
             step_size = max(1, min(QUERY_BLOCK, MET_BYTES_MAX // self.row_count))
@@ -170,10 +170,6 @@ def _beam(params: SearchParams) -> int:
     return max(1, int(value)) if isinstance(value, float | int) else BEAM_DEFAULT
 
 
-def _prepared(vectors: Floats, metric: Metric) -> Floats:
-    return normalize(vectors) if metric is Metric.COSINE else np.ascontiguousarray(vectors, np.float32)
-
-
 def _as_scores(badness: Floats, metric: Metric) -> Floats:
     """Convert the kernel's scores, where smaller is better, to Milvus's scores."""
     if metric is Metric.L2:
@@ -221,7 +217,7 @@ class DiskAnn(Declaration):
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
         """Build and calibrate the graph, PQ codes and node records. Holds the file in memory next to the vectors."""
         metric, params = resolved.metric or Metric.COSINE, dict(resolved.params)
-        unique = distinct(_prepared(vectors, metric))
+        unique = distinct(prepare(vectors, metric))
         dimension = unique.vectors.shape[1]
         layout = Layout(dimension, int(params["max_degree"]))
         if not len(unique.vectors):

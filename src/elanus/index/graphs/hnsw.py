@@ -67,7 +67,7 @@ from elanus.index.scan.faiss_kernels import (
     threads_set,
 )
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quantizer, scalar_codes, with_native_quantizer
-from elanus.index.vectors import OwnVectors, Vectors, normalize
+from elanus.index.vectors import OwnVectors, Vectors, normalize, prepare
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
@@ -112,7 +112,7 @@ class FloatGraph:
 
     def search(self, queries: np.ndarray, k: int, parameters: Any) -> BestRows:
         """Return faiss's approximate k nearest rows."""
-        queries = normalize(queries) if self._metric is Metric.COSINE else np.ascontiguousarray(queries, np.float32)
+        queries = prepare(queries, self._metric)
         scores = np.empty((len(queries), k), np.float32)
         rows = np.empty((len(queries), k), np.int64)
         pointer = library().swig_ptr

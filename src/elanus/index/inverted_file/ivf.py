@@ -4,6 +4,9 @@ See Sivic, Zisserman 2003, "Video Google". The IVF types differ only in their qu
 
 There are never more lists than vectors: `nlist` is capped when a small segment is built, and `nprobe` is capped at the
 number of lists.
+
+A build streams: it trains on a sample, and encodes the vectors a block at a time from the segment's mapped file. Its
+memory therefore follows the size of the index, not that of the vectors.
 """
 
 from __future__ import annotations
@@ -17,7 +20,16 @@ import msgspec
 import numpy as np
 
 from elanus.base.errors import check
-from elanus.index.calibrate import POINTS_VERSION, Sample, calibrate_probes, candidates_for, effort_for, sample_dense
+from elanus.base.limits import MIB
+from elanus.index.calibrate import (
+    POINTS_VERSION,
+    Sample,
+    calibrate_probes,
+    candidates_for,
+    draw_rows,
+    effort_for,
+    sample_dense,
+)
 from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, Declaration
 from elanus.index.file import Effort, Trailer, map_faiss, read_trailer, write
@@ -25,7 +37,7 @@ from elanus.index.parameters import IntegerParameter, Parameter, Setting
 from elanus.index.progress import report_progress
 from elanus.index.scan.faiss_kernels import faiss_metric, library, selector, threads_set
 from elanus.index.scan.refine import CANDIDATES, candidate_count, quiet_clustering, training_rows
-from elanus.index.vectors import normalize
+from elanus.index.vectors import prepare
 from elanus.model.types import Metric
 
 NPROBE_DEFAULT: Final = 8
@@ -34,6 +46,13 @@ NPROBE_MARGIN: Final = 1.3
 ROWS_READ_PER_RANK: Final = 8
 """Far beyond the calibrated ranks, a search scans at least this many rows per row requested."""
 TRAIN_SEED: Final = 1234
+TRAINED_ROWS: Final = 1 << 16
+TRAINED_ROWS_PER_CENTROID: Final = 64
+"""A build trains on the larger of these numbers of rows."""
+ADDED_BYTES_MAX: Final = 16 * MIB
+BUILD_COPIES: Final = 3
+"""The memory of a build per byte of its lists, which grow by doubling and are then serialized, or of its sample."""
+ID_BYTES: Final = 8
 
 NLIST: Final = IntegerParameter("nlist", 1, 65536, 128)
 NPROBE: Final = IntegerParameter("nprobe", 1, 65536, NPROBE_DEFAULT)
@@ -72,6 +91,18 @@ class IvfType(Declaration):
         """Return the nanoseconds to scan one row."""
         raise NotImplementedError
 
+    def code_bytes(self, dimension: int, params: Mapping[str, Setting]) -> int:
+        """Return an upper bound on the bytes that a list stores for one vector."""
+        return 4 * dimension
+
+    def build_bytes(self, row_count: int, dimension: int, params: Mapping[str, Setting]) -> int:
+        """Estimate the memory of a build from mapped float32 vectors."""
+        sample_bytes = min(row_count, self._training_rows_max(params)) * 4 * dimension
+        return BUILD_COPIES * (sample_bytes + row_count * (self.code_bytes(dimension, params) + ID_BYTES))
+
+    def _training_rows_max(self, params: Mapping[str, Setting]) -> int:
+        return max(TRAINED_ROWS, TRAINED_ROWS_PER_CENTROID * max(int(params["nlist"]), self.training_rows_min(params)))
+
     def empty(self, lists: IvfSpec) -> Any:
         """Create an untrained, empty faiss index."""
         raise NotImplementedError
@@ -91,7 +122,7 @@ class IvfType(Declaration):
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
         """Train the centroids on a sample, assign all vectors to lists, and calibrate."""
         metric = resolved.metric or Metric.COSINE
-        values = normalize(vectors) if metric is Metric.COSINE else np.ascontiguousarray(vectors, np.float32)
+        values = np.ascontiguousarray(vectors, np.float32)
         params = self.fit_parameters(resolved.params, len(values))
         trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
         with threads_set(threads):
@@ -111,10 +142,12 @@ class IvfType(Declaration):
         quiet_clustering(lists.cp)
         lists.cp.seed = TRAIN_SEED
         lists.cp.spherical = metric is Metric.COSINE
-        index.train(training_rows(values, max(count, self.training_rows_min(trailer.params))))
-        report_progress(0.5)
-        if len(values):
-            index.add(values)
+        least = max(count, self.training_rows_min(trailer.params))
+        index.train(training_rows(prepare(draw_rows(values, self._training_rows_max(trailer.params)), metric), least))
+        step = max(1, ADDED_BYTES_MAX // (4 * dimension))
+        for start in range(0, len(values), step):
+            report_progress((1 + start / len(values)) / 2)
+            index.add(prepare(values[start : start + step], metric))
         return index
 
     def _efforts(self, index: Any, values: Floats, trailer: Trailer) -> Any:
@@ -123,8 +156,7 @@ class IvfType(Declaration):
         def search(queries: np.ndarray, k: int, nprobe: int) -> BestRows:
             return BestRows(*index.search(queries, k, params=self.search_parameters_of(nprobe, None, {})))
 
-        # The vectors are already normalized, so inner product gives the same order as cosine.
-        sample = sample_dense(values, Metric.IP if trailer.metric is Metric.COSINE else trailer.metric)
+        sample = sample_dense(values, trailer.metric)
         return calibrate_probes(search, sample, _probes_needed(index, sample), coded) if sample.truths else ()
 
 
@@ -183,8 +215,7 @@ class IvfIndex:
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the nearest lists, applying the mask within them."""
         check(queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
-        is_cosine = self.metric is Metric.COSINE
-        queries = normalize(queries) if is_cosine else np.ascontiguousarray(queries, np.float32)
+        queries = prepare(queries, self.metric)
         chosen = None if mask is None else selector(mask)
         parameters = self._kind.search_parameters_of(self._nprobe(params), chosen, params)
         scores, rows = self._index.search(queries, k, params=parameters)

@@ -79,6 +79,9 @@ class IvfSq8(IvfType):
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
         return dimension * SQ8_CODE_NS
 
+    def code_bytes(self, dimension: int, params: Mapping[str, Setting]) -> int:
+        return dimension
+
     def empty(self, lists: IvfSpec) -> Any:
         """Quantize the vectors rather than their residuals, so that scoring only needs to decode."""
         code = quantizer("SQ8")
@@ -108,6 +111,9 @@ class IvfPq(IvfType):
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
         return int(params["m"]) * PART_NS + LIST_SHARE_NS
 
+    def code_bytes(self, dimension: int, params: Mapping[str, Setting]) -> int:
+        return int(params["m"]) * int(params["nbits"]) // 8 + 1
+
     def fit_parameters(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
         """Also reduce `nbits` if there are few rows."""
         return super().fit_parameters(params, row_count) | {"nbits": code_bits(params["nbits"], row_count)}
@@ -128,6 +134,7 @@ class IvfPq(IvfType):
 BIT_NS: Final = 0.03
 ROW_NS: Final = 4.0
 BLOCK_ROWS: Final = 32
+FACTOR_BYTES: Final = 16
 
 
 class IvfRabitq(IvfType):
@@ -144,6 +151,9 @@ class IvfRabitq(IvfType):
 
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
         return dimension * BIT_NS + ROW_NS
+
+    def code_bytes(self, dimension: int, params: Mapping[str, Setting]) -> int:
+        return dimension // 8 + FACTOR_BYTES
 
     def empty(self, lists: IvfSpec) -> Any:
         """Create a random rotation followed by lists of binary codes."""

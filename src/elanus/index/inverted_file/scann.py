@@ -48,6 +48,9 @@ class Scann(IvfType):
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
         return dimension / PART * PART_NS + ROW_NS
 
+    def code_bytes(self, dimension: int, params: Mapping[str, Setting]) -> int:
+        return dimension // PART * BITS // 8 + 1
+
     def training_rows_min(self, params: Mapping[str, Setting]) -> int:
         """Require one row per PQ centroid."""
         return int(2**BITS)

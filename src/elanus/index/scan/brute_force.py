@@ -31,7 +31,7 @@ import numpy as np
 from elanus.base.errors import check
 from elanus.index.contract import BestRows, Bools, Floats, RowMask, Rows
 from elanus.index.scan.faiss_kernels import scan, scan_rows, score_pairs
-from elanus.index.vectors import BLOCK_FLOATS, Vectors, normalize
+from elanus.index.vectors import BLOCK_FLOATS, Vectors, prepare
 from elanus.model.types import Metric
 
 
@@ -134,7 +134,7 @@ def search_rows(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows:
 
 def score_all(vectors: Vectors, query: Floats, metric: Metric, rows: Rows) -> Floats:
     """Return the scores (m,) of one query (dim,) with `rows`."""
-    query = _prepare(query[None, :], metric)[0]
+    query = prepare(query[None, :], metric)[0]
     return _to_scores(scan_column_rows(query, vectors, rows, metric is Metric.L2), vectors, rows, metric)
 
 
@@ -225,11 +225,7 @@ def empty_best_rows(query_count: int, k: int, metric: Metric) -> BestRows:
 def _task(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows | None, keep: Bools | None) -> _Task:
     check(queries.shape[1] == vectors.dimension, "queries and vectors differ in dimension")
     check(keep is None or len(keep) == len(vectors), "the mask and the vectors differ in length")
-    return _Task(vectors, _prepare(queries, metric), k, metric, rows, keep)
-
-
-def _prepare(queries: Floats, metric: Metric) -> Floats:
-    return normalize(queries) if metric is Metric.COSINE else np.ascontiguousarray(queries, np.float32)
+    return _Task(vectors, prepare(queries, metric), k, metric, rows, keep)
 
 
 def _search(task: _Task) -> BestRows:

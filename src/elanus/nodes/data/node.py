@@ -25,7 +25,7 @@ from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import Bytes, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.progress import BuildProgress
-from elanus.index.registry import build, build_scalar, file_version, find_index_type, resolve
+from elanus.index.registry import build, build_scalar, file_version, find_index_type, resolve, streamed_build_bytes
 from elanus.index.vectors import OwnVectors, as_float32
 from elanus.model.channel import Position
 from elanus.model.columns import Mask, Values
@@ -105,6 +105,7 @@ class DataNode:
         resolved = resolve(task.definition.params, field)
         in_place = field.data_type is DataType.FLOAT_VECTOR and builds_in_place(resolved.index_type)
         needed_bytes = build_bytes(task.entry, field, in_place=in_place)
+        needed_bytes = min(needed_bytes, streamed_build_bytes(resolved, field, task.entry.row_count) or needed_bytes)
         scratch = VECTOR_BUILD_SCRATCH_BYTES if field.data_type.is_vector else 0
         async with self._slot(build_s(task.entry, field)), self._memory.reserve(Consumer.BUILDS, needed_bytes, scratch):
             has_nulls = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 from elanus.expr.binding.bound_tree import Filter
 from elanus.expr.column_source import ShredCache, ShredSource, SortedSource, Source
 from elanus.expr.errors import FilterError
-from elanus.expr.evaluate import effort, element_mask, element_positions, evaluate
+from elanus.expr.evaluate import effort, element_mask, element_positions, evaluate, select_rows
 from elanus.expr.execution.index_lookup import IndexedSource, Lookup
 from elanus.expr.filters import (
     field_values,
@@ -35,4 +35,5 @@ __all__ = [
     "parse_filter",
     "parse_filter_offloaded",
     "primary_key_values",
+    "select_rows",
 ]

@@ -6,10 +6,13 @@ from typing import Any, Final, Protocol, TypeVar, runtime_checkable
 
 import numpy as np
 
+from elanus.base.lru import LruCache
 from elanus.model.columns import Column, Mask, Rows
 
 SHRED_ENTRIES_MAX: Final = 32
 SHRED_BYTES_MAX: Final = 256 * 1024 * 1024
+SHRED_ROW_BYTES: Final = 64
+"""A large source may cache this much per row, enough for two JSON paths. Its process's budget still applies."""
 
 
 class Source(Protocol):
@@ -38,16 +41,16 @@ Shredded = TypeVar("Shredded", bound=Shreddable)
 
 
 class ShredCache:
-    """A FIFO cache of data derived from one immutable source, such as shredded JSON paths or each row's group.
+    """An LRU cache of data derived from one immutable source, such as shredded JSON paths or each row's group.
 
-    It is bounded in entries and bytes. Every operation is a single dictionary call, so compute threads may share it; at
-    worst an entry is computed twice.
+    It is bounded in entries and bytes. Compute threads may share it; at worst an entry is computed twice.
     """
 
     __slots__ = ("_entries",)
 
-    def __init__(self) -> None:
-        self._entries: dict[tuple[object, ...], Any] = {}
+    def __init__(self, row_count: int = 0) -> None:
+        bytes_max = max(SHRED_BYTES_MAX, SHRED_ROW_BYTES * row_count)
+        self._entries = LruCache[tuple[object, ...], Any](SHRED_ENTRIES_MAX, bytes_max=bytes_max)
 
     def get(self, key: tuple[object, ...], kind: type[Shredded]) -> Shredded | None:
         """Return the entry for `key`, or None."""
@@ -56,17 +59,12 @@ class ShredCache:
 
     def put(self, key: tuple[object, ...], entry: Shreddable) -> None:
         """Cache an entry, unless it alone exceeds the size limit."""
-        if entry.nbytes > SHRED_BYTES_MAX:
-            return
-        self._entries[key] = entry
-        while len(self._entries) > SHRED_ENTRIES_MAX or self.nbytes > SHRED_BYTES_MAX:
-            for oldest in list(self._entries)[:1]:
-                self._entries.pop(oldest, None)
+        self._entries.put(key, entry, int(entry.nbytes))
 
     @property
     def nbytes(self) -> int:
         """Size in memory of all entries."""
-        return sum(int(entry.nbytes) for entry in list(self._entries.values())) if self._entries else 0
+        return self._entries.nbytes
 
 
 @runtime_checkable

@@ -3,22 +3,25 @@
 Trees are in negation normal form, so the TRUE rows of `And` and `Or` follow from those of their children. Indexed
 children run first, then the others from cheapest to most expensive. Once few rows are undecided, the next child is
 evaluated on those rows only.
+
+If indexes narrow a large source down to a few rows, `select_rows` returns them without any mask over all rows.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.chunked_numpy import repeat_in_chunks
+from elanus.base.chunked_numpy import distinct, repeat_in_chunks
 from elanus.base.errors import check
 from elanus.base.runtime.interfaces import Random
 from elanus.base.telemetry.profile import Span, stage
 from elanus.expr.binding.bound_tree import Always, And, Filter, Leaf, MatchElements, Not, Or, Tree, cost, operands
 from elanus.expr.column_source import Scope, Source
-from elanus.expr.execution.index_lookup import Lookup, lookup_of, run_lookup, scan_leaf
+from elanus.expr.execution.index_lookup import INDEXED, Lookup, lookup_of, normalize_for_lookup, run_lookup, scan_leaf
 from elanus.expr.execution.predicates import Truth
 from elanus.expr.execution.struct_elements import ElementSource, satisfies_quantifier
 from elanus.model.columns import Mask, Rows
@@ -26,6 +29,15 @@ from elanus.model.columns import Mask, Rows
 _CHEAP: Final = 2
 _CHEAP_SHARE: Final = 16
 _EXPENSIVE_SHARE: Final = 2
+LISTED_ROWS_MIN: Final = 1 << 16
+"""In a smaller source, a mask costs no more than a list of rows."""
+LISTED_SHARE: Final = 64
+"""A list is used if it has at most one row in this many."""
+_LISTED_COST: Final = 16
+"""Cost of sorting or fetching one listed row, in numeric comparisons."""
+
+DecodeCost = Callable[[int, int], float]
+"""Returns the cost of decoding a field (by id) for a number of rows, in numeric comparisons."""
 
 
 def evaluate(
@@ -50,17 +62,104 @@ def evaluate(
     return _sample(mask, filter, rng) if rng is not None else mask
 
 
-def effort(filter: Filter, source: Source) -> float:
-    """Estimate the cost of `evaluate` over all rows, in numeric comparisons."""
-    return 0.0 if filter.root is None else _effort(filter.root, Scope(source, None))
+def effort(filter: Filter, source: Source, decode_cost: DecodeCost = lambda field_id, row_count: 0.0) -> float:
+    """Estimate the cost of `select_rows`, or else of `evaluate` over all rows, in numeric comparisons."""
+    if filter.root is None:
+        return 0.0
+    scope = Scope(source, None)
+    listing = _listing(filter.root, scope) if scope.count >= LISTED_ROWS_MIN else None
+    if listing is None:
+        return _effort(filter.root, scope, decode_cost)
+    count = listing.row_estimate
+    tests = (_LISTED_COST * cost(one) * count + _decoding(one, count, decode_cost) for one in listing.tested)
+    return _LISTED_COST * count + sum(tests)
 
 
-def _effort(tree: Tree, scope: Scope) -> float:
+def _effort(tree: Tree, scope: Scope, decode_cost: DecodeCost) -> float:
     match tree:
         case And(children) | Or(children):
-            return sum(_effort(child, scope) for child in children)
+            return sum(_effort(child, scope, decode_cost) for child in children)
     lookup = lookup_of(tree, scope)
-    return cost(tree) * scope.count if lookup is None else lookup.cost
+    return cost(tree) * scope.count + _decoding(tree, scope.count, decode_cost) if lookup is None else lookup.cost
+
+
+def _decoding(tree: Tree, row_count: int, decode_cost: DecodeCost) -> float:
+    return sum(decode_cost(operand.field_id, row_count) for operand in operands(tree))
+
+
+def select_rows(filter: Filter, source: Source) -> Rows | None:
+    """Return the ascending rows where `filter` is TRUE if indexes show that they are few, and otherwise None."""
+    if filter.root is None or filter.sample is not None or source.row_count < LISTED_ROWS_MIN:
+        return None
+    listing = _listing(filter.root, Scope(source, None))
+    return None if listing is None else listing.run()
+
+
+class _Listing(NamedTuple):
+    """A plan to list the TRUE rows of a tree. Indexes name about `row_estimate`, on which `tested` are evaluated."""
+
+    row_estimate: int
+    run: Callable[[], Rows]
+    tested: tuple[Tree, ...] = ()
+
+
+def _listing(tree: Tree, scope: Scope) -> _Listing | None:
+    """Return a plan that starts from few rows of the whole source, or None if there is none."""
+    match tree:
+        case And(children):
+            listing = _list_all(children, scope)
+        case Or(children):
+            listing = _list_any(children, scope)
+        case Always() | Not():
+            return None
+        case _:
+            listing = _list_leaf(tree, scope)
+    return listing if listing is not None and listing.row_estimate * LISTED_SHARE <= scope.count else None
+
+
+def _list_leaf(leaf: Leaf, scope: Scope) -> _Listing | None:
+    lookup = lookup_of(leaf, scope)
+    if lookup is None or lookup.rows is None or not lookup.is_exact or normalize_for_lookup(leaf).negated:
+        return None
+    list_rows = lookup.rows
+
+    def run() -> Rows:
+        with stage("predicate") as span:
+            INDEXED.inc()
+            rows = list_rows()
+            if span is not None:
+                _note_predicate(span, leaf, lookup, scope.count, len(rows))
+        return rows
+
+    return _Listing(lookup.row_estimate, run)
+
+
+def _list_all(children: tuple[Tree, ...], scope: Scope) -> _Listing | None:
+    """List the most selective child, and evaluate the others on its rows."""
+    found = {position: one for position, child in enumerate(children) if (one := _listing(child, scope)) is not None}
+    if not found:
+        return None
+    first = min(found, key=lambda position: found[position].row_estimate)
+    others = children[:first] + children[first + 1 :]
+
+    def run() -> Rows:
+        rows = found[first].run()
+        return rows[_all(others, scope.narrow(rows))] if len(rows) and others else rows
+
+    return _Listing(found[first].row_estimate, run, found[first].tested + others)
+
+
+def _list_any(children: tuple[Tree, ...], scope: Scope) -> _Listing | None:
+    found = []
+    for child in children:
+        if (listing := _listing(child, scope)) is None:
+            return None
+        found.append(listing)
+    return _Listing(
+        sum(one.row_estimate for one in found),
+        lambda: distinct(np.concatenate([one.run() for one in found])),
+        tuple(tree for one in found for tree in one.tested),
+    )
 
 
 def _true_rows(tree: Tree, scope: Scope) -> Mask:
@@ -79,16 +178,16 @@ def _predicate(tree: Leaf | Not, lookup: Lookup | None, scope: Scope) -> Mask:
     with stage("predicate") as span:
         mask = _scan(tree, scope) if lookup is None else run_lookup(tree, lookup, scope)
         if span is not None:
-            _note_predicate(span, tree, lookup, mask)
+            _note_predicate(span, tree, lookup, len(mask), int(mask.sum()))
     return mask
 
 
-def _note_predicate(span: Span, tree: Leaf | Not, lookup: Lookup | None, mask: Mask) -> None:
+def _note_predicate(span: Span, tree: Leaf | Not, lookup: Lookup | None, row_count: int, passed: int) -> None:
     """Describe a predicate in the profile, without its constants."""
     leaf = tree.leaf if isinstance(tree, Not) else tree
     operand = operands(leaf)[0]
     span.note(field=operand.name, **({"path": list(operand.path)} if operand.path else {}), test=type(leaf).__name__)
-    span.note(method="scan" if lookup is None else lookup.index_type, rows=len(mask), passed=int(mask.sum()))
+    span.note(method="scan" if lookup is None else lookup.index_type, rows=row_count, passed=passed)
 
 
 def _scan(tree: Leaf | Not, scope: Scope) -> Mask:

@@ -126,6 +126,7 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     - `regions`: bounding spheres of a vector clustering key, for pruning searches.
     - `deleted_count`: the rows that are marked in `deleted_at`; 0 if not recorded. `deleted_until`: the newest mark.
     - `large_field_ids`: the scalar fields whose space is worth a rewrite if they are dropped.
+    - `field_bytes`: the decoded size of each scalar field whose values vary in size; empty if not recorded.
     """
 
     segment_id: int
@@ -149,6 +150,7 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     deleted_until: int = 0
     large_field_ids: tuple[int, ...] = ()
     deletion_vectors: tuple[DeletionVector, ...] = ()
+    field_bytes: dict[int, int] = {}
 
     @property
     def deleted_total(self) -> int:

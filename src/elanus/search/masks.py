@@ -10,6 +10,7 @@ A selective filter's mask is a list of rows, whose visibility is tested row by r
 
 from __future__ import annotations
 
+import weakref
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -18,11 +19,13 @@ import numpy as np
 from elanus.base.chunked_numpy import distinct
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Random
-from elanus.expr import Filter, Source, element_mask, evaluate
+from elanus.expr import Filter, Source, effort, element_mask, evaluate, select_rows
 from elanus.expr.binding.bound_tree import And
+from elanus.expr.evaluate import LISTED_ROWS_MIN, LISTED_SHARE
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema
+from elanus.search.pruning import RangeStatistics
 from elanus.search.ttl import LiveRowCache
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader, Visibility
@@ -36,6 +39,9 @@ CACHE_ENTRIES_MAX: Final = 4096
 PLANS_PER_MASK_MAX: Final = 8
 COMPARISON_US: Final = 0.001
 """Cost per row of one numeric comparison."""
+CANDIDATE_SHARE: Final = 16
+"""A filter is evaluated on single blocks if their statistics leave at most one in this many."""
+_BLOCK_STATISTICS_BYTES: Final = 64
 
 
 @dataclass(slots=True)
@@ -231,8 +237,39 @@ def _key(segment: SealedSegment, filter_: Filter) -> tuple[object, ...]:
 
 
 def filter_mask(segment: SealedSegment, filter_: Filter) -> RowMask:
-    """Return the rows that match the filter, whether visible or not."""
-    return RowMask.of(evaluate(filter_, segment))
+    """Return the rows that match the filter, whether visible or not. If they are few, the mask is a list."""
+    row_count = segment.row_count
+    rows = select_rows(filter_, segment)
+    if rows is None and (rows := _rows_of_candidate_blocks(segment, filter_)) is not None and len(rows):
+        rows = rows[evaluate(filter_, segment, rows)]
+    if rows is not None:
+        return RowMask.of_rows(rows, row_count)
+    mask = RowMask.of(evaluate(filter_, segment))
+    is_selective = row_count >= LISTED_ROWS_MIN and mask.count * LISTED_SHARE <= row_count
+    return RowMask.of_rows(mask.rows, row_count) if is_selective else mask
+
+
+class _BlockStatistics(RangeStatistics):
+    """The statistics of a segment's blocks, as an entry of its `shreds`."""
+
+    def __init__(self, segment: SealedSegment) -> None:
+        owner = weakref.proxy(segment)  # A cycle would keep a released segment's files mapped.
+        super().__init__(len(segment.block_bounds) - 1, lambda field_id: owner.block_ranges(field_id))
+        self.nbytes = _BLOCK_STATISTICS_BYTES * len(segment.block_bounds)
+
+
+def _rows_of_candidate_blocks(segment: SealedSegment, filter_: Filter) -> Rows | None:
+    """Return the rows of the blocks whose min/max statistics allow a match, or None if a plain scan is cheaper."""
+    bounds = segment.block_bounds
+    if filter_.root is None or len(bounds) <= CANDIDATE_SHARE:
+        return None
+    statistics = segment.shreds.get(("blocks",), _BlockStatistics)
+    if statistics is None:
+        segment.shreds.put(("blocks",), statistics := _BlockStatistics(segment))
+    blocks = np.flatnonzero(statistics.may_be_true(filter_.root))
+    if len(blocks) * CANDIDATE_SHARE > len(bounds):
+        return None
+    return np.concatenate([bounds[:0], *(np.arange(bounds[one], bounds[one + 1]) for one in blocks)])
 
 
 class UncachedMask(NamedTuple):
@@ -245,6 +282,16 @@ class UncachedMask(NamedTuple):
     key: str
     source: Source
     start: int
+
+    def compute(self, filter_: Filter) -> RowMask | Mask:
+        """Evaluate the filter, for `cache_mask`."""
+        source = self.source
+        return filter_mask(source, filter_) if isinstance(source, SealedSegment) else evaluate(filter_, source)
+
+    def cost_us(self, filter_: Filter) -> float:
+        """Estimate the cost of `compute`, including the columns that it has to decode."""
+        decode_us = self.reader.decode_us
+        return COMPARISON_US * effort(filter_, self.source, lambda one, count: decode_us((one,), count) / COMPARISON_US)
 
 
 def uncached_mask(reader: SegmentReader, filter_: Filter, cache: MaskCache) -> UncachedMask | None:
@@ -259,12 +306,16 @@ def uncached_mask(reader: SegmentReader, filter_: Filter, cache: MaskCache) -> U
     return None
 
 
-def cache_mask(unknown: UncachedMask, mask: Mask, cache: MaskCache) -> None:
+def cache_mask(unknown: UncachedMask, mask: RowMask | Mask, cache: MaskCache) -> None:
     """Cache the computed mask."""
     if isinstance(unknown.reader, SealedSegment):
-        cache.put((unknown.reader.entry.segment_id, unknown.key), RowMask.of(mask))
+        cache.put(
+            (unknown.reader.entry.segment_id, unknown.key), mask if isinstance(mask, RowMask) else RowMask.of(mask)
+        )
     else:
-        unknown.reader.segment.masks.extend(unknown.key, unknown.start, mask)
+        unknown.reader.segment.masks.extend(
+            unknown.key, unknown.start, mask.keep if isinstance(mask, RowMask) else mask
+        )
 
 
 def among_elements(reader: SegmentReader, filter_: Filter, mask: RowMask | None, cache: MaskCache) -> RowMask | None:

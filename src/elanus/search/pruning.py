@@ -1,4 +1,4 @@
-"""Segment pruning: uses min/max statistics to skip sealed segments that a filter rules out.
+"""Segment pruning: uses min/max statistics to skip sealed segments that a filter rules out, and likewise their blocks.
 
 A segment is skipped only if no row within its bounds could match. Each leaf of the filter is considered separately: in
 which segments may it be TRUE, and in which FALSE? A leaf that ranges cannot decide may be either in every segment, and
@@ -12,7 +12,7 @@ less or greater.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -44,7 +44,7 @@ from elanus.expr.operators.arrays import compare_values
 from elanus.expr.operators.like import LikePattern, LikeShape
 from elanus.expr.operators.sets import BoolSet, NumberSet, ValueSet
 from elanus.model.columns import NUMPY_DTYPES, Mask
-from elanus.model.segment import RANGE_CHARACTERS_MAX, SegmentEntry
+from elanus.model.segment import RANGE_CHARACTERS_MAX, SegmentEntry, ValueRange
 
 _OPPOSITES: Final = {"==": "!=", "!=": "==", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
 _LOOSE: Final = {"<": "<=", ">": ">="}
@@ -109,8 +109,7 @@ class SegmentRanges:
 
     def __init__(self, entries: Sequence[SegmentEntry]) -> None:
         self._entries = entries
-        self._bounds: dict[int, _Bounds | None] = {}
-        self._everywhere = np.ones(len(entries), np.bool_)
+        self._ranges = RangeStatistics(len(entries), lambda field_id: [one.ranges.get(field_id) for one in entries])
         self._needed: LruCache[str | None, Sequence[SegmentEntry]] = LruCache(CACHED_FILTERS_MAX)
         """Pruning results by filter cache key. Filters without a key are not cached."""
 
@@ -121,18 +120,28 @@ class SegmentRanges:
         known = self._needed.peek(filter_.cache_key)
         if known is not None:
             return known
-        mask = self._may_be_true(filter_.root)
+        mask = self._ranges.may_be_true(filter_.root)
         found = self._entries if mask.all() else [self._entries[position] for position in np.flatnonzero(mask).tolist()]
         if filter_.cache_key is not None:
             self._needed.put(filter_.cache_key, found)
         return found
 
-    def _may_be_true(self, tree: Tree) -> Mask:
+
+class RangeStatistics:
+    """The min/max statistics of `count` segments or blocks, which `ranges_of` returns for a field id when needed."""
+
+    def __init__(self, count: int, ranges_of: Callable[[int], Sequence[ValueRange | None]]) -> None:
+        self._ranges_of = ranges_of
+        self._bounds: dict[int, _Bounds | None] = {}
+        self._everywhere = np.ones(count, np.bool_)
+
+    def may_be_true(self, tree: Tree) -> Mask:
+        """Return those in which the tree may be TRUE for some row."""
         match tree:
             case And(children):
-                return np.asarray(np.logical_and.reduce([self._may_be_true(child) for child in children]))
+                return np.asarray(np.logical_and.reduce([self.may_be_true(child) for child in children]))
             case Or(children):
-                return np.asarray(np.logical_or.reduce([self._may_be_true(child) for child in children]))
+                return np.asarray(np.logical_or.reduce([self.may_be_true(child) for child in children]))
             case Always(value):
                 return self._everywhere & value
             case Not(leaf):
@@ -168,12 +177,11 @@ class SegmentRanges:
         if operand.kind is not OperandKind.FIELD:
             return None
         if operand.field_id not in self._bounds:
-            self._bounds[operand.field_id] = _bounds(self._entries, operand)
+            self._bounds[operand.field_id] = _bounds(self._ranges_of(operand.field_id), operand)
         return self._bounds[operand.field_id]
 
 
-def _bounds(entries: Sequence[SegmentEntry], operand: Operand) -> _Bounds | None:
-    ranges = [entry.ranges.get(operand.field_id) for entry in entries]
+def _bounds(ranges: Sequence[ValueRange | None], operand: Operand) -> _Bounds | None:
     if all(one is None for one in ranges):
         return None
     filler = "" if operand.data_type.is_string else 0

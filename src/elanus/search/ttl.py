@@ -15,14 +15,13 @@ from elanus.model.columns import Column, Mask
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.ttl import Expiry, unexpired_mask
 from elanus.segment.deletes import Timestamps
+from elanus.segment.formats.files import TIMESTAMP_ID
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 _NEVER: Final = np.iinfo(np.int64).max
 CACHE_BYTES_MAX: Final = 64 * 1024 * 1024
 CACHE_ENTRIES_MAX: Final = 65536
-_TIMESTAMP_ID: Final = 1
-"""The field id of the rows' timestamps."""
 
 
 class LiveMask(NamedTuple):
@@ -50,7 +49,7 @@ class LiveRowCache:
         """Return the masks of both kinds of TTL that hide a row, each under a key that changes when the mask does."""
         times = {}
         if visibility.expire_before > segment.entry.timestamp_min:
-            times[_TIMESTAMP_ID] = visibility.expire_before
+            times[TIMESTAMP_ID] = visibility.expire_before
         if visibility.expiry is not None:
             times[visibility.expiry.field_id] = visibility.expiry.now_us
         found = {field_id: self._cached(segment, field_id, time) for field_id, time in times.items()}
@@ -60,7 +59,7 @@ class LiveRowCache:
         key = (segment.entry.segment_id, field_id)
         known = self.masks.get(key)
         if known is None or not known.since <= time < known.until:
-            if field_id == _TIMESTAMP_ID:
+            if field_id == TIMESTAMP_ID:
                 known = _written_from(segment.timestamps, time)
             else:
                 known = _unexpired(segment.column(field_id), time)

@@ -325,6 +325,12 @@ class GrowingReader:
     def timestamps(self) -> Timestamps:
         return self._segment.timestamps(self._row_count)
 
+    def timestamps_at(self, rows: Rows) -> Timestamps:
+        return self.timestamps[rows]
+
+    def decode_us(self, field_ids: Sequence[int], row_count: int) -> float:
+        return 0.0
+
     @property
     def may_repeat_keys(self) -> bool:
         return True

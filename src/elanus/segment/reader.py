@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -60,6 +60,10 @@ class SegmentReader(Protocol):
         """Record timestamps by row, uint64."""
         ...
 
+    def timestamps_at(self, rows: Rows) -> Timestamps:
+        """Return the record timestamps of these rows, without reading all others."""
+        ...
+
     @property
     def may_repeat_keys(self) -> bool:
         """Whether two visible rows might share a key."""
@@ -71,6 +75,10 @@ class SegmentReader(Protocol):
 
     def value_bytes(self, field_id: int) -> float:
         """Return the approximate size in memory of one value of the field."""
+        ...
+
+    def decode_us(self, field_ids: Sequence[int], row_count: int) -> float:
+        """Estimate the cost of the decoding that reading these fields of this many rows would cause now."""
         ...
 
     def vectors(self, field_id: int) -> Vectors | ScoredVectors:

@@ -22,9 +22,9 @@ from elanus.index.contract import VectorIndex
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.vectors import Vectors
 from elanus.model.channel import ORIGIN, Position
-from elanus.model.columns import Column, Mask, Rows, Values
+from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema, FieldSchema
-from elanus.model.segment import IndexFile, SegmentEntry
+from elanus.model.segment import IndexFile, SegmentEntry, ValueRange
 from elanus.segment.cache.lazy_vectors import LazyVectorColumn, LazyVectors
 from elanus.segment.cache.remote_rows import RemoteRows
 from elanus.segment.deleted_rows import DeletedRows, DeleteTracker
@@ -74,7 +74,7 @@ class SealedSegment:
         self.indexes: Mapping[int, FileHandle[VectorIndex]] = {}
         self.interim = InterimHeads()
         self.scalar_indexes: tuple[BuiltScalar, ...] = ()
-        self.shreds = ShredCache()
+        self.shreds = ShredCache(entry.row_count)
         self.sorted_field_id = schema.primary.field_id
         self.index_ids: tuple[int, ...] = ()
         self.plans: dict[object, Any] | None = None
@@ -92,6 +92,13 @@ class SealedSegment:
         self._stored: dict[int, bool] = {}
         self._dropped: dict[int, FieldSchema] = {}
         """Dropped fields, retained for reads in flight."""
+        self.block_bounds = opened.block_bounds
+        dtypes = {one.field_id: NUMPY_DTYPES.get(one.data_type) for one in schema.fields}
+        fixed = {one: np.dtype(dtype).itemsize * entry.row_count for one, dtype in dtypes.items() if dtype is not None}
+        self._sizes = fixed | entry.field_bytes
+        """The decoded size of the scalar file's columns, where it is known."""
+        self._decoded_ids: set[int] = set()
+        """Fields that are known to need no decoding."""
         self._value_bytes: dict[int, float] = {}
         self._deletes = DeleteTracker(entry.row_count)
         self._deletes.add(RowDeletes.of_marks(opened.deleted_at()))
@@ -108,6 +115,9 @@ class SealedSegment:
     @property
     def timestamps(self) -> Timestamps:
         return self._scalars.get().timestamps()
+
+    def timestamps_at(self, rows: Rows) -> Timestamps:
+        return self._scalars.get().timestamps_at(rows)
 
     @property
     def deleted(self) -> DeletedRows:
@@ -149,7 +159,7 @@ class SealedSegment:
 
     def forget_decoded(self) -> None:
         """Drop the decoded columns and JSON paths, except for the keys."""
-        self.shreds = ShredCache()
+        self.shreds, self._decoded_ids = ShredCache(self.row_count), set()
         if self._scalars.value is not None:
             self._scalars.value.forget()
 
@@ -159,8 +169,12 @@ class SealedSegment:
             return cached
         file = self._vectors.get(field_id)
         if file is None and self._is_stored(field_id):
-            stored, texts = self._scalars.get().column(field_id), self._texts.get(field_id)
-            return stored if texts is None else TextLocatorColumn(texts, stored)
+            scalars, texts = self._scalars.get(), self._texts.get(field_id)
+            if texts is not None:
+                return TextLocatorColumn(texts, scalars.column(field_id))
+            if len(self.block_bounds) <= 2:
+                return scalars.column(field_id)
+            return scalars.lazy_column(field_id, self._sizes.get(field_id) or self._column_bytes(field_id))
         field = self._field(field_id)
         if file is None:
             column = backfill_column(self.schema, field, self.row_count, self.column)
@@ -176,7 +190,37 @@ class SealedSegment:
         """Return the mean value size, cached because every search needs it and Arrow's `nbytes` is slow."""
         known = self._value_bytes.get(field_id)
         if known is None:
-            known = self._value_bytes[field_id] = self.column(field_id).nbytes / max(self.row_count, 1)
+            size_bytes = self._column_bytes(field_id) if self._is_encoded(field_id) else self.column(field_id).nbytes
+            known = self._value_bytes[field_id] = size_bytes / max(self.row_count, 1)
+        return known
+
+    def decode_us(self, field_ids: Sequence[int], row_count: int) -> float:
+        if self._decoded_ids.issuperset(field_ids) or (scalars := self._scalars.value) is None:
+            return 0.0
+        total_us = 0.0
+        for field_id in field_ids:
+            if not self._is_encoded(field_id) or scalars.is_decoded(field_id):
+                self._decoded_ids.add(field_id)
+            else:  # Measuring a column whose size an earlier release did not record would decode it.
+                total_us += scalars.decode_us(field_id, self._sizes.get(field_id, self.entry.scalar_bytes), row_count)
+        return total_us
+
+    def block_ranges(self, field_id: int) -> Sequence[ValueRange | None]:
+        """Return a field's min/max statistics in each block; None where they are unknown."""
+        if field_id not in self.entry.ranges or field_id in self._texts:  # It may have NaN, or is not stored.
+            return [None] * (len(self.block_bounds) - 1)
+        return self._scalars.get().block_ranges(field_id)
+
+    def _is_encoded(self, field_id: int) -> bool:
+        """Return whether the field's values must be decoded from the scalar file."""
+        is_elsewhere = field_id in self._cached or field_id in self._vectors or field_id in self._texts
+        return not is_elsewhere and self._is_stored(field_id)
+
+    def _column_bytes(self, field_id: int) -> int:
+        """Return the decoded size of a column of the scalar file."""
+        known = self._sizes.get(field_id)
+        if known is None:
+            known = self._sizes[field_id] = self._scalars.get().estimate_bytes(field_id)
         return known
 
     def _field(self, field_id: int) -> FieldSchema:
@@ -233,7 +277,7 @@ class SealedSegment:
         """Apply a batch of deletes that directly follows `deletes_through`."""
         found = find_rows(self.keys, deletes.keys.values) if len(deletes) else None
         if found is not None and len(found[1]):
-            self.delete_rows(rows_hit(deletes, found, self.entry, lambda rows: self.timestamps[rows]))
+            self.delete_rows(rows_hit(deletes, found, self.entry, self.timestamps_at))
         self.deletes_through = max(self.deletes_through, through)
 
     def delete_rows(self, deletes: RowDeletes) -> None:
@@ -251,7 +295,7 @@ class SealedSegment:
         live, entry = self._deletes.state.live_at(visibility.timestamp, rows), self.entry
         if entry.timestamp_max <= visibility.timestamp and visibility.expire_before <= entry.timestamp_min:
             return live  # avoids reading the timestamps
-        timestamps = self.timestamps if rows is None else self.timestamps[rows]
+        timestamps = self.timestamps if rows is None else self.timestamps_at(rows)
         mask = visible_rows(timestamps, None, visibility, entry.timestamp_max)
         return mask if live is None else live if mask is None else mask & live
 

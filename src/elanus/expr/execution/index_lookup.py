@@ -17,7 +17,7 @@ from elanus.base.telemetry.metrics import METRICS
 from elanus.expr.binding.bound_tree import Compare, IsNull, Leaf, MatchElements, Not, OperandKind, RowLeaf, Tree, cost
 from elanus.expr.column_source import Scope, Source
 from elanus.expr.execution.predicates import Truth, truth
-from elanus.model.columns import Mask
+from elanus.model.columns import Mask, Rows
 
 _LEAVES: Final = METRICS.counter(
     "elanus_filter_leaves_total", "Filter predicates evaluated on a segment, by method (index or scan).", ("by",)
@@ -32,7 +32,8 @@ class Lookup:
 
     `cost` is in numeric comparisons, like `bound_tree.cost`, and `row_estimate` is the approximate number of matches.
     `mask` returns the mask, over all rows, where the leaf is TRUE. Unless `is_exact`, it is a superset whose rows must
-    be rechecked. `known` returns the mask of rows where the leaf is not UNKNOWN, or None for all rows.
+    be rechecked. `known` returns the mask of rows where the leaf is not UNKNOWN, or None for all rows. `rows`, if the
+    index has posting lists, returns the rows of `mask` in ascending order, at a cost that depends only on their number.
     """
 
     index_type: str
@@ -41,6 +42,7 @@ class Lookup:
     mask: Callable[[], Mask]
     known: Callable[[], Mask | None]
     is_exact: bool = True
+    rows: Callable[[], Rows] | None = None
 
 
 @runtime_checkable

@@ -10,10 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, TypeGuard
 
 import numpy as np
 
+from elanus.base.chunked_numpy import distinct
 from elanus.expr.binding.bound_tree import Between, Compare, Contains, InSet, Like
 from elanus.expr.binding.constant_folding import is_number
 from elanus.expr.execution.index_lookup import Lookup
@@ -22,8 +24,8 @@ from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, ValueSet
 from elanus.index.scalars.base import MASK_COST
 from elanus.index.scalars.contract import KeyOrdinals
 from elanus.index.scalars.dictionary import EXACT_MAX, in_relation, members, with_prefix, within
-from elanus.index.scalars.postings import SCATTER_COST, KeyPostings
-from elanus.model.columns import Mask, Values
+from elanus.index.scalars.postings import SCATTER_COST, KeyPostings, Postings
+from elanus.model.columns import Mask, Rows, Values
 from elanus.model.types import DataType
 
 _TEXT_COST: Final = 24.0
@@ -69,6 +71,7 @@ class KeyLookups:
             postings.count(ordinals),
             lambda: postings.mask(ordinals),
             self.known,
+            rows=self._listed(lambda: ordinals),
         )
 
     def _of_many(self, probes: NumberSet | StringSet) -> Lookup:
@@ -76,7 +79,15 @@ class KeyLookups:
         members_max = min(len(probes.values), len(self.keys))
         rows = min(self.row_count, members_max * -(-self.row_count // max(1, len(self.keys))))
         cost = _MEMBER_COST * len(probes.values) + MASK_COST * self.row_count + SCATTER_COST * rows
-        return Lookup(self.index_type, cost, rows, lambda: self.postings.mask(members(self.keys, probes)), self.known)
+        find = partial(members, self.keys, probes)
+        return Lookup(
+            self.index_type, cost, rows, lambda: self.postings.mask(find()), self.known, rows=self._listed(find)
+        )
+
+    def _listed(self, find: Callable[[], KeyOrdinals]) -> Callable[[], Rows] | None:
+        """Return a function that lists the rows of the keys that `find` returns, or None for bitmaps."""
+        postings = self.postings
+        return (lambda: distinct(postings.rows(find())).astype(np.int64)) if isinstance(postings, Postings) else None
 
     def _ordinals(self, leaf: Compare | Between | InSet) -> KeyOrdinals | None:
         """Return the keys for which the predicate is TRUE, or None if the keys cannot decide it."""

@@ -76,5 +76,5 @@ def _unmarked_rows_hit(data: memoryview, entry: SegmentEntry, primary_id: int, d
     """Return the rows that the deletes hide, except those that the scalar file already marks."""
     scalars = ScalarFile(data, entry.scalars.key)
     found = find_rows(scalars.column(primary_id).values, deletes.keys.values)
-    hit = rows_hit(deletes, found, entry, lambda rows: scalars.timestamps()[rows])
+    hit = rows_hit(deletes, found, entry, scalars.timestamps_at)
     return hit.without([RowDeletes.of_marks(scalars.deleted_at())]) if len(hit.rows) else hit

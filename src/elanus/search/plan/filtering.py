@@ -67,8 +67,8 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
         filter_, cache = self.filter, self.masking.cache
         with stage("filter") as span:
             if filter_.root is not None and (uncached := uncached_mask(reader, filter_, cache)) is not None:
-                cost_us = SEGMENT_US + COMPARISON_US * effort(filter_, uncached.source)
-                cache_mask(uncached, (yield cost_us, partial(evaluate, filter_, uncached.source)), cache)
+                cost_us = SEGMENT_US + uncached.cost_us(filter_)
+                cache_mask(uncached, (yield cost_us, partial(uncached.compute, filter_)), cache)
             mask = row_mask(reader, filter_, self.visibility, self.masking)
             if span is not None:
                 note_mask(span, filter_, reader.row_count, reader.row_count if mask is None else mask.count)
@@ -92,7 +92,7 @@ def row_bytes(reader: SegmentReader, field_ids: Sequence[int]) -> float:
 def without_nulls(reader: SegmentReader, field_id: int, mask: RowMask | None) -> RowMask | None:
     """Return the rows in `mask` (None: all) that have a value in the field."""
     valid = reader.column(field_id).valid
-    return mask if valid is None else RowMask.of(valid if mask is None else mask.keep & valid)
+    return mask if valid is None else RowMask.of(valid) if mask is None else mask.intersect(valid)
 
 
 def take_keys(reader: SegmentReader, rows: Rows) -> Column:

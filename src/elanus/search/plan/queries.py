@@ -134,7 +134,7 @@ def segment_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: 
     if read.aggregation is not None:
         return partial_groups(reader, rows, read.aggregation, timestamp)
     if len(rows) > 1 and reader.may_repeat_keys:
-        rows = rows[newest_rows(key_ranks(take_keys(reader, rows).values), reader.timestamps[rows], -1)]
+        rows = rows[newest_rows(key_ranks(take_keys(reader, rows).values), reader.timestamps_at(rows), -1)]
     if read.order:
         columns = [reader.column(key.field_id).take(rows) for key in read.order]
         rows = rows[ordered_rows(columns, read.order, np.arange(len(rows)), read.limit)]
@@ -148,7 +148,7 @@ def segment_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: 
     return QueryResult(
         row_count=len(rows),
         keys=take_keys(reader, rows),
-        timestamps=reader.timestamps[rows],
+        timestamps=reader.timestamps_at(rows),
         fields=fields,
         read_timestamp=timestamp,
     )
@@ -159,7 +159,9 @@ def result_cost_us(reader: SegmentReader, row_count: int, read: ShardRead) -> fl
     ones."""
     is_sorted = reader.may_repeat_keys or read.order or read.aggregation is not None
     returned = row_count if read.limit < 0 or read.aggregation is not None else min(row_count, read.limit)
-    return HIT_US * row_count * bool(is_sorted) + BYTE_US * returned * row_bytes(reader, _result_fields(read))
+    field_ids = _result_fields(read)
+    fetch_us = BYTE_US * returned * row_bytes(reader, field_ids) + reader.decode_us(field_ids, row_count if is_sorted else returned)
+    return HIT_US * row_count * bool(is_sorted) + fetch_us
 
 
 def _result_fields(read: ShardRead) -> tuple[int, ...]:

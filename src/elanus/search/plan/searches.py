@@ -242,6 +242,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
                 check_response_size(self.read, taken_bytes(reader, field_ids, rows))
             with stage("fetch", fields=len(field_ids)):
                 cost_us = k * len(queries) * (HIT_US + BYTE_US * target.row_bytes)
+                if field_ids:
+                    cost_us += reader.decode_us(field_ids, k * len(queries))
                 fetch = self._rank_hits if target.may_repeat_keys or self._is_rescored else self._fetch_hits
                 hits: Hits = yield cost_us, partial(fetch, reader, target, nearest)
             if not target.may_repeat_keys:

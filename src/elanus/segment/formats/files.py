@@ -1,7 +1,8 @@
 """The file formats of a sealed segment.
 
 Scalar columns, `$timestamp` and (if any row is deleted) `$deleted_at` form one Parquet file. Its columns carry the
-user's field names and Parquet field ids, so DuckDB, Polars and Spark can read it directly. Each vector column is an
+user's field names and Parquet field ids, so DuckDB, Polars and Spark can read it directly. A large file has
+small row groups, its *blocks*, so that a few rows can be read without the others. Each vector column is an
 Arrow IPC file with one record batch, so the object, the cached file and the mapped array are the same bytes.
 Out-of-line TEXT values (`text_files`) are Arrow IPC files too, compressed in chunks. Every file has
 a format version in its metadata.
@@ -11,19 +12,24 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from elanus.base.errors import CorruptedError
-from elanus.model.columns import Batch, Column, from_arrow, to_arrow
+from elanus.base.limits import KIB, MIB
+from elanus.model.columns import Batch, Column, Rows, from_arrow, to_arrow
 from elanus.model.schema import CollectionSchema
+from elanus.model.segment import RANGE_CHARACTERS_MAX, ValueRange
 from elanus.segment.cache.small_file_cache import SMALL_BYTES, cache_small_files
 from elanus.segment.deletes import Timestamps
+from elanus.segment.formats.block_column import DECODED_BYTE_US, BlockColumn, decode_us
 from elanus.segment.formats.text_files import CompressedTexts, chunk_bounds
 from elanus.segment.stacked_vectors import StackedVectors
 
@@ -36,6 +42,14 @@ VERSION_KEY: Final = b"elanus.format"
 _FIELD_ID_KEY: Final = b"PARQUET:field_id"
 _BOUNDS_KEY: Final = b"elanus.pieces"
 _DELETED_AT_ID: Final = 2
+TIMESTAMP_ID: Final = 1
+WHOLE_BYTES_MAX: Final = 4 * MIB
+"""A column up to this size is decoded as a whole, and a file with no larger one has a single block."""
+BLOCK_BYTES: Final = 256 * KIB
+"""The decoded size of a block of a file's largest column."""
+BLOCK_ROWS_MAX: Final = 16384
+CHUNKS_MAX: Final = 32768
+"""Limits blocks times columns, and with that the footer, which is parsed when the file is opened."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +78,7 @@ def encode_segment(data: SegmentData, schema: CollectionSchema) -> SegmentFiles:
             vectors[field.field_id] = _encode_vectors(column)
         else:
             scalars[field.name] = (field.field_id, to_arrow(column))
-    scalars[TIMESTAMP_COLUMN] = (1, pa.array(data.timestamps))
+    scalars[TIMESTAMP_COLUMN] = (TIMESTAMP_ID, pa.array(data.timestamps))
     if data.deleted_at is not None:
         scalars[DELETED_AT_COLUMN] = (_DELETED_AT_ID, pa.array(data.deleted_at))
     return SegmentFiles(_encode_scalars(scalars), vectors)
@@ -100,8 +114,31 @@ def _scalar_field(name: str, kind: pa.DataType, field_id: int) -> pa.Field:
 
 def _write_parquet(table: pa.Table) -> pa.Buffer:
     sink = pa.BufferOutputStream()
-    pq.write_table(table, sink, compression="zstd", compression_level=1, write_statistics=True)
+    options = _block_options(table)
+    if options:  # A reader can then tell that a column has no nulls without decoding it.
+        fields = [field.with_nullable(table.column(field.name).null_count > 0) for field in table.schema]
+        table = pa.Table.from_arrays(table.columns, schema=pa.schema(fields, table.schema.metadata))
+    pq.write_table(table, sink, compression="zstd", compression_level=1, **options)
     return sink.getvalue()
+
+
+def _block_options(table: pa.Table) -> dict[str, Any]:
+    """Return the writer's options that divide a large table into blocks."""
+    sizes, row_count = {name: table.column(name).nbytes for name in table.column_names}, table.num_rows
+    if max(sizes.values()) <= WHOLE_BYTES_MAX:
+        return {}
+    block_rows = min(BLOCK_ROWS_MAX, row_count * BLOCK_BYTES // max(sizes.values()))
+    block_rows = max(block_rows, row_count * len(sizes) // CHUNKS_MAX + 1)
+    flat = [field.name for field in table.schema if not pa.types.is_nested(field.type)]
+    # Each block has its own dictionary, which only wastes space unless its values repeat.
+    repeating = [name for name in flat if 2 * pc.count_distinct(table.column(name)[:block_rows]).as_py() <= block_rows]
+    numbers = [name for name in flat if name not in repeating and pa.types.is_integer(table.schema.field(name).type)]
+    return {
+        "row_group_size": block_rows,
+        "use_dictionary": repeating,
+        "column_encoding": dict.fromkeys(numbers, "DELTA_BINARY_PACKED"),
+        "write_statistics": [name for name in flat if sizes[name] <= 2 * RANGE_CHARACTERS_MAX * row_count],
+    }
 
 
 class _Parts:
@@ -215,7 +252,8 @@ class _Scalars:
 @cache_small_files
 def _scalars_of(data: memoryview | bytes) -> _Scalars:
     """Open a scalar file. A small file is decoded in full, so that the shared result is never modified."""
-    file = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data)))
+    # Without buffering, the reader has no state, so threads may share it.
+    file = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data)), pre_buffer=False)
     arrow_schema = file.schema_arrow
     if _version_of(arrow_schema.metadata) != FORMAT_VERSION:
         return _Scalars(file, arrow_schema.metadata, {}, {})
@@ -226,8 +264,29 @@ def _scalars_of(data: memoryview | bytes) -> _Scalars:
     return scalars
 
 
+def _decode(file: pq.ParquetFile, file_name: str, name: str, block: int | None) -> Column:
+    """Decode one block of a column, or all for None. Raises CorruptedError."""
+    try:
+        if block is None:
+            return from_arrow(file.read(columns=[name], use_threads=False).column(name))
+        return from_arrow(file.read_row_group(block, columns=[name], use_threads=False).column(name))
+    except (pa.ArrowInvalid, OSError) as error:
+        raise CorruptedError(f"{file_name}: {error}") from error
+
+
+def _range_of(chunk: pq.ColumnChunkMetaData) -> ValueRange | None:
+    """Return the statistics of one block of a column, or None if it has none."""
+    found = chunk.statistics
+    if found is None or not found.has_null_count:
+        return None
+    if not found.has_min_max:
+        return ValueRange(None, None, True) if found.null_count == chunk.num_values else None
+    lowest, highest = (one[:RANGE_CHARACTERS_MAX] if isinstance(one, str) else one for one in (found.min, found.max))
+    return ValueRange(lowest, highest, found.null_count > 0)
+
+
 class ScalarFile:
-    """The columns of a scalar Parquet file, each decoded on first use and cached until `forget`."""
+    """The columns of a scalar Parquet file, decoded on first use, whole or by block, and cached until `forget`."""
 
     def __init__(self, data: memoryview | bytes, name: str) -> None:
         try:
@@ -236,9 +295,20 @@ class ScalarFile:
             raise CorruptedError(f"{name}: not a scalar file: {error}") from error
         self._name = name
         self._is_small = len(data) <= SMALL_BYTES
-        self.decoded_bytes = 0
-        """Size of the lazily decoded columns."""
+        self._whole_bytes = 0
+        self._by_block: dict[int, BlockColumn] = {}
         check_version(self._scalars.metadata, name)
+        metadata = self._scalars.file.metadata
+        self.block_bounds: Rows = np.cumsum(
+            [0, *(metadata.row_group(one).num_rows for one in range(metadata.num_row_groups))]
+        )
+        """Block i has the rows `block_bounds[i]:block_bounds[i + 1]`."""
+
+    @property
+    def decoded_bytes(self) -> int:
+        """Size of the lazily decoded columns and blocks."""
+        by_block = list(self._by_block.values())
+        return self._whole_bytes + (sum(column.cache.nbytes for column in by_block) if by_block else 0)
 
     @property
     def row_count(self) -> int:
@@ -251,23 +321,69 @@ class ScalarFile:
     def column(self, field_id: int) -> Column:
         """Return the column with this field id; 1 is `$timestamp` and 2 is `$deleted_at`."""
         column = self._scalars.columns.get(field_id)
-        if column is None:
-            try:
-                column = self._scalars.read([field_id])
-            except (pa.ArrowInvalid, OSError) as error:
-                raise CorruptedError(f"{self._name}: {error}") from error
-            self.decoded_bytes += column.nbytes
+        if column is not None:
+            return column
+        if (by_block := self._by_block.get(field_id)) is not None:
+            return by_block.whole()
+        column = self._scalars.columns[field_id] = _decode(
+            self._scalars.file, self._name, self._scalars.names[field_id], None
+        )
+        self._whole_bytes += column.nbytes
         return column
 
+    def lazy_column(self, field_id: int, size_bytes: int) -> Column:
+        """Return the column of about `size_bytes`. If it is large, it decodes only the blocks that are read."""
+        if (whole := self._scalars.columns.get(field_id)) is not None:
+            return whole
+        if size_bytes <= WHOLE_BYTES_MAX or len(self.block_bounds) <= 2:
+            return self.column(field_id)
+        column = self._by_block.get(field_id)
+        if column is None:
+            file, name = self._scalars.file, self._scalars.names[field_id]
+            decode, may_have_nulls = partial(_decode, file, self._name, name), file.schema_arrow.field(name).nullable
+            column = self._by_block[field_id] = BlockColumn(self.block_bounds, size_bytes, may_have_nulls, decode)
+        return column if column.cache.whole is None else column.cache.whole
+
+    def is_decoded(self, field_id: int) -> bool:
+        """Return whether the whole column is cached."""
+        column = self._by_block.get(field_id)
+        return field_id in self._scalars.columns or (column is not None and column.cache.whole is not None)
+
+    def decode_us(self, field_id: int, size_bytes: int, row_count: int) -> float:
+        """Estimate the cost of decoding that taking this many rows of a column that is not decoded would cause."""
+        if size_bytes <= WHOLE_BYTES_MAX or len(self.block_bounds) <= 2:
+            return DECODED_BYTE_US * size_bytes
+        column = self._by_block.get(field_id)
+        return decode_us(self.block_bounds, size_bytes, row_count) if column is None else column.decode_us(row_count)
+
+    def block_ranges(self, field_id: int) -> list[ValueRange | None]:
+        """Return the min/max statistics of each block of a flat column. They ignore NaN."""
+        metadata, name = self._scalars.file.metadata, self._scalars.names[field_id]
+        position = next(one for one in range(metadata.num_columns) if metadata.schema.column(one).path == name)
+        return [_range_of(metadata.row_group(one).column(position)) for one in range(metadata.num_row_groups)]
+
+    def estimate_bytes(self, field_id: int) -> int:
+        """Estimate a column's decoded size from its first block."""
+        if field_id in self._scalars.columns or len(self.block_bounds) <= 2:
+            return self.column(field_id).nbytes
+        first = _decode(self._scalars.file, self._name, self._scalars.names[field_id], 0)
+        return first.nbytes * self.row_count // len(first)
+
     def forget(self) -> None:
-        """Drop the decoded columns. Readers that hold a reference are unaffected."""
+        """Drop the decoded columns and blocks. Readers that hold a reference are unaffected."""
         if not self._is_small:
             self._scalars.columns.clear()
-            self.decoded_bytes = 0
+            self._whole_bytes, self._by_block = 0, {}
+
+    def timestamps_at(self, rows: Rows) -> Timestamps:
+        """Return the timestamps of these rows."""
+        if (whole := self._scalars.columns.get(TIMESTAMP_ID)) is not None:
+            return np.asarray(whole.values[rows])
+        return np.asarray(self.lazy_column(TIMESTAMP_ID, 8 * self.row_count).take(rows).values)
 
     def timestamps(self) -> Timestamps:
         """Return the `$timestamp` column."""
-        return np.asarray(self.column(1).values, np.uint64)
+        return np.asarray(self.column(TIMESTAMP_ID).values, np.uint64)
 
     def deleted_at(self) -> Timestamps | None:
         """Return a writable copy of `$deleted_at`, or None if no row is deleted."""

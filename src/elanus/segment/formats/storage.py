@@ -96,6 +96,11 @@ async def write_segment(
         texts=texts,
         deleted_count=len(marks),
         deleted_until=int(marks.max(initial=0)),
+        field_bytes={
+            field_id: column.nbytes
+            for field_id, column in data.batch.columns.items()
+            if field_id not in vectors and not isinstance(column.values, np.ndarray)
+        },
         large_field_ids=tuple(
             field_id
             for field_id, column in data.batch.columns.items()

@@ -371,3 +371,30 @@ def test_import_resumes_after_cluster_process_crash(role: str) -> None:
 
     for seed in range(3):
         play_cluster(scenario, ClusterOptions(data=2, coordinators=2, streaming=2), seed=seed)
+
+
+def test_small_segments_are_merged_before_they_are_indexed(monkeypatch: pytest.MonkeyPatch) -> None:
+    build, indexed = DataNode.build, list[int]()
+
+    async def counted(node: DataNode, task: BuildTask) -> IndexFile:
+        indexed.append(task.entry.row_count)
+        return await build(node, task)
+
+    monkeypatch.setattr(DataNode, "build", counted)
+
+    async def scenario(world: World) -> None:
+        client, names = Client(world), [f"import/{number}.json" for number in range(3)]
+        await client.create(index_type="IVF_FLAT")
+        for number, name in enumerate(names):
+            await _put(world, name, rows(range(1100 * number, 1100 * (number + 1))))
+        job_id = await _begin(world, *names)
+        await client.delete_ids([5, 3000])
+        await client.flush()
+        assert (await _ended(world, job_id)).row_count == 3300
+        await world.sleep(100)
+        assert indexed == [3300]
+        await world.restart()
+        assert await client.count() == 3298
+        await _check_no_leftovers(world)
+
+    _play(scenario)

@@ -9,12 +9,12 @@ from typing import Final, TypeVar
 import numpy as np
 
 from elanus.base.telemetry.profile import stage
-from elanus.expr import Filter, effort, evaluate
+from elanus.expr import Filter
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.schema import CollectionSchema
-from elanus.search.masks import COMPARISON_US, MaskContext, cache_mask, row_mask, uncached_mask
+from elanus.search.masks import MaskContext, cache_mask, row_mask, uncached_mask
 from elanus.search.merging.reduce import merging_us
 from elanus.search.plan.drivers import ReadPlan, Steps
 from elanus.search.profiling import note_mask

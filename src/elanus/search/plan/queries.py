@@ -160,7 +160,9 @@ def result_cost_us(reader: SegmentReader, row_count: int, read: ShardRead) -> fl
     is_sorted = reader.may_repeat_keys or read.order or read.aggregation is not None
     returned = row_count if read.limit < 0 or read.aggregation is not None else min(row_count, read.limit)
     field_ids = _result_fields(read)
-    fetch_us = BYTE_US * returned * row_bytes(reader, field_ids) + reader.decode_us(field_ids, row_count if is_sorted else returned)
+    fetch_us = BYTE_US * returned * row_bytes(reader, field_ids) + reader.decode_us(
+        field_ids, row_count if is_sorted else returned
+    )
     return HIT_US * row_count * bool(is_sorted) + fetch_us
 
 

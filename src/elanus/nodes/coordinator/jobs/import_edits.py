@@ -1,4 +1,4 @@
-"""The manifest edits of a bulk import, for `meta.manifests`. All of them are idempotent.
+"""The manifest edits of a bulk import, for `meta.manifests`. None of them applies twice.
 
 An import is open in each shard's manifest from the start. Its segments accumulate there, invisible to reads but
 referenced so that the collector spares them, until one commit publishes them in all shards. Delete files written since
@@ -70,6 +70,23 @@ def indexed(job_id: int, vchannel: str, segment_id: int, file: IndexFile) -> Sha
         return msgspec.structs.replace(one, segments=tuple(map(with_index, one.segments)))
 
     return ShardEdit(vchannel, _changed(job_id, change))
+
+
+def merged(job_id: int, vchannel: str, inputs: Sequence[SegmentEntry], outputs: Sequence[SegmentEntry]) -> ShardEdit:
+    """Return the edit that replaces imported segments by their merge. It refuses once they are gone."""
+    input_ids = {entry.segment_id for entry in inputs}
+
+    def change(one: OpenImport) -> OpenImport:
+        others = (entry for entry in one.segments if entry.segment_id not in input_ids)
+        return msgspec.structs.replace(one, segments=(*others, *outputs))
+
+    def edit(manifest: Manifest) -> Manifest | EditRefusal:
+        one = manifest.open_import(job_id)
+        if one is not None and not input_ids <= {entry.segment_id for entry in one.segments}:
+            return EditRefusal("the segments have been merged already")
+        return _changed(job_id, change)(manifest)
+
+    return ShardEdit(vchannel, edit)
 
 
 def publish_edits(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:

@@ -7,7 +7,8 @@ so it resumes from there after any crash:
    upserts apply to them and earlier ones do not. Only then does the request return.
 2. Data nodes turn the files into segments, one file group per slot. One commit records a group's segments in all
    manifests; without it the group is redone.
-3. The segments are indexed, unless the request opts out of waiting for indexes.
+3. The segments are indexed, unless the request opts out of waiting for indexes. Small ones are merged first, since
+   compaction would otherwise merge them afterwards and index their rows again.
 4. One commit publishes them in all shards and ends the job. It is reported as completed once reads of a loaded
    collection can see the rows.
 
@@ -17,6 +18,8 @@ An invalid file fails the job, leaving nothing behind. Transient errors are retr
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -42,18 +45,19 @@ from elanus.model.imports import (
     timeout_s_of,
 )
 from elanus.model.index import IndexDefinition
-from elanus.model.segment import OpenImport, SegmentEntry
+from elanus.model.segment import Manifest, OpenImport, SegmentEntry
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs import import_edits
 from elanus.nodes.coordinator.jobs.background_tasks import BackgroundLimits
-from elanus.nodes.coordinator.jobs.compaction_policy import plan_builds
+from elanus.nodes.coordinator.jobs.compaction_policy import CompactionPolicy, plan_builds, plan_compactions
+from elanus.nodes.coordinator.jobs.group_commit import GroupCommitter
 from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
-from elanus.nodes.protocols.contracts import Data
-from elanus.nodes.task_cost import build_s
+from elanus.nodes.protocols.contracts import CompactTask, Data
+from elanus.nodes.task_cost import build_s, merge_s
 
 JOBS_MAX: Final = 1024
 """Maximum number of unfinished jobs."""
@@ -86,6 +90,7 @@ class ImportJobRunner:
         self._catalog = catalog
         self._placement = placement
         self._guard = elected(placement.term)
+        self._commits = GroupCommitter(context, self._guard)
         self._ids = ids
         self._workers = workers
         self._limits = limits
@@ -220,7 +225,8 @@ class ImportJobRunner:
 
     async def _commit(self, edits: list[ShardEdit], also: Transaction | None = None) -> None:
         """Commit the edits atomically. Raises ImportFailedError if the collection or the job is gone."""
-        outcome = await self._manifests.commit(edits, (self._guard,), also)
+        alone = also is not None
+        outcome = await (self._manifests.commit(edits, (self._guard,), also) if alone else self._commits.commit(edits))
         if isinstance(outcome, EditRefusal):
             raise ImportFailedError(outcome.reason)
 
@@ -233,6 +239,8 @@ class ImportJobRunner:
         missing = sorted(set(range(len(job.groups))) - set(next(iter(opens.values())).groups))
         await gather_all([self._import_group(job, group) for group in missing])
         if job.options.get(WAIT_FOR_INDEX) != "false":
+            with suppress(TooLargeError):  # Compaction splits such work.
+                await self._merge_small_segments(job)
             await self._index(job)
         await self._publish(job)
 
@@ -313,6 +321,53 @@ class ImportJobRunner:
             raise
 
     # --- indexes ----------------------------------------------------------------------------------------------------
+    async def _merge_small_segments(self, job: ImportJob) -> None:
+        """Run the merges that compaction would run among the job's segments, if they would discard an index."""
+        policy = CompactionPolicy(self._limits.segment_bytes_max, merge_count_min=2)
+        while self._limits.compacts:
+            collection, merges = self._existing(job), []
+            for vchannel, one in (await self._opens(collection, job.job_id)).items():
+                # No delete applies yet: those after `one.after` stay in the shard's manifest.
+                own = Manifest(vchannel, job.collection_id, 0, "", 0, one.after, segments=one.segments)
+                merges += [
+                    self._merge(job, msgspec.structs.replace(own, segments=inputs))
+                    for inputs in plan_compactions(own, policy)
+                    if len(inputs) > 1 and self._missing_indexes(collection, inputs)
+                ]
+            if not merges:
+                return
+            await gather_all(merges)
+
+    async def _merge(self, job: ImportJob, inputs: Manifest) -> None:
+        """Merge the segments of `inputs` into one. Raises TooLargeError if no data node has the memory."""
+
+        async def begin(node: Data, token: str) -> tuple[SegmentEntry, ...]:
+            return await node.compact(
+                CompactTask(
+                    collection_id=job.collection_id,
+                    manifest=inputs,
+                    inputs=tuple(entry.segment_id for entry in inputs.segments),
+                    output_ids=((await self._ids.allocate(1)).first,),
+                    schema=self._existing(job).schema,
+                    purge_before=0,
+                    expire_before=0,
+                    token=token,
+                )
+            )
+
+        outputs = await self._workers.run(inputs.vchannel, merge_s(inputs.segments), begin)
+        edit = import_edits.merged(job.job_id, inputs.vchannel, inputs.segments, outputs)
+        is_refused = isinstance(await self._manifests.commit((edit,), (self._guard,)), EditRefusal)
+        # The collector may not have seen the inputs in any manifest. It spares what is still referenced.
+        self._workers.abandon_files(
+            inputs.vchannel, [one.scalars for one in (outputs if is_refused else inputs.segments)]
+        )
+
+    def _missing_indexes(
+        self, collection: Collection, entries: Sequence[SegmentEntry]
+    ) -> list[tuple[SegmentEntry, IndexDefinition]]:
+        return plan_builds(entries, collection.built_indexes, collection.schema, self._limits.index_rows_min)
+
     async def _index(self, job: ImportJob) -> None:
         """Build the missing indexes. Builds that fail or lack memory are left to the background scheduler."""
         collection = self._existing(job)
@@ -321,9 +376,7 @@ class ImportJobRunner:
             [
                 self._build(job, vchannel, entry, definition)
                 for vchannel, one in opens.items()
-                for entry, definition in plan_builds(
-                    one.segments, collection.built_indexes, collection.schema, self._limits.index_rows_min
-                )
+                for entry, definition in self._missing_indexes(collection, one.segments)
             ]
         )
 

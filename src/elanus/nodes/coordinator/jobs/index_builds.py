@@ -28,6 +28,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     plan_builds,
     should_delay_build,
 )
+from elanus.nodes.coordinator.jobs.group_commit import GroupCommitter
 from elanus.nodes.task_cost import build_s
 
 BUILD_FAILURES_MAX: Final = 1024
@@ -47,6 +48,7 @@ class IndexBuilds:
         self._runtime = tasks.context.runtime
         self._events = tasks.context.events
         self._limits = tasks.limits
+        self._commits = GroupCommitter(tasks.context, tasks.guard)
         self._failures: LruCache[tuple[int, int], str] = LruCache(BUILD_FAILURES_MAX)
 
     def needs_index(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
@@ -155,7 +157,7 @@ class IndexBuilds:
             self._tasks.slots.abandon_files(vchannel, (file.file,))
             return
         edit = ShardEdit(vchannel, add_index(segment_id, file, definitions))
-        outcome = await self._tasks.commit(edit)
+        outcome = await self._commits.commit((edit,))
         if isinstance(outcome, EditRefusal):
             self._tasks.slots.abandon_files(vchannel, (file.file,))
         self._events.info("index.built", shard=vchannel, segment=segment_id, refused=isinstance(outcome, EditRefusal))

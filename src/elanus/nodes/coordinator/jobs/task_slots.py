@@ -36,10 +36,18 @@ RETRY_S: Final = 0.5
 
 @dataclass(slots=True)
 class _Lane:
-    """The queue of long or of short tasks. `running`: task count by node. `waiting`: priorities, earliest first."""
+    """The queue of long or of short tasks. `running`: task count by node. `waiting`: priorities, earliest first.
+
+    Only the first waiting task can start, so only its event in `wakeups` is set.
+    """
 
     running: dict[int, int] = field(default_factory=dict)
     waiting: list[tuple[float, int]] = field(default_factory=list)
+    wakeups: dict[tuple[float, int], asyncio.Event] = field(default_factory=dict)
+
+    def wake_first(self) -> None:
+        if self.waiting:
+            self.wakeups[self.waiting[0]].set()
 
 
 class TaskSlots:
@@ -54,7 +62,6 @@ class TaskSlots:
         self._peers = peers
         self._lanes = {True: _Lane(), False: _Lane()}
         self._arrivals = 0
-        self._freed = asyncio.Event()
 
     async def run(
         self,
@@ -85,7 +92,7 @@ class TaskSlots:
                 raise
             finally:
                 lane.running[node_id] -= 1
-                self._freed.set()
+                lane.wake_first()
             await self._runtime.clock.sleep(RETRY_S)
         raise UnavailableError("every data node that was given the task has left")
 
@@ -140,7 +147,8 @@ class TaskSlots:
         """Wait for this task's turn and a free slot, and return the least busy node."""
         running = lane.running
         insort(lane.waiting, turn)
-        leave = self._peers.changes.subscribe(self._freed.set)
+        wakeup = lane.wakeups[turn] = asyncio.Event()
+        leave = self._peers.changes.subscribe(wakeup.set)
         try:
             while True:
                 nodes = self._peers.non_draining(self._peers.data)
@@ -150,12 +158,13 @@ class TaskSlots:
                 if lane.waiting[0] == turn and running.get(node_id, 0) < self._slots_of(node_id):
                     running[node_id] = running.get(node_id, 0) + 1
                     return node_id
-                self._freed.clear()
-                await self._freed.wait()
+                wakeup.clear()
+                await wakeup.wait()
         finally:
             leave()
             lane.waiting.remove(turn)
-            self._freed.set()
+            del lane.wakeups[turn]
+            lane.wake_first()
 
     def _slots_of(self, node_id: int) -> int:
         record = self._peers.records.get(node_id)

@@ -66,7 +66,9 @@ def segment(monkeypatch: pytest.MonkeyPatch) -> SealedSegment:
     for module in (masks, import_module("elanus.expr.evaluate")):
         monkeypatch.setattr(module, "LISTED_ROWS_MIN", 0)
     made = sealed_of(DATA, SCHEMA, 1, 1)
-    made.entry = msgspec.structs.replace(made.entry, ranges=value_ranges(DATA.batch, SCHEMA))
+    made.entry = msgspec.structs.replace(
+        made.entry, ranges=value_ranges(DATA.batch, SCHEMA), scalar_bytes=DATA.batch.nbytes
+    )
     made.forget_decoded()
     assert len(made.block_bounds) == ROWS // BLOCK_ROWS + 1
     return made

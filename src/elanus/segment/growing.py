@@ -6,7 +6,7 @@ append-only, so a `GrowingReader` taken at n rows stays valid while more rows ar
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final
 
 import numpy as np

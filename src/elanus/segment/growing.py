@@ -355,7 +355,8 @@ class GrowingReader:
         return self._segment.vectors(field_id, self._row_count)
 
     def index(self, field_id: int) -> VectorIndex | None:
-        return self._segment.interim.index(field_id, self.vectors(field_id))
+        interim = self._segment.interim  # Asking for the vectors would fill in a virtual column.
+        return interim.index(field_id, self.vectors(field_id)) if interim.has(field_id) else None
 
     def find(self, keys: Values) -> tuple[Rows, Rows]:
         probes, rows = self._segment.find(keys)

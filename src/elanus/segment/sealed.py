@@ -257,7 +257,7 @@ class SealedSegment:
         if built is None or (built.value is None and self.can_search_without_index(field_id)):
             if built is not None:
                 built.request()
-            return self.interim.index(field_id, self.vectors(field_id))
+            return self.interim.index(field_id, self.vectors(field_id)) if self.interim.has(field_id) else None
         return built.get()
 
     def can_search_without_index(self, field_id: int) -> bool:

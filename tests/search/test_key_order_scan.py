@@ -7,7 +7,6 @@ import pytest
 
 from elanus.expr import evaluate
 from elanus.search import masks
-from elanus.search.plan import filtering
 from elanus.testing.client import FIELDS, TEXT_ID, Client, row, rows
 from elanus.testing.harness.standalone import World, play
 
@@ -71,7 +70,6 @@ def test_a_batch_examines_few_rows_of_a_segment_with_replaced_rows(
             await client.flush()
             await world.settle()
         monkeypatch.setattr(masks, "evaluate", counting)
-        monkeypatch.setattr(filtering, "evaluate", counting)
         assert await client.ids("value == 0 and id > 1499", limit=10) == list(range(1500, 1510))
 
     play(scenario)

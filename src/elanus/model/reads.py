@@ -197,6 +197,11 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a query by primary keys also returns deleted rows that are still stored."""
 
     @property
+    def wants_first_rows(self) -> bool:
+        """Whether a query returns rows, and only the first `limit` of them."""
+        return self.limit > 0 and not self.count_only and self.aggregation is None and self.terms is None
+
+    @property
     def field_ids(self) -> set[int]:
         """The ids of all referenced fields, except those in filters."""
         ids = set(self.output_field_ids)

@@ -14,6 +14,7 @@ from elanus.model.reads import ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.search.masks import MaskCache, MaskContext
 from elanus.search.plan.drivers import Offloader, ReadPlan
+from elanus.search.plan.first_rows import FirstRowsPlan, fetches_late
 from elanus.search.plan.queries import SegmentQueryPlan, TermCountPlan
 from elanus.search.plan.searches import SegmentSearchPlan
 from elanus.segment.reader import SegmentReader, Visibility
@@ -56,7 +57,8 @@ class SegmentExecutor:
                 vector=read.vector,
                 threads=self._threads,
             )
-        kind = SegmentQueryPlan if read.terms is None else TermCountPlan
+        kind = FirstRowsPlan if fetches_late(readers, read, filter_) else SegmentQueryPlan
+        kind = kind if read.terms is None else TermCountPlan
         return kind(readers, read=read, schema=schema, filter=filter_, visibility=visibility, masking=self.masking)
 
     async def read(

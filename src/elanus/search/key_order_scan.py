@@ -3,7 +3,8 @@
 A query iterator asks for each batch with the filter `... and key > cursor`. That filter is new every time, so masking
 the whole segment would make each batch cost as much as the segment is large. This scan examines the rows after the
 cursor in windows of growing size until it has enough. It gives up when the filter matches so rarely, or is answered by
-an index so cheaply, that masking the whole segment costs less.
+an index so cheaply, that masking the whole segment costs less. A filter without a cursor may come again, so its mask is
+worth caching: the scan only probes the first rows of a large segment for it.
 """
 
 from __future__ import annotations
@@ -16,35 +17,59 @@ import numpy as np
 from elanus.base.runtime.offload import HIT_US
 from elanus.expr import Filter, effort, lowest_key
 from elanus.expr.binding.bound_tree import cost
+from elanus.expr.evaluate import LISTED_ROWS_MIN
 from elanus.model.columns import Rows
 from elanus.model.reads import ShardRead
-from elanus.search.masks import COMPARISON_US, MaskContext, matching_among
+from elanus.search.masks import COMPARISON_US, MaskCache, MaskContext, cached_mask, matching_among
 from elanus.search.merging.reduce import key_ranks
 from elanus.search.plan.drivers import Steps
 from elanus.segment.pk_index import Key, KeyBound, take_values
 from elanus.segment.reader import SegmentReader, Visibility
+from elanus.segment.sealed import SealedSegment
 
 WINDOW_GROWTH: Final = 2
+FIRST_WINDOW_ROWS: Final = 128
+"""A smaller window costs as much as this one."""
+PROBED_ROWS_PER_MATCH: Final = 128
+"""Without a cursor, the scan gives up if the filter passes fewer rows than one in this many."""
 GATHER_COST: Final = 4
 """How much more a row costs in a window, where it is gathered, than in a whole column."""
 
 
 def scans_in_key_order(read: ShardRead, filter_: Filter) -> bool:
     """Return whether the read wants the first rows by key, from a cursor or without any filter."""
-    wants_first = read.limit > 0 and not read.count_only and not read.order and read.aggregation is None
-    return wants_first and filter_.sample is None and (filter_.root is None or lowest_key(filter_) is not None)
+    return _wants_first_keys(read, filter_) and (filter_.root is None or lowest_key(filter_) is not None)
+
+
+def probes_in_key_order(reader: SegmentReader, read: ShardRead, filter_: Filter, cache: MaskCache) -> bool:
+    """Return whether the read wants the first rows by key of a large segment, for whose filter no mask is cached."""
+    if not isinstance(reader, SealedSegment) or reader.row_count < LISTED_ROWS_MIN:
+        return False
+    return _wants_first_keys(read, filter_) and cached_mask(reader, filter_, cache) is None
+
+
+def _wants_first_keys(read: ShardRead, filter_: Filter) -> bool:
+    return read.wants_first_rows and not read.order and filter_.sample is None
 
 
 def scan_in_key_order(
-    reader: SegmentReader, filter_: Filter, limit: int, visibility: Visibility, masking: MaskContext
+    reader: SegmentReader,
+    filter_: Filter,
+    limit: int,
+    visibility: Visibility,
+    masking: MaskContext,
+    key_max: Key | None = None,
 ) -> Steps[Rows | None]:
     """Return, in ascending order, all visible matching rows of at least the first `limit` keys that have any.
 
-    Returns None if masking the whole segment is cheaper."""
+    Rows whose key is above `key_max` may be missing. Returns None if masking the whole segment is cheaper."""
     row_cost = 1 if filter_.root is None else cost(filter_.root)
     budget = (reader.row_count + effort(filter_, reader)) / (GATHER_COST * row_cost)
     cursor = lowest_key(filter_)
     start = None if cursor is None else KeyBound(*cursor)
+    count = limit if key_max is None else min(limit, FIRST_WINDOW_ROWS)
+    if cursor is None and filter_.root is not None:
+        budget, count = min(budget, PROBED_ROWS_PER_MATCH * max(limit, 16)), max(count, FIRST_WINDOW_ROWS)
 
     def scan(start: KeyBound | None, count: int) -> tuple[Rows, int, Key | None]:
         rows, last = reader.rows_by_key(start, count)
@@ -53,13 +78,13 @@ def scan_in_key_order(
             return rows, len(rows), last
         return rows, len(np.unique(key_ranks(take_values(reader.keys, rows)))), last
 
-    found, missing, count = list[Rows](), limit, limit
+    found, missing, field_ids = list[Rows](), limit, tuple(filter_.field_ids)
     while (budget := budget - count) >= 0:
-        cost_us = count * (HIT_US + COMPARISON_US * row_cost)
+        cost_us = count * (HIT_US + COMPARISON_US * row_cost) + reader.decode_us(field_ids, 1)
         rows, key_count, last = yield cost_us, partial(scan, start, count)
         found.append(rows)
         missing -= key_count
-        if missing <= 0 or last is None:
+        if missing <= 0 or last is None or (key_max is not None and last >= key_max):
             return np.sort(np.concatenate(found))
         start, count = KeyBound(last, is_inclusive=False), WINDOW_GROWTH * count
     return None

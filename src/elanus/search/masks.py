@@ -224,6 +224,11 @@ def _narrowed(mask: RowMask | None, keep: Mask | None) -> RowMask | None:
     return mask if keep is None else RowMask.of(keep) if mask is None else mask.intersect(keep)
 
 
+def cached_mask(segment: SealedSegment, filter_: Filter, cache: MaskCache) -> RowMask | None:
+    """Return the rows that match the filter, whether visible or not, if they are cached."""
+    return cache.get(_key(segment, filter_))
+
+
 def _filter_mask(segment: SealedSegment, filter_: Filter, cache: MaskCache) -> RowMask:
     known = cache.get(_key(segment, filter_))
     if known is None:

@@ -12,8 +12,9 @@ from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter, element_positions
 from elanus.model.columns import Column, Rows, Values
 from elanus.model.reads import ELEMENT_POSITIONS_ID, QueryResult, ShardRead
+from elanus.search.field_order_scan import scan_in_field_order, scans_in_field_order
 from elanus.search.fulltext.bm25_stats import plan_term_count, sum_statistics
-from elanus.search.key_order_scan import scan_in_key_order, scans_in_key_order
+from elanus.search.key_order_scan import probes_in_key_order, scan_in_key_order, scans_in_key_order
 from elanus.search.masks import matching_rows
 from elanus.search.merging.aggregate import no_groups, partial_groups
 from elanus.search.merging.order_by import ordered_rows
@@ -23,7 +24,9 @@ from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, take_fields, take_keys, without_nulls
 from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
 from elanus.segment.growing import GrowingReader
+from elanus.segment.pk_index import Key
 from elanus.segment.reader import SegmentReader
+from elanus.segment.sealed import SealedSegment
 
 
 class SegmentQueryPlan(FilteredPlan[QueryResult]):
@@ -50,12 +53,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             count = reader.row_count if mask is None else mask.count
             self.parts[position] = QueryResult(row_count=count, read_timestamp=timestamp)
             return
-        if isinstance(reader, GrowingReader):
-            self.hold_columns(reader)
-        if rows is None and filter_.keys is not None:
-            rows = yield SEGMENT_US + HIT_US * len(filter_.keys), partial(self._look_up, reader, filter_.keys)
         if rows is None:
-            rows = yield from self._scan(reader)
+            rows = yield from self.find_rows(reader)
+        elif isinstance(reader, GrowingReader):
+            self.hold_columns(reader)
         if not len(rows):
             return
         found: QueryResult = yield result_cost_us(reader, len(rows), read), partial(self._fetch, reader, rows)
@@ -81,15 +82,27 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             return no_groups(self.schema, self.read.aggregation, self.visibility.timestamp)
         return QueryResult(row_count=0, read_timestamp=self.visibility.timestamp)
 
-    def _scan(self, reader: SegmentReader) -> Steps[Rows]:
-        """Return the visible rows that match, in ascending order: all, or at least the first `read.limit` keys'."""
-        if scans_in_key_order(self.read, self.filter):
-            with stage("filter", strategy="key order scan") as span:
-                rows = yield from scan_in_key_order(reader, self.filter, self.read.limit, self.visibility, self.masking)
-                if span is not None and rows is not None:
-                    span.note(passed=len(rows))
-            if rows is not None:
-                return rows
+    def find_rows(self, reader: SegmentReader, key_max: Key | None = None) -> Steps[Rows]:
+        """Return the visible rows that match, in ascending order. Those that cannot be among the first `read.limit`,
+        or whose key is above `key_max`, may be missing."""
+        read, filter_, visibility, masking = self.read, self.filter, self.visibility, self.masking
+        if isinstance(reader, GrowingReader):
+            self.hold_columns(reader)
+        rows: Rows | None = None
+        if filter_.keys is not None:
+            looked_up: Rows = yield (
+                SEGMENT_US + HIT_US * len(filter_.keys),
+                partial(self._look_up, reader, filter_.keys),
+            )
+            return looked_up
+        if scans_in_key_order(read, filter_) or probes_in_key_order(reader, read, filter_, masking.cache):
+            scan = scan_in_key_order(reader, filter_, read.limit, visibility, masking, key_max)
+            rows = yield from _record_scan("key order scan", scan)
+        elif isinstance(reader, SealedSegment) and scans_in_field_order(reader, read, filter_, masking.cache):
+            scan = scan_in_field_order(reader, filter_, read, visibility, masking)
+            rows = yield from _record_scan("field order scan", scan)
+        if rows is not None:
+            return rows
         mask = yield from self.filter_rows(reader)
         return np.arange(reader.row_count) if mask is None else mask.rows
 
@@ -126,6 +139,14 @@ class TermCountPlan(SegmentQueryPlan):
         return QueryResult(row_count=0, terms=terms, read_timestamp=self.visibility.timestamp)
 
 
+def _record_scan(strategy: str, scan: Steps[Rows | None]) -> Steps[Rows | None]:
+    with stage("filter", strategy=strategy) as span:
+        rows = yield from scan
+        if span is not None and rows is not None:
+            span.note(passed=len(rows))
+    return rows
+
+
 def segment_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, timestamp: int) -> QueryResult:
     """Build one segment's query result from its matching rows."""
     if read.count_only:
@@ -133,16 +154,28 @@ def segment_result(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: 
         return QueryResult(row_count=count, read_timestamp=timestamp)
     if read.aggregation is not None:
         return partial_groups(reader, rows, read.aggregation, timestamp)
-    if len(rows) > 1 and reader.may_repeat_keys:
-        rows = rows[newest_rows(key_ranks(take_keys(reader, rows).values), reader.timestamps_at(rows), -1)]
-    if read.order:
-        columns = [reader.column(key.field_id).take(rows) for key in read.order]
-        rows = rows[ordered_rows(columns, read.order, np.arange(len(rows)), read.limit)]
-    elif read.limit >= 0:
-        rows = rows[: read.limit]
+    if len(rows) > 1 or not read.limit:
+        rows = first_rows(reader, rows, read)
     if len(rows) > SMALL_ROWS:
         check_response_size(read, taken_bytes(reader, read.output_field_ids, rows))
-    fields = take_fields(reader, read.output_field_ids, rows)
+    return rows_result(reader, rows, read.output_field_ids, filter_, timestamp)
+
+
+def first_rows(reader: SegmentReader, rows: Rows, read: ShardRead) -> Rows:
+    """Return the first `read.limit` of these ascending rows in the read's order, with only the newest of each key."""
+    if reader.may_repeat_keys:
+        rows = rows[newest_rows(key_ranks(take_keys(reader, rows).values), reader.timestamps_at(rows), -1)]
+    if not read.order:
+        return rows if read.limit < 0 else rows[: read.limit]
+    columns = [reader.column(key.field_id).take(rows) for key in read.order]
+    return rows[ordered_rows(columns, read.order, np.arange(len(rows)), read.limit)]
+
+
+def rows_result(
+    reader: SegmentReader, rows: Rows, field_ids: Sequence[int], filter_: Filter, timestamp: int
+) -> QueryResult:
+    """Return the keys, timestamps and these fields of these rows."""
+    fields = take_fields(reader, field_ids, rows)
     if filter_.elements is not None:
         fields[ELEMENT_POSITIONS_ID] = Column(element_positions(filter_.elements, reader, rows))
     return QueryResult(

@@ -297,6 +297,7 @@ class ScalarFile:
         self._is_small = len(data) <= SMALL_BYTES
         self._whole_bytes = 0
         self._by_block: dict[int, BlockColumn] = {}
+        self._block_ranges: dict[int, list[ValueRange | None]] = {}
         check_version(self._scalars.metadata, name)
         metadata = self._scalars.file.metadata
         self.block_bounds: Rows = np.cumsum(
@@ -358,9 +359,12 @@ class ScalarFile:
 
     def block_ranges(self, field_id: int) -> list[ValueRange | None]:
         """Return the min/max statistics of each block of a flat column. They ignore NaN."""
-        metadata, name = self._scalars.file.metadata, self._scalars.names[field_id]
-        position = next(one for one in range(metadata.num_columns) if metadata.schema.column(one).path == name)
-        return [_range_of(metadata.row_group(one).column(position)) for one in range(metadata.num_row_groups)]
+        if field_id not in self._block_ranges:
+            metadata, name = self._scalars.file.metadata, self._scalars.names[field_id]
+            position = next(one for one in range(metadata.num_columns) if metadata.schema.column(one).path == name)
+            chunks = (metadata.row_group(one).column(position) for one in range(metadata.num_row_groups))
+            self._block_ranges[field_id] = list(map(_range_of, chunks))
+        return self._block_ranges[field_id]
 
     def estimate_bytes(self, field_id: int) -> int:
         """Estimate a column's decoded size from its first block."""

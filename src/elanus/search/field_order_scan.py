@@ -1,0 +1,93 @@
+"""Answers `order by ... limit` in a sealed segment by reading its blocks best first, and stopping early.
+
+The min/max statistics of a block or segment bound the first value that it can have in the order. Once `limit` rows are
+found, the last one's value is the *cutoff*, and a block whose bound comes after it holds none of the result.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+import numpy as np
+
+from elanus.expr import Filter, effort
+from elanus.expr.binding.bound_tree import cost
+from elanus.model.columns import Column, Rows
+from elanus.model.reads import OrderKey, ShardRead
+from elanus.model.segment import ValueRange
+from elanus.search.masks import COMPARISON_US, MaskCache, MaskContext, cached_mask, matching_among
+from elanus.search.merging.order_by import ordered_rows
+from elanus.search.plan.drivers import Steps
+from elanus.segment.reader import Visibility
+from elanus.segment.sealed import SealedSegment
+
+SCANNED_SHARE: Final = 8
+"""The scan gives up rather than read more than one block in this many."""
+_ROW_COST: Final = 20
+"""Cost of gathering and ranking one row, in numeric comparisons."""
+
+
+def first_value(statistics: ValueRange | None, key: OrderKey) -> Any:
+    """Return a value that no row with these statistics precedes in the order, or None if none is known."""
+    if statistics is None or key.path or (statistics.has_null and key.nulls_first):
+        return None
+    if key.descending:  # The highest string is truncated, so it is no upper bound.
+        return None if isinstance(statistics.highest, str) else statistics.highest
+    return statistics.lowest
+
+
+def comes_after(value: Any, cutoff: Any, key: OrderKey) -> bool:
+    """Return whether the value is known to come strictly after the cutoff. Either is None if it is unknown."""
+    return value is not None and cutoff is not None and bool(value < cutoff if key.descending else value > cutoff)
+
+
+def last_value(column: Column, key: OrderKey) -> Any:
+    """Return the last value of a column that is in the key's order, as a cutoff; None if it cannot be one."""
+    if key.path or (column.valid is not None and not column.valid[-1]):
+        return None
+    return column.values[-1].item() if isinstance(column.values, np.ndarray) else column.values[-1].as_py()
+
+
+def scans_in_field_order(segment: SealedSegment, read: ShardRead, filter_: Filter, cache: MaskCache) -> bool:
+    """Return whether the read wants the first rows by a field, of a segment with many blocks and many candidates."""
+    if not read.order or not read.wants_first_rows or filter_.sample is not None:
+        return False
+    if len(segment.block_bounds) <= SCANNED_SHARE or segment.may_repeat_keys:
+        return False
+    if filter_.root is None:
+        return True
+    cached = cached_mask(segment, filter_, cache)
+    return (effort(filter_, segment) if cached is None else _ROW_COST * cached.count) >= segment.row_count
+
+
+def scan_in_field_order(
+    segment: SealedSegment, filter_: Filter, read: ShardRead, visibility: Visibility, masking: MaskContext
+) -> Steps[Rows | None]:
+    """Return the first `read.limit` visible matching rows in `read.order`, as ascending row numbers.
+
+    Returns None if the statistics do not narrow the segment down to a few blocks."""
+    leading, bounds = read.order[0], segment.block_bounds
+    firsts = [first_value(one, leading) for one in segment.block_ranges(leading.field_id)]
+    if None in firsts:
+        return None
+    blocks = sorted(range(len(firsts)), key=firsts.__getitem__, reverse=leading.descending)
+
+    def scan(best: Rows, window: list[int]) -> tuple[Rows, Any]:
+        rows = np.concatenate([np.arange(bounds[one], bounds[one + 1]) for one in sorted(window)])
+        rows = np.concatenate([best, matching_among(segment, rows, filter_, visibility, masking)])
+        columns = [segment.column(key.field_id).take(rows) for key in read.order]
+        first = ordered_rows(columns, read.order, rows, read.limit)
+        return rows[first], last_value(columns[0].take(first[-1:]), leading) if len(first) == read.limit else None
+
+    row_us = COMPARISON_US * (_ROW_COST + (0 if filter_.root is None else cost(filter_.root)))
+    field_ids = tuple({key.field_id for key in read.order} | filter_.field_ids)
+    best, start, stop = np.empty(0, np.int64), 0, 1
+    while stop * SCANNED_SHARE <= len(blocks):
+        row_count = (stop - start) * segment.row_count // len(blocks)
+        cost_us = row_us * row_count + segment.decode_us(field_ids, stop - start)
+        best, cutoff = yield cost_us, partial(scan, best, blocks[start:stop])
+        if comes_after(firsts[blocks[stop]], cutoff, leading):
+            return np.sort(best)
+        start, stop = stop, 2 * stop
+    return None

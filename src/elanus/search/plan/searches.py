@@ -137,6 +137,9 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         targets = reader.plans if mask is None else self.masking.cache.plans_of(mask)
         index, target = reader.index(self.vector.field_id), None if targets is None else targets.get(self._shape)
         if target is None or target.vector_index is not index:
+            valid = reader.column(self.vector.field_id).valid
+            if valid is not None and not valid.any():
+                return None  # The field may be virtual, and reading its vectors would fill it in.
             target = self._new_target(reader, index, mask)
             if targets is not None and target.kernel is not None and reader.plans is not None:
                 if len(targets) >= TARGETS_PER_SEGMENT_MAX:

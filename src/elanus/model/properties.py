@@ -1,4 +1,4 @@
-"""The property keys of Milvus that have no effect here: those that are rejected, and those that are harmless.
+"""Property keys, and those of Milvus that have no effect here: the rejected ones and the harmless ones.
 
 Every other key of Milvus is honoured, which `tests/nodes/proxy/test_properties.py` checks. Keys that Milvus does not
 know are stored and returned, as it does.
@@ -15,6 +15,8 @@ SKIP_FUNCTION_CHECK_PROPERTY: Final = "disable_func_runtime_check"
 DESCRIPTION_PROPERTY: Final = "collection.description"
 QUERY_MODE_PROPERTY: Final = "query_mode"
 LARGE_TOP_K: Final = "large_topk"
+UNIQUE_KEYS_PROPERTY: Final = "primary_key.unique"
+DELETION_PROTECTION_PROPERTY: Final = "deletion_protection"
 
 _OFF: Final = ("", "false", "f", "0")
 _UNSET: Final = ("",)

@@ -15,7 +15,7 @@ from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import CollectionNotLoadedError, PartitionNotLoadedError, RequestError
 from elanus.model.index import CastPath, IndexDefinition
-from elanus.model.properties import LARGE_TOP_K, QUERY_MODE_PROPERTY
+from elanus.model.properties import LARGE_TOP_K, QUERY_MODE_PROPERTY, UNIQUE_KEYS_PROPERTY, is_enabled
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY, Expiry, expire_before, ttl_ms
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute
@@ -39,6 +39,7 @@ class CollectionEntry(RowRules):
         "functions",
         "has_limits",
         "has_ttl",
+        "has_unique_keys",
         "indexes",
         "is_loaded",
         "name",
@@ -76,6 +77,7 @@ class CollectionEntry(RowRules):
         ttl_field = self.fields.get(description.properties.get(TTL_FIELD_PROPERTY, ""))
         self.ttl_field_id = 0 if ttl_field is None else ttl_field.field_id
         self.has_ttl = bool(self.ttl_ms or self.ttl_field_id)
+        self.has_unique_keys = is_enabled(description.properties, UNIQUE_KEYS_PROPERTY)
         self.denied = view.denied
         is_large = description.properties.get(QUERY_MODE_PROPERTY) == LARGE_TOP_K
         self.window_max = LARGE_TOP_K_MAX if is_large else RESULT_WINDOW_MAX
@@ -98,6 +100,10 @@ class CollectionEntry(RowRules):
     def remember_plan(self, key: Any, plan: Any) -> None:
         """Cache a plan, evicting the oldest if the cache is full."""
         self.plans.put(key, plan)
+
+    def upsert_scope(self, partition_id: int) -> int:
+        """Return the partition in which a write to this one replaces rows; 0 means all."""
+        return 0 if self.has_unique_keys else partition_id
 
     def expire_before(self, now_ms: int) -> int:
         """Return the timestamp below which rows have expired, or 0 without a TTL."""

@@ -18,7 +18,7 @@ from elanus.model.errors import (
     RequestError,
 )
 from elanus.model.index import IndexDefinition
-from elanus.model.properties import DESCRIPTION_PROPERTY
+from elanus.model.properties import DELETION_PROTECTION_PROPERTY, DESCRIPTION_PROPERTY, is_enabled
 from elanus.model.requests import (
     AddFieldRequest,
     AlterPropertiesRequest,
@@ -147,6 +147,7 @@ class CollectionDdl(Service):
         async with self.ddl.exclusive():
             leader = self.leader
             collection = leader.catalog.collection(request).record
+            check_unprotected(collection, "drop it")
             aliases = leader.catalog.aliases_of(collection.collection_id)
             if request.collection in aliases:
                 raise AliasNotFoundError(
@@ -261,6 +262,8 @@ class CollectionDdl(Service):
     ) -> None:
         """Change the schema's fields. Every shard must apply the change before rows use the new schema."""
         leader = self.leader
+        if {one.field_id for one in record.schema.fields} - {one.field_id for one in schema.fields}:
+            check_unprotected(record, "drop a field")
         newer = msgspec.structs.replace(schema, version=record.schema.version + 1)
         intent_id = (await leader.ids.allocate(1)).first
         change = AlterSchema(record.collection_id, newer, await leader.oracle.next(), index)
@@ -273,6 +276,7 @@ class CollectionDdl(Service):
         async with self.ddl.exclusive():
             leader = self.leader
             record = leader.catalog.collection(request).record
+            check_unprotected(record, "truncate it")
             ids = await leader.ids.allocate(1 + len(record.partitions))
             partitions = tuple(
                 msgspec.structs.replace(partition, partition_id=ids.first + 1 + number)
@@ -288,6 +292,15 @@ class CollectionDdl(Service):
     async def segments(self, collection_id: int) -> tuple[SegmentInfo, ...]:
         record = self.leader.catalog.collection(CollectionRequest(collection_id=collection_id)).record
         return await describe.segments(self.leader, record)
+
+
+def check_unprotected(record: Collection, action: str) -> None:
+    """Raise BadParameterError if the collection's deletion protection forbids the action."""
+    if is_enabled(record.properties, DELETION_PROTECTION_PROPERTY):
+        raise BadParameterError(
+            f"collection {record.name} is protected: to {action}, first set its property "
+            f"{DELETION_PROTECTION_PROPERTY} to false"
+        )
 
 
 def check_same(existing: Collection, request: CreateCollectionRequest) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from elanus.base.errors import OutcomeUnknownError
-from elanus.meta.records import ImportJob
+from elanus.meta.records import Collection, ImportJob
 from elanus.model.errors import ImportFailedError, PartitionNotFoundError
 from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest
+from elanus.model.properties import UNIQUE_KEYS_PROPERTY, is_enabled
 from elanus.model.schema import DEFAULT_PARTITION
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded
 from elanus.rows.routing import numbered_partitions
+from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 
 
 class BulkImport(Service):
@@ -30,6 +32,7 @@ class BulkImport(Service):
             ) is not None:
                 await leader.confirm()
                 return earlier_id
+            _check_keys_stay_unique(collection)
             by_key = collection.schema.partition_key is not None
             partition = request.partition or ("" if by_key else DEFAULT_PARTITION)
             if by_key and partition:
@@ -75,3 +78,14 @@ class BulkImport(Service):
         if request.job_id is not None and not found:
             raise ImportFailedError(f"import job does not exist, jobID={request.job_id}")
         return tuple(found[: request.limit or None])
+
+
+def _check_keys_stay_unique(collection: Collection) -> None:
+    """Reject an import that could repeat a key of a collection with unique keys, since it replaces no rows."""
+    properties = collection.properties
+    has_own_keys = not collection.schema.primary.auto_id or is_enabled(properties, ALLOW_INSERT_AUTO_ID_PROPERTY)
+    if has_own_keys and is_enabled(properties, UNIQUE_KEYS_PROPERTY):
+        raise ImportFailedError(
+            f"a bulk import cannot keep the keys of {collection.name} unique ({UNIQUE_KEYS_PROPERTY}): use insert, "
+            "elanus.write or elanus import"
+        )

@@ -13,6 +13,7 @@ from elanus.model.requests import (
 )
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import Service, uninterrupted
+from elanus.nodes.coordinator.api.collections import check_unprotected
 from elanus.nodes.coordinator.metadata.ddl import check_size
 from elanus.nodes.coordinator.metadata.ddl_intents import (
     CreatePartition,
@@ -47,6 +48,7 @@ class PartitionDdl(Service):
             if not found:
                 await self.leader.confirm()
                 return
+            check_unprotected(record, "drop a partition")
             partition_id = found[0].partition_id
             loaded = describe.loaded_partition_ids(leader, record)
             if loaded is not None and partition_id in loaded:

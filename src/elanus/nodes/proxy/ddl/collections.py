@@ -15,7 +15,7 @@ from elanus.model.errors import (
     CollectionNotFoundError,
     DeniedError,
 )
-from elanus.model.properties import SKIP_FUNCTION_CHECK_PROPERTY, is_enabled
+from elanus.model.properties import SKIP_FUNCTION_CHECK_PROPERTY, UNIQUE_KEYS_PROPERTY, is_enabled
 from elanus.model.requests import (
     AddFieldRequest,
     AlterPropertiesRequest,
@@ -121,6 +121,12 @@ class CollectionDdl:
         check_change(request, entry)
         if not request.field and not request.index_name:
             check_isolation_change(entry, request.properties, request.delete_keys)
+            is_new = is_enabled(request.properties, UNIQUE_KEYS_PROPERTY) and not entry.has_unique_keys
+            if is_new and await self._flusher.row_count(request):
+                raise BadParameterError(
+                    f"{UNIQUE_KEYS_PROPERTY} can be set only while the collection is empty: create a new collection "
+                    "with it, and copy the rows"
+                )
         await self._coordinator.alter_collection(resolve_database(request))
 
     async def add_field(self, request: AddFieldRequest) -> None:

@@ -11,11 +11,13 @@ from elanus.model.errors import BadParameterError, CollectionLoadedError, Unsupp
 from elanus.model.index import WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
 from elanus.model.properties import (
     AUTO_COMPACTION_PROPERTY,
+    DELETION_PROTECTION_PROPERTY,
     LARGE_TOP_K,
     QUERY_MODE_PROPERTY,
     REJECTED,
     SKIP_FUNCTION_CHECK_PROPERTY,
     SUPPLIED_OUTPUTS_PROPERTY,
+    UNIQUE_KEYS_PROPERTY,
 )
 from elanus.model.recall import TARGET_RECALL, parse_target
 from elanus.model.requests import AlterPropertiesRequest
@@ -35,9 +37,11 @@ _BOOLEAN_KEYS: Final = (
     "partitionkey.isolation",
     "rls.enabled",
     AUTO_COMPACTION_PROPERTY,
+    DELETION_PROTECTION_PROPERTY,
     DYNAMIC_FIELD_PROPERTY,
     SKIP_FUNCTION_CHECK_PROPERTY,
     SUPPLIED_OUTPUTS_PROPERTY,
+    UNIQUE_KEYS_PROPERTY,
 )
 _COUNT_KEYS: Final = ("collection.replica.number", "database.replica.number", "database.max.collections")
 _CIPHER_KEYS: Final = frozenset({"cipher.enabled", "cipher.ezID", "cipher.key"})

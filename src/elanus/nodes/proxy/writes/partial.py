@@ -146,7 +146,7 @@ class PartialUpserter:
             vchannel=shard.vchannel,
             schema_version=entry.schema.version,
             level=ConsistencyLevel.STRONG,
-            partition_ids=(patch.partition_id,) if patch.partition_id else None,
+            partition_ids=(patch.partition_id,) if patch.entry.upsert_scope(patch.partition_id) else None,
             filter=f"{entry.primary.name} in {{{KEYS_TEMPLATE}}}",
             templates={KEYS_TEMPLATE: patch.victims.values.tolist()},
             output_field_ids=tuple(field.field_id for field in entry.schema.fields),

@@ -23,7 +23,6 @@ from elanus.base.runtime.offload import run_or_offload
 from elanus.model.columns import Batch, Column
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import InsertRequest, MutationReply
-from elanus.nodes.protocols.contracts import ShardWrite
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.reader import Reader
@@ -36,11 +35,11 @@ from elanus.nodes.proxy.writes.writer import (
     checking_us,
     newest,
     partition_to_write,
-    upsert_record,
+    upsert_records,
 )
 from elanus.rows.defaults import complete
 from elanus.rows.field_ops import validate_updates
-from elanus.rows.routing import Shards, rows_by_shard, shards_of
+from elanus.rows.routing import Shards, shards_of
 from elanus.rows.validate_request import validate_request_columns
 
 
@@ -95,7 +94,9 @@ class Upserter:
         keys = await self._fresh(entry, shards) or victims
         batch = await entry.functions.completed(Batch(count, {**columns, entry.primary.field_id: keys}))
         cost_us = checking_us(request)
-        writes = await run_or_offload(self._reader.compute, cost_us, _records, entry, batch, victims, partition_id)
+        writes = await run_or_offload(
+            self._reader.compute, cost_us, upsert_records, entry, batch, victims, partition_id
+        )
         replies = await self._routes.write_all(request, entry, writes)
         return MutationReply(
             keys=keys, insert_count=count, delete_count=count, upsert_count=count, timestamp=newest(replies)
@@ -117,13 +118,3 @@ def has_repeats(keys: Column) -> bool:
     if isinstance(keys.values, np.ndarray):
         return len(distinct(keys.values)) < len(keys)
     return int(pc.count_distinct(keys.values).as_py()) < len(keys)
-
-
-def _records(entry: CollectionEntry, batch: Batch, victims: Column, partition_id: int) -> list[ShardWrite]:
-    """Build one record per shard, routed by the keys being replaced."""
-    if len(entry.shards) == 1:
-        return [upsert_record(entry, entry.shards[0], batch, victims, partition_id)]
-    return [
-        upsert_record(entry, entry.shards[shard], batch.take(rows), victims.take(rows), partition_id)
-        for shard, rows in rows_by_shard(shards_of(victims, len(entry.shards)), len(entry.shards))
-    ]

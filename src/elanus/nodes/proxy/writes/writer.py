@@ -37,6 +37,7 @@ from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.rows.defaults import check_filled, complete
 from elanus.rows.routing import Shards, hashed_partitions, numbered_partitions, rows_by_shard, shards_of
 from elanus.rows.validate_request import validate_request_columns
+from elanus.search.merging.reduce import key_ranks, newest_rows
 
 WRITE_COPIES: Final = 3
 """Copies of written rows that exist at once: the request, the WAL record and the growing segment."""
@@ -54,7 +55,7 @@ class Writer:
         self._reader = reader
 
     async def insert(self, request: InsertRequest) -> MutationReply:
-        """Insert rows without checking for existing keys; a duplicate key yields two rows."""
+        """Insert rows. A duplicate key yields two rows, unless the collection has unique keys: then the last wins."""
         check_collection(request)
         if request.is_partial:
             raise UnsupportedError("a partial update by insert")
@@ -66,12 +67,14 @@ class Writer:
         partition_id = partition_to_write(entry, request.partition)
         columns = await run_or_offload(self._runtime.compute, checking_us(request), _whole_columns, entry, request)
         primary = entry.primary
+        route = _route_replacing if entry.has_unique_keys and primary.field_id in columns else _route
         if primary.field_id not in columns:
             columns[primary.field_id] = await self._ids.draw_keys(primary, request.row_count)
         keys = columns[primary.field_id]
         batch = await entry.functions.completed(Batch(request.row_count, columns))
-        cost_us = 0.0 if len(entry.shards) == 1 and entry.partition_key is None else BYTE_US * batch.nbytes
-        writes = await run_or_offload(self._runtime.compute, cost_us, _route, entry, batch, partition_id)
+        is_free = len(entry.shards) == 1 and entry.partition_key is None and route is _route
+        cost_us = 0.0 if is_free else BYTE_US * batch.nbytes + HIT_US * batch.row_count
+        writes = await run_or_offload(self._runtime.compute, cost_us, route, entry, batch, partition_id)
         replies = await self._routes.write_all(request, entry, writes)
         return MutationReply(keys=keys, insert_count=request.row_count, timestamp=newest(replies))
 
@@ -138,6 +141,14 @@ def _route(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[Shar
     """Build an insert's records, routing each row to the shard and partition of its keys."""
     shards = shards_of(batch.columns[entry.primary.field_id], len(entry.shards))
     return insert_records(entry, batch, row_partitions(entry, batch, partition_id), shards)
+
+
+def _route_replacing(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[ShardWrite]:
+    """Build upsert records from the last row of each key."""
+    ranks = key_ranks(batch.columns[entry.primary.field_id].values)
+    rows = newest_rows(ranks, np.arange(batch.row_count, dtype=np.uint64), -1)
+    batch = batch if len(rows) == batch.row_count else batch.take(np.sort(rows))
+    return upsert_records(entry, batch, batch.columns[entry.primary.field_id], partition_id)
 
 
 def check_filled_size(entry: CollectionEntry, request: InsertRequest, memory: MemoryBudget) -> None:
@@ -226,16 +237,26 @@ def delete_records(entry: CollectionEntry, keys: Column, scope: int) -> list[Sha
 def upsert_record(
     entry: CollectionEntry, shard: ShardRoute, batch: Batch, victims: Column, partition_id: int
 ) -> ShardWrite:
-    """Build one shard's upsert record. Its delete covers the named partition, or all (0) with a partition key."""
+    """Build one shard's upsert record. Its delete covers the named partition, or all (`upsert_scope`)."""
     return ShardWrite(
         vchannel=shard.vchannel,
         schema_version=entry.schema.version,
         batch=batch,
         partition_ids=row_partitions(entry, batch, partition_id),
         delete_keys=victims,
-        delete_partition_id=partition_id,
+        delete_partition_id=entry.upsert_scope(partition_id),
         may_lag=not entry.ttl_ms,
     )
+
+
+def upsert_records(entry: CollectionEntry, batch: Batch, victims: Column, partition_id: int) -> list[ShardWrite]:
+    """Build one record per shard, routed by the keys being replaced."""
+    if len(entry.shards) == 1:
+        return [upsert_record(entry, entry.shards[0], batch, victims, partition_id)]
+    return [
+        upsert_record(entry, entry.shards[shard], batch.take(rows), victims.take(rows), partition_id)
+        for shard, rows in rows_by_shard(shards_of(victims, len(entry.shards)), len(entry.shards))
+    ]
 
 
 def newest(replies: Sequence[WriteReply]) -> int:

@@ -197,7 +197,8 @@ class Reader:
         if request.function_score is not None or request.chains:
             read, vector = self._with_rescoring(entry, request, plan, vector)
         read = self._bind(entry, read, request, fresh, partition_ids, vector, RESPONSE_BYTES_MAX)
-        return self.recall.with_effort(entry, read) if TARGET_RECALL in vector.params else read
+        needs_effort = self.recall.has_shortfall or TARGET_RECALL in vector.params
+        return self.recall.with_effort(entry, read) if needs_effort else read
 
     def _bind(
         self,

@@ -91,6 +91,8 @@ class RecallMonitor:
 
     def __init__(self, runtime: Runtime, search: Searcher, sampling: RecallSampling | None = None) -> None:
         self.sampling = sampling or RecallSampling()
+        self.has_shortfall = False
+        """Whether any workload has fallen short. Until then, only a search with a target needs `with_effort`."""
         self._runtime = runtime
         self._search = search
         self._periods: LruCache[tuple[int, int], deque[RecallSums]] = LruCache(INDEXES_MAX)
@@ -193,13 +195,11 @@ class RecallMonitor:
         if TARGET_RECALL in read.vector.params:
             recalls = await trace(recall_at)
             curve = self._curves.get(workload) or self._curves.put(workload, RecallCurve())
-            curve.effort(read.vector.params[TARGET_RECALL])
-            if curve.add(recalls) or curve.count == SAMPLES_MIN:
-                entry.plans.clear()
+            curve.add(recalls)
         recall = float(recalls_of(found, truth, larger_is_better)[0])
         self._record(workload, recall)
-        if _relies_on_calibration(entry, read) and self._judge_calibration(workload, recall):
-            entry.plans.clear()
+        if _relies_on_calibration(entry, read):
+            self.has_shortfall |= self._judge_calibration(workload, recall)
         return True
 
     def _judge_calibration(self, workload: _Workload, recall: float) -> bool:

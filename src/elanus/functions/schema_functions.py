@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import cached_property
+from typing import TypeGuard
 
 import numpy as np
 
 from elanus.functions.contract import FieldFunction, Services
 from elanus.functions.registry import KINDS
-from elanus.model.columns import Batch, Column, Rows, concatenate
+from elanus.functions.text_embedding import EmbeddedText
+from elanus.model.columns import Batch, Column, Rows, put_rows
 from elanus.model.schema import CollectionSchema
 
 
@@ -45,19 +48,24 @@ class SchemaFunctions:
         return Batch(batch.row_count, columns)
 
     async def refilled(self, batch: Batch) -> Batch:
-        """Backfill the outputs of rows that were written before their function was added."""
+        """Compute the outputs that are null, as those of rows that were written before their function was added."""
         columns = dict(batch.columns)
         for function in self.all:
-            valid = columns[function.output_ids[0]].valid
-            missing = np.empty(0, np.int64) if valid is None else np.flatnonzero(~valid)
-            if len(missing):
-                made = await function.outputs(batch.take(missing).columns)
-                columns |= {field_id: _put(columns[field_id], missing, column) for field_id, column in made.items()}
+            (field_id,) = function.output_ids
+            valid = columns[field_id].valid
+            if valid is not None and len(missing := np.flatnonzero(~valid)):
+                columns[field_id] = put_rows(columns[field_id], missing, await backfilled(function, columns, missing))
         return Batch(batch.row_count, columns)
 
 
-def _put(column: Column, rows: Rows, values: Column) -> Column:
-    """Return the column with `values` in these rows, which are its only nulls."""
-    order = np.arange(len(column))
-    order[rows] = len(column) + np.arange(len(rows))
-    return concatenate([Column(column.values), values]).take(order)
+def calls_model(function: FieldFunction) -> TypeGuard[EmbeddedText]:
+    """Return whether the function's outputs cost a model's time, and may be refused for single rows."""
+    return isinstance(function, EmbeddedText)
+
+
+async def backfilled(function: FieldFunction, columns: Mapping[int, Column], rows: Rows) -> Column:
+    """Return a function's output for stored rows. It is null where a model cannot embed the text."""
+    inputs = {field_id: columns[field_id].take(rows) for field_id in function.input_ids}
+    if calls_model(function):
+        return await function.outputs_or_nulls(inputs)
+    return (await function.outputs(inputs))[function.output_ids[0]]

@@ -10,8 +10,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.functions.contract import FieldFunction, Services
-from elanus.functions.providers.models import Embedder, embedding_provider, requested_dimension
-from elanus.model.columns import Column
+from elanus.functions.providers.models import PROBE_TEXT, Embedder, embedding_provider, requested_dimension
+from elanus.model.columns import NUMPY_DTYPES, Column, put_rows
 from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
@@ -60,12 +60,22 @@ class EmbeddedText:
 
     async def try_out(self) -> None:
         """Call the model once, which also checks its dimension."""
-        await self._embedder.embed(pa.array(["check"], pa.large_string()))
+        await self._embedder.embed(pa.array([PROBE_TEXT], pa.large_string()))
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
         texts = inputs[self.input_ids[0]].values
         _refuse_empty(texts, "input data")
         return {self.output_ids[0]: Column(await self._embedder.embed(texts))}
+
+    async def outputs_or_nulls(self, inputs: Mapping[int, Column]) -> Column:
+        """Return the output column, with a null for each text that is empty or that the provider refuses."""
+        texts = inputs[self.input_ids[0]].values
+        rows = np.flatnonzero(np.asarray(pc.binary_length(texts)))
+        nulls = Column(
+            np.zeros((len(texts), self._vector.dimension), NUMPY_DTYPES[self._vector.data_type]),
+            np.zeros(len(texts), np.bool_),
+        )
+        return put_rows(nulls, rows, await self._embedder.embed_accepted(texts.take(rows))) if len(rows) else nulls
 
     async def queries(self, texts: Sequence[str], params: Mapping[str, str]) -> np.ndarray:
         column = pa.array(texts, pa.large_string())

@@ -88,5 +88,5 @@ async def named_files(manifests: Manifests, vchannel: str) -> Mapping[FileRef, F
     return {
         **dict.fromkeys(filter(None, (record.file, record.previous)), FileKind.REDUNDANT_MANIFEST),
         **dict.fromkeys(manifest.files, FileKind.DATA),
-        **{index.file: FileKind.INDEX for entry in entries for index in entry.indexes},
+        **{file: FileKind.INDEX for entry in entries for file in entry.derived_files},
     }

@@ -24,6 +24,7 @@ import asyncio
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Final
 
 import msgspec
@@ -41,7 +42,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import ConflictError, StoredRecord, combine, fetch, replace
 from elanus.meta.records import ShardPointer, decode, encode, shard_key
 from elanus.meta.store import Compare, MetaStore, Transaction, unchanged
-from elanus.model.segment import FileRef, Manifest, SegmentEntry
+from elanus.model.segment import FileRef, Manifest, SegmentEntry, StagedOutputs
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified, write_file
 from elanus.objects.paths import FencingToken
@@ -338,11 +339,18 @@ class Manifests:
 
 
 def without_index_files(files: Container[FileRef]) -> Callable[[Manifest], Manifest]:
-    """Return the edit that removes these index files from all segments, including those of running imports."""
+    """Return the edit that removes these derived files from all segments, including those of running imports."""
+
+    def intact(staged: Sequence[StagedOutputs]) -> tuple[StagedOutputs, ...]:
+        return tuple(takewhile(lambda one: one.file not in files, staged))
 
     def retained(entries: Sequence[SegmentEntry]) -> tuple[SegmentEntry, ...]:
         return tuple(
-            msgspec.structs.replace(entry, indexes=tuple(one for one in entry.indexes if one.file not in files))
+            msgspec.structs.replace(
+                entry,
+                indexes=tuple(one for one in entry.indexes if one.file not in files),
+                staged={field_id: intact(own) for field_id, own in entry.staged.items()},
+            )
             for entry in entries
         )
 

@@ -215,6 +215,14 @@ def take_across(columns: Sequence[Column], rows: Rows) -> Column:
     return Column(values, valid)
 
 
+def put_rows(column: Column, rows: Rows, values: Column) -> Column:
+    """Return a copy of the column with `values` in these rows."""
+    order = np.arange(len(column))
+    order[rows] = len(column) + np.arange(len(rows))
+    found = take_across([column, values], order)
+    return found if found.valid is None or not found.valid.all() else Column(found.values)
+
+
 @dataclass(frozen=True, slots=True)
 class Batch:
     """Columns of `row_count` rows, keyed by field id."""

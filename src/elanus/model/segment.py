@@ -111,6 +111,23 @@ class DeletionVector(msgspec.Struct, frozen=True):
     file: FileRef
 
 
+class StagedOutputs(msgspec.Struct, frozen=True):
+    """A vector file with a function's outputs for the next `row_count` rows of a segment, which a rewrite takes over.
+
+    A row is null if it needs no output or the function cannot compute one.
+    """
+
+    row_count: int
+    file: FileRef
+
+
+class SkippedRows(msgspec.Struct, frozen=True):
+    """The rows of a segment for which a function could not compute its output: their number, and the first keys."""
+
+    row_count: int
+    keys: tuple[str, ...]
+
+
 class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """One immutable sealed segment: rows of one partition, sorted by primary key.
 
@@ -121,7 +138,8 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     - `scalar_bytes`: the decoded size of the scalar columns; 0 if not recorded.
     - `clustered_by`: the field by which rows were partitioned across segments; 0 if none.
     - `bytes_max`: the size limit requested of a compaction, which later merges respect; 0 if none.
-    - `unfilled`: function output fields that are not yet backfilled in some rows.
+    - `unfilled`: function output fields that are not yet backfilled in some rows. `staged`: by field id, the outputs
+      that have been computed so far, from the first row on. A null in any other output field is final (`skipped`).
     - `ranges`: min/max statistics by scalar field id, for pruning. A field without them may hold any value.
     - `regions`: bounding spheres of a vector clustering key, for pruning searches.
     - `deleted_count`: the rows that are marked in `deleted_at`; 0 if not recorded. `deleted_until`: the newest mark.
@@ -151,6 +169,21 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     large_field_ids: tuple[int, ...] = ()
     deletion_vectors: tuple[DeletionVector, ...] = ()
     field_bytes: dict[int, int] = {}
+    staged: dict[int, tuple[StagedOutputs, ...]] = {}
+    skipped: dict[int, SkippedRows] = {}
+
+    def lacks_output(self, field_id: int) -> bool:
+        """Return whether a function output field has yet to be backfilled."""
+        return field_id in self.unfilled or field_id not in self.vectors
+
+    def staged_rows(self, field_id: int) -> int:
+        """Return the number of rows that a function's staged outputs cover."""
+        return sum(one.row_count for one in self.staged.get(field_id, ()))
+
+    @property
+    def derived_files(self) -> list[FileRef]:
+        """The files that can be computed again: indexes and staged outputs."""
+        return [one.file for one in self.indexes] + [one.file for own in self.staged.values() for one in own]
 
     @property
     def deleted_total(self) -> int:
@@ -241,5 +274,5 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
         """All files that the manifest references."""
         named = [one.file for one in self.deletes] + [one.file for one in self.deletion_vectors]
         for entry in (*self.segments, *(entry for one in self.imports for entry in one.segments)):
-            named += [*entry.data_files, *(index.file for index in entry.indexes)]
+            named += [*entry.data_files, *entry.derived_files]
         return tuple(named)

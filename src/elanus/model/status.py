@@ -68,7 +68,10 @@ class Totals(StatusValue, frozen=True, kw_only=True):
 
 
 class JobSummary(StatusValue, frozen=True, kw_only=True):
-    """A collection's background work of one kind: `index`, `compaction`, `import` or `load`. `progress` is 0 to 1."""
+    """A collection's background work of one kind: `index`, `compaction`, `backfill`, `import` or `load`.
+
+    `progress` is 0 to 1.
+    """
 
     kind: str
     id: str = ""

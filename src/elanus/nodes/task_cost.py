@@ -7,11 +7,14 @@ same estimates.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
+import numpy as np
+
 from elanus.base.limits import MIB
-from elanus.model.schema import FieldSchema
+from elanus.model.columns import NUMPY_DTYPES
+from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import DeleteFile, SegmentEntry
 
 SHORT_S_MAX: Final = 5.0
@@ -28,6 +31,8 @@ VECTOR_BUILD_SCRATCH_BYTES: Final = 64 * MIB
 """Memory of a vector index build beyond what grows with its input: distance blocks of training and calibration."""
 MERGED_RATIO: Final = 1.25
 """A merge's memory per byte of output."""
+BACKFILL_RATIO: Final = 3
+"""A backfill's memory per byte of the vectors that it adds: the nulls, the new vectors, and both combined."""
 KEY_BYTES: Final = 16
 """A typical decoded key with its timestamp."""
 
@@ -63,6 +68,17 @@ def _unpacked_bytes(entry: SegmentEntry) -> int:
     """Return the size of the segment's data files with texts decompressed."""
     packed = sum(file.size_bytes for file in entry.text_files)
     return entry.size_bytes - packed + sum(map(entry.text_bytes, entry.texts))
+
+
+def output_row_bytes(field: FieldSchema) -> int:
+    """Return the size of one row's function output, or 0 for BM25's, which is smaller than its text."""
+    return field.width * np.dtype(NUMPY_DTYPES[field.data_type]).itemsize if field.data_type in NUMPY_DTYPES else 0
+
+
+def backfill_bytes(inputs: Sequence[SegmentEntry], schema: CollectionSchema) -> int:
+    """Return the size of the function outputs for which these segments have no file."""
+    outputs = [field for field in schema.fields if field.is_function_output]
+    return sum(one.row_count * output_row_bytes(f) for one in inputs for f in outputs if f.field_id not in one.vectors)
 
 
 def merge_s(inputs: Iterable[SegmentEntry]) -> float:

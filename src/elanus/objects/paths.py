@@ -15,6 +15,7 @@
         manifests/<version>-<token>.manifest
         deletes/<through: term-sequence-offset>-<token>.parquet
         deletes/segment-<segment id>-<token>.parquet                          a deletion vector
+        staged/<segment id>-<field id>-<token>.arrow                          a backfill's outputs so far
         segments/<segment id>-<token>/scalars.parquet
                                       vector-<field id>.arrow
                                       text-<field id>-<number>.arrow
@@ -197,6 +198,11 @@ def deletes(collection_id: int, vchannel: str, through: Position, token: str) ->
 def deletion_vector(collection_id: int, vchannel: str, segment_id: int, token: str) -> str:
     """Return the key of a segment's deletion vector."""
     return f"{shard_prefix(collection_id, vchannel)}deletes/segment-{segment_id}-{_token(token)}.parquet"
+
+
+def staged_outputs(collection_id: int, vchannel: str, segment_id: int, field_id: int, token: str) -> str:
+    """Return the key of the function outputs that one backfill task computed."""
+    return f"{shard_prefix(collection_id, vchannel)}staged/{segment_id}-{field_id}-{_token(token)}.arrow"
 
 
 def manifest(collection_id: int, vchannel: str, version: int, token: str) -> str:

@@ -6,6 +6,7 @@ append-only, so a `GrowingReader` taken at n rows stays valid while more rows ar
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final
 
@@ -56,6 +57,8 @@ class GrowingSegment:
         self.first_position = ORIGIN
         self.last_position = ORIGIN
         self.deleted_count = 0
+        self.unfilled_rows: Counter[int] = Counter()
+        """By the id of a function's output field, the rows that were written before the function was added."""
         self._columns: dict[int, GrowingColumn] = {}
         self._fields: dict[int, FieldSchema] = {}
         """The field of every column, including dropped fields that a read in flight may still need."""
@@ -105,6 +108,7 @@ class GrowingSegment:
             column = batch.columns.get(field.field_id)
             if column is None:
                 column = backfill_column(self.schema, field, count, batch.columns.get)
+                self._count_unfilled(field, count)
             self._add_column(field, column, self.row_count)
         self._timestamps.repeat(timestamp, count)
         self._deleted_at.repeat(TIMESTAMP_MAX, count)
@@ -134,6 +138,7 @@ class GrowingSegment:
         part._partitions.extend(self.partition_ids(stop)[start:])
         part._keys.add(part.column(self.schema.primary.field_id, stop - start).values, 0)
         part.row_count = stop - start
+        part.unfilled_rows = +Counter({one: min(rows, stop) - start for one, rows in self.unfilled_rows.items()})
         part.size_bytes = self.size_bytes * part.row_count // self.row_count
         part.timestamp_min, part.timestamp_max = int(timestamps[0]), int(timestamps[-1])
         part.deleted_count = int(np.count_nonzero(deleted_at != np.uint64(TIMESTAMP_MAX)))
@@ -149,6 +154,11 @@ class GrowingSegment:
                 if field.field_id not in known:
                     column = backfill_column(schema, field, count, lambda field_id: self.column(field_id, count))
                     self._add_column(field, column, 0)
+                    self._count_unfilled(field, count)
+
+    def _count_unfilled(self, field: FieldSchema, row_count: int) -> None:
+        if field.is_function_output:
+            self.unfilled_rows[field.field_id] += row_count
 
     def _add_column(self, field: FieldSchema, column: Column, rows_before: int) -> None:
         if field.field_id not in self._columns:

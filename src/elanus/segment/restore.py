@@ -121,6 +121,7 @@ async def restore_segment(
         deleted_count=len(deleted.rows),
         deleted_until=int(deleted.timestamps.max(initial=0)),
         deletion_vectors=(),
+        staged={},
     )
 
 

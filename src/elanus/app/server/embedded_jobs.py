@@ -15,7 +15,7 @@ from typing import Final
 from elanus.app.server.roles import AllRoles
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
-from elanus.model.status import StatusReport
+from elanus.model.status import JobSummary, StatusReport
 
 FLUSH_BYTES_MIN: Final = MIB
 """A shard that pins less WAL replays in milliseconds, and a flush would only leave a tiny segment to merge."""
@@ -36,11 +36,16 @@ async def finish_jobs(roles: AllRoles) -> None:
         flushing = await _flushing_shards(roles)
         report = await roles.known_coordinator.status_report()
         flushing += await _start_flushes(roles, report)
-        if not flushing and not any(job.kind in _AWAITED_JOBS for job in report.jobs):
+        if not flushing and not any(map(_is_awaited, report.jobs)):
             return
         if watch.is_stalled(_state(report), time.monotonic(), time.process_time() - time.thread_time()):
             return
         await asyncio.sleep(POLL_S)
+
+
+def _is_awaited(job: JobSummary) -> bool:
+    """A backfill that needs a model has no task while the helper is unattended."""
+    return job.kind in _AWAITED_JOBS or (job.kind == "backfill" and job.running > 0)
 
 
 async def _flushing_shards(roles: AllRoles) -> int:
@@ -72,7 +77,7 @@ async def _start_flushes(roles: AllRoles, report: StatusReport) -> int:
 
 def _state(report: StatusReport) -> Hashable:
     """Return a value that changes with each committed file, and with each percent of a job."""
-    percents = (round(100 * (job.progress or 0)) for job in report.jobs if job.kind in _AWAITED_JOBS)
+    percents = (round(100 * (job.progress or 0)) for job in report.jobs if _is_awaited(job))
     return report.totals.segments, report.totals.disk_bytes, *percents
 
 

@@ -15,7 +15,7 @@ from elanus.model.status import CRITICAL, WARNING, CollectionSummary, StatusRepo
 from elanus.wire.telemetry.collection_counts import OTHER, Labels
 
 STATES: Final = ("loaded", "loading", "released", "quarantined")
-JOB_KINDS: Final = ("index", "compaction", "import", "load")
+JOB_KINDS: Final = ("index", "compaction", "backfill", "import", "load")
 ROLES: Final = ("proxy", "coordinator", "streaming", "query", "data")
 
 

@@ -34,17 +34,24 @@ def plan_batches(texts: pa.Array, texts_max: int, tokens_max: int) -> list[slice
     return batches
 
 
-async def split_on_refusal(send: Callable[[slice], Awaitable[None]], batch: slice) -> None:
-    """Send a batch, or its halves if the provider refuses it. Raises ProviderRefusedError if it refuses a single text.
+async def split_on_refusal(
+    send: Callable[[slice], Awaitable[None]], batch: slice, skip: Callable[[int], Awaitable[None]] | None = None
+) -> None:
+    """Send a batch, or its halves if the provider refuses it.
 
+    If it refuses a single text, this calls `skip` with its position, or without `skip` raises ProviderRefusedError.
     The halves are sent one after the other, so a refusal with another cause costs one call per halving.
     """
     try:
         await send(batch)
         return
     except ProviderRefusedError as refusal:
-        if batch.stop - batch.start == 1 or refusal.http_status not in _MAY_BE_TOO_LARGE:
+        is_single = batch.stop - batch.start == 1
+        if (is_single and skip is None) or refusal.http_status not in _MAY_BE_TOO_LARGE:
             raise
+    if is_single and skip is not None:
+        await skip(batch.start)
+        return
     middle = (batch.start + batch.stop) // 2
-    await split_on_refusal(send, slice(batch.start, middle))
-    await split_on_refusal(send, slice(middle, batch.stop))
+    await split_on_refusal(send, slice(batch.start, middle), skip)
+    await split_on_refusal(send, slice(middle, batch.stop), skip)

@@ -37,7 +37,7 @@ from elanus.functions.providers.responses import (
     validate_vectors,
 )
 from elanus.functions.providers.retries import ProviderCalls, run_bounded
-from elanus.model.columns import NUMPY_DTYPES
+from elanus.model.columns import NUMPY_DTYPES, Column
 from elanus.model.errors import FunctionUnavailableError, RequestError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
@@ -45,6 +45,8 @@ from elanus.model.types import DataType
 LOCAL: Final = "local"
 EMBEDDING_PROVIDERS: Final = (*embedding.FORMS, LOCAL)
 RANKING_PROVIDERS: Final = (*rerank.FORMS, LOCAL)
+PROBE_TEXT: Final = "check"
+"""A text that every model accepts."""
 FINISHED_BYTES_MAX: Final = 128 * MIB
 """The size of the cache of finished batches."""
 
@@ -81,6 +83,13 @@ class Embedder:
 
     async def embed(self, texts: pa.Array, *, are_queries: bool = False) -> Vectors:
         """Return a vector for each text, in the field's storage type. Duplicate texts are embedded once."""
+        return np.asarray((await self._embed(texts, are_queries=are_queries, skips=False)).values)
+
+    async def embed_accepted(self, texts: pa.Array) -> Column:
+        """Like `embed`, but return a null for each text that the provider refuses although it accepts `PROBE_TEXT`."""
+        return await self._embed(texts, are_queries=False, skips=True)
+
+    async def _embed(self, texts: pa.Array, *, are_queries: bool, skips: bool) -> Column:
         compute = self.context.compute
         distinct = await run_or_offload(compute, BYTE_US * texts.nbytes, pc.dictionary_encode, texts)
         words = distinct.dictionary
@@ -88,28 +97,40 @@ class Embedder:
 
         finished = self.context.finished
         keys: list[Hashable] = []
+        accepted = np.ones(len(words), np.bool_)
+
+        async def call(batch: list[str]) -> Vectors:
+            if self.context.is_paused():
+                raise FunctionUnavailableError("an embedded store calls no model while it has no client")
+            return await self.call(batch, are_queries)
+
+        async def skip(position: int) -> None:
+            await call([PROBE_TEXT])  # A wrong model or parameter is refused with the same statuses as a wrong text.
+            vectors[position], accepted[position] = 0, False
 
         async def fill(part: slice) -> None:
             batch = words[part].to_pylist()
             key = (self.identity, are_queries, hashlib.sha256(msgspec.msgpack.encode(batch)).digest())
             found = finished.find(key)
             if found is None:
-                if self.context.is_paused():
-                    raise FunctionUnavailableError("an embedded store calls no model while it has no client")
-                found = await self.call(batch, are_queries)
+                found = await call(batch)
                 finished.keep(key, found, "")
             vectors[part] = found
             keys.append(key)
 
         parts = plan_batches(words, self.batch, self.tokens_max)
-        await run_bounded(len(parts), self.context.at_once, lambda number: split_on_refusal(fill, parts[number]))
+        await run_bounded(
+            len(parts),
+            self.context.at_once,
+            lambda number: split_on_refusal(fill, parts[number], skip if skips else None),
+        )
         for key in keys:
             finished.discard(key)
+        column = Column(vectors, None if accepted.all() else accepted)
         if len(words) == len(texts):
-            return vectors
+            return column
         positions, size = np.asarray(distinct.indices), vectors[:1].nbytes * len(texts)
-        repeated: Vectors = await run_or_offload(compute, BYTE_US * size, vectors.take, positions, 0)
-        return repeated
+        return await run_or_offload(compute, BYTE_US * size, column.take, positions)
 
     async def embed_queries(self, texts: pa.Array) -> Vectors:
         """Embed query texts through the cache, so that a cached text always gets the same vector."""

@@ -43,6 +43,8 @@ STORED_CHANNEL_COUNT: Final = 2
 """From this version, every coordinator serves all channels of the store, so their number may rise."""
 CONFIRMING_FOLLOWERS: Final = 2
 """From this version, no follower of a WAL in an object store shows a Strong read what the owner has not applied."""
+STAGES_OUTPUTS: Final = 2
+"""From this version, a backfill stores its embeddings before it rewrites a segment."""
 
 
 class IncompatibleReleaseError(ElanusError):

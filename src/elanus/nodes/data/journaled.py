@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 
 from elanus.index.errors import IndexBuildError
 from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
-from elanus.model.segment import DeletionVector, IndexFile, SegmentEntry
+from elanus.model.segment import DeletionVector, IndexFile, SegmentEntry, StagedOutputs
 from elanus.nodes.crash_journal import CrashJournal, JobCrashedError
-from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data, ResolveDeletesTask
+from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data, ResolveDeletesTask, StageOutputsTask
 
 
 class JournaledDataNode:
@@ -31,6 +31,10 @@ class JournaledDataNode:
         # Counted by input, since the next plan may combine the same segment with others.
         async with self._crashes.running([f"a compaction of segment {one}" for one in task.inputs]):
             return await self._node.compact(task)
+
+    async def stage_outputs(self, task: StageOutputsTask) -> StagedOutputs:
+        async with self._crashes.running([f"the backfill of segment {task.segment_id}"]):
+            return await self._node.stage_outputs(task)
 
     async def resolve_deletes(self, task: ResolveDeletesTask) -> dict[int, tuple[DeletionVector, ...]]:
         async with self._crashes.running([f"the resolution of {one.file.key}" for one in task.files[:1]]):

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import replace
 
 import numpy as np
 import numpy.typing as npt
@@ -31,20 +30,24 @@ from elanus.model.channel import Position
 from elanus.model.columns import Mask, Values
 from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
 from elanus.model.schema import CollectionSchema, FieldSchema
-from elanus.model.segment import DeletionVector, FileRef, IndexFile, SegmentEntry
+from elanus.model.segment import DeletionVector, FileRef, IndexFile, Manifest, SegmentEntry, StagedOutputs
 from elanus.model.types import DataType
+from elanus.nodes.data.backfill import OutputFiller, marked_filled, stage_outputs
 from elanus.nodes.data.deletes import resolve_deletes
 from elanus.nodes.data.imports import Importer
 from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.split_output import Share, shares_of
-from elanus.nodes.protocols.contracts import BuildTask, CompactTask, ResolveDeletesTask
+from elanus.nodes.protocols.contracts import BuildTask, CompactTask, ResolveDeletesTask, StageOutputsTask
 from elanus.nodes.task_cost import (
+    BACKFILL_RATIO,
     VECTOR_BUILD_SCRATCH_BYTES,
+    backfill_bytes,
     build_bytes,
     build_s,
     is_short,
     merge_bytes,
     merge_s,
+    output_row_bytes,
     resolve_bytes,
 )
 from elanus.objects import paths
@@ -191,22 +194,25 @@ class DataNode:
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         inputs = [entry for entry in task.manifest.segments if entry.segment_id in task.inputs]
-        needed_bytes = merge_bytes(inputs, len(task.output_ids))
+        added_bytes = BACKFILL_RATIO * backfill_bytes(inputs, task.schema) // max(1, len(task.output_ids))
+        needed_bytes = merge_bytes(inputs, len(task.output_ids)) + added_bytes
         async with self._slot(merge_s(inputs)), self._memory.reserve(Consumer.BUILDS, needed_bytes):
-            parts = [await self._open_input(task, segment_id) for segment_id in task.inputs]
+            parts = [await self._open_input(task.manifest, task.schema, segment_id) for segment_id in task.inputs]
+            functions = SchemaFunctions(task.schema, self._services)
+            filler = await OutputFiller.open(self._runtime, self._objects, functions, [part.entry for part in parts])
             through = min(part.deletes_through for part in parts)
             merged = await self._runtime.compute.run_background(
                 merged_rows, parts, task.schema, task.purge_before, task.expire_before, task.expiry
             )
             partition_id = parts[0].entry.partition_id
             del parts
-            entries = () if merged is None else await self._write(task, merged, partition_id, through)
+            entries = () if merged is None else await self._write(task, merged, filler, partition_id, through)
             del merged
             await self._runtime.compute.run_io(release_memory)
             return entries
 
     async def _write(
-        self, task: CompactTask, merged: OrderedRows, partition_id: int, through: Position
+        self, task: CompactTask, merged: OrderedRows, filler: OutputFiller, partition_id: int, through: Position
     ) -> tuple[SegmentEntry, ...]:
         """Write the output segments one at a time, so that only one is in memory."""
         shares: Sequence[Share] = [Share()]
@@ -218,29 +224,32 @@ class DataNode:
                 task.collection_id, task.manifest.vchannel, output_id, partition_id, through, task.token
             )
             data = await self._runtime.compute.run_background(merged.copied, share.positions)
-            if task.schema.functions:
-                filled = await SchemaFunctions(task.schema, self._services).refilled(data.batch)
-                data = replace(data, batch=filled)
+            data = await filler.filled(data, merged.rows if share.positions is None else merged.rows[share.positions])
             entry = await write_segment(self._runtime, self._objects, data, task.schema, destination)
+            entry = marked_filled(entry, data, task.schema)
             del data
             entries.append(share.noted(entry, task.clustered_by))
         return tuple(entries)
 
-    async def _open_input(self, task: CompactTask, segment_id: int) -> SealedSegment:
-        """Open an input segment with all deletes of the task's manifest applied."""
-        entry = task.manifest.segment(segment_id)
+    async def stage_outputs(self, task: StageOutputsTask) -> StagedOutputs:
+        function = SchemaFunctions(task.schema, self._services).filling(task.field_id)
+        field = task.schema.field_by_id(task.field_id)
+        check(function is not None and field is not None, f"no function fills field {task.field_id}")
+        assert function is not None and field is not None
+        needed_bytes = BACKFILL_RATIO * task.row_count * output_row_bytes(field)
+        async with self._long, self._memory.reserve(Consumer.BUILDS, needed_bytes):
+            segment = await self._open_input(task.manifest, task.schema, task.segment_id)
+            return await stage_outputs(self._runtime, self._objects, function, segment, task)
+
+    async def _open_input(self, manifest: Manifest, schema: CollectionSchema, segment_id: int) -> SealedSegment:
+        """Open an input segment with all deletes of the manifest applied."""
+        entry = manifest.segment(segment_id)
         check(entry is not None, f"segment {segment_id} is not in the task's manifest")
         assert entry is not None
-        reads_texts = _lacks_outputs(entry, task.schema)
-        segment = await open_segment(self._runtime, self._objects, entry, task.schema, reads_texts=reads_texts)
-        await fold_deletes(self._runtime, self._objects, segment, task.manifest)
+        reads_texts = any(entry.lacks_output(field.field_id) for field in schema.fields if field.is_function_output)
+        segment = await open_segment(self._runtime, self._objects, entry, schema, reads_texts=reads_texts)
+        await fold_deletes(self._runtime, self._objects, segment, manifest)
         return segment
-
-
-def _lacks_outputs(entry: SegmentEntry, schema: CollectionSchema) -> bool:
-    """Return whether function outputs must be backfilled in some rows; the functions may read any field."""
-    outputs = (field.field_id for field in schema.fields if field.is_function_output)
-    return bool(entry.unfilled) or any(field_id not in entry.vectors for field_id in outputs)
 
 
 def builds_in_place(index_type: str) -> bool:

@@ -73,7 +73,7 @@ from elanus.model.resource_groups import (
     UpdateResourceGroupsRequest,
 )
 from elanus.model.schema import CollectionSchema
-from elanus.model.segment import Cells, DeleteFile, DeletionVector, IndexFile, Manifest, SegmentEntry
+from elanus.model.segment import Cells, DeleteFile, DeletionVector, IndexFile, Manifest, SegmentEntry, StagedOutputs
 from elanus.model.ttl import Expiry
 from elanus.model.wal_records import DdlOperation, ShardChange
 from elanus.nodes.protocols.backup import CoordinatorBackupCalls, StreamingBackupCalls
@@ -398,7 +398,7 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     `row_counts`: growing rows by partition, not counting deletes. `served_version`: the manifest version of the current
     view (-1: none). `pinned_version`: the oldest version that reads still use. `is_sealing`: a requested flush is
-    unfinished.
+    unfinished. `unfilled_rows`: by field id, the growing rows that were written before a function was added.
     """
 
     vchannel: str
@@ -411,6 +411,7 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     pinned_version: int
     last_timestamp: int
     is_sealing: bool = False
+    unfilled_rows: dict[int, int] = {}
 
 
 class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSource, Protocol):
@@ -599,6 +600,17 @@ class ResolveDeletesTask(msgspec.Struct, frozen=True, kw_only=True):
     token: str
 
 
+class StageOutputsTask(msgspec.Struct, frozen=True, kw_only=True):
+    """Compute the function output `field_id` for the `row_count` rows of a segment that follow its staged ones."""
+
+    manifest: Manifest
+    segment_id: int
+    field_id: int
+    row_count: int
+    schema: CollectionSchema
+    token: str
+
+
 class Data(ImportTasks, Protocol):
     """A data node: stateless, runs one long and one short task at a time per slot, and only writes new files."""
 
@@ -609,6 +621,8 @@ class Data(ImportTasks, Protocol):
         """Run a compaction and return the new segments; none if no row survives."""
         ...
 
+    @call(Effect.SAME, lasts=True)
+    async def stage_outputs(self, task: StageOutputsTask) -> StagedOutputs: ...
     @call(Effect.SAME, lasts=True)
     async def resolve_deletes(self, task: ResolveDeletesTask) -> dict[int, tuple[DeletionVector, ...]]:
         """Return all vectors of each segment that loses rows, by segment id. The last one is new."""

@@ -6,9 +6,10 @@
 - WAL size: the shard pins too much of its channel's WAL, however little of that is its own.
 - Memory: growing rows exceed their share of the budget, or the server is short of memory. The largest segments of any
   collection go first, as with RocksDB's write buffer manager.
+- Backfill: growing rows lack the output of a function that was added later, and only sealed rows are backfilled.
 - Handover: the node is about to leave, and the next owner would take long to replay the WAL.
 
-Compaction merges the small segments that the last four rules produce.
+Compaction merges the small segments that the last five rules produce.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class FlushPolicy:
         for shard in shards:
             if not shard.pins_log or shard.quarantine:
                 continue
-            if self._is_full(shard) or self._is_mostly_hidden(shard):
+            if self._is_full(shard) or self._is_mostly_hidden(shard) or _awaits_backfill(shard):
                 self._scheduler.flush(shard)
             if shard not in self._timers:
                 timer = self._flush_later(shard, *self._ages_s(shard) if replayed else ())
@@ -159,6 +160,14 @@ class FlushPolicy:
             shard.freeze()  # now, so that these rows are not chosen again while their flush is queued
             self._scheduler.flush(shard)
         return size_bytes
+
+
+def _awaits_backfill(shard: Shard) -> bool:
+    # Frozen segments count as well: the first row with an output may have frozen those without.
+    flushed_through = shard.manifest.flushed_through
+    return bool(shard.schema.functions) and any(
+        segment.unfilled_rows and segment.last_position > flushed_through for segment in shard.growing()
+    )
 
 
 def largest_shards(shards: Iterable[Shard], needed_bytes: int) -> list[Shard]:

@@ -17,6 +17,7 @@ Nothing is dropped before that swap, unless no view is being served.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -493,4 +494,5 @@ class Shard:
             served_version=served,
             pinned_version=min([*pinned, served]) if served >= 0 else min(pinned, default=-1),
             last_timestamp=self.last_timestamp,
+            unfilled_rows=dict(sum((segment.unfilled_rows for segment in self.growing()), Counter[int]())),
         )

@@ -75,7 +75,7 @@ def encode_segment(data: SegmentData, schema: CollectionSchema) -> SegmentFiles:
     for field in schema.fields:
         column = data.batch.columns[field.field_id]
         if field.data_type.is_vector:
-            vectors[field.field_id] = _encode_vectors(column)
+            vectors[field.field_id] = encode_vectors(column)
         else:
             scalars[field.name] = (field.field_id, to_arrow(column))
     scalars[TIMESTAMP_COLUMN] = (TIMESTAMP_ID, pa.array(data.timestamps))
@@ -169,7 +169,7 @@ def encode_texts(texts: pa.Array) -> Sequence[memoryview]:
     return file.parts
 
 
-def _encode_vectors(column: Column) -> Sequence[memoryview]:
+def encode_vectors(column: Column) -> Sequence[memoryview]:
     """Encode a vector file without copying the vectors."""
     if isinstance(column, StackedVectors):
         # Arrow needs one array. Write an uninitialized placeholder, then substitute the real parts for it.

@@ -26,6 +26,7 @@ from elanus.model.requests import (
 from elanus.model.schema import FieldSchema
 from elanus.model.types import IndexStatus
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
+from elanus.nodes.coordinator.jobs.backfills import pending_rows
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.alter import alter_properties
 from elanus.nodes.coordinator.status.collections import pending_after
@@ -129,24 +130,41 @@ def matching_indexes(record: Collection, request: IndexRequest) -> list[IndexDef
 
 
 async def index_reply(leader: Leader, record: Collection, index: IndexDefinition) -> IndexReply:
-    """Describe an index and its build progress over the sealed segments."""
-    total = pending = 0
+    """Describe an index and its progress over the sealed segments. Rows that wait for a backfill are pending too."""
+    total = pending = unfilled = 0
     reason = ""
+    is_output = any(field.field_id == index.field_id and field.is_function_output for field in record.schema.fields)
     for vchannel in record.vchannels:
+        # In the order in which a backfill moves rows, so that none is missed: growing, sealed, served.
+        growing = (
+            (await leader.placement.owner_status(vchannel)).unfilled_rows.get(index.field_id, 0) if is_output else 0
+        )
         state = await leader.placement.shard(vchannel)
-        for entry in state.manifest.segments if state is not None else ():
+        if state is None:
+            continue
+        total += growing
+        if is_output:
+            served = state.served_segments if state.served_version >= 0 else ()
+            waiting = growing + pending_rows(state.manifest.segments, index.field_id)
+            unfilled += waiting or min(1, pending_rows(served, index.field_id))
+        for entry in state.manifest.segments:
             total += entry.row_count
+            if is_output and entry.lacks_output(index.field_id):
+                continue
             if leader.background.needs_index(record, entry, index):
                 pending += entry.row_count
                 reason = reason or leader.background.build_failure(entry.segment_id, index.index_id)
     if pending and leader.background.works_on(record.collection_id):
         pending = pending_after(pending, await _built_rows(leader, index))
+    if unfilled and (failure := leader.background.backfills.failure(record)) and failure.is_lasting:
+        reason = reason or f"the backfill of field {index.field_name} failed: {failure.reason}"
+    pending += unfilled
     return IndexReply(
         index_id=index.index_id,
         name=index.name,
         field_name=index.field_name,
         params=unflatten_params(index.params),
-        indexed_rows=total - pending,
+        indexed_rows=max(0, total - pending),
         total_rows=total,
         pending_rows=pending,
         state=IndexStatus.FAILED if reason else IndexStatus.IN_PROGRESS if pending else IndexStatus.FINISHED,

@@ -98,6 +98,8 @@ class ShardState:
     targets: dict[int, ShardTarget] = field(default_factory=dict)
     """The last target sent to each delegator."""
     served_version: int = -1
+    served_segments: tuple[SegmentEntry, ...] = ()
+    """The segments of `served_version`, unless that is -1."""
     requested: set[tuple[int, int]] = field(default_factory=set)
     """(segment, node) pairs requested in or since the last completed round."""
     surplus: set[tuple[int, int]] = field(default_factory=set)
@@ -250,8 +252,12 @@ class Placement:
     # --- queries ----------------------------------------------------------------------------------------------------
     async def growing_partitions(self, vchannel: str) -> Set[int]:
         """Ask the shard's owner which partitions have growing rows."""
+        return set((await self.owner_status(vchannel)).row_counts)
+
+    async def owner_status(self, vchannel: str) -> ShardStatus:
+        """Ask the shard's owner for its state."""
         status: ShardStatus = await self._owners.call_owner(pchannel_of(vchannel), lambda node: node.status(vchannel))
-        return set(status.row_counts)
+        return status
 
     async def mark_log(self, vchannel: str, schema_version: int) -> int:
         """Append an empty record to the shard's WAL and return its timestamp. All later writes have higher ones."""
@@ -435,7 +441,7 @@ class Placement:
             if state.targets.get(node_id) != target:
                 await self._set_target(state, node_id, target)
         before, state.locations = state.locations, locations
-        state.served_version = manifest.version
+        state.served_version, state.served_segments = manifest.version, manifest.segments
         state.surplus |= state.requested - requested
         if state.surplus:
             self._releasing[manifest.vchannel] = state

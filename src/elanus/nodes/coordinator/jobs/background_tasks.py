@@ -54,6 +54,7 @@ class TaskKind(Enum):
 
     BUILD = auto()
     MERGE = auto()
+    STAGE = auto()
     RESOLVE = auto()
 
 
@@ -66,6 +67,7 @@ class BackgroundTask:
     segment_ids: frozenset[int]
     index_id: int = 0
     is_running: bool = False
+    is_backfill: bool = False
     retry_s: float = RETRY_S
 
 

@@ -49,7 +49,7 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
     `segment_bytes_max`: the largest segment that a merge may produce. `merge_count_min`: the number of small segments
     that triggers a merge. `deleted_ratio_min`: the share of deleted rows that triggers a rewrite. `expire_before`:
     rows with a lower timestamp have expired (collection TTL). `expiry`: per-row TTL. `output_ids`: function output
-    fields, which a rewrite backfills for all rows. `purge_before`: deletes up to this timestamp are
+    fields; segments that lack one are left to `backfills`. `purge_before`: deletes up to this timestamp are
     older than the retention period. `defined`: the collection's current fields. `shard_from`: see
     `shard_reclaimable_from`. `resolves_deletes`: whether delete files become deletion vectors.
     """
@@ -75,7 +75,8 @@ def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple
     kinds: defaultdict[tuple[int, int, tuple[int, ...]], list[SegmentEntry]] = defaultdict(list)
     widths = _vector_widths(manifest)
     for entry in manifest.segments:
-        kinds[entry.partition_id, entry.bytes_max, _large_virtual_ids(entry, widths)].append(entry)
+        if not any(map(entry.lacks_output, policy.output_ids)):
+            kinds[entry.partition_id, entry.bytes_max, _large_virtual_ids(entry, widths)].append(entry)
     for _, entries in sorted(kinds.items()):
         mixed = [entry for entry in entries if not entry.clustered_by]
         groups = [group for group in _size_tiers(mixed, policy) if len(group) >= policy.merge_count_min]
@@ -202,11 +203,9 @@ def has_new_deletes(entry: SegmentEntry, manifest: Manifest) -> bool:
 
 
 def _wants_rewrite(entry: SegmentEntry, manifest: Manifest, policy: CompactionPolicy) -> bool:
-    if policy.expire_before > expiry_of(entry) or entry.unfilled:
+    if policy.expire_before > expiry_of(entry):
         return True
     if policy.expiry is not None and policy.expiry.now_us >= row_expiry_of(entry, policy.expiry.field_id):
-        return True
-    if any(field_id not in entry.vectors for field_id in policy.output_ids):
         return True
     if policy.defined is not None and any(map(policy.defined.has_left, entry.large_field_ids)):
         return True

@@ -40,7 +40,8 @@ class Merge(NamedTuple):
     """Segments of one partition to be replaced by one segment, or, if it `divides`, by several of about `bytes_max`.
 
     `compaction_id`: the manual compaction, or 0. `clustered_by`: the field by which rows are range-partitioned; vectors
-    use `cells`. `successors`: the outputs of other merges that have since replaced some inputs.
+    use `cells`. `successors`: the outputs of other merges that have since replaced some inputs. `added_bytes`: the
+    size of the function outputs that the merge backfills.
     """
 
     vchannel: str
@@ -51,6 +52,7 @@ class Merge(NamedTuple):
     divides: bool = False
     cells: Cells | None = None
     successors: tuple[SegmentEntry, ...] = ()
+    added_bytes: int = 0
 
     @property
     def segment_ids(self) -> frozenset[int]:
@@ -59,7 +61,7 @@ class Merge(NamedTuple):
 
     def output_count(self, inputs: Sequence[SegmentEntry]) -> int:
         """Return the number of output segments for these inputs."""
-        size = sum(entry.size_bytes for entry in inputs)
+        size = sum(entry.size_bytes for entry in inputs) + self.added_bytes
         return max(1, -(-size // self.bytes_max)) if self.divides else 1
 
     @property
@@ -67,7 +69,7 @@ class Merge(NamedTuple):
         """The reduced segment size limit to use after no data node had enough memory for this merge."""
         if self.output_count(self.inputs) >= PARTS_MAX:
             return self.bytes_max
-        return min(self.bytes_max, sum(entry.size_bytes for entry in self.inputs)) // 2 + 1
+        return min(self.bytes_max, sum(entry.size_bytes for entry in self.inputs) + self.added_bytes) // 2 + 1
 
     def left(self, manifest: Manifest) -> tuple[SegmentEntry, ...]:
         """Return the segments still to merge.

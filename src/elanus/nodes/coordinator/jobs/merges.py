@@ -48,7 +48,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
 from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds
 from elanus.nodes.coordinator.jobs.manual_compaction import ManualCompactions, Merge
 from elanus.nodes.protocols.contracts import CompactTask, Data
-from elanus.nodes.task_cost import merge_s
+from elanus.nodes.task_cost import backfill_bytes, merge_s
 
 NO_MEMORY_RETRY_S: Final = 60.0
 """Retry interval for work that fits in no data node's memory, even when split."""
@@ -138,11 +138,20 @@ class Merges:
         self._tasks.merged_bytes_max = bytes_max = min(self._tasks.merged_bytes_max, entry.size_bytes // 2 + 1)
         self._start(collection, Merge(vchannel, (entry,), bytes_max, clustered_by=entry.clustered_by, divides=True))
 
+    def rewrite_for_backfill(self, collection: Collection, vchannel: str, entry: SegmentEntry) -> None:
+        """Rewrite a segment with the function outputs that it lacks, in several parts if they make it too large."""
+        bytes_max, added = (
+            bytes_allowed(entry, self._tasks.merged_bytes_max),
+            backfill_bytes((entry,), collection.schema),
+        )
+        merge = Merge(vchannel, (entry,), bytes_max, clustered_by=entry.clustered_by, divides=True, added_bytes=added)
+        self._start(collection, merge, is_backfill=True)
+
     def _running_inputs(self, collection_id: int) -> list[frozenset[int]]:
         return [task.segment_ids for task in self._tasks.of(collection_id, TaskKind.MERGE)]
 
-    def _start(self, collection: Collection, merge: Merge) -> None:
-        task = BackgroundTask(TaskKind.MERGE, merge.vchannel, merge.segment_ids)
+    def _start(self, collection: Collection, merge: Merge, *, is_backfill: bool = False) -> None:
+        task = BackgroundTask(TaskKind.MERGE, merge.vchannel, merge.segment_ids, is_backfill=is_backfill)
         steps = self._merge(task, collection.collection_id, merge)
         self._tasks.start(collection.collection_id, task, steps)
 

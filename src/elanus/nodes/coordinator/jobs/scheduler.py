@@ -30,6 +30,7 @@ from elanus.model.ttl import expiry_of_rows, ttl_ms
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
+from elanus.nodes.coordinator.jobs.backfills import Backfills
 from elanus.nodes.coordinator.jobs.background_tasks import (
     RETRY_S,
     BackgroundLimits,
@@ -87,6 +88,7 @@ class BackgroundScheduler:
         self._resolver = DeleteResolver(self._tasks)
         self.builds = IndexBuilds(self._tasks)
         self.merges = Merges(self._tasks, self.builds, ids)
+        self.backfills = Backfills(self._tasks, self.merges)
         self._compactions = self.merges.manual
         self._checking: set[int] = set()
         self._dirty: OrderedDict[int, float] = OrderedDict()
@@ -105,8 +107,9 @@ class BackgroundScheduler:
         return any(task.is_running for task in self._tasks.of(collection_id))
 
     def tasks_of(self, collection_id: int) -> list[tuple[bool, bool]]:
-        """Return for each task of the collection whether it is an index build, and whether it is running."""
-        return [(task.kind is TaskKind.BUILD, task.is_running) for task in self._tasks.of(collection_id)]
+        """Return for each task but those of backfills whether it is an index build, and whether it is running."""
+        tasks = (task for task in self._tasks.of(collection_id) if not task.is_backfill)
+        return [(task.kind is TaskKind.BUILD, task.is_running) for task in tasks]
 
     def mark(self, collection_id: int) -> None:
         """Schedule a changed collection for a check."""
@@ -131,6 +134,7 @@ class BackgroundScheduler:
             collection = self._tasks.collection(collection_id)
             if collection is None:
                 self._compactions.forget(collection_id)
+                self.backfills.forget(collection_id)
                 self._settled.forget(collection_id)
                 self._cancel_timer(collection_id)
                 return
@@ -159,9 +163,11 @@ class BackgroundScheduler:
     def _task_ended(self, collection_id: int, task: BackgroundTask, error: ElanusError | None) -> None:
         """Check the collection again, unless the task failed for good."""
         self._loop.wake()
+        if task.is_backfill:
+            self.backfills.task_ended(collection_id, task, error)
         if error is not None and self._report_failure(collection_id, task.vchannel, error):
             self._check_in(collection_id, task.retry_s)
-        elif error is None or self._compactions.is_waiting(collection_id):
+        elif error is None or task.is_backfill or self._compactions.is_waiting(collection_id):
             self._dirty.setdefault(collection_id, self._runtime.clock.monotonic_s())
 
     def _mark_later(self, collection_id: int, marked_s: float) -> None:
@@ -188,6 +194,8 @@ class BackgroundScheduler:
         self._await_reclaimable(collection, idle, policy)
         if self._tasks.resolves_deletes:
             self._check_in(collection.collection_id, self._resolver.start_due(collection, manifest))
+        replaced |= await self.backfills.start_due(collection, manifest, replaced)
+        self._check_in(collection.collection_id, self.backfills.pause_s(collection))
         builds_wait = await self.builds.start_due(collection, without_segments(changed, replaced), self.merges.split)
         is_busy = self._tasks.of(collection.collection_id) or self._compactions.is_waiting(collection.collection_id)
         if not (is_busy or merges_wait or builds_wait):

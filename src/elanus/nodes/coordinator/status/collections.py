@@ -12,6 +12,7 @@ from elanus.model.channel import pchannel_of
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.status import CollectionSummary, JobSummary, SegmentSummary, StatusWarning
 from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.coordinator.status.backfills import BackfillStatus
 from elanus.nodes.protocols.monitoring import ProcessReport, ShardUsage
 
 
@@ -69,6 +70,8 @@ class CollectionStatus:
                     sums = cache[vchannel] = self._sum(state.manifest)
                 self._sealed.append(sums)
         self.summary = self._summarize()
+        entries = [entry for one in self._sealed for entry in one.entries] if record.schema.functions else []
+        self._backfills = BackfillStatus(leader.background.backfills, record, self.summary, entries)
 
     def _sum(self, manifest: Manifest) -> SealedSums:
         record, needs_index = self._record, self._leader.background.needs_index
@@ -129,7 +132,7 @@ class CollectionStatus:
         )
 
     def jobs(self) -> Iterator[JobSummary]:
-        """Yield the collection's load, index builds and compactions that are in progress."""
+        """Yield the collection's load, index builds, compactions and backfills that are in progress."""
         summary = self.summary
         if summary.state == "loading":
             yield self._job("load", 1, 0, summary.loaded_percent / 100, self._leader.load_failure(int(summary.id)))
@@ -144,6 +147,7 @@ class CollectionStatus:
         if tasks[False, True] or tasks[False, False]:
             detail = f"{summary.sealed_segments:,} sealed segments"
             yield self._job("compaction", tasks[False, True], tasks[False, False], None, detail)
+        yield from self._backfills.jobs()
 
     def _job(self, kind: str, running: int, waiting: int, progress: float | None, detail: str) -> JobSummary:
         return JobSummary(
@@ -161,7 +165,8 @@ class CollectionStatus:
         return next(filter(None, failures), "")
 
     def warnings(self) -> Iterator[StatusWarning]:
-        """Yield a warning if an index build has failed."""
+        """Yield a warning if an index build has failed, and those of backfills."""
+        yield from self._backfills.warnings()
         if self.summary.unindexed_rows and (failure := self._build_failure()):
             yield StatusWarning(
                 kind="index_failed",

@@ -142,7 +142,7 @@ class CollectionDdl:
         if request.function is not None:
             await self._try_functions(changed, entry.view.description.properties)
         await self._coordinator.change_function(resolve_database(request))
-        # Compaction backfills the outputs, but only in sealed segments.
+        # Only sealed rows are backfilled, and a streaming node of the previous release does not flush for that.
         await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
 
     async def change_schema(self, request: ChangeSchemaRequest) -> None:
@@ -159,5 +159,5 @@ class CollectionDdl:
         if comes:
             await self._try_functions(schema, entry.view.description.properties)
         await self._coordinator.change_schema(resolve_database(checked))
-        if comes:  # Compaction backfills the outputs, but only in sealed segments.
+        if comes:  # as in `change_function`
             await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))

@@ -114,7 +114,9 @@ class PartialUpserter:
         keys = patch.keys_at(positions)
         if not len(keys):
             return _Draft(None, patch.rows, keys, found.read_timestamp)
-        batch = await patch.entry.functions.completed(patch.applied(keys, positions, found))
+        functions = patch.entry.functions
+        batch = await functions.completed(patch.applied(keys, positions, found))
+        batch = await functions.refilled(batch)  # or a row would move from under a backfill that is in progress
         # Use the schema that the patch was validated against, so that a field added since cannot lose its values.
         record = upsert_record(patch.entry, entry.shards[shard], batch, patch.victims, patch.partition_id)
         record = msgspec.structs.replace(record, guard_timestamp=found.read_timestamp)

@@ -382,6 +382,12 @@ def test_non_path_argument_creates_no_store(uri: str | Path, tmp_path: Path, mon
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.parametrize("address", ["localhost:8080", "10.0.0.1:19530", "milvus.example.org:19530"])
+def test_an_address_without_a_scheme_is_corrected(address: str) -> None:
+    with pytest.raises(StorageError, match=f"write http://{address}$"):
+        embedded_link.store_directory(address)
+
+
 def test_the_home_directory_and_file_urls_are_understood(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     expected = os.path.realpath(tmp_path / "my notes.db")

@@ -18,6 +18,13 @@ from tests.support.services import free_port
 Serve = Callable[..., LocalServer]
 
 
+@pytest.mark.slow
+def test_verifying_a_location_without_backups_fails(tmp_path: Path) -> None:
+    for location in (tmp_path, tmp_path / "missing"):
+        done = elanus("backups", str(location), "--verify")
+        assert done.returncode == 2 and "no backup" in done.stderr
+
+
 @pytest.mark.extended
 def test_backup_is_restored_into_another_store(serve: Serve, tmp_path: Path) -> None:
     position, server = str(tmp_path / "backups"), serve()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import pickle
 import subprocess
 import sys
 from collections.abc import Callable
@@ -152,3 +153,13 @@ def test_an_async_client_waits_for_the_exit_of_an_embedded_server(
         await client.close()
 
     asyncio.run(work())
+
+
+def test_the_first_result_of_a_shape_is_like_the_later_ones(serve: Callable[..., LocalServer]) -> None:
+    client = elanus.connect(serve().uri)
+    create_notes(client)
+    client.insert("notes", {"id": 1, "vector": [1.0, 1.0]})
+    results = [client.search("notes", [[1.0, 1.0]], limit=1) for _ in range(3)]
+    assert len(set(map(type, results))) == 1 and pickle.loads(pickle.dumps(results)) == results
+    assert len({type(client.query("notes", "id > 0", output_fields=["id"])) for _ in range(3)}) == 1
+    client.close()

@@ -136,3 +136,9 @@ def test_milvus_backup_is_told_to_use_elanus_backup(client: MilvusClient) -> Non
 def test_a_batch_call_without_items_is_rejected(client: MilvusClient) -> None:
     stub = client._get_connection()._stub
     assert stub.BatchDescribeCollection(milvus_pb2.BatchDescribeCollectionRequest()).status.code == 1100
+
+
+def test_a_hybrid_search_shows_timestamps_in_its_timezone(client: MilvusClient, name: str) -> None:
+    one = AnnSearchRequest([QUERY], "v", {}, limit=1, expr="id == 0")
+    ((hit,),) = client.hybrid_search(name, [one], RRFRanker(), limit=1, output_fields=["at"], timezone="Asia/Tokyo")
+    assert hit["at"] == "2026-01-01T09:00:00+09:00"

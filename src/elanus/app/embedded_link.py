@@ -47,8 +47,9 @@ LAUNCH = (
     "gc.freeze(); gc.enable(); main(*sys.argv[1:])"
 )
 
-# A URL, also after `Path` has collapsed its double slash, or a bare host and port.
-_SERVER_ADDRESS = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://|(?:https?|tcp|grpc|unix|s3):/|(?:localhost|[\d.]+):\d+$")
+# A URL, also after `Path` has collapsed its double slash.
+_SERVER_ADDRESS = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://|(?:https?|tcp|grpc|unix|s3):/")
+_HOST_AND_PORT = re.compile(r"(?:localhost|[\d.]+):\d+|[\w.-]+:19530")
 
 _addressed: dict[tuple[int, str], HelperLink] = {}
 _addressed_lock = threading.Lock()
@@ -113,10 +114,12 @@ def store_directory(path: str | os.PathLike[str]) -> str:
         raise StorageError(f"{text!r} is not a directory; pass the path of a store, such as './demo.db'")
     if text.startswith("file:/"):
         text = SYSTEM.absolute_path(unquote(urlsplit(text).path))
+    elif _HOST_AND_PORT.fullmatch(text) and not os.path.isdir(text):
+        raise StorageError(f"expected a directory, not the address of a server; for that server, write http://{text}")
     elif _SERVER_ADDRESS.match(text):
         raise StorageError(
             "expected a directory, not the address of a server; "
-            "to connect to a server, pass its URL as a string: elanus.connect('http://localhost:19530')"
+            "to connect to a server, pass its URL as a string, such as 'http://localhost:19530'"
         )
     expanded = os.path.expanduser(text)
     if expanded.startswith("~"):

@@ -48,9 +48,10 @@ def _fast(name: str) -> Callable[..., Any]:
                 return result
         token = HANDED_OVER.set(call)
         try:
-            return await getattr(super(AsyncElanusClient, self), name)(*args, **kwargs)
+            result = await getattr(super(AsyncElanusClient, self), name)(*args, **kwargs)
         finally:
             HANDED_OVER.reset(token)
+        return result if call is None else call.result_like_later_calls(result)
 
     return method
 

@@ -59,6 +59,14 @@ class FastCall:
     decode: Callable[[bytes], Any]
     learn: Callable[[Any], None] | None = None
     outcome: Outcome = None
+    is_learning: bool = False
+    reply: bytes | None = None
+    """The response to pymilvus's own request, while `is_learning`."""
+
+    def result_like_later_calls(self, inherited_result: Any) -> Any:
+        """Return the result of a shape's first call in the types that its later calls return."""
+        result = None if self.reply is None else self.decode(self.reply)
+        return inherited_result if result is None else result
 
 
 HANDED_OVER: Final[ContextVar[FastCall | None]] = ContextVar("handed_over", default=None)
@@ -223,7 +231,7 @@ class FastPath:
         key = marshal.dumps(shape, _MARSHAL_VERSION)
         template = self._templates.peek(key)
         if template is None and len(key) <= SHAPE_BYTES_MAX and options.keys() <= _OPTIONS:
-            call.learn = partial(self._learn, key, call.route.method)
+            call.learn, call.is_learning = partial(self._learn, key, call.route.method), True
         return template
 
     def _learn(self, key: bytes, method: str, request: Any) -> None:

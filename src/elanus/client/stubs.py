@@ -44,6 +44,8 @@ def _handed_over(method: str, request: Any) -> Outcome:
 def _response(method: str, outcome: bytes | Exception) -> Any:
     if isinstance(outcome, Exception):
         raise outcome
+    if (call := HANDED_OVER.get()) is not None and call.is_learning and call.route.method == method:
+        call.reply = outcome
     parse = _parser(method)
     assert parse is not None
     return parse(outcome)

@@ -43,9 +43,10 @@ def _fast(name: str) -> Callable[..., Any]:
                 return result
         token = HANDED_OVER.set(call)
         try:
-            return getattr(super(ElanusClient, self), name)(*args, **kwargs)
+            result = getattr(super(ElanusClient, self), name)(*args, **kwargs)
         finally:
             HANDED_OVER.reset(token)
+        return result if call is None else call.result_like_later_calls(result)
 
     return method
 

@@ -7,7 +7,7 @@ hybrid search starts with a merge step, which becomes a ranker.
 from __future__ import annotations
 
 import json
-import math
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, Final
@@ -110,7 +110,7 @@ def _merging(params: Mapping[str, Any], search_count: int) -> ReciprocalRank | W
 
 
 def _is_number(value: object) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
+    return isinstance(value, int | float) and not isinstance(value, bool) and abs(value) <= sys.float_info.max
 
 
 class _Binder:

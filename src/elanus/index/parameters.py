@@ -6,7 +6,9 @@ Build parameters arrive as strings and search parameters as JSON values; one dec
 from __future__ import annotations
 
 import json
+import math
 import re
+import sys
 from typing import Final, TypeAlias
 
 import msgspec
@@ -84,7 +86,7 @@ class NumberParameter(msgspec.Struct, frozen=True, tag="number"):
             raise SearchParameterError(
                 f"Type conflict in json: param '{self.name}' ({_as_json(value)}) should be a number"
             )
-        if not self._holds(value):
+        if not self._holds(value) or sys.float_info.max < abs(value) < math.inf:
             if self.is_lenient and self.default is not None:
                 return self.default
             raise SearchParameterError(self._out_of_range(_as_json(value)))

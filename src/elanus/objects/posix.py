@@ -41,6 +41,7 @@ from elanus.objects.store import (
     buffers,
     check_key,
     check_readable_key,
+    is_key,
     size_of,
 )
 
@@ -119,7 +120,8 @@ class PosixObjectStore:
         self._files.make_directory(self._temporary)
         self._files.sync_directory(self._root.rpartition("/")[0] or "/")
         for name in () if shared else self._files.list(self._temporary):
-            self._files.remove(f"{self._temporary}/{name}")
+            with suppress(StorageError):  # It only takes space, and may be another program's directory.
+                self._files.remove(f"{self._temporary}/{name}")
 
     # --- operations -------------------------------------------------------------------------------------------------
     async def put(self, key: str, data: Content) -> None:
@@ -307,7 +309,7 @@ class PosixObjectStore:
                 continue
             if "." in name:
                 rest = name.removesuffix(_PLAIN_ENDING)
-                if rest.startswith(start):
+                if rest.startswith(start) and is_key(directory + rest):  # Any other file is another program's.
                     found.append(directory + rest)
             elif name.startswith(start):
                 self._walk(f"{directory}{name}/", "", found)

@@ -187,6 +187,21 @@ def test_a_row_written_after_the_search_is_not_visible(monkeypatch: pytest.Monke
 
 
 @pytest.mark.slow
+def test_a_repeated_key_is_judged_by_its_rows_that_pass_the_filter() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(30), 1))
+        await client.flush()
+        await client.insert([row(20, 2, vector=[0, 0])])
+        passing = await client.proxy.why_not(search([0, 0], filter="value == {keys}", templates={"keys": 1}), "20")
+        assert (passing.cause, passing.rank) == (Cause.OUTRANKED, 21) and passing.score
+        assert (await client.proxy.why_not(search([0, 0], filter="value == 3"), "20")).cause is Cause.FILTERED
+
+    on_server(scenario)
+
+
+@pytest.mark.slow
 def test_a_row_that_the_index_misses_is_found_with_the_reported_parameter() -> None:
     vectors = np.random.default_rng(0).standard_normal((6001, 64), np.float32)
     query, vectors = vectors[-1], vectors[:-1]

@@ -104,3 +104,21 @@ def test_flush_timers_survive_restarts(keeps_writing: bool) -> None:
         assert await _growing_rows(world) == 0
 
     run(scenario, Options(growing_idle_s=100.0), parts=parts)
+
+
+def test_a_flush_that_races_with_a_drop_is_no_failure(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        for steps in range(0, 120, 8):
+            client = Client(world, f"c{steps}")
+            await client.create(load=False)
+            await client.insert(rows(range(10)))
+            dropping = asyncio.ensure_future(client.drop())
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            for shard in world.process.streaming.shards():
+                await world.process.streaming.flush(shard.vchannel)
+            await dropping
+        await world.settle()
+        assert [event.line() for event in world.process.events.recent("flush.failed")] == []
+
+    composed(scenario)

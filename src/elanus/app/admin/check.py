@@ -39,6 +39,7 @@ from elanus.meta.sqlite import open_sqlite
 from elanus.meta.store import MetaStore
 from elanus.model.health import ConditionKind
 from elanus.model.segment import FileRef, Manifest
+from elanus.nodes.coordinator.metadata.catalog_checkpoints import checkpoint_keys
 from elanus.nodes.protocols.health import StoreHealth
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified
@@ -210,7 +211,7 @@ class _Checker:
             self._add(Problem(ProblemKind.CLUSTER_ID, paths.CLUSTER, f"{paths.CLUSTER}.object {state}"))
 
     async def check_checkpoints(self) -> None:
-        for key in await self._objects.list(paths.CATALOG_PREFIX):
+        for key in await checkpoint_keys(self._objects):
             try:
                 decode_snapshot(await self._objects.get(key), key)
             except CorruptedError as error:

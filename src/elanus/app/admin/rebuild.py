@@ -56,6 +56,7 @@ from elanus.meta.store import MetaStore
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.segment import FileRef, Manifest
 from elanus.model.timestamp import compose
+from elanus.nodes.coordinator.metadata.catalog_checkpoints import checkpoint_keys
 from elanus.nodes.coordinator.metadata.ddl import without_partitions
 from elanus.objects import paths
 from elanus.objects.checksums import checksum, write_file
@@ -129,7 +130,7 @@ async def _check_lost(meta: MetaStore) -> None:
 async def newest_snapshot(objects: ObjectStore) -> tuple[str, dict[str, bytes]]:
     """Return the name and contents of the newest readable checkpoint."""
     damaged = ""
-    for name in sorted(await objects.list(paths.CATALOG_PREFIX), reverse=True):
+    for name in reversed(await checkpoint_keys(objects)):
         try:
             return name, dict(decode_snapshot(await objects.get(name), name).values)
         except CorruptedError as error:

@@ -27,6 +27,7 @@ from elanus.meta.records import CLUSTER, Cluster, ReplayFrom, replay_key
 from elanus.meta.store import MetaStore
 from elanus.model.channel import pchannel_of
 from elanus.model.segment import FileRef
+from elanus.nodes.coordinator.metadata.catalog_checkpoints import checkpoint_keys
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified
 from elanus.objects.store import ObjectStore
@@ -57,7 +58,7 @@ async def plan_repair(store: StoppedStore, problems: Sequence[Problem], backups:
 
 async def _plan_rebuild(store: StoppedStore) -> Step:
     """Plan a new `meta.db`. Raises CorruptedError if what it is made from is damaged too."""
-    checkpoints = await store.objects.list(paths.CATALOG_PREFIX)
+    checkpoints = await checkpoint_keys(store.objects)
     key, values = await newest_snapshot(store.objects)
     draft = CatalogDraft(values, key)
     keys = await store.objects.list(paths.COLLECTIONS_PREFIX)

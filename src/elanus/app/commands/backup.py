@@ -55,7 +55,10 @@ def list_backups(args: argparse.Namespace) -> None:
     async def run(runtime: Runtime) -> list[str]:
         source = await _open(runtime, args.place, writes=False)
         damaged: list[str] = []
-        for backup in await backups_in(source):
+        backups = await backups_in(source)
+        if args.verify and not backups:
+            raise BackupError("there is no backup to verify: check the location, and that it is mounted")
+        for backup in backups:
             sys.stdout.write(_line(backup))
             damaged += await verify(runtime, source, backup) if args.verify else []
         return sorted(set(damaged))

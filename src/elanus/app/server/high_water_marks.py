@@ -132,7 +132,8 @@ def _checksum(marks: _Marks) -> int:
 
 def torn_batches(files: Files, directory: str) -> list[str]:
     """Return the paths of the torn batches that no operator has removed yet."""
-    return [f"{directory}/{TORN_DIRECTORY}/{name}" for name in files.list(f"{directory}/{TORN_DIRECTORY}")]
+    names = files.list(f"{directory}/{TORN_DIRECTORY}")
+    return [f"{directory}/{TORN_DIRECTORY}/{name}" for name in names if "-at-" in name]
 
 
 def torn_conditions(files: Files, directory: str) -> list[Condition]:

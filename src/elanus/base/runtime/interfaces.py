@@ -196,7 +196,9 @@ class Files(Protocol):
         ...
 
     def list(self, path: str) -> list[str]:
-        """Return the sorted names in a directory, or an empty list if it does not exist."""
+        """Return the sorted names in a directory, or none if there is no such directory.
+
+        A file manager's own are left out."""
         ...
 
     def make_directory(self, path: str) -> None:

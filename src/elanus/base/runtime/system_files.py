@@ -17,9 +17,11 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import filterfalse
 from typing import Final, ParamSpec, TypeVar
 
 from elanus.base.errors import DiskFullError, FileBusyError, NoHardLinksError, StorageError
@@ -41,6 +43,10 @@ _JOIN_BYTES_MAX: Final = 64 * KIB
 """Up to this size, concatenating the parts is cheaper than a vectored write."""
 _PORTION_BYTES: Final = 32 * MIB
 """Chunk size of a long write. The disk writes earlier chunks while the next is copied, so the final sync is short."""
+_STRAY: Final = re.compile(
+    r"\.DS_Store|\._.*|\.AppleDouble|\.directory|desktop\.ini|(?:eh)?thumbs\.db|@eaDir|\.@__thumb", re.IGNORECASE
+)
+"""What file managers and the indexers of network storage leave in any directory."""
 
 
 def _to_typed_error(error: OSError) -> Exception:
@@ -238,8 +244,8 @@ class SystemFiles:
     @_translate_errors
     def list(self, path: str) -> list[str]:
         try:
-            return sorted(os.listdir(SYSTEM.native_path(path)))
-        except FileNotFoundError:
+            return sorted(filterfalse(_STRAY.fullmatch, os.listdir(SYSTEM.native_path(path))))
+        except (FileNotFoundError, NotADirectoryError):
             return []
 
     @_translate_errors

@@ -6,11 +6,12 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final
 
-from elanus.base.errors import TRANSIENT_ACTIONS, Action, CorruptedError, ElanusError, FencedError
+from elanus.base.errors import TRANSIENT_ACTIONS, Action, CorruptedError, ElanusError, FencedError, QuarantinedError
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.model.channel import Position
+from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.flush import Flusher
 from elanus.nodes.streaming.open_channel import OpenChannels
@@ -80,9 +81,12 @@ class FlushScheduler:
         try:
             owned = self._channels.of_shard(vchannel)
             shard = owned.channel.shard(vchannel)
-            if not shard.committed:
-                return False
-            term = owned.channel.term
+        except (ChannelNotAvailableError, QuarantinedError):
+            return True  # It was dropped, has moved to another node, or is reported as quarantined.
+        if not shard.committed:
+            return False
+        term = owned.channel.term
+        try:
             with isolate_errors(self._runtime.tasks, f"flush of {vchannel}"):
                 while shard.manifest.flushed_through < request.through and not shard.dropped:
                     shard.check_quarantine()
@@ -92,17 +96,21 @@ class FlushScheduler:
                     request.unpins = False
                     await self._flusher.settle(shard, owned.guard, owned.channel.term)
                 await self._truncator.truncate(owned)
-        except FencedError as error:
-            self._events.warning("flush.failed", shard=vchannel, error=error.message)
-            # If this node opens the channel under a newer term, or has done so, the rest is flushed under that one.
-            return owned.channel.is_owned and owned.channel.term == term
-        except (CorruptedError, ObjectNotFoundError) as error:
-            self._events.error("flush.failed", shard=vchannel, error=error.message)
-            return not await _may_succeed_later(owned.channel, shard, error)
         except ElanusError as error:
-            self._events.warning("flush.failed", shard=vchannel, error=error.message)
-            return error.action not in (Action.RETRY, Action.UNKNOWN)
+            return shard.dropped or not await self._should_retry(owned.channel, shard, term, error)
         return shard.dropped or shard.manifest.flushed_through >= request.through
+
+    async def _should_retry(self, channel: Channel, shard: Shard, term: int, error: ElanusError) -> bool:
+        """Log the failure of a flush that began under `term`, and return whether to repeat it."""
+        is_damage = isinstance(error, CorruptedError | ObjectNotFoundError)
+        log = self._events.error if is_damage else self._events.warning
+        log("flush.failed", shard=shard.vchannel, error=error.message)
+        if is_damage:
+            return await _may_succeed_later(channel, shard, error)
+        if isinstance(error, FencedError):
+            # If this node opens the channel under a newer term, or has done so, the rest is flushed under that one.
+            return not channel.is_owned or channel.term != term
+        return error.action in (Action.RETRY, Action.UNKNOWN)
 
 
 async def _may_succeed_later(channel: Channel, shard: Shard, error: ElanusError) -> bool:

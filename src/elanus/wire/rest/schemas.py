@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -134,7 +135,7 @@ def _default(kind: DataType, value: Any) -> Any:
         if kind is DataType.BOOL
         else type(value) is int
         if kind.is_integer
-        else type(value) in (int, float)
+        else type(value) in (int, float) and abs(value) <= sys.float_info.max
         if kind.is_floating
         else isinstance(value, str)
     )

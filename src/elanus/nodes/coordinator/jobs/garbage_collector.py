@@ -165,6 +165,8 @@ class Collector:
                 if key not in self._described:  # A power loss can undo recent deletions.
                     await self._objects.delete(key)
                 continue
+            if not parts[1].isdecimal():
+                continue  # another program's directory
             if int(parts[1]) in catalog.collections or int(parts[1]) in self._expected:
                 self._known.setdefault(parts[2], set()).add(key)
             else:

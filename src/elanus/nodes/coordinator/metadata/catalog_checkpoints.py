@@ -24,6 +24,7 @@ from elanus.meta.store import Compare
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.objects import paths
+from elanus.objects.store import ObjectStore
 
 RETAINED_COUNT: Final = 4
 PAUSE_S: Final = 1.0
@@ -85,6 +86,11 @@ class CatalogCheckpoints:
         if old is None or old.record != new:
             await run(context.meta, create_or_replace(old, new), (self._guard,))
         self._are_there.set()
-        for key in sorted(await context.objects.list(paths.CATALOG_PREFIX))[:-RETAINED_COUNT]:
+        for key in (await checkpoint_keys(context.objects))[:-RETAINED_COUNT]:
             await context.objects.delete(key)
         return file.size_bytes
+
+
+async def checkpoint_keys(objects: ObjectStore) -> list[str]:
+    """Return the keys of the stored checkpoints, oldest first, without any other file in their directory."""
+    return sorted(filter(paths.parse_catalog_snapshot, await objects.list(paths.CATALOG_PREFIX)))

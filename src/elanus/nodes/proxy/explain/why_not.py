@@ -190,12 +190,13 @@ class _Diagnosis:
         if not read.filter and not may_be_null:
             return None
         field_ids = tuple(sorted(bound_filter | {field.field_id} if may_be_null else bound_filter))
-        row = await self._lookup(
-            partition_ids=self._plan.read.partition_ids, ignore_growing=read.ignore_growing, output_field_ids=field_ids
-        )
+        scope = {"partition_ids": read.partition_ids, "ignore_growing": read.ignore_growing}
+        await self._narrow_to_passing_rows(scope)
+        row = await self._lookup(**scope, output_field_ids=field_ids)
         if not row.row_count:  # It was compacted away or released since the earlier reads.
             return self._because(Cause.NOT_FOUND, f"{self._row} does not exist any more.")
-        if may_be_null and (valid := row.fields[field.field_id].valid) is not None and not valid[0]:
+        is_null = may_be_null and (valid := row.fields[field.field_id].valid) is not None and not valid[0]
+        if is_null and not len((await self._score_alone()).scores):  # An older row with the key may have a vector.
             return self._because(Cause.NULL_VECTOR, f"{self._row} has no vector: its `{field.name}` is null.")
         clauses = await self._reader.compute.run(evaluate_clauses, entry, read, row.fields)
         self._known["clauses"] = clauses
@@ -204,11 +205,34 @@ class _Diagnosis:
             return self._because(Cause.FILTERED, f"{self._row} fails " + " It also fails ".join(failures))
         return None
 
+    async def _narrow_to_passing_rows(self, scope: dict[str, Any]) -> None:
+        """If rows with the key pass the filter, consider only those. A lookup returns just the newest of a key."""
+        read = self._read
+        if not read.filter:
+            return
+        name = "_".join(["keys", *read.templates])  # unlike any of the filter's own
+        passing: dict[str, Any] = {
+            "filter": f"{self._entry.primary.name} in {{{name}}} and ({read.filter})",
+            "templates": {**read.templates, name: [self._key]},
+            "timezone": read.timezone,
+            "casts": read.casts,
+        }
+        try:
+            checked_filter(self._entry, passing["filter"], passing["templates"], zone=read.timezone)
+        except BadParameterError:
+            return  # The filter cannot be combined with another, or nested any deeper.
+        if (await self._lookup(**scope, **passing)).row_count:
+            self._only_row = passing
+
+    async def _score_alone(self) -> Hits:
+        alone = replace(exact(self._read), **self._only_row)
+        return await self._search(alone, k=1, radius=None, range_filter=None, boosting=None)
+
     # --- where does it rank? ----------------------------------------------------------------------------------------
     async def _diagnose_rank(self) -> WhyNot:
         vector, truth = self._vector, exact(self._read)
         alone = replace(truth, **self._only_row)
-        scored = await self._search(alone, k=1, radius=None, range_filter=None, boosting=None)
+        scored = await self._score_alone()
         if not len(scored.scores):
             shared = "nothing" if self._plan.field.dimension else "no term"
             return self._because(Cause.NO_MATCH, f"{self._row} shares {shared} with the query, so it has no score.")

@@ -102,7 +102,7 @@ class HybridReader:
         ranking = _ranking(entry, request, query_count)
         check_model(entry, ranking.ranker)
         outputs = resolve_outputs(entry, request.output_fields, with_primary=False)
-        time_form = time_form_of(request.rank_params, entry.timezone)
+        time_form = time_form_of(_time_params(request), entry.timezone)
         fresh = freshness(request.consistency, entry)
         singles = [await self._single(entry, request, one, ranking, fresh) for one in request.requests]
         finds_elements = _find_one_struct(singles)
@@ -190,6 +190,12 @@ def _query_count(request: HybridSearchRequest) -> int:
     if len(counts) > 1:
         raise RequestError("sub search request nq should be the same")
     return counts.pop()
+
+
+def _time_params(request: HybridSearchRequest) -> dict[str, str]:
+    """Return how to show timestamps. pymilvus sends that with each sub-search, not with the ranking."""
+    sources = (request.rank_params, *(one.params for one in request.requests))
+    return {key: next((one[key] for one in sources if one.get(key)), "") for key in ("timezone", "time_fields")}
 
 
 def _narrow(whole: HybridSearchRequest, one: SearchRequest) -> SearchRequest:

@@ -98,14 +98,14 @@ class ShardState:
     targets: dict[int, ShardTarget] = field(default_factory=dict)
     """The last target sent to each delegator."""
     served_version: int = -1
-    served_segments: tuple[SegmentEntry, ...] = ()
-    """The segments of `served_version`, unless that is -1."""
     requested: set[tuple[int, int]] = field(default_factory=set)
     """(segment, node) pairs requested in or since the last completed round."""
     surplus: set[tuple[int, int]] = field(default_factory=set)
     """(segment, node) pairs to release in the next round."""
     settled_for: _PlanInputs | None = None
     """The inputs of the last round, if it left no work."""
+    served_segments: tuple[SegmentEntry, ...] = ()
+    """The segments of `served_version`, unless that is -1."""
 
 
 class _PlanInputs(NamedTuple):

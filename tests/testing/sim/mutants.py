@@ -86,6 +86,12 @@ def with_little(emphasis: str, kind: str, role: str, *others: str) -> Callable[[
     return lambda plan: _with(plan, emphasis, (*faults, *(fault for fault in plan.faults if fault.kind in others)))
 
 
+def with_lagging_followers(plan: Plan) -> Plan:
+    """Give the plan two replicas, and no fault but slow messages between the streaming nodes and the others."""
+    slow = with_little("upsert", "delay", "streaming")(plan)
+    return msgspec.structs.replace(slow, load=msgspec.structs.replace(slow.load, replicas=2))
+
+
 def _everywhere(
     kinds: Sequence[str], roles: Sequence[str], spans: Sequence[tuple[float, float, float]]
 ) -> Sequence[Fault]:
@@ -486,7 +492,7 @@ MUTANTS: dict[str, Mutant] = {
     "collected-while-the-manifest-before-names-it": many(collectors(Hasty), 2),
     "stamps-below-the-floor": many(broken.nodes(SinkingNode), 4),
     "fence-that-does-not-fence": many(UnfencedRoles, 8),
-    "strong-read-without-evidence": many(broken.nodes(Trusting), 8),
+    "strong-read-without-evidence": many(broken.nodes(Trusting), 8, with_lagging_followers),
     "flush-without-its-precondition": many(
         broken.nodes(Unconditioned), 8, with_more("flush", "meta_lost", roles=("streaming",))
     ),

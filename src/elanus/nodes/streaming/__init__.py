@@ -11,5 +11,5 @@ Invariants, each explained in the module that maintains it:
 - A view is determined by a committed manifest and a position; swapping it never loses or duplicates a row (`shard`).
 - A flush commits a manifest only under this owner's term and only for data in its files; the WAL is truncated below it
   (`flush`).
-- A Strong read relies on a term check made after it arrived, never on a lease (`delegator`).
+- A Strong read relies on a term check made after it arrived, never on a lease (`delegator`, `replication`).
 """

@@ -72,6 +72,7 @@ SPELLINGS: dict[str, Callable[[list[float]], str]] = {
     "tuple": lambda row: str(tuple(row)),
     "r": lambda row: f"c{tuple(row)}",
     "batch of one": lambda row: json.dumps([row]),
+    "quoted numbers": lambda row: str(list(map(str, row))),
     "commas": lambda row: ",".join(map(str, row)),
     "spaces": lambda row: " ".join(map(str, row)),
     "base64": lambda row: base64.b64encode(np.array(row, "<f4").tobytes()).decode(),
@@ -88,7 +89,7 @@ def test_vectors_in_strings(tmp_path: Path, spelling: str, extension: str) -> No
 
 def test_vectors_in_other_arrow_types(tmp_path: Path) -> None:
     tensors = pa.FixedShapeTensorArray.from_numpy_ndarray(MATRIX)
-    for column in (tensors, [row.tobytes() for row in MATRIX], [[row] for row in LISTS]):
+    for column in (tensors, [row.tobytes() for row in MATRIX], [[row] for row in LISTS], MATRIX.astype(str).tolist()):
         assert_vectors(outcome_of(write(tmp_path, "parquet", column)), "embedding")
 
 
@@ -141,6 +142,7 @@ def test_an_error_message_among_vectors_is_a_bad_row(tmp_path: Path, extension: 
         ("x", ["$24.50", "$1,012.99"], r"x is text, not numbers, .*line 2 has '\$24.50'"),
         ("x", ["24,50 €", "7 €"], "x is text, not numbers"),
         ("x", ["EUR 5", "(3.00)"], "x is text, not numbers"),
+        ("released", ["45366", "45258"], "45366 stays a number, but may be a date"),
         ("x", ["12%", "7.5%"], "x is text, not numbers"),
         ("x", ["12 kg", "7kg"], "x is text, not numbers"),
     ],

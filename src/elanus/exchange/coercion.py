@@ -102,6 +102,7 @@ def _are_objects(values: pa.Array) -> Mask:
 
 def _fault(file: str, chunk: TableChunk, column: str, position: int, problem: str) -> RowFault:
     cells = {name: array[position].as_py() for name, array in chunk.columns.items()}
+    cells = {name: cell.decode() if isinstance(cell, bytes) else cell for name, cell in cells.items()}  # JSON
     value = cells.get(column)
     shown = "" if value is None else f": {str(value)[:_VALUE_SHOWN]!r}"
     texts = ("" if cell is None else str(cell) for cell in cells.values())

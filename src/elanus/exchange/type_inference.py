@@ -34,6 +34,9 @@ _ELEMENTS: Final = (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.VAR
 """The array element types. Lists of anything else, such as objects, become JSON."""
 _DOUBLE_EXACT_MAX: Final = 1 << 53
 """Every integer up to this is exact as a float64."""
+_DATE_NAME: Final = re.compile(r"date|datum|time|born|created|updated|released|published|_(at|on)$", re.IGNORECASE)
+_DATE_SERIAL: Final = re.compile(r"[2-5]\d{4}([.,]\d+)?")
+"""The days since 1900 by which a spreadsheet stores the years 1954 to 2064."""
 _QUANTITY: Final = (
     r"^[-+(~<>≈]?\s?(?:[A-Z]{0,3}\p{Sc}|[A-Z]{3}\s|USD|EUR|GBP|CHF|kr\.?)?\s?[-+(]?"
     r"(?:\d+(?:[.,'\p{Zs}]\d{2,3})*(?:[.,]\d+)?|\.\d+)\p{Zs}?(?:\p{Sc}|%|°?\pL{1,3}\.?|[.,]?-)?\)?$"
@@ -225,6 +228,8 @@ class ColumnSurvey:
         if loss:
             return ColumnType(DataType.VARCHAR, note=f"{self.name} is text, not {kind.name}: {loss}")
         guesses = self._lossy.guesses(kind)
+        if kind.is_number and _DATE_NAME.search(self.name) and all(map(_DATE_SERIAL.fullmatch, self.examples)):
+            guesses.append(f"{self.examples[0]} stays a number, but may be a date that a spreadsheet saved as a serial")
         if doubt is not None and (kind is DataType.TIMESTAMPTZ or "," in doubt.value or spelling.decimal == ","):
             read = convert(kind, pa.array([doubt.value], pa.large_string()), spelling).values[0].as_py()
             guesses.append(f"{doubt}, which is read as {read}")

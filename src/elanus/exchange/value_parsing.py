@@ -86,6 +86,7 @@ _UNWRAPPINGS: Final = (
     (r"(?s)^\[\s*(\[[^\[\]]*\])\s*\]$", r"\1"),  # a batch of one vector
     (rf"(?s)^({_FLOAT}(?:{_BETWEEN})[^\[\]]*)$", r"[\1]"),  # no brackets
     (r"(?i)\b(?:none|null)\b", "nan"),
+    (r"[\"']", ""),  # numbers as strings
 )
 """Replacements that turn the other ways of writing a vector into a list in square brackets."""
 BASE64: Final = r"^(?:[A-Za-z0-9+/]{16}){2,}(?:[A-Za-z0-9+/]{6}==|[A-Za-z0-9+/]{11}=)?$"

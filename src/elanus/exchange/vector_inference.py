@@ -66,6 +66,8 @@ class VectorSurvey:
                 numbers = np.abs(present.flatten().to_numpy(zero_copy_only=False).astype(np.float64))
                 self._see_too_large(flag_rows(present, numbers > _FLOAT_EXACT_MAX), lines)
             self._see_lists(present, lines)
+        elif self._is_named and present.type == pa.large_list(pa.string()):
+            self._see_texts(pc.binary_join(present, ",").cast(pa.large_string()).fill_null("?"), lines)
 
     def _see_texts(self, texts: pa.Array, lines: npt.NDArray[np.int64]) -> None:
         self._text_bytes += pc.sum(pc.binary_length(texts)).as_py()

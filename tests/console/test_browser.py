@@ -74,7 +74,7 @@ def create(uri: str, name: str, fields: dict[str, dict[str, Any]], rows: list[An
 
 def keys_shown(tab: Tab, container: str = "tbody") -> list[str]:
     tab.settle()
-    return tab.page.locator(f"{container} .link").all_inner_texts()
+    return list(tab.page.locator(f"{container} .link").evaluate_all("links => links.map(link => link.dataset.key)"))
 
 
 def go_to(tab: Tab, name: str) -> None:
@@ -110,6 +110,7 @@ def test_from_an_empty_store_to_an_import_a_search_and_the_map(
     )
     page.dispatch_event("body", "drop", {"dataTransfer": dropped})
     expect(tab.field("Collection")).to_have_value("my_films")
+    expect(tab.field("Analyzer")).to_have_value("english")
     tab.check_accessible()
     tab.field("Collection").fill("films")
     tab.field("Field name of Plot").fill("story")
@@ -126,6 +127,7 @@ def test_from_an_empty_store_to_an_import_a_search_and_the_map(
     page.keyboard.press("Tab")
     page.keyboard.type(" >\n")
     expect(tab.field("Filter")).to_have_attribute("aria-invalid", "true")
+    tab.shows("The filter is incomplete.")
     page.keyboard.type(" 2016\n")
     tab.shows("1–3 of 3 rows")
     tab.button("Export").click()
@@ -138,7 +140,7 @@ def test_from_an_empty_store_to_an_import_a_search_and_the_map(
     tab.field("Query").fill("detective")
     tab.field("Filter").fill("year > 1960")
     confirm(tab, "Search", "10 hits in words")
-    expect(page.locator(".hits mark")).to_have_text(["detective"] * 10)
+    expect(page.locator(".hits .link mark")).to_have_text(["detective"] * 10)
     expect(page.locator(".timeline")).to_contain_text("Vector search")
     tab.field("The id of a row that you expected").fill("1")
     confirm(tab, "Ask", "year is 1951")
@@ -149,7 +151,7 @@ def test_from_an_empty_store_to_an_import_a_search_and_the_map(
 
     page.get_by_role("link", name="Show on map").click()
     tab.shows("10 hits for “detective”")
-    page.get_by_role("combobox", name="Colour by").select_option("genre")
+    expect(page.get_by_role("combobox", name="Colour by")).to_have_value("genre")
     tab.button("crime 40").click()
     assert sorted(map(int, keys_shown(tab, ".hits"))) == list(range(1, 120, 3))
     tab.check_accessible()
@@ -251,12 +253,12 @@ def test_users_text_stays_text_and_long_ids_are_exact(uri: str, open_tab: OpenTa
     tab.open(f"{base}/schema")
     check_literal("tbody")
     tab.open(f"{base}/search?q=kite")
-    check_literal(".hits p")
+    check_literal(".hits .link")
     expect(tab.page.locator(".hits mark")).to_have_text(["kite"] * 3)
     tab.field("The id of a row that you expected").fill(MARKUP)
     tab.button("Ask").click()
     check_literal(".notice.bad")
-    tab.open(f"{base}/map")
+    tab.open(f"{base}/map?colour=label")
     check_literal(".categories")
     tab.open(f"{base}/data?filter=<b>bold</b>")
     check_literal(".problem")
@@ -326,13 +328,78 @@ def test_measured_recall_and_traffic_appear(uri: str, open_tab: OpenTab) -> None
     tab = open_tab(uri)
     tab.open("/")
     deadline_s = time.monotonic() + WAIT_MS_MAX / 1000
-    while not rest(uri, "elanus/recall", {"collectionName": "measured"})["estimates"]:
+    target = {"collectionName": "measured"}
+    while sum(one["samples"] for one in rest(uri, "elanus/recall", target)["estimates"]) < 20:
         assert time.monotonic() < deadline_s
-        rest(uri, "entities/search", {"collectionName": "measured", "data": [[1, 3]], "limit": 3})
+        rest(uri, "entities/search", {**target, "data": [[1, 3]], "limit": 3})
     expect(tab.page.get_by_role("img", name="Latency").locator(".line").first).to_have_attribute("d", re.compile("M"))
     tab.open("/recall")
     expect(tab.page.locator(".card", has_text="measured").locator(".recall strong")).to_have_text("100%")
     tab.check_accessible()
+
+
+def test_a_recall_from_few_searches_is_not_shown(uri: str, open_tab: OpenTab) -> None:
+    tab = open_tab(uri)
+    measure = {"samples": 1, "recall": 0.9, "low": 0.1, "high": 1, "target": None, "history": []}
+    estimate = {"database": "default", "collection": "rare", "field": "vector", "index": "HNSW", **measure}
+    tab.page.route("**/elanus/recall", lambda route: route.fulfill(json={"code": 0, "data": {"estimates": [estimate]}}))
+    tab.open("/recall")
+    tab.shows("Too few searches are measured")
+    expect(tab.page.locator("main")).not_to_contain_text("%")
+
+
+def test_rows_are_inserted_and_deleted_and_requests_are_sent(uri: str, open_tab: OpenTab) -> None:
+    fields = {
+        "title": {"dataType": "VarChar", "elementTypeParams": {"max_length": 99}},
+        "year": {"dataType": "Int64", "nullable": True},
+        "stars": {"dataType": "Int32", "defaultValue": 3},
+    }
+    create(uri, "edited", fields, [{"id": key, "title": f"film {key}"} for key in range(4)], enableDynamicField=True)
+    tab = open_tab(uri)
+    tab.open("/collections/default/edited/data")
+    tab.button("Insert row").click()
+    tab.field("id Int64").fill("3")
+    tab.field("title VarChar").fill(MARKUP)
+    tab.button("Random vector").click()
+    tab.field("Other fields").fill('{"seen": true}')
+    tab.check_accessible()
+    confirm(tab, "Insert", "A row with this id exists already")
+    tab.field("id Int64").fill("9")
+    confirm(tab, "Insert", "of 5 rows")
+    (row,) = rest(uri, "entities/get", {"collectionName": "edited", "id": [9]})
+    assert [row[name] for name in ("title", "year", "stars", "seen")] == [MARKUP, None, 3, True]
+
+    tab.field("Select all rows of this page").check()
+    for key in (1, 9):
+        tab.field(f"Select {key}").uncheck()
+    tab.check_accessible()
+    tab.button("Delete selected").click()
+    confirm(tab, "Delete 3 rows", "of 2 rows")
+    assert keys_shown(tab) == ["1", "9"]
+
+    for text, (marked, words) in {
+        'title == "a=b" and year = 3': ("=", "“=” is not expected here. Write equality as"),
+        'title == "😀" and & 4': ("&", "“&” is not expected here."),
+        'year == "1979"': ('"1979"', "Int64 cannot be compared with VarChar. Write numbers without quotes"),
+        "year > 1 stars < 2": ("stars", "“stars” is not expected here."),
+        "(year > 1": ("", "“)” is missing."),
+    }.items():
+        tab.field("Filter").fill(text)
+        confirm(tab, "Apply", words)
+        expect(tab.page.locator(".problem mark")).to_have_text(marked)
+
+    tab.open("/requests?collection=edited")
+    for example in tab.field("Example").locator("option").all_inner_texts():
+        tab.field("Example").select_option(example)
+        tab.button("Send").click()
+        tab.settle()
+        expect(tab.page.get_by_role("main").get_by_role("status")).to_contain_text("HTTP 200")
+    tab.check_accessible()
+    tab.field("Route").fill("/v2/vectordb/entities/get")
+    tab.field("Body").fill('{"collectionName": "edited", "id": [9]')
+    confirm(tab, "Send", "The body is not valid JSON")
+    tab.field("Body").fill('{"collectionName": "edited", "id": [9]}')
+    confirm(tab, "Send", "<b>bold</b>")
 
 
 def test_a_collection_is_created_changed_and_dropped(uri: str, open_tab: OpenTab) -> None:
@@ -431,6 +498,7 @@ def test_a_user_with_few_privileges_sees_and_is_offered_only_those(guarded: str,
     tab.field("Password").fill("secret-word")
     confirm(tab, "Create", "User writer")
     tab.button("Add role").click()
+    expect(tab.field("Role")).to_have_value("")
     tab.field("Role").select_option("readers")
     confirm(tab, "Add role", "writer has the role readers")
     assert rest(guarded, "collections/list", {}, "writer:secret-word") == ["shared"]
@@ -497,11 +565,20 @@ def test_an_embedded_store_beside_its_program(
         assert "401" in late.errors.pop()
 
 
-def test_demo_command_ends_in_the_console(uri: str, open_tab: OpenTab) -> None:
+@pytest.mark.parametrize("is_offline", [False, True])
+def test_demo_command_ends_in_the_console(
+    open_tab: OpenTab, is_offline: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_offline:
+        monkeypatch.setenv("HF_HUB_OFFLINE", "1")
+        monkeypatch.setenv("HF_HUB_CACHE", str(tmp_path))
     with console_command("demo", "--ui") as (demo_uri, fragment):
         tab = open_tab(demo_uri)
         tab.open(fragment)
         tab.shows("10 hits in embedding + words")
+        tab.field("Query").fill("draw a family tree")
+        confirm(tab, "Search", "searched by words only" if is_offline else "treeviewx")
+        tab.shows("10 hits in words" if is_offline else "10 hits in embedding + words")
         tab.page.close()
 
 

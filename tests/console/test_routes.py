@@ -176,6 +176,7 @@ def test_routes_have_the_callers_privileges(guarded: str) -> None:
         "files/propose": upload("x.csv", CSV),
         "files/import": upload("x.csv", CSV, collectionName="shared"),
         "demo/load": {},
+        "demo/embed": {"collectionName": "secret", "text": "x"},
     }
     for route, body in refused.items():
         assert [send(guarded, f"/elanus/{route}", body, token).status for token in ("", READER)] == [401, 403], route

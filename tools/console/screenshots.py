@@ -28,7 +28,10 @@ VIEWS = {
     "map": f"{DEMO}/map?{urlencode(QUESTION)}",
     "compare": f"{DEMO}/search?{urlencode(QUESTION | {'in': 'embedding', 'in2': 'words'})}",
     **{name: f"{DEMO}/{name}" for name in ("data", "schema", "segments")},
-    **{name: f"/{name}" for name in ("collections", "import", "slow-queries", "recall", "access", "settings")},
+    **{
+        name: f"/{name}"
+        for name in ("collections", "requests", "import", "slow-queries", "recall", "access", "settings")
+    },
     "overview": "/",
 }
 LOOKS: dict[str, dict[str, Any]] = {

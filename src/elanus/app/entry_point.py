@@ -17,6 +17,8 @@ from elanus.base import compat
 from elanus.base.platform import SYSTEM
 
 SERVER_COMMANDS = ("serve", "run", "up")
+DEMO_GREETING = "Starting a server for the demo.\n"
+"""Printed before the imports, so that a newcomer's first command responds at once."""
 EXIT_BY_SIGNAL = 128
 """Plus the signal's number: the exit code that shells report for a process that a signal ended."""
 
@@ -25,6 +27,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Run `app.cli.main`. If `arguments` is given, the caller owns the process, its signals and its collector."""
     if arguments is None:
         _exit_on_stop_signals(sys.argv[1] if sys.argv[1:] else "")
+        if sys.argv[1:2] == ["demo"] and not {"-h", "--help"} & set(sys.argv):
+            sys.stdout.write(DEMO_GREETING)
+            sys.stdout.flush()
         compat.set_call_aliases(enabled=False)
         gc.disable()  # Imported objects stay, so collecting among them only takes time.
         import_module("elanus.app.cli")

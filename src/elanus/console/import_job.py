@@ -62,7 +62,10 @@ class ImportJob:
         review = FileReview(
             proposal=msgspec.to_builtins(proposal),
             examples={name: list(values) for name, values in proposals.examples_of(proposal, found).items()},
-            notes=proposals.notes_on(proposal, found, sources, is_there=schema is not None),
+            # The page shows the analyzer in a control, not in a note.
+            notes=proposals.notes_on(
+                msgspec.structs.replace(proposal, words=""), found, sources, is_there=schema is not None
+            ),
             row_count=checked.row_count,
             fault_count=checked.fault_count,
             faults=list(checked.faults),

@@ -16,13 +16,15 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from importlib.resources import as_file, files
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
 from elanus.app.commands.browser import open_in_browser
-from elanus.app.commands.demo_model import INSTALL, MiniLM, find_model
+from elanus.app.commands.demo_model import find_model
 from elanus.base.errors import UnavailableError
 from elanus.base.platform import SYSTEM
+from elanus.functions.providers.minilm import EMBEDDING_REPOSITORY, MiniLM, download_model
 
 COLLECTION = "debian"
 DIMENSION = 384
@@ -91,6 +93,8 @@ def stay_in_console(
     tools: Tools, server: subprocess.Popen[str], address: str, words: str, *, opens_browser: bool
 ) -> None:
     """Show a search of the demo data in the console, and wait for a stop signal or the server's end."""
+    if not words:
+        fetch_model(tools)  # The console embeds typed queries with it.
     link = f"http://{address}/ui/#/collections/default/{COLLECTION}/search?{urlencode({'q': words or BY_WORDS_TOO})}"
     with contextlib.suppress(KeyboardInterrupt):
         for number in SYSTEM.stop_signals:
@@ -263,21 +267,31 @@ def show(tools: Tools, hits: Any, title: str, took_ms: float) -> None:
     tools.console.print()
 
 
+def fetch_model(tools: Tools) -> Path | None:
+    """Return the embedding model's directory, downloading it once. If that fails, say so and return None."""
+    if (directory := find_model()) is not None:
+        return directory
+    tools.console.print("Downloading the model that embeds your queries from the Hugging Face hub (90 MB, once) …")
+    try:
+        return download_model(EMBEDDING_REPOSITORY)
+    except Exception as error:  # The hub's HTTP library, and so its errors, differ between versions.
+        tools.console.print(f"The download failed: {str(error).partition(chr(10))[0]}", markup=False, style="dim")
+        tools.console.print("[bold]Without the model, a typed query is searched by words only, not by meaning.[/]\n")
+        return None
+
+
 def run_user_query(tools: Tools, client: Any, words: str) -> None:
-    """Search for the user's query if the embedding model is installed; otherwise explain how to install it."""
-    directory = find_model()
-    if directory is None:
-        tools.console.print(
-            "To embed your own words, Elanus needs the model that embedded the data (a one-time 84 MB download):\n"
-        )
-        tools.console.print(f"    {shlex.quote(sys.executable)} -m {INSTALL}\n", soft_wrap=True)
-        tools.console.print("Then run the demo again. Meanwhile, here is one of the bundled questions:\n")
-        questions = tools.parquet("queries")
-        run_query(tools, client, (questions["text"][0].as_py(), matrix(questions)[0]), "")
+    """Run a dense and a hybrid search for the user's query or, without the model, a full-text search."""
+    directory = fetch_model(tools)
+    if directory is not None:
+        question = (words, MiniLM.load(directory).embed(words))
+        run_query(tools, client, question, "")
+        run_hybrid_search(tools, client, question)
         return
-    vector = MiniLM.load(directory).embed(words)
-    run_query(tools, client, (words, vector), "")
-    run_query(tools, client, (words, vector), "installed_size_kb < 1000")
+    begun = time.monotonic()
+    hits = client.search(COLLECTION, [words], anns_field="words", limit=HITS_SHOWN, output_fields=FIELDS)[0]
+    title = f"[bold]{tools.rich.markup.escape(words)}[/]   by [cyan]words only[/]" + ("" if hits else ": no hits")
+    show(tools, hits, title, (time.monotonic() - begun) * 1000)
 
 
 def print_next_steps(tools: Tools, data: str | None, own_words: bool) -> None:

@@ -20,6 +20,7 @@ const VIEWS = new Map(
     collections: () => import("./views/collections/list.js"),
     import: () => import("./views/import/page.js"),
     "slow-queries": () => import("./views/slow_queries.js"),
+    requests: () => import("./views/requests.js"),
     recall: () => import("./views/recall.js"),
     access: () => import("./views/access.js"),
     settings: () => import("./views/settings.js"),

@@ -22,6 +22,8 @@ import numpy as np
 import numpy.typing as npt
 from threadpoolctl import threadpool_limits
 
+EMBEDDING_REPOSITORY: Final = "sentence-transformers/all-MiniLM-L6-v2"
+_FILES: Final = ("vocab.txt", "model.safetensors")
 LAYERS = 6
 HEADS = 12
 TOKENS_MAX = 256
@@ -41,7 +43,7 @@ class SentenceEmbeddings:
     """The built-in model for the entry point group `elanus.embeddings`."""
 
     def __init__(self) -> None:
-        self._model = MiniLM.load(download_model("sentence-transformers/all-MiniLM-L6-v2"))
+        self._model = MiniLM.load(download_model(EMBEDDING_REPOSITORY))
 
     def __call__(self, texts: Sequence[str]) -> Floats:
         """Return a unit vector for each text, with shape (texts, 384)."""
@@ -59,15 +61,19 @@ class PairScores:
         return np.array([self._model.score_pair(query, text) for text in texts], np.float32)
 
 
+def cached_model(repository: str) -> Path | None:
+    """Return the model's directory in the Hugging Face cache, or None if a file is missing. Uses no network."""
+    from huggingface_hub import try_to_load_from_cache
+
+    paths = [try_to_load_from_cache(repository, name) for name in _FILES]
+    return Path(str(paths[0])).parent if all(isinstance(path, str) for path in paths) else None
+
+
 def download_model(repository: str) -> Path:
-    """Return the model's directory in the Hugging Face cache, downloading it on first use."""
-    try:
-        from huggingface_hub import snapshot_download
-    except ImportError:
-        raise ImportError(
-            "the library huggingface-hub is missing on the server: pip install 'elanus[models]'"
-        ) from None
-    return Path(snapshot_download(repository, allow_patterns=["vocab.txt", "model.safetensors"]))
+    """Return the model's directory in the Hugging Face cache. The first call downloads it, with a progress bar."""
+    from huggingface_hub import snapshot_download
+
+    return cached_model(repository) or Path(snapshot_download(repository, allow_patterns=list(_FILES)))
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,15 @@ from elanus.model.errors import RequestError
 from elanus.model.requests import CollectionRequest, QueryRequest, Request
 from elanus.nodes.protocols.codec import encode
 from elanus.wire.console.jobs import Job, pages, size_bytes, started
-from elanus.wire.console.protocol import FileBody, FileExportBody, FileReview, ImportPlan, ImportSummary
+from elanus.wire.console.protocol import (
+    DemoEmbedBody,
+    DemoQuery,
+    FileBody,
+    FileExportBody,
+    FileReview,
+    ImportPlan,
+    ImportSummary,
+)
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller
 from elanus.wire.rest.ddl import create_collection, flush
@@ -77,6 +85,19 @@ async def load_demo(caller: RestCaller, body: b.Body) -> Any:
 async def demo_queries(caller: RestCaller, body: b.Body) -> Any:
     """Return the demo's questions with their embeddings."""
     return await caller.compute.run_io(lambda: import_module(_DEMO).queries())
+
+
+async def embed_demo_query(caller: RestCaller, body: DemoEmbedBody) -> Any:
+    """Embed a query with the model of the demo data, if the server has downloaded it."""
+
+    async def handle(*_: Any) -> DemoQuery:
+        async with started(caller, "the embedding", "embed_job") as job:
+            return DemoQuery(text=body.text, vector=await job.call("embed", body.text))
+
+    request = CollectionRequest(database=caller.database_of(body), collection=body.collection_name)
+    return await caller.make(
+        internal_call("EmbedDemoQuery", needs("Search", "collection"), handle, mutates=False), request
+    )
 
 
 async def _as_importer(

@@ -23,5 +23,6 @@ CONSOLE_PATHS: Final[Mapping[str, Route]] = {
     ),
     "map": Route(p.MapBody, vector_map, "Project a sample of vectors to two dimensions.", p.VectorMap),
     "demo/load": Route(Body, files.load_demo, "Create the collection `debian` with 7,000 packages.", p.ImportSummary),
+    "demo/embed": Route(p.DemoEmbedBody, files.embed_demo_query, "Embed a query for the demo data.", p.DemoQuery),
     "demo/queries": Route(Body, files.demo_queries, "List questions about the demo data.", list[p.DemoQuery]),
 }

@@ -50,6 +50,12 @@ class MapBody(b.CollectionBody, frozen=True, kw_only=True):
     limit: Annotated[int, Meta(ge=1, le=MAP_POINTS_MAX)] = 10_000
 
 
+class DemoEmbedBody(b.CollectionBody, frozen=True, kw_only=True):
+    """A query for the demo's collection, which the caller must be allowed to search."""
+
+    text: Annotated[str, Meta(max_length=4096)]
+
+
 # --- replies --------------------------------------------------------------------------------------------------------
 class FileReview(b.Members, frozen=True, kw_only=True):
     """How a file would be imported. `rowCount` counts the valid rows, and `faults` describes the first invalid ones.
@@ -85,7 +91,7 @@ class VectorMap(b.Members, frozen=True, kw_only=True):
 
 
 class DemoQuery(b.Members, frozen=True, kw_only=True):
-    """A question about the demo data, with its embedding."""
+    """A question about the demo data, with its embedding. That is empty if the server does not have the model."""
 
     text: str
     vector: list[float]

@@ -119,12 +119,14 @@ export function facts(entries) {
 }
 
 /**
- * `kind` is a class for the cells: `number`, `wrap` or `actions`. `sort` makes the heading a button.
+ * `kind` is a class for the cells: `number`, `wrap`, `actions` or `select`. `sort` makes the heading a button.
+ * On a narrow screen, a table with a `detail` column stacks each row's cells.
  * @template Item
  * @typedef {object} Column
  * @property {string} title
  * @property {(item: Item) => Child} cell
  * @property {string} [kind]
+ * @property {Child} [control] Shown in place of the title.
  * @property {string} [note] A second line of the heading.
  * @property {{order: string, toggle: () => void}} [sort] `order` is "asc", "desc" or empty.
  */
@@ -142,7 +144,7 @@ export function table(label, columns, items, onOpen) {
   const rows = items.map((item) => {
     /** @param {MouseEvent} event */
     const open = ({ target }) => {
-      const isControl = target instanceof Element && target.closest("a, button");
+      const isControl = target instanceof Element && target.closest("a, button, input, .select");
       if (!isControl && !getSelection()?.toString()) onOpen?.(item);
     };
     const cells = shown.map((column) => h("td", column.kind, column.cell(item)));
@@ -154,9 +156,12 @@ export function table(label, columns, items, onOpen) {
 }
 
 /** @param {Column<any>} column */
-function heading({ title, kind, note, sort }) {
+function heading({ title, kind, note, sort, control }) {
   const arrow = sort?.order ? icon(sort.order === "asc" ? "up" : "down") : null;
-  const content = [h("span", kind === "actions" ? "hidden" : "", title, arrow), note ? h("small", "", note) : null];
+  const content = [
+    h("span", kind === "actions" || control ? "hidden" : "", title, arrow),
+    note ? h("small", "", note) : null,
+  ];
   const attributes = { scope: "col", class: kind, "aria-sort": sort?.order ? `${sort.order}ending` : null };
-  return h("th", attributes, sort ? h("button", { type: "button", onclick: sort.toggle }, content) : content);
+  return h("th", attributes, sort ? h("button", { type: "button", onclick: sort.toggle }, content) : content, control);
 }

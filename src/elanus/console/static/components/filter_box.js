@@ -2,6 +2,7 @@
 
 /** @import {Collection} from "../lib/schema.js" */
 import { fill, h, uniqueId } from "../lib/dom.js";
+import { explainFilterError } from "../lib/filter_errors.js";
 import { isNumber, isText, isVector, typeLabel } from "../lib/schema.js";
 import { input } from "./controls.js";
 import { icon } from "./icons.js";
@@ -102,7 +103,12 @@ export function filterBox(collection, initial) {
     value: () => control.value.trim(),
     /** @param {string} message Show this error below the input; an empty message clears it. */
     setError(message) {
-      fill(problem, message);
+      const filter = control.value.trim();
+      const { text, span } = message ? explainFilterError(filter, message, collection.fields) : { text: "" };
+      const position =
+        span &&
+        h("code", "", filter.slice(0, span[0]), h("mark", "", filter.slice(...span) || " "), filter.slice(span[1]));
+      fill(problem, position, text || null);
       control.ariaInvalid = message ? "true" : null;
     },
   };
@@ -115,9 +121,3 @@ function example({ fields, key }) {
   const clauses = [number && `${number.name} > 100`, text && `${text.name} like "a%"`].filter(Boolean);
   return clauses.join(" and ") || (isText(key) ? `${key.name} like "a%"` : `${key.name} in [1, 2, 3]`);
 }
-
-/**
- * Return whether an error of a query or search is about its filter.
- * @param {string} message
- */
-export const isFilterError = (message) => /query plan|expression/i.test(message);

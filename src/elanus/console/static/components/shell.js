@@ -15,6 +15,7 @@ const THEME = "elanus.theme";
 export const SECTIONS = [
   ["", "Overview", "overview"],
   ["collections", "Collections", "collections"],
+  ["requests", "Requests", "play"],
   ["slow-queries", "Slow queries", "slow"],
   ["recall", "Recall", "recall"],
   ["access", "Users and roles", "users"],

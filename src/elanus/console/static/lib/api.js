@@ -63,6 +63,18 @@ export async function envelope(route, body, options) {
 }
 
 /**
+ * Call a route and return its response as it is, even if it is an error.
+ * @param {string} route
+ * @param {object} body
+ * @param {AbortSignal} signal
+ */
+export async function rawCall(route, body, signal) {
+  const response = await post(route, body, { signal });
+  const isJson = response.headers.get("content-type")?.split(";")[0] === "application/json";
+  return { status: response.status, isJson, text: await response.text() };
+}
+
+/**
  * Call a route that responds with a file.
  * @param {string} route
  * @param {object} body

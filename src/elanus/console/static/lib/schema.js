@@ -67,6 +67,30 @@ export const isSortable = (field) => isNumber(field) || /^(VarChar|Bool|Timestam
 /** @param {Field} field The term weights of BM25 cannot be read. */
 export const isReadable = (field) => field.source?.kind !== "BM25";
 
+/** @param {Field} field Return whether an insert gives its value. */
+export const isWritable = (field) => !field.source && !(field.primaryKey && field.autoId);
+
+/** @param {Field} field Return a value that an insert accepts. A dense vector is random. */
+export function exampleValue(field) {
+  if (isDense(field)) {
+    const length = Number(field.params.dim) / (field.type === "BinaryVector" ? 8 : 1);
+    const isWhole = ["BinaryVector", "Int8Vector"].includes(field.type);
+    return Array.from({ length }, () =>
+      isWhole ? Math.floor(128 * Math.random()) : Number((Math.random() - 0.5).toFixed(2)),
+    );
+  }
+  if (isText(field)) return "example".slice(0, Number(field.params.max_length ?? Infinity));
+  /** @type {Record<string, unknown>} */
+  const examples = {
+    Bool: true,
+    JSON: {},
+    SparseFloatVector: { 7: 0.5 },
+    Geometry: "POINT (0 0)",
+    Timestamptz: new Date().toISOString(),
+  };
+  return isNumber(field) ? 1 : (examples[field.type] ?? []);
+}
+
 /** @param {Field} field Return a type such as `FloatVector(384)` or `Array<Int64>`. */
 export function typeLabel(field) {
   if (field.elementType) return `${field.type}<${field.elementType}>`;

@@ -1,7 +1,7 @@
 /** The recall that the server measures on a sample of real searches, over time. */
 
 /** @import {Context} from "../lib/router.js" */
-import { badge, card, empty, padded, pageHeader } from "../components/blocks.js";
+import { badge, card, empty, padded, pageHeader, progress } from "../components/blocks.js";
 import { colour, lineChart } from "../components/charts.js";
 import { button } from "../components/controls.js";
 import { call } from "../lib/api.js";
@@ -16,12 +16,16 @@ import { refresh } from "../lib/router.js";
  */
 
 const SHOWN_MAX = 50;
+/** With fewer measured searches, the estimate's interval is too wide to mean anything. */
+const SAMPLES_MIN = 20;
 
 /** @param {Context} context */
 export async function render({ signal }) {
   /** @type {{estimates: Estimate[]}} */
   const { estimates } = await call("elanus/recall", {}, { signal });
-  const worst = estimates.toSorted((a, b) => a.recall - b.recall).slice(0, SHOWN_MAX);
+  /** @param {Estimate} estimate */
+  const rank = ({ samples, recall }) => (samples < SAMPLES_MIN ? 2 : recall);
+  const worst = estimates.toSorted((a, b) => rank(a) - rank(b)).slice(0, SHOWN_MAX);
   const subtitle = "How many of the true nearest rows your searches find, measured by repeating a sample exactly";
   const advice =
     "Figures appear once an indexed collection has been searched for a while and the server has had idle time.";
@@ -38,6 +42,15 @@ export async function render({ signal }) {
 
 /** @param {Estimate} estimate */
 function estimateCard({ database, collection, field, index, samples, recall, low, high, target, history }) {
+  const title = database === "default" ? collection : `${database}.${collection}`;
+  if (samples < SAMPLES_MIN) {
+    const text = `Too few searches are measured for an estimate: ${samples} of ${SAMPLES_MIN}.`;
+    return card(
+      title,
+      `${field} · ${index}`,
+      padded(h("p", "muted", text), progress("Measured searches", samples / SAMPLES_MIN)),
+    );
+  }
   const floor = Math.floor(10 * Math.min(0.9, target ?? 1, ...history.map((point) => point.low))) / 10;
   const chart = lineChart({
     label: `Recall of ${collection} over time`,
@@ -58,5 +71,5 @@ function estimateCard({ database, collection, field, index, samples, recall, low
   const interval = `95% interval ${percent(low)} to ${percent(high)}, from ${counted(samples, "search", "searches")}`;
   const headline = h("div", "recall", h("strong", "", percent(recall)), h("span", "muted", interval));
   const aside = [target !== null && high < target && badge("Below target", "bad"), `${field} · ${index}`];
-  return card(database === "default" ? collection : `${database}.${collection}`, aside, padded(headline, chart));
+  return card(title, aside, padded(headline, chart));
 }

@@ -38,7 +38,7 @@ export async function render({ can, query, signal }) {
         { title: "Value", kind: "wrap", cell: valueCell },
         {
           title: "Description",
-          kind: "wrap muted",
+          kind: "wrap muted detail",
           cell: (one) => one.description.split("`").map((part, index) => (index % 2 ? h("code", "", part) : part)),
         },
       ],

@@ -93,7 +93,7 @@ function indexTable({ target }, indexes, canDrop) {
       { title: "Field", cell: (index) => h("span", { class: "strong", title: index.indexName }, index.fieldName) },
       { title: "Type", cell: (index) => h("code", "", index.indexType) },
       { title: "Metric", cell: (index) => index.metricType },
-      { title: "Parameters", kind: "wrap muted", cell: params },
+      { title: "Parameters", kind: "wrap muted detail", cell: params },
       { title: "State", kind: "wrap", cell: state },
       {
         title: "Indexed rows",

@@ -71,7 +71,7 @@ function fieldCard({ can }, collection) {
       { title: "Name", cell: (field) => h("span", "strong", field.name) },
       { title: "Type", cell: (field) => h("code", "", typeLabel(field)) },
       { title: "Attributes", cell: (field) => h("span", "chips", attributes(field)) },
-      { title: "Details", kind: "wrap muted", cell: details },
+      { title: "Details", kind: "wrap muted detail", cell: details },
     ],
     collection.fields,
   );

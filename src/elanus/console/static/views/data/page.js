@@ -3,17 +3,19 @@
 /** @import {Context} from "../../lib/router.js" */
 /** @import {Collection, Field, Row} from "../../lib/schema.js" */
 import { empty, failure, table } from "../../components/blocks.js";
-import { form, iconButton } from "../../components/controls.js";
-import { filterBox, isFilterError } from "../../components/filter_box.js";
-import { briefValue } from "../../components/values.js";
+import { button, form, iconButton } from "../../components/controls.js";
+import { filterBox } from "../../components/filter_box.js";
+import { briefValue, plainText } from "../../components/values.js";
 import { call, isAbort, messageOf } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
+import { isFilterError } from "../../lib/filter_errors.js";
 import { count, counted } from "../../lib/format.js";
 import { href, remember } from "../../lib/router.js";
 import { fieldsIn, isDense, isNumber, isSortable, scalarOutputs, typeLabel } from "../../lib/schema.js";
 import { latest } from "../../lib/tasks.js";
 import { pageAfter } from "./paging.js";
-import { openRow, rowButton } from "./row.js";
+import { confirmDeleteRows, openRow, rowButton } from "./row.js";
+import { openRowInserter } from "./row_editor.js";
 
 const PAGE_ROWS = 50;
 const COLUMNS_MAX = 80;
@@ -116,7 +118,38 @@ export async function render(context, collection) {
       `${count(first + 1)}–${count(first + rows.length)} of ${counted(total, "row")}`,
     );
     const columns = fieldsIn(collection, rows).slice(0, COLUMNS_MAX).map(column);
-    return [table("Rows", columns, rows, open), h("footer", "", range, h("div", "row", previous, next))];
+    const selection = context.can("Delete") ? selectionOf(rows) : null;
+    const footer = h("footer", "", h("div", "row", range, selection?.remove), h("div", "row", previous, next));
+    return [table("Rows", [selection?.column ?? false, ...columns], rows, open), footer];
+  }
+
+  /** @param {Row[]} rows Return a column of checkboxes for them, and the button that deletes the ticked ones. */
+  function selectionOf(rows) {
+    const boxes = new Map(
+      rows.map((row) => [
+        row,
+        h("input", { type: "checkbox", "aria-label": `Select ${plainText(row[key.name])}`, onchange }),
+      ]),
+    );
+    const keys = () => rows.filter((row) => boxes.get(row)?.checked).map((row) => row[key.name]);
+    const all = h("input", { type: "checkbox", "aria-label": "Select all rows of this page" });
+    const remove = button("Delete selected", () => confirmDeleteRows(collection, keys(), restart), {
+      icon: "trash",
+      kind: "small destructive",
+    });
+    function onchange() {
+      const ticked = keys().length;
+      all.checked = ticked === rows.length;
+      all.indeterminate = ticked > 0 && !all.checked;
+      remove.hidden = !ticked;
+    }
+    all.onchange = () => {
+      for (const box of boxes.values()) box.checked = all.checked;
+      onchange();
+    };
+    remove.hidden = true;
+    const cell = (/** @type {Row} */ row) => boxes.get(row);
+    return { column: { title: "Select", kind: "select", control: all, cell }, remove };
   }
 
   function noRows() {
@@ -139,5 +172,7 @@ export async function render(context, collection) {
     filter = box.value();
     restart();
   };
-  return [form("toolbar", apply, box.element, h("button", "button", "Apply")), result];
+  const insert =
+    context.can("Insert") && button("Insert row", () => openRowInserter(collection, load), { icon: "plus" });
+  return [form("toolbar", apply, box.element, h("button", "button", "Apply"), insert), result];
 }

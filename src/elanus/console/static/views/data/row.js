@@ -1,5 +1,6 @@
 /** The side panel that shows one row in full, and edits or deletes it. */
 
+/** @import {Child} from "../../lib/dom.js" */
 /** @import {Context} from "../../lib/router.js" */
 /** @import {Collection, Field, Key, Row} from "../../lib/schema.js" */
 import { deferred } from "../../components/blocks.js";
@@ -9,17 +10,38 @@ import { icon } from "../../components/icons.js";
 import { fullValue, plainText } from "../../components/values.js";
 import { call } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
+import { counted } from "../../lib/format.js";
 import { collectionHref } from "../../lib/router.js";
 import { fetchRow, fieldsIn, isVector, typeLabel, valueIn } from "../../lib/schema.js";
 import { openRowEditor } from "./row_editor.js";
 
 /**
- * A row's key as a button.
+ * A button that opens a row.
  * @param {Key} key
  * @param {() => void} onclick
+ * @param {Child} [label] By default the key.
  */
-export function rowButton(key, onclick) {
-  return h("button", { type: "button", class: "link strong", onclick }, plainText(key) || h("span", "null", "empty"));
+export function rowButton(key, onclick, label = plainText(key)) {
+  const attributes = { type: "button", class: "link strong", "data-key": String(key), onclick };
+  return h("button", attributes, label || h("span", "null", "empty"));
+}
+
+/**
+ * Ask for confirmation, and delete these rows.
+ * @param {Collection} collection
+ * @param {Key[]} keys
+ * @param {() => void} after
+ */
+export function confirmDeleteRows({ target, key }, keys, after) {
+  const rows = keys.length > 1 ? counted(keys.length, "row") : "row";
+  const body = { ...target, filter: `${key.name} in {keys}`, exprParams: { keys } };
+  confirmDestroy({
+    title: `Delete ${keys.length > 1 ? rows : "this row"}`,
+    warning: `This deletes ${keys.length > 1 ? rows : `the row ${plainText(keys[0])}`}. It cannot be undone.`,
+    submit: `Delete ${rows}`,
+    action: () => call("entities/delete", body).then(() => `Deleted the ${rows}`),
+    after,
+  });
 }
 
 /**
@@ -34,19 +56,7 @@ export function openRow({ can, signal }, collection, key, onChange) {
     dialog.close();
     onChange();
   };
-  const remove = () =>
-    confirmDestroy({
-      title: "Delete this row",
-      warning: `This deletes the row ${plainText(key)}. It cannot be undone.`,
-      submit: "Delete row",
-      action: () =>
-        call("entities/delete", {
-          ...target,
-          filter: `${collection.key.name} in {keys}`,
-          exprParams: { keys: [key] },
-        }).then(() => "Deleted the row"),
-      after,
-    });
+  const remove = () => confirmDeleteRows(collection, [key], after);
   const content = fetchRow(collection, key, ["*"], signal).then((row) => {
     const similar = collectionHref(target, "search", { by: "row", q: String(key) });
     const actions = h(

@@ -1,12 +1,23 @@
-/** The dialog that edits a row. Only changed fields are sent, as a partial update. */
+/** The dialogs that insert a row, and edit one. An edit sends only the changed fields, as a partial update. */
 
 /** @import {Collection, Field, Row} from "../../lib/schema.js" */
-import { checkbox, labelled } from "../../components/controls.js";
+import { button, checkbox, labelled } from "../../components/controls.js";
 import { openForm } from "../../components/dialog.js";
+import { plainText } from "../../components/values.js";
 import { call } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
-import { RawJson, stringify } from "../../lib/json.js";
-import { fieldsIn, isText, isVector, typeLabel, valueIn } from "../../lib/schema.js";
+import { parse, RawJson, stringify } from "../../lib/json.js";
+import {
+  exampleValue,
+  fieldsIn,
+  isDense,
+  isText,
+  isVector,
+  isWritable,
+  parseKey,
+  typeLabel,
+  valueIn,
+} from "../../lib/schema.js";
 
 /** @param {Field} field Return whether its values are typed without quotes. */
 const isPlain = (field) => isText(field) || ["Geometry", "Timestamptz"].includes(field.type);
@@ -37,13 +48,62 @@ export function openRowEditor(collection, row, after) {
 }
 
 /**
+ * @param {Collection} collection
+ * @param {() => void} after
+ */
+export function openRowInserter(collection, after) {
+  const { key, target } = collection;
+  const fields = collection.fields.filter(isWritable);
+  const editors = fields.map((field) =>
+    valueEditor(field, field.nullable && !field.defaultValue ? { [field.name]: null } : {}),
+  );
+  const others = h("textarea", { class: "mono", rows: 1, spellcheck: "false", placeholder: '{"name": "value"}' });
+  openForm({
+    title: "Insert a row",
+    kind: "wide",
+    content: [...editors.map((editor) => editor.element), collection.isDynamic && labelled("Other fields", others)],
+    submit: "Insert",
+    async action() {
+      // An untouched field gets its default, if it has one.
+      const filled = editors.filter((editor, index) => editor.isChanged() || !fields[index].defaultValue);
+      const row = { ...otherFields(others.value), ...Object.fromEntries(filled.map((one) => [one.name, one.value()])) };
+      if (!key.autoId) {
+        // An insert would store a second row with the same key.
+        const id = [parseKey(collection, isText(key) ? row[key.name] : row[key.name].text)];
+        const found = await call("entities/get", {
+          ...target,
+          id,
+          outputFields: [key.name],
+          consistencyLevel: "Strong",
+        });
+        if (found.length) throw new Error(`A row with this ${key.name} exists already. Edit that row instead.`);
+      }
+      await call("entities/insert", { ...target, data: [row] });
+      return "Inserted the row";
+    },
+    after,
+  });
+}
+
+/** @param {string} text Throws an Error unless it is empty or a JSON object. */
+function otherFields(text) {
+  try {
+    if (/^\s*(\{|$)/.test(text)) return parse(text.trim() || "{}");
+  } catch (error) {
+    if (!(error instanceof SyntaxError)) throw error;
+  }
+  throw new Error('Other fields must be a JSON object, such as {"year": 1979}.');
+}
+
+/**
  * @param {Field} field
- * @param {Row} row
+ * @param {Row} row It lacks the field if the row is new.
  */
 function valueEditor(field, row) {
   const stored = valueIn(field, row);
   const wasNull = row[field.name] === null;
-  const text = wasNull ? "" : isPlain(field) || field.type === "JSON" ? row[field.name] : stringify(stored);
+  const isNew = stored === undefined;
+  const text = wasNull || isNew ? "" : isPlain(field) || field.type === "JSON" ? row[field.name] : stringify(stored);
   const rows = Math.min(isVector(field) ? 2 : 8, text.split("\n").length + Math.floor(text.length / 90));
   const area = h("textarea", { class: isPlain(field) ? "" : "mono", rows, spellcheck: "false" }, text);
   const initial = area.value; // A text area normalizes line ends, which is no edit.
@@ -51,10 +111,17 @@ function valueEditor(field, row) {
   area.addEventListener("input", () => {
     isNull.control.checked = false;
   });
+  if (isNew && !isText(field) && !isDense(field)) area.placeholder = `Such as ${plainText(exampleValue(field))}`;
+  if (isNew && field.defaultValue) area.placeholder = "The default";
+  const randomize = () => {
+    area.value = stringify(exampleValue(field));
+    isNull.control.checked = false;
+  };
+  const random = isNew && isDense(field) && button("Random vector", randomize, { kind: "small" });
   const label = [field.name, " ", h("small", "", typeLabel(field))];
   return {
     name: field.name,
-    element: h("div", "value-editor", labelled(label, area), field.nullable && isNull.element),
+    element: h("div", "value-editor", labelled(label, area), field.nullable ? isNull.element : random),
     isChanged: () => area.value !== initial || isNull.control.checked !== wasNull,
     value() {
       if (isNull.control.checked) return null;

@@ -71,7 +71,7 @@ export function proposalEditor({ proposal, examples, analyzers, suggestedAnalyze
     labelled("Collection", name),
     !isFixed && labelled("Full-text search on", words, "Ranked by BM25"),
     !isFixed && labelled("Analyzer", analyzer, "Splits the text into words"),
-    !isFixed && labelled("Semantic search on", embed, "Needs elanus[models] on the server"),
+    !isFixed && labelled("Semantic search on", embed, "The server downloads a 90 MB model once"),
   ];
   /** @param {(typeof rows)[number]} row */
   const sample = ({ original }) => plainText((Object.hasOwn(examples, original) ? examples[original] : []).join(" · "));

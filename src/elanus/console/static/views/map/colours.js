@@ -1,15 +1,19 @@
 /** Groups the map's points by the values of a field. */
 
-/** @import {Collection, Key, Row} from "../../lib/schema.js" */
+/** @import {Collection, Field, Key, Row} from "../../lib/schema.js" */
 import { COLOUR_COUNT, colour } from "../../components/charts.js";
 import { plainText } from "../../components/values.js";
 import { call } from "../../lib/api.js";
-import { compact } from "../../lib/format.js";
+import { compact, sum } from "../../lib/format.js";
+import { isNumber } from "../../lib/schema.js";
 
 /** @typedef {{name: string, colour: string, members: number[]}} Category */
 
 const KEYS_PER_REQUEST = 10_000;
 const RANGE_COUNT = 6;
+const PROBED_ROWS = 500;
+/** A field scores the entropy of its colours times the share of points that get one. Below this, ranges are better. */
+const RANGES_SCORE = 0.1;
 const REST = "var(--series-rest)";
 
 /**
@@ -28,6 +32,34 @@ export async function valuesOf({ target, key }, keys, name, signal) {
     for (const row of rows) byKey.set(row[key.name], row[name]);
   }
   return keys.map((one) => byKey.get(one) ?? null);
+}
+
+/**
+ * Return the field whose colours tell the most about the points: one with few values, each of them frequent.
+ * Failing that, return a numeric field, which is coloured by ranges, or else "".
+ * @param {Collection} collection
+ * @param {Key[]} keys
+ * @param {Field[]} fields
+ * @param {AbortSignal} signal
+ */
+export async function bestColourField({ target }, keys, fields, signal) {
+  if (!fields.length) return "";
+  const step = Math.ceil(keys.length / PROBED_ROWS);
+  const id = keys.filter((_, index) => index % step === 0);
+  /** @type {Row[]} */
+  const rows = await call("entities/get", { ...target, id, outputFields: fields.map(({ name }) => name) }, { signal });
+  const scored = fields.map((field) => {
+    /** @type {Map<unknown, number>} */
+    const counts = new Map();
+    for (const { [field.name]: value } of rows) if (value !== null) counts.set(value, (counts.get(value) ?? 0) + 1);
+    if (counts.size < 2) return { field, score: 0 };
+    if (isNumber(field) && counts.size > COLOUR_COUNT) return { field, score: RANGES_SCORE };
+    const shares = [...counts.values()].filter((count) => count > 1).map((count) => count / rows.length);
+    const coloured = shares.sort((a, b) => b - a).slice(0, COLOUR_COUNT);
+    return { field, score: sum(coloured) * sum(coloured.map((share) => -share * Math.log(share))) };
+  });
+  const [best] = scored.sort((a, b) => b.score - a.score);
+  return best.score >= RANGES_SCORE ? best.field.name : "";
 }
 
 /**

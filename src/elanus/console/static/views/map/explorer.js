@@ -13,8 +13,9 @@ import { fill, h } from "../../lib/dom.js";
 import { count, counted } from "../../lib/format.js";
 import { scalarOutputs } from "../../lib/schema.js";
 import { latest } from "../../lib/tasks.js";
-import { openRow, rowButton } from "../data/row.js";
+import { openRow } from "../data/row.js";
 import { hitList, rowSummary, summaryFields } from "../search/hits.js";
+import { WORDS_ONLY } from "../search/request.js";
 import { MapCanvas } from "./canvas.js";
 import { categories, valuesOf } from "./colours.js";
 import { locateHits } from "./hits.js";
@@ -65,7 +66,9 @@ export function explorer(context, source, map, search) {
     fill(tooltip, h("strong", "", plainText(map.ids[point])));
     const describe = async () => {
       const rows = await rowsAt([point], signal);
-      tooltip.append(h("div", "", rows.length ? rowSummary(summaryFields(collection, rows), rows[0]) : "Deleted"));
+      if (!rows.length) return tooltip.append(h("div", "", "Deleted"));
+      const { title, body } = rowSummary(summaryFields(collection, rows), rows[0], null);
+      fill(tooltip, title, h("div", "", body));
     };
     setTimeout(() => signal.aborted || describe().catch(reportFailure), HOVER_DELAY_MS);
   }
@@ -78,17 +81,8 @@ export function explorer(context, source, map, search) {
     const list = rowsAt(points.slice(0, LISTED_MAX), signal).then((rows) => {
       const fields = summaryFields(collection, rows);
       const items = rows.map((row) => {
-        const key = row[collection.key.name];
-        return h(
-          "li",
-          "",
-          h(
-            "div",
-            "",
-            rowButton(key, () => open(key)),
-            rowSummary(fields, row),
-          ),
-        );
+        const { title, body } = rowSummary(fields, row, open);
+        return h("li", "", h("div", "", h("div", "row", title), body));
       });
       return [
         h("ul", "hits", items),
@@ -100,12 +94,17 @@ export function explorer(context, source, map, search) {
   }
 
   async function pinHits() {
-    const { hits, pins, outsideCount } = await locateHits(source, search, map, signal);
+    const { hits, pins, outsideCount, isWordsOnly } = await locateHits(source, search, map, signal);
     canvas.pins = pins;
     canvas.redraw();
     const note = `${count(outsideCount)} of them are not in the sample, and are pinned to the nearest row that is.`;
     const title = h("h2", "", `${counted(hits.length, "hit")} for “${plainText(search.q, 60)}”`);
-    return [h("header", "", title), outsideCount > 0 && h("p", "hint", note), hitList(collection, hits, open)];
+    return [
+      h("header", "", title),
+      isWordsOnly && h("p", "hint", WORDS_ONLY),
+      outsideCount > 0 && h("p", "hint", note),
+      hitList(collection, hits, open),
+    ];
   }
 
   /** @param {string} name A field, or empty for one colour. */

@@ -14,7 +14,7 @@ import { buildRequest } from "../search/request.js";
  */
 export async function locateHits(source, search, { field, ids }, signal) {
   const { collection } = source;
-  const { route, body } = await buildRequest(source, search, search.settings[0]);
+  const { route, body, isWordsOnly } = await buildRequest(source, search, search.settings[0]);
   /** @type {Row[]} */
   const hits = await call(`entities/${route}`, body, { signal });
   const keys = hits.map((hit) => hit[collection.key.name]);
@@ -25,7 +25,7 @@ export async function locateHits(source, search, { field, ids }, signal) {
     const point = points.get(nearest.get(key) ?? key);
     return point === undefined ? [] : [{ point, label: String(rank + 1) }];
   });
-  return { hits, pins, outsideCount: outside.length };
+  return { hits, pins, outsideCount: outside.length, isWordsOnly };
 }
 
 /**

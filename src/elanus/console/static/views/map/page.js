@@ -5,15 +5,17 @@
 /** @import {VectorMap} from "./explorer.js" */
 import { empty, failure, loading } from "../../components/blocks.js";
 import { form, iconButton, select } from "../../components/controls.js";
-import { filterBox, isFilterError } from "../../components/filter_box.js";
+import { filterBox } from "../../components/filter_box.js";
 import { call, isAbort, LONG_TIMEOUT_S, messageOf } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
+import { isFilterError } from "../../lib/filter_errors.js";
 import { count } from "../../lib/format.js";
 import { stringify } from "../../lib/json.js";
 import { current, remember } from "../../lib/router.js";
 import { isNumber } from "../../lib/schema.js";
 import { latest } from "../../lib/tasks.js";
 import { fieldsFor, readSearch, searchable } from "../search/request.js";
+import { bestColourField } from "./colours.js";
 import { explorer } from "./explorer.js";
 
 const SIZES = ["2000", "10000", "25000", "50000"];
@@ -41,7 +43,8 @@ export async function render(context, collection) {
     { onchange: () => load() },
   );
   const names = labels.map((one) => one.name);
-  const colour = select([["-", "Nothing"], ...names], query.get("colour") ?? names[0], { onchange: () => recolour() });
+  const colour = select([["-", "Nothing"], ...names], query.get("colour") ?? "-", { onchange: () => recolour() });
+  let isColourChosen = query.has("colour");
   const filter = filterBox(collection, query.get("only") ?? "");
   const content = h("div", "card map");
   const nextSignal = latest(context.signal);
@@ -49,11 +52,12 @@ export async function render(context, collection) {
   let shown;
 
   function record() {
-    const own = { field: field.value, size: size.value, colour: colour.value, only: filter.value() };
+    const own = { field: field.value, size: size.value, colour: isColourChosen && colour.value, only: filter.value() };
     if (content.isConnected) remember({ ...Object.fromEntries(current().query), ...own }, "replaceState");
   }
 
   function recolour() {
+    isColourChosen = true;
     record();
     shown?.colourBy(colour.value === "-" ? "" : colour.value);
   }
@@ -75,6 +79,8 @@ export async function render(context, collection) {
       };
       if (!map.ids.length) return fill(content, empty("map", "No rows to map", "Insert some, or loosen the filter."));
       cached = { request, map };
+      const best = !isColourChosen && (await bestColourField(collection, map.ids, labels, signal));
+      if (best && !isColourChosen) colour.value = best;
       shown = explorer({ ...context, signal }, source, map, readSearch(source, current().query));
       fill(content, shown.elements);
       recolour();

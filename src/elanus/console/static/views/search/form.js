@@ -17,7 +17,7 @@ export function searchForm(source, initial, onSearch) {
   const { collection, questions } = source;
   /** @type {Record<string, string>} */
   const placeholders = {
-    text: questions.size ? "Type words, or pick a question to search by meaning too" : "Words or a question",
+    text: questions.size ? "Type a question, or pick one" : "Words or a question",
     vector: "[0.12, -0.4, …]",
     row: `The ${collection.key.name} of a row, to find similar ones`,
   };

@@ -1,51 +1,65 @@
 /** The list of a search's hits. */
 
-/** @import {Collection, Key, Row} from "../../lib/schema.js" */
+/** @import {Collection, Field, Key, Row} from "../../lib/schema.js" */
 import { badge } from "../../components/blocks.js";
 import { plainText } from "../../components/values.js";
 import { h } from "../../lib/dom.js";
 import { sum } from "../../lib/format.js";
-import { fieldsIn, valueIn } from "../../lib/schema.js";
+import { fieldsIn, isText, valueIn } from "../../lib/schema.js";
 import { rowButton } from "../data/row.js";
 import { MARK_END, MARK_START } from "./request.js";
 
 const FACTS_MAX = 3;
 const TEXT_CHARACTERS = 280;
+const TITLE_CHARACTERS = 80;
+const TITLE_NAME = /(^|_)(title|name|subject|heading|headline)$/i;
+/** Numbers, UUIDs and hashes say nothing about a row. */
+const OPAQUE_KEY = /^(-?\d+|[\da-f-]{16,})$/i;
 
 /**
- * Split a row's fields into the one that describes it best, which is the longest text, and a few short ones.
+ * Choose what to show of these rows: a title, the longest text, and a few short fields.
+ * The title is the key only if that is readable, or if there is no text.
  * @param {Collection} collection
  * @param {Row[]} rows
  */
 export function summaryFields(collection, rows) {
-  const fields = fieldsIn(collection, rows).filter((field) => field !== collection.key);
-  const lengths = fields.map((field) =>
-    sum(rows.map((row) => (typeof valueIn(field, row) === "string" ? row[field.name].length : 0))),
+  const { key } = collection;
+  const fields = fieldsIn(collection, rows).filter((field) => field !== key);
+  /** @param {Field} field */
+  const length = (field) =>
+    sum(rows.map((row) => (typeof valueIn(field, row) === "string" ? row[field.name].length : 0)));
+  const texts = fields.filter((field) => (isText(field) || !field.type) && length(field) > 0);
+  texts.sort((a, b) => length(b) - length(a));
+  const isOpaque = rows.every((row) => OPAQUE_KEY.test(String(row[key.name])));
+  const named = isOpaque ? texts.find((field) => TITLE_NAME.test(field.name)) : undefined;
+  const title = named ?? (isOpaque && texts.length ? texts[0] : key);
+  /** @type {Field | undefined} */
+  const main = texts[0];
+  const short = fields.filter(
+    (field) => field !== main && field !== title && !["JSON", "Array", "Geometry"].includes(field.type),
   );
-  const main = Math.max(...lengths) > 0 ? fields[lengths.indexOf(Math.max(...lengths))] : undefined;
-  const short = fields.filter((field) => field !== main && !["JSON", "Array", "Geometry"].includes(field.type));
-  return { main, short: short.slice(0, FACTS_MAX) };
+  return { key, title, main, short: [...short.slice(0, FACTS_MAX), ...(title === key ? [] : [key])] };
 }
 
 /**
- * Return a row's main text and its short fields.
+ * Return a row's title, and its main text and short fields.
  * @param {ReturnType<typeof summaryFields>} fields
  * @param {Row} row
- * @param {string[]} [fragments] Highlighted parts of a text, which are shown instead.
+ * @param {((key: Key) => void) | null} onOpen Null if the title is not a button.
+ * @param {string[]} [fragments] Highlighted parts of the main text, which are shown instead.
  */
-export function rowSummary({ main, short }, row, fragments = []) {
-  const text = main && valueIn(main, row);
+export function rowSummary({ key, title, main, short }, row, onOpen, fragments = []) {
+  const text = plainText((main && valueIn(main, row)) ?? "", TEXT_CHARACTERS);
+  const passage = fragments.length ? marked(fragments.join(" … ")) : text;
+  const isInTitle = title === main && text.length <= TITLE_CHARACTERS;
+  const label = (isInTitle && passage) || plainText(valueIn(title, row) || row[key.name], TITLE_CHARACTERS);
   const facts = short
     .filter((field) => (valueIn(field, row) ?? "") !== "")
     .map((field) => h("span", "", field.name, " ", h("b", "", plainText(row[field.name], 40))));
-  return [
-    fragments.length
-      ? h("p", "", marked(fragments.join(" … ")))
-      : text
-        ? h("p", "", plainText(text, TEXT_CHARACTERS))
-        : null,
-    facts.length > 0 && h("small", "hit-facts", facts),
-  ];
+  return {
+    title: onOpen ? rowButton(row[key.name], () => onOpen(row[key.name]), label) : h("strong", "", label),
+    body: [!isInTitle && passage ? h("p", "", passage) : null, facts.length > 0 && h("small", "hit-facts", facts)],
+  };
 }
 
 /** @param {string} fragment */
@@ -68,19 +82,19 @@ export function hitList(collection, hits, onOpen, others) {
   const items = hits.map((hit, index) => {
     /** @type {{fragments?: string[]}[]} */
     const highlights = Object.values(hit.highlight ?? {});
-    const title = onOpen ? rowButton(hit[name], () => onOpen(hit[name])) : h("strong", "", plainText(hit[name]));
     const otherRank = others?.findIndex((other) => other[name] === hit[name]) ?? index;
     const shift =
       otherRank < 0
         ? badge("Only here", "accent")
         : otherRank !== index && badge(`${otherRank > index ? "↑" : "↓"} ${Math.abs(otherRank - index)}`);
-    const summary = rowSummary(
+    const { title, body } = rowSummary(
       fields,
       rows[index],
+      onOpen,
       highlights.flatMap((one) => one?.fragments ?? []),
     );
     const score = h("span", { class: "score", title: `Score ${hit.distance}` }, Number(hit.distance).toPrecision(4));
-    return h("li", "", h("span", "rank", index + 1), h("div", "", h("div", "row", title, shift), summary), score);
+    return h("li", "", h("span", "rank", index + 1), h("div", "", h("div", "row", title, shift), body), score);
   });
   return h("ol", "hits", items);
 }

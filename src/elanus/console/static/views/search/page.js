@@ -5,10 +5,10 @@
 /** @import {Explained} from "./insights.js" */
 /** @import {Search, Searchable} from "./request.js" */
 import { card, empty, notice } from "../../components/blocks.js";
-import { isFilterError } from "../../components/filter_box.js";
 import { icon } from "../../components/icons.js";
 import { call, isAbort, messageOf } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
+import { isFilterError } from "../../lib/filter_errors.js";
 import { counted } from "../../lib/format.js";
 import { collectionHref, remember } from "../../lib/router.js";
 import { latest } from "../../lib/tasks.js";
@@ -16,7 +16,7 @@ import { openRow } from "../data/row.js";
 import { searchForm } from "./form.js";
 import { hitList } from "./hits.js";
 import { insights } from "./insights.js";
-import { buildRequest, fieldsFor, readSearch, searchable, writeSearch } from "./request.js";
+import { buildRequest, fieldsFor, readSearch, searchable, WORDS_ONLY, writeSearch } from "./request.js";
 
 /**
  * @param {Context} context
@@ -49,6 +49,7 @@ export async function render(context, collection) {
       );
       fill(
         results,
+        explained.some(({ request }) => request.isWordsOnly) && notice("warn", WORDS_ONLY),
         outcome({ ...context, signal }, collection, search, explained, () => run(search)),
       );
     } catch (error) {

@@ -14,7 +14,7 @@ import { fetchRow, isVector, parseKey, scalarOutputs, valueIn } from "../../lib/
  * A search, as the URL stores it. It has two settings when they are compared.
  * @typedef {{by: string, q: string, filter: string, limit: number, settings: Setting[]}} Search
  */
-/** @typedef {{route: "search" | "hybrid_search", body: Record<string, any>}} Request */
+/** @typedef {{route: "search" | "hybrid_search", body: Record<string, any>, isWordsOnly?: boolean}} Request */
 /** @typedef {{collection: Collection, questions: Map<string, number[]>}} Searchable `questions` have known embeddings. */
 
 export const LIMIT_MAX = 200;
@@ -26,6 +26,11 @@ const DEMO_FIELDS = "package,section,installed_size_kb,depends,tags,description,
 
 /** @type {{text: string, vector: number[]}[] | undefined} */
 let demoQuestions;
+/** @type {{text: string, vector: Promise<number[]>} | undefined} The last typed question. */
+let embedded;
+export const WORDS_ONLY =
+  "This query is searched by words only, not by meaning, because the server does not have the embedding model. " +
+  "Pick a suggested question, or run “elanus demo --ui” once with network access on the server's machine.";
 
 /**
  * The demo collection has no embedding function, but it comes with questions whose embeddings are known.
@@ -37,6 +42,24 @@ export async function searchable(collection) {
   if (isDemo) demoQuestions ??= await call("elanus/demo/queries");
   const known = (isDemo && demoQuestions) || [];
   return { collection, questions: new Map(known.map(({ text, vector }) => [text, vector])) };
+}
+
+/**
+ * Return the embedding of a question about the demo data. It is empty if the server does not have the model.
+ * @param {Searchable} source
+ * @param {string} text
+ * @returns {Promise<number[]>}
+ */
+async function embeddingOf({ collection, questions }, text) {
+  const known = questions.get(text);
+  if (known) return known;
+  if (embedded?.text !== text) {
+    embedded = { text, vector: call("elanus/demo/embed", { ...collection.target, text }).then(({ vector }) => vector) };
+    embedded.vector.catch(() => {
+      embedded = undefined;
+    });
+  }
+  return embedded.vector;
 }
 
 /**
@@ -103,10 +126,14 @@ export async function buildRequest(source, search, setting) {
   const chosen = setting.fields.map(
     (name) => /** @type {Field} */ (collection.fields.find((one) => one.name === name)),
   );
-  const fields = chosen.filter((field) => search.by !== "text" || field.source || source.questions.has(search.q));
+  const isWordsOnly =
+    search.by === "text" && chosen.some((field) => !field.source) && !(await embeddingOf(source, search.q)).length;
+  const fields = chosen.filter((field) => field.source || !isWordsOnly);
   if (!fields.length) {
     throw new Error(
-      chosen.length ? "No model embeds text for this field. Pick a suggested question." : "Choose a field to search.",
+      chosen.length
+        ? "The server does not have the embedding model. Tick “words”, or pick a suggested question."
+        : "Choose a field to search.",
     );
   }
   const params = parseParams(setting.params);
@@ -130,7 +157,8 @@ export async function buildRequest(source, search, setting) {
     ? { type: "Lexical", params: tags }
     : undefined;
   const shared = { limit: search.limit, outputFields: scalarOutputs(collection), highlighter };
-  if (searches.length === 1) return { route: "search", body: { ...collection.target, ...searches[0], ...shared } };
+  if (searches.length === 1)
+    return { route: "search", body: { ...collection.target, ...searches[0], ...shared }, isWordsOnly };
   const weights = fields.map((field) => setting.weights[chosen.indexOf(field)]);
   const rerank = setting.weights.length
     ? { strategy: "weighted", params: { weights, norm_score: true } }
@@ -144,8 +172,9 @@ export async function buildRequest(source, search, setting) {
  * @param {Search} search
  * @param {Field} field
  */
-async function queryFor({ collection, questions }, { by, q }, field) {
-  if (by === "text") return field.source ? q : questions.get(q);
+async function queryFor(source, { by, q }, field) {
+  const { collection } = source;
+  if (by === "text") return field.source ? q : embeddingOf(source, q);
   if (by === "row") return storedQuery(collection, parseKey(collection, q), field);
   try {
     return parse(

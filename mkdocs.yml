@@ -42,6 +42,7 @@ nav:
       - get-started/tutorial.md
       - get-started/modes.md
       - get-started/migration.md
+      - get-started/clients.md
       - get-started/frameworks.md
   - Guides:
       - guides/client.md
@@ -49,6 +50,8 @@ nav:
       - Data:
           - guides/schemas.md
           - guides/writes.md
+          - guides/query.md
+          - guides/multitenancy.md
           - guides/import-export.md
           - guides/bulk-import.md
       - Search:
@@ -56,10 +59,12 @@ nav:
           - guides/full-text-search.md
           - guides/hybrid-search.md
           - guides/models.md
+          - guides/rag.md
           - guides/indexes.md
           - guides/explain.md
           - guides/recall.md
       - Operations:
+          - guides/production.md
           - guides/backup.md
           - guides/security.md
           - guides/sizing.md

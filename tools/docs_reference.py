@@ -25,6 +25,7 @@ from elanus.app import cli
 from elanus.app.config import settings
 from elanus.base import limits
 from elanus.base.errors import ElanusError
+from elanus.client.sync_client import ElanusClient
 from elanus.http.limits import HttpLimits
 from elanus.index import parameters, registry
 from elanus.model import properties
@@ -35,6 +36,21 @@ from elanus.wire.rest import elanus_paths, paths, version1
 REFERENCE = Path(__file__).resolve().parents[1] / "docs" / "reference"
 PART = re.compile(r"(<!-- generated: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 ERROR_MODULES = ("elanus.base.errors", "elanus.model.errors", "elanus.index.errors", "elanus.expr.errors")
+INTERNAL_ERRORS = {
+    *("ChannelNotAvailableError", "DeletesBehindError", "FencedError", "FileBusyError", "InvariantError"),
+    *("NoHardLinksError", "ReplyLostError", "SchemaChangedError", "SegmentNotFoundError", "TooLargeError"),
+}
+"""Errors that the server's parts raise to each other."""
+ADVICE = {
+    "CallerError": "check the credentials and privileges",
+    "DeniedError": "ask the operator",
+    "InUseError": "stop that process, or use another directory or port",
+    "MemoryLimitError": "release a collection, or raise the memory budget",
+    "NotAuthenticatedError": "check the credentials",
+    "NotPermittedError": "ask for the privilege",
+    "QuarantinedError": "[repair the collection](../guides/recovery.md)",
+}
+"""What a person should do about errors whose `action` only tells a program not to retry."""
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -82,13 +98,28 @@ def argument(action: argparse.Action) -> str:
     return " ".join([*action.option_strings[-1:], *([] if action.nargs == 0 else [value])])
 
 
+def signature_of(function: Callable[..., object]) -> str:
+    """Return a function's signature, without the quotes of postponed annotations."""
+    return re.sub(r"(: |-> )(['\"])(.*?)\2", r"\1\3", str(inspect.signature(function)))
+
+
 def functions() -> str:
     """Describe the functions of the `elanus` package."""
     parts = []
     for name in elanus.__all__:
         if inspect.isfunction(function := getattr(elanus, name)):
-            signature = re.sub(r"(: |-> )(['\"])(.*?)\2", r"\1\3", str(inspect.signature(function)))
+            signature = signature_of(function)
             parts += [f"### elanus.{name}", f"```py\nelanus.{name}{signature}\n```", inspect.getdoc(function) or ""]
+    return "\n\n".join(parts)
+
+
+def client() -> str:
+    """Describe what Elanus's client adds to pymilvus's."""
+    parts = []
+    for name in ("explain", "why_not", "is_direct"):
+        member = getattr(ElanusClient, name)
+        signature = "" if isinstance(member, property) else signature_of(member).replace("self, ", "")
+        parts += [f"### client.{name}", f"```py\nclient.{name}{signature}\n```", inspect.getdoc(member) or ""]
     return "\n\n".join(parts)
 
 
@@ -183,11 +214,16 @@ def errors() -> str:
         for value in vars(module).values()
         if inspect.isclass(value) and issubclass(value, ElanusError) and not value.__name__.startswith("_")
     } - {ElanusError}
-    rows = (
-        (one.code, f"`{one.__name__}`", re.sub(r"^\d+: (.)", lambda m: m[1].upper(), summary(one)), one.action.value)
-        for one in sorted(found, key=lambda one: (one.code, one.__name__))
-    )
-    return table(("Code", "Error", "Meaning", "Action"), rows)
+    public, internal = [], []
+    for one in sorted(found, key=lambda one: (one.code, one.__name__)):
+        row = (one.code, f"`{one.__name__}`", re.sub(r"^\d+: (.)", lambda m: m[1].upper(), summary(one)))
+        if one.__name__ in INTERNAL_ERRORS:
+            internal.append(row)
+        else:
+            public.append((*row, ADVICE.get(one.__name__, one.action.value)))
+    intro = "The server's parts raise these to each other, and usually handle them. You may meet them in the log."
+    tables = table(("Code", "Error", "Meaning", "Action"), public), table(("Code", "Error", "Meaning"), internal)
+    return "\n\n".join((tables[0], "## Internal errors", intro, tables[1]))
 
 
 def rejected_properties() -> str:
@@ -274,6 +310,7 @@ PARTS: dict[str, Callable[[], str]] = {
     for part in (
         commands,
         functions,
+        client,
         modules,
         routes,
         index_types,

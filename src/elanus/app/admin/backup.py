@@ -181,7 +181,7 @@ async def backup_in(source: ObjectStore, name: str) -> Backup:
     """Return the newest backup whose name starts with `name`. Raises BackupError if there is none."""
     keys = [key for key in await source.list(BACKUPS_PREFIX + name) if key.endswith(BACKUP_ENDING)]
     if not keys:
-        raise BackupError(f"there is no backup {name}".strip() + ": `elanus backups PLACE` lists the available ones")
+        raise BackupError(f"there is no backup {name}".strip() + ": `elanus backups LOCATION` lists the available ones")
     return Backup(parse_backup_key(keys[-1]), decode_backup_manifest(await source.get(keys[-1]), keys[-1]))
 
 

@@ -11,11 +11,11 @@ from elanus.app.config.settings import TOKEN_VARIABLE
 from elanus.model.schema import DEFAULT_DATABASE
 
 BACKUP: Final = (
-    "Copy a point-in-time state of a server, cluster or data directory to PLACE, while it stays online. "
+    "Copy a point-in-time state of a server, cluster or data directory to LOCATION, while it stays online. "
     "Backups are incremental: files from earlier backups are not copied again, yet each backup is "
     "complete by itself. If interrupted, the next backup resumes the copy."
 )
-BACKUPS: Final = "List the backups in PLACE, oldest first."
+BACKUPS: Final = "List the backups in LOCATION, oldest first."
 RESTORE: Final = (
     "Restore collections from a backup to any server, cluster or data directory: all of them or those "
     "named, under the same names or new ones. The restore is atomic."
@@ -27,7 +27,7 @@ _WORK: Final = "elanus.app.commands.backup"
 
 def add(commands: Any) -> None:
     command = commands.add_parser("backup", help="back up a store while it stays online", description=BACKUP)
-    command.add_argument("place", metavar="PLACE", help=f"the backup location: {LOCATION_HELP}")
+    command.add_argument("place", metavar="LOCATION", help=f"the backup location: {LOCATION_HELP}")
     _add_server(command, "--from")
     command.add_argument(
         "--keep",
@@ -37,11 +37,11 @@ def add(commands: Any) -> None:
     )
     command.set_defaults(action=lambda args: import_module(_WORK).make_backup(args))
     command = commands.add_parser("backups", help="list backups", description=BACKUPS)
-    command.add_argument("place", metavar="PLACE", help=LOCATION_HELP)
+    command.add_argument("place", metavar="LOCATION", help=LOCATION_HELP)
     command.add_argument("--verify", action="store_true", help="read all their files and verify the checksums")
     command.set_defaults(action=lambda args: import_module(_WORK).list_backups(args))
     command = commands.add_parser("restore", help="restore collections from a backup", description=RESTORE)
-    command.add_argument("place", metavar="PLACE", help=f"the backup location: {LOCATION_HELP}")
+    command.add_argument("place", metavar="LOCATION", help=f"the backup location: {LOCATION_HELP}")
     _add_server(command, "--to")
     command.add_argument("--backup", metavar="NAME", default="", help="backup name or its prefix (default: the newest)")
     command.add_argument(

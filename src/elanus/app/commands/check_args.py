@@ -36,7 +36,7 @@ def add(commands: Any) -> None:
     repair.add_argument("--dry-run", action="store_true", help="show the steps and change nothing")
     repair.add_argument(
         "--from-backup",
-        metavar="PLACE",
+        metavar="LOCATION",
         action="append",
         default=[],
         help="take intact copies of damaged files from these backups or exported snapshots; repeatable",

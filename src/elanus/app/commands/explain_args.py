@@ -34,7 +34,7 @@ def add_collection(command: argparse.ArgumentParser) -> None:
     """Add the arguments that name a collection and its server, and `--json`."""
     command.add_argument("collection", metavar="NAME", help="the collection")
     target_help = "a data directory, or the address of a server (http://HOST:PORT)"
-    command.add_argument("--from", dest="place", metavar="PLACE", required=True, help=target_help)
+    command.add_argument("--from", dest="place", metavar="STORE", required=True, help=target_help)
     command.add_argument("--database", metavar="NAME", default="", help="the collection's database")
     token = os.environ.get(TOKEN_VARIABLE, "")
     command.add_argument(

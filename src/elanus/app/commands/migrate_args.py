@@ -20,8 +20,8 @@ DEMOTE = (
 )
 REBUILD = (
     "Rebuild a cluster's metadata from its object store after losing etcd. Stop every process of the "
-    "cluster first, and give an empty etcd prefix. No rows are lost. DDL from the last second may be, and "
-    "known losses are reported. If interrupted, run the same command to resume."
+    "cluster first, and give an empty etcd prefix. No acknowledged row or DDL operation is lost. "
+    "If interrupted, run the same command to resume."
 )
 MOVE_LOG = (
     "Move a cluster's WAL: from the object store to Kafka or Pulsar, back, or between brokers. Stop every "

@@ -31,7 +31,7 @@ def add(commands: Any) -> None:
         nargs="+",
         help=f"tables with the same columns, local or at {BUCKET}; or a store of Milvus, milvus-lite or Elanus",
     )
-    command.add_argument("--to", metavar="PLACE", required=True, help=TARGET_HELP)
+    command.add_argument("--to", metavar="STORE", required=True, help=TARGET_HELP)
     command.add_argument("--into", metavar="NAME", help="target collection (default: named after the first file)")
     command.add_argument(
         "--database",
@@ -65,7 +65,7 @@ def add(commands: Any) -> None:
     command.add_argument(
         "file", metavar="FILE", help=f"output file ending in .parquet, .jsonl or .csv, local or at {BUCKET}"
     )
-    command.add_argument("--from", dest="place", metavar="PLACE", required=True, help=TARGET_HELP)
+    command.add_argument("--from", dest="place", metavar="STORE", required=True, help=TARGET_HELP)
     command.add_argument("--database", metavar="NAME", help="the collection's database")
     command.add_argument("--filter", default="", help="export only matching rows, such as 'year > 1990'")
     command.add_argument("--columns", metavar="NAME,…", help="export only these fields")

@@ -573,6 +573,7 @@ def markdown() -> str:
         "the TOML file",
         "given by `--config` or `ELANUS_CONFIG` (a table per section), its environment variable, and the command line",
         "(`--set section.name=value`, or a dedicated flag for the common ones).",
+        "The variable is `ELANUS_SECTION_NAME` in upper case: `ELANUS_SERVER_PORT` sets `server.port`.",
         "",
         "Four more variables are read: `ELANUS_CONFIG` names the TOML file, `ELANUS_RUNTIME_DIR` the private directory",
         "for the sockets of embedded helpers (default: `/tmp/elanus-<uid>`, or `%LOCALAPPDATA%\\elanus-runtime`),",

@@ -274,8 +274,8 @@ def fetch_model(tools: Tools) -> Path | None:
     tools.console.print("Downloading the model that embeds your queries from the Hugging Face hub (90 MB, once) …")
     try:
         return download_model(EMBEDDING_REPOSITORY)
-    except Exception as error:  # The hub's HTTP library, and so its errors, differ between versions.
-        tools.console.print(f"The download failed: {str(error).partition(chr(10))[0]}", markup=False, style="dim")
+    except OSError as error:
+        tools.console.print(str(error).partition("\n")[0], markup=False, style="dim")
         tools.console.print("[bold]Without the model, a typed query is searched by words only, not by meaning.[/]\n")
         return None
 

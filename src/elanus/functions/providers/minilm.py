@@ -70,10 +70,16 @@ def cached_model(repository: str) -> Path | None:
 
 
 def download_model(repository: str) -> Path:
-    """Return the model's directory in the Hugging Face cache. The first call downloads it, with a progress bar."""
+    """Return the model's directory in the Hugging Face cache. The first call downloads it, with a progress bar.
+
+    Raises OSError if the download fails.
+    """
     from huggingface_hub import snapshot_download
 
-    return cached_model(repository) or Path(snapshot_download(repository, allow_patterns=list(_FILES)))
+    try:
+        return cached_model(repository) or Path(snapshot_download(repository, allow_patterns=list(_FILES)))
+    except Exception as error:  # The hub's HTTP library, and so its errors, differ between versions.
+        raise OSError(f"cannot download {repository} from the Hugging Face hub: {error}") from error
 
 
 @dataclass(frozen=True)

@@ -19,7 +19,7 @@ from elanus.nodes.coordinator.context import CoordinatorContext
 
 SEGMENTS_MIN: Final = 32
 """Commits of smaller manifests follow each other without a pause."""
-PAUSE_S_PER_SEGMENT: Final = 0.002
+PAUSE_S_PER_SEGMENT: Final = 0.005
 PAUSE_S_MAX: Final = 5.0
 
 

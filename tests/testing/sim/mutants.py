@@ -284,6 +284,15 @@ class Careless(StreamingNode):
         return shard
 
 
+class Parochial(StreamingNode):
+    """Replaces rows only in the partition that a record writes to."""
+
+    async def write(self, write: Any) -> WriteReply:
+        if write.delete_keys is not None and write.partition_ids is not None:
+            write = msgspec.structs.replace(write, delete_partition_id=int(write.partition_ids[0]))
+        return await super().write(write)
+
+
 class Uncutting(Channel):
     """Batches all waiting writes, even conflicting conditional ones."""
 
@@ -473,6 +482,7 @@ MUTANTS: dict[str, Mutant] = {
     "duplicate-replay": alone(broken.nodes(Replaying), 6),
     "unguarded-partial-upsert": many(broken.nodes(Careless), 8, with_more("patch", "delay", roles=("streaming",))),
     "unguarded-conditional-upsert": Mutant("rivals", make_cluster(broken.nodes(Careless)), 4),
+    "unique-within-a-partition": Mutant("unique", make_cluster(broken.nodes(Parochial)), 2),
     "guarded-in-one-batch-with-its-rival": Mutant("rivals", make_cluster(broken.nodes(Joining)), 16),
     "collected-while-still-named": alone(broken.Sweeping, 4),
     "one-timestamp-per-batch": alone(broken.nodes(broken.Stamping), 4),

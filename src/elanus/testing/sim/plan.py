@@ -200,6 +200,13 @@ def plan_rivals(seed: int) -> Plan:
     return msgspec.structs.replace(plan, load=load)
 
 
+def plan_unique(seed: int) -> Plan:
+    """Plan a cluster run in which eight clients insert overlapping keys into a collection with unique keys."""
+    plan = plan_cluster(seed)
+    load = msgspec.structs.replace(plan.load, clients=1, operations=5, collections=0, unique_writers=8)
+    return msgspec.structs.replace(plan, load=load)
+
+
 class Shape(msgspec.Struct, frozen=True):
     """A kind of deployment that can be simulated.
 
@@ -238,6 +245,7 @@ SHAPES: Final[Mapping[str, Shape]] = {
     **_SHAPES,
     "windows": msgspec.structs.replace(_SHAPES["standalone"], draw=plan_on_windows),
     "rivals": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_rivals),
+    "unique": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_unique),
     "damaged": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_damaged),
     "upgraded": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_upgraded),
 }

@@ -43,6 +43,7 @@ from elanus.testing.sim.network import Network, SimTransport
 from elanus.testing.sim.plan import LASTS_S, Plan
 from elanus.testing.sim.standalone import Standalone
 from elanus.testing.sim.trace import Trace
+from elanus.testing.sim.unique_workload import UniqueKeysWorker, create_unique_collection
 from elanus.testing.sim.workload import FIELDS, MAIN, PARTITIONS, DdlClient, Record, Score, UnknownOutcome, Worker
 
 LASTS_S_MAX: Final = 120.0
@@ -178,6 +179,11 @@ class Run:
             site = ClientSite(self, f"rival-{number}")
             rival = ConflictWorker(site, plan.load, self.record, random.Random(f"{plan.seed} rival {number}"), versions)
             working.append(site.incarnation.start(rival.run(), site.name))
+        inserted: set[int] = set()
+        for number in range(1, plan.load.unique_writers + 1):
+            site = ClientSite(self, f"writer-{number}")
+            writer = UniqueKeysWorker(site, plan.load, self.record, random.Random(f"{plan.seed} {site.name}"), inserted)
+            working.append(site.incarnation.start(writer.run(), site.name))
         await asyncio.wait(working, timeout=LASTS_S)
         self.injector.heal()
         await self.until(working)
@@ -194,6 +200,8 @@ class Run:
                 )
                 for partition in PARTITIONS[1:]:
                     await client.create_partition(partition)
+                if load.unique_writers:
+                    await create_unique_collection(site, self.plan.shard_count)
                 return
             except ElanusError as error:
                 self.trace.note(site.name, "refused", f"create: {type(error).__name__}: {error.message}")

@@ -81,7 +81,8 @@ class Load(msgspec.Struct, frozen=True):
     Each of `clients` runs `operations` operations, and the DDL client goes through `collections` collections. All
     clients share `hot_keys` keys. `emphasis` names an operation that runs more often. `replicas` applies to the shared
     collection; with two, nodes follow channels that others own. An `index_type` other than FLAT indexes segments of any
-    size. `rivals` is the number of extra clients that write a few rows conditionally.
+    size. `rivals` is the number of extra clients that write a few rows conditionally, and
+    `unique_writers` of those that insert into a collection with unique keys.
     """
 
     clients: int = 4
@@ -92,6 +93,7 @@ class Load(msgspec.Struct, frozen=True):
     replicas: int = 1
     index_type: str = "FLAT"
     rivals: int = 0
+    unique_writers: int = 0
 
 
 @dataclass

@@ -205,6 +205,25 @@ def test_import_ends_flushed_and_indexed(folder: Path, tmp_path: Path, flags: tu
     client.close()
 
 
+def test_a_fork_shares_its_files_and_survives_its_source(folder: Path) -> None:
+    client = elanus.connect(folder)
+    write_vectors(client, 2000)
+    client.flush("rows2000")
+    assert eventually(lambda: client.describe_index("rows2000", "vector")["state"] == "Finished")
+    client.delete("rows2000", ids=[0])
+    main(["fork", "rows2000", "notes", "--from", str(folder)])
+    files = [path for pattern in ("vector-*", "index-*") for path in folder.rglob(pattern)]
+    assert len(files) == 4 and len({path.stat().st_ino for path in files}) == 2
+    with pytest.raises(SystemExit):
+        main(["fork", "rows2000", "notes", "--from", str(folder)])
+    client.drop_collection("rows2000")
+    assert eventually(lambda: len(list(folder.rglob("vector-*"))) == 1), "a snapshot was left behind"
+    client.load_collection("notes")
+    assert count(client) == 1999
+    client.close()
+    main(["check", str(folder)])
+
+
 def test_garbage_collected_client_does_not_keep_server_alive(folder: Path) -> None:
     client = elanus.connect(folder)
     pid = helper_pid(folder)

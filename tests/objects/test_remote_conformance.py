@@ -19,13 +19,14 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
 from elanus.model.columns import Column
 from elanus.model.reads import QueryResult
+from elanus.model.segment import FileRef
 from elanus.nodes.protocols.codec import encode
 from elanus.nodes.protocols.spill import Spills, collect_expired
 from elanus.objects import paths
 from elanus.objects.conditional_put_check import UnsafeStoreError, probe
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.remote import Location, StoreRefusesError, StoreTimeouts, connect_library, open_remote
-from elanus.objects.store import Content, ObjectExistsError, ObjectStore, delete_all
+from elanus.objects.store import Content, CopyingStore, ObjectExistsError, ObjectStore, delete_all
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.objects import (
     CASES,
@@ -100,6 +101,19 @@ def play(scenario: Callable[[Runtime], Awaitable[None]]) -> None:
 async def opened(runtime: Runtime, url: str, retry_timeout: StoreTimeouts | None = None) -> ObjectStore:
     """Open the store without the conditional put check of `open_objects`, which is tested separately."""
     return await open_remote(runtime, await remote_location(runtime, url, os.environ), retry_timeout)
+
+
+def test_the_store_copies_an_object_itself_or_declines(url: str) -> None:
+    async def scenario(runtime: Runtime) -> None:
+        store = await opened(runtime, url)
+        assert isinstance(store, CopyingStore)
+        await store.put("a/b", b"abc")
+        assert not await store.try_copy(FileRef("a/missing", 3, 0), "a/d")
+        assert await store.try_copy(FileRef("a/b", 3, 0), "a/c") == url.startswith("s3")
+        await store.delete("a/b")
+        assert [await store.get(key) for key in await store.list("a/")] == [b"abc"] * url.startswith("s3")
+
+    play(scenario)
 
 
 def test_many_objects_are_deleted_in_one_request_on_s3(url: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,6 +20,7 @@ from elanus.app.commands import (
     cluster_args,
     explain_args,
     flags,
+    fork_args,
     migrate_args,
     table_args,
     tune_args,
@@ -112,6 +113,7 @@ def parser() -> argparse.ArgumentParser:
     cluster_args.add(commands)
     migrate_args.add(commands)
     backup_args.add(commands)
+    fork_args.add(commands)
     check_args.add(commands)
     table_args.add(commands)
     explain_args.add(commands)

@@ -40,7 +40,15 @@ from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Runtime, is_absolute
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.segment import FileRef
-from elanus.objects.store import Content, ObjectInfo, ObjectNotFoundError, ObjectStore, check_key, check_readable_key
+from elanus.objects.store import (
+    Content,
+    CopyingStore,
+    ObjectInfo,
+    ObjectNotFoundError,
+    ObjectStore,
+    check_key,
+    check_readable_key,
+)
 
 _Keys = list[str]
 """Alias needed because the method `list` shadows the builtin inside the class."""
@@ -114,6 +122,9 @@ class CachedObjectStore:
     # --- pass-through operations ------------------------------------------------------------------------------------
     async def put(self, key: str, data: Content) -> None:
         await self._remote.put(key, data)
+
+    async def try_copy(self, file: FileRef, key: str) -> bool:
+        return isinstance(self._remote, CopyingStore) and await self._remote.try_copy(file, key)
 
     async def list(self, prefix: str) -> _Keys:
         return await self._remote.list(prefix)

@@ -26,12 +26,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, UnavailableError, check
 from elanus.base.limits import KIB, MIB
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Runtime, is_absolute
+from elanus.model.segment import FileRef
 from elanus.objects.paths import COLLECTIONS_PREFIX
 from elanus.objects.store import (
     Content,
@@ -86,6 +88,9 @@ async def open_posix(
     return store
 
 
+T = TypeVar("T")
+
+
 class PosixObjectStore:
     """An ObjectStore in a local directory. Create it with `open_posix`."""
 
@@ -125,8 +130,15 @@ class PosixObjectStore:
 
     # --- operations -------------------------------------------------------------------------------------------------
     async def put(self, key: str, data: Content) -> None:
+        await self._write(partial(self._put, key, data))
+
+    async def try_copy(self, file: FileRef, key: str) -> bool:
+        """Add a hard link."""
+        return await self._write(partial(self._link, file, key))
+
+    async def _write(self, blocking_call: Callable[[], T]) -> T:
         try:
-            await self._runtime.compute.run_io(self._put, key, data)
+            return await self._runtime.compute.run_io(blocking_call)
         except StorageError as error:
             if self._on_failure is not None:
                 notify, self._on_failure = self._on_failure, None
@@ -170,6 +182,25 @@ class PosixObjectStore:
         except StorageError as error:
             self._failure = error.message
             raise
+
+    def _link(self, file: FileRef, key: str) -> bool:
+        check_key(key)
+        path, temporary = self._path(key), f"{self._temporary}/{self._runtime.random.token()}"
+        if self._failure is not None or self._stat(file.key) != ObjectInfo(file.key, file.size_bytes):
+            return False
+        try:
+            self._files.link(self._path(file.key), temporary)
+            self._name_in_directory(temporary, path)
+        except (NoHardLinksError, FileNotFoundError, FileExistsError, StorageError):
+            return False  # A put explains the failure, or finds that an earlier attempt stored these bytes.
+        finally:
+            self._files.remove(temporary)
+        try:
+            self._sync_name(path.rpartition("/")[0])
+        except StorageError as error:
+            self._failure = error.message
+            raise
+        return True
 
     def _write_and_name(self, path: str, data: Content) -> bool:
         """Write the file and return whether its name was unused. The content is then durable, the name not yet."""

@@ -24,10 +24,11 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from elanus.base.errors import StorageError
+from elanus.base.errors import ElanusError, StorageError
 from elanus.base.limits import GIB, KIB, MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.model.segment import FileRef
 from elanus.objects import paths
 from elanus.objects.multipart import PART_BYTES, PART_RETRIES_MAX, PARTS_AT_ONCE, CopiesUnsafeError, MultipartUploader
 from elanus.objects.store import (
@@ -268,6 +269,21 @@ class RemoteObjectStore:
             await self._retry(key, attempt)
         except ObjectNotFoundError:
             return
+
+    async def try_copy(self, file: FileRef, key: str) -> bool:
+        """Have the store copy the object, in one attempt. Azure is left out: it may finish a copy after its reply."""
+        check_key(key)
+        if self._location.scheme == "az":
+            return False
+
+        async def attempt() -> None:
+            await self._in_time(key, self._library.copy_async(self._store, file.key, key), file.size_bytes)
+
+        try:
+            await self._call(key, attempt)
+        except (ElanusError, _TransientFailure):
+            return False
+        return await self.stat(key) == ObjectInfo(key, file.size_bytes)
 
     async def try_delete_batch(self, keys: Sequence[str]) -> bool:
         if self._location.scheme != "s3":  # For the others, a missing object fails the batch.

@@ -178,6 +178,19 @@ async def delete_all(store: ObjectStore, keys: Sequence[str]) -> None:
 
 
 @runtime_checkable
+class CopyingStore(Protocol):
+    """An `ObjectStore` that may copy an object without moving its bytes through this process."""
+
+    async def try_copy(self, file: FileRef, key: str) -> bool:
+        """Make `key`, which only this caller writes, a durable copy of the file. Its checksum is not verified.
+
+        Returns False if that did not work; the caller then reads and puts the bytes. Copies are deleted independently,
+        but may share damage.
+        """
+        ...
+
+
+@runtime_checkable
 class PinningStore(Protocol):
     """An `ObjectStore` with a size-limited cache whose files can be pinned."""
 

@@ -93,7 +93,8 @@ async def restore_segment(
     directory = paths.segment_directory(
         destination.collection_id, destination.vchannel, destination.segment_id, destination.token
     )
-    scalars = await carrier.write(paths.scalars(directory), data if changed is None else changed)
+    key = paths.scalars(directory)
+    scalars = await (carrier.copy(entry.scalars, key) if changed is None else carrier.write(key, changed))
     vectors = {
         field_id: await carrier.copy(file, paths.vector(directory, field_id))
         for field_id, file in entry.vectors.items()

@@ -30,8 +30,8 @@ def add(commands: Any) -> None:
     command.set_defaults(action=lambda args: import_module(_WORK).run_why_not(args))
 
 
-def add_collection(command: argparse.ArgumentParser) -> None:
-    """Add the arguments that name a collection and its server, and `--json`."""
+def add_collection(command: argparse.ArgumentParser, *, prints_json: bool = True) -> None:
+    """Add the arguments that name a collection and its server, and `--json` if the command `prints_json`."""
     command.add_argument("collection", metavar="NAME", help="the collection")
     target_help = "a data directory, or the address of a server (http://HOST:PORT)"
     command.add_argument("--from", dest="place", metavar="STORE", required=True, help=target_help)
@@ -40,7 +40,8 @@ def add_collection(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--token", metavar="USER:PASSWORD", default=token, help=f"credentials (default: ${TOKEN_VARIABLE})"
     )
-    command.add_argument("--json", action="store_true", help="print the answer as JSON")
+    if prints_json:
+        command.add_argument("--json", action="store_true", help="print the answer as JSON")
 
 
 def _add_read(command: argparse.ArgumentParser) -> None:

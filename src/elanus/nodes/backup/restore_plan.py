@@ -17,7 +17,7 @@ from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.nodes.protocols.backup import RestoreDestination, RestoreDraft
 from elanus.objects.checksums import map_verified, read_verified, write_file
 from elanus.objects.export_locations import ExportLocation
-from elanus.objects.store import Content, ObjectStore
+from elanus.objects.store import Content, CopyingStore, ObjectStore
 from elanus.segment.deletes import Deletes, decode_deletes
 from elanus.segment.formats.storage import SegmentDestination
 from elanus.segment.restore import FileCopier, SourceShard, restore_segment
@@ -151,6 +151,9 @@ class ExternalFileCopier:
         return await write_file(self._runtime, self._objects, key, data)
 
     async def copy(self, file: FileRef, key: str) -> FileRef:
-        data = await map_verified(self._runtime, self._source.objects, self._source.at(file))
-        await self._objects.put(key, data)
+        objects, source = self._objects, self._source
+        # An export may have been edited, so only a snapshot's own files are copied without being verified.
+        is_snapshot = source.objects is objects and not source.directory
+        if not (is_snapshot and isinstance(objects, CopyingStore) and await objects.try_copy(file, key)):
+            await objects.put(key, await map_verified(self._runtime, source.objects, source.at(file)))
         return msgspec.structs.replace(file, key=key)

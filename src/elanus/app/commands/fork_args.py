@@ -1,0 +1,20 @@
+"""The flags of `elanus fork`. The implementation, `fork.py`, is imported on demand."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import Any, Final
+
+from elanus.app.commands.explain_args import add_collection
+
+FORK: Final = (
+    "Create a collection with the rows, schema and indexes that another has now. On a local disk the two share their "
+    "files, and an object store copies them itself."
+)
+
+
+def add(commands: Any) -> None:
+    command = commands.add_parser("fork", help="copy a collection within its store", description=FORK)
+    add_collection(command, prints_json=False)
+    command.add_argument("target", metavar="NEW", help="the name of the new collection")
+    command.set_defaults(action=lambda args: import_module("elanus.app.commands.fork").run(args))

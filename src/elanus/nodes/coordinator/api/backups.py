@@ -52,9 +52,11 @@ class Backups(Service):
         await restores.check_files(leader, request.moment)
         async with self.ddl.exclusive():
             stored = await leader.pins.restore(request.restore_id)
-            record = stored.record
-            if record.state is RestoreState.DONE:
+            if stored.record.state is RestoreState.DONE:
                 return
+            if stored.record.state is RestoreState.EXPECTED:
+                stored = await leader.pins.rename_plan(stored)
+            record = stored.record
             point = await restores.completed(leader, record, request.moment)
             access = await restores.with_access(leader, request.moment)
             key = paths.restoration(record.restore_id, record.token)

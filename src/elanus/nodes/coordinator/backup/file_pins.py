@@ -172,6 +172,14 @@ class FilePins:
             raise LetGoError("the restore expired because nothing arrived for it in time; begin again")
         return stored
 
+    async def rename_plan(self, stored: StoredRecord[RestoreRecord]) -> StoredRecord[RestoreRecord]:
+        """Give an uncommitted restore's plan file a new name, since a failed attempt may have written the old one."""
+        record = msgspec.structs.replace(stored.record, token=self._context.runtime.random.token())
+        self._collector.expect(_plan_of(record), record.collection_ids)
+        await run(self._meta, replace(stored, record), (self._guard,))
+        await self._context.objects.delete(_plan_of(stored.record))
+        return await self.restore(record.restore_id)
+
     async def renew_restore(self, restore_id: int) -> tuple[int, ...]:
         """Extend a restore's pin and return its collection ids. Raises LetGoError if it has expired."""
         stored = await self.restore(restore_id)

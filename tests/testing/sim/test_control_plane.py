@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from itertools import count
 from typing import Any
 
@@ -105,10 +106,10 @@ async def moved_alias_has_reached_a_slow_proxy(cluster: VirtualCluster) -> None:
     reader = client_via(cluster, "proxy-2", "a")
     assert await reader.count() == 1
     slow: Any = cluster.shape.processes["proxy-2"].proxy
-    invalidate, clock = slow._cache.invalidate, slow._runtime.clock
+    invalidate = slow._cache.invalidate
 
     async def invalidate_late(collection_id: int) -> None:
-        await clock.sleep(3 * ANNOUNCE_S_MAX)
+        await asyncio.sleep(3 * ANNOUNCE_S_MAX)
         await invalidate(collection_id)
 
     slow._cache.invalidate = invalidate_late

@@ -116,13 +116,13 @@ async def committed_alone(self: Any, transaction: Transaction, vchannel: str = "
 
 def all_of_them(self: Any, since: int, newest: int) -> list[DdlOperation]:
     """Mutant: also replay DDL operations that were rejected."""
-    return [one for number, one in sorted(self._ddl_lock.items()) if number > since]
+    return [one for number, one in sorted(self._ddl_records.items()) if number > since]
 
 
 SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
     "definition-committed-and-not-logged": (2, DdlLog, "logged", committed_alone),
     "definition-truncated-before-its-snapshot": (2, Channel, "ddl_records_after", lambda self, saved: self.applied),
-    "definition-that-was-refused": (16, CatalogDraft, "_committed", all_of_them),
+    "definition-that-was-refused": (16, CatalogDraft, "_list_committed", all_of_them),
     "definition-that-some-shards-heard-of": (2, ddl, "encode", lambda intent: b""),
 }
 """For each rule: the typical number of seeds until its mutant is detected, and the patch that disables it."""
@@ -136,8 +136,8 @@ SEEDS_MAX = 60
 )
 @pytest.mark.slow
 def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    _, position, name, instead = SWITCHED_OFF[rule]
-    monkeypatch.setattr(position, name, instead)
+    _, target, name, replacement = SWITCHED_OFF[rule]
+    monkeypatch.setattr(target, name, replacement)
     for seed in range(SEEDS_MAX):
         try:
             play(seed)

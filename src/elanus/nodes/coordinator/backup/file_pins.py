@@ -64,7 +64,7 @@ class FilePins:
         self._meta = context.meta
         self._guard = guard
         self._collector = collector
-        self._ddl_lock = definitions
+        self._ddl_log = definitions
         self._mark = mark
         self._loop = Loop(
             context.runtime, "keeping of files", self.expire_pins, LoopSchedule(EXPIRY_CHECK_S), context.events
@@ -105,7 +105,7 @@ class FilePins:
         record = BackupPointRecord(moment_id=moment_id, file=file, kept_until_ms=self._later_ms(), snapshot=snapshot)
         transaction = create(record)
         if snapshot is not None:
-            transaction = await self._ddl_lock.logged(transaction)
+            transaction = await self._ddl_log.logged(transaction)
         await run(self._meta, transaction, (self._guard,))
         self._collector.keep(moment_id, key, point.files)
         try:
@@ -133,7 +133,7 @@ class FilePins:
     async def change_snapshot(self, stored: StoredRecord[BackupPointRecord], snapshot: SnapshotMetadata) -> None:
         """Update a snapshot's record. Raises ConflictError if it was changed concurrently."""
         changed = msgspec.structs.replace(stored.record, snapshot=snapshot)
-        await run(self._meta, await self._ddl_lock.logged(replace(stored, changed)), (self._guard,))
+        await run(self._meta, await self._ddl_log.logged(replace(stored, changed)), (self._guard,))
 
     async def end_moment(self, moment_id: int) -> None:
         """Delete a backup point and unpin its files."""

@@ -118,7 +118,7 @@ class ShardDdl:
         self._catalog = catalog
         self._guard = guard
         self._owners = owners
-        self._ddl_lock = definitions
+        self._ddl_log = definitions
         self._term = term
         self._manifests = context.manifests
         self._is_in_doubt = False
@@ -141,7 +141,7 @@ class ShardDdl:
         intent = Intent(
             intent_id=intent_id, kind=type(body).__name__, collection_id=collection_of(body), body=encode_body(body)
         )
-        defined = await self._ddl_lock.logged(also or Transaction())
+        defined = await self._ddl_log.logged(also or Transaction())
         try:
             await run(self._meta, create(intent) + defined, (self._guard,))
         except OutcomeUnknownError:
@@ -251,7 +251,7 @@ class ShardDdl:
             vchannel="",
             collection_id=collection.collection_id,
             kind=ChangeKind.DROP,
-            intent_id=await self._ddl_lock.next_number(),
+            intent_id=await self._ddl_log.next_number(),
         )
         for vchannel in collection.vchannels:
             with suppress(ChannelNotAvailableError):  # The node never learned of the collection.
@@ -269,12 +269,12 @@ class ShardDdl:
         )
         body = AlterSchema(intent.collection_id, before, known.record.updated_timestamp)
         back = Intent(
-            intent_id=await self._ddl_lock.next_number(),
+            intent_id=await self._ddl_log.next_number(),
             kind=intent.kind,
             collection_id=intent.collection_id,
             body=encode_body(body),
         )
-        logged = await self._ddl_lock.logged(remove(stored), known.record.vchannels[0])
+        logged = await self._ddl_log.logged(remove(stored), known.record.vchannels[0])
         await run(self._meta, create(back) + logged, (self._guard,))
         await self._run_to_completion(back)
 
@@ -298,7 +298,7 @@ class ShardDdl:
     async def _commit(self, intent: Intent, transaction: Transaction, vchannel: str = "") -> None:
         stored = await fetch(self._meta, Intent, intent.key)
         if stored is not None:
-            logged = await self._ddl_lock.logged(combine((transaction, remove(stored))), vchannel)
+            logged = await self._ddl_log.logged(combine((transaction, remove(stored))), vchannel)
             await run(self._meta, logged, (self._guard,))
 
     async def _create_collection(self, intent: Intent, body: CreateCollection) -> None:
@@ -322,7 +322,7 @@ class ShardDdl:
         if stored is not None:
             pointers = [pointer for _, pointer in first]
             transaction = create_collection(collection, pointers, stored)
-            logged = await self._ddl_lock.logged(transaction, collection.vchannels[0])
+            logged = await self._ddl_log.logged(transaction, collection.vchannels[0])
             await run(self._meta, logged, (self._guard,))
         for manifest, _ in first:
             target = ShardTarget(manifest=manifest, loaded=False, coordinator_term=self._term)
@@ -369,7 +369,7 @@ class ShardDdl:
                 await self._owners.call_owner(pchannel_of(vchannel), partial(_set_target, target))
 
     async def _define(self, transaction: Transaction, vchannel: str = "") -> None:
-        await run(self._meta, await self._ddl_lock.logged(transaction, vchannel), (self._guard,))
+        await run(self._meta, await self._ddl_log.logged(transaction, vchannel), (self._guard,))
 
     async def _pass_timestamp(self, pchannel: str, timestamp: int) -> None:
         """Advance the channel so that its new records are newer than the restored data."""
@@ -475,7 +475,7 @@ class ShardDdl:
         if open_intent is None:
             return
         edits = [ShardEdit(vchannel, without_partitions(partition_ids)) for vchannel in collection.vchannels]
-        logged = await self._ddl_lock.logged(combine((changed, remove(open_intent))), collection.vchannels[0])
+        logged = await self._ddl_log.logged(combine((changed, remove(open_intent))), collection.vchannels[0])
         outcome = await self._manifests.commit(edits, (self._guard,), logged)
         if isinstance(outcome, EditRefusal):
             raise FencedError(outcome.reason)

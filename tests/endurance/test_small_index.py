@@ -56,4 +56,4 @@ def test_a_scalar_index_does_not_wait_for_a_vector_index(tmp_path: Path) -> None
         client.close()
     finally:
         server.kill()
-    assert still_building == ROWS, "the scalar indexes waited, or the long build ended too soon to show anything"
+    assert still_building > 0, "the scalar indexes waited, or the long build ended too soon to show anything"

@@ -6,9 +6,9 @@ import asyncio
 from time import monotonic
 from typing import Final
 
-from elanus.client.connector import ATTEMPTS_MAX, Connector, NotSentError
+from elanus.client.connector import ATTEMPTS_MAX, Connector, NotSentError, as_not_sent
 from elanus.client.endpoint import request_head
-from elanus.client.routes import Outcome, Route, deadline_error, status_error
+from elanus.client.routes import Outcome, Route, Statement, StatementSlots, deadline_error, frame_of, status_error
 from elanus.http.direct_frames import CLOSING, RESPONSE
 
 CONNECTIONS_MAX: Final = 64
@@ -25,6 +25,7 @@ class _Connection:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
+        self._slots = StatementSlots()
 
     async def upgrade(self, request: bytes) -> bool:
         """Return whether the server accepts the upgrade. Raises OSError if it does not respond."""
@@ -36,6 +37,19 @@ class _Connection:
         except (asyncio.IncompleteReadError, asyncio.LimitOverrunError) as error:
             raise ConnectionResetError("the server does not speak HTTP/1.1") from error
         return True
+
+    async def run(self, statement: Statement, arguments: bytes) -> tuple[int, bytes] | None:
+        """Like `exchange`, for a statement. Return None if the server does not prepare it."""
+        slots = self._slots
+        if (slot := slots.get(statement)) is None:
+            if not slots.is_supported:
+                return None
+            slot = slots.take_free()
+            with as_not_sent():
+                status, _ = await self.exchange(statement.prepare_frame(slot), is_idempotent=True)
+            if not slots.record(statement, slot, status):
+                return None
+        return await self.exchange(frame_of(slot, arguments), is_idempotent=statement.is_idempotent)
 
     async def exchange(self, frame: bytes, *, is_idempotent: bool) -> tuple[int, bytes]:
         """Send a request and return the response's status and body. Raises OSError."""
@@ -72,21 +86,26 @@ class AsyncConnectionPool:
     async def call(self, route: Route, message: bytes, timeout_s: float | None) -> Outcome:
         """Make a call. If its connection breaks, resend it unless it is a write that the server may have run."""
         if timeout_s is None:
-            return await self._call(route, route.frame(message, None), None)
+            return await self._call(route, message, None)
         try:
             async with asyncio.timeout(timeout_s):
-                return await self._call(route, route.frame(message, timeout_s), monotonic() + timeout_s)
+                return await self._call(route, message, timeout_s)
         except TimeoutError:
             return deadline_error()
 
-    async def _call(self, route: Route, frame: bytes, deadline_s: float | None) -> Outcome:
+    async def _call(self, route: Route, message: bytes, timeout_s: float | None) -> Outcome:
+        deadline_s = None if timeout_s is None else monotonic() + timeout_s
         async with self._slots:
             for _ in range(ATTEMPTS_MAX):
                 connection = self._idle.pop() if self._idle else await self._open(deadline_s)
                 if not isinstance(connection, _Connection):
                     return connection
                 try:
-                    status, body = await connection.exchange(frame, is_idempotent=route.is_idempotent)
+                    if isinstance(route, Statement):
+                        response = await connection.run(route, message)
+                    else:
+                        frame = route.frame(message, timeout_s)
+                        response = await connection.exchange(frame, is_idempotent=route.is_idempotent)
                 except BaseException as error:
                     connection.close()
                     if not isinstance(error, OSError):
@@ -96,7 +115,7 @@ class AsyncConnectionPool:
                     self.close()  # the other connections are most likely broken too
                     continue
                 self._idle.append(connection)
-                return status_error(status, body) if status else body
+                return response and (status_error(*response) if response[0] else response[1])
         return None
 
     async def _open(self, deadline_s: float | None, attempt: int = 0) -> _Connection | Exception | None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from math import inf
 from time import monotonic
 from typing import Final
@@ -26,6 +28,15 @@ PROBE_INTERVAL_S: Final = 60.0
 
 class NotSentError(ConnectionError):
     """The connection broke, and the server has certainly not run the request."""
+
+
+@contextmanager
+def as_not_sent() -> Iterator[None]:
+    """Turn a broken connection into NotSentError, while a statement is only being prepared."""
+    try:
+        yield
+    except ConnectionError as error:
+        raise NotSentError(str(error)) from error
 
 
 class Connector:

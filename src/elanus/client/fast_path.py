@@ -1,8 +1,8 @@
-"""Builds the requests of search, query, get, insert, upsert and delete without pymilvus's packing.
+"""Makes the calls search, query, get, insert, upsert and delete without pymilvus's packing.
 
-The first read or delete of each shape (all arguments but the vectors, the filter and the keys) runs through pymilvus,
-which validates it. Its request becomes a template, into which later calls splice their own values. Any call that is
-unknown here, or whose values look wrong, is left to pymilvus.
+The first read or delete of each shape (all arguments but the vectors, the filter, its parameters and the keys) runs
+through pymilvus, which validates it. Its request becomes a statement, with which later calls send only their own
+values. Any call that is unknown here, or whose values look wrong, is left to pymilvus.
 
 The module does no I/O, so both clients use it.
 """
@@ -13,37 +13,41 @@ import marshal
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import lru_cache, partial
-from itertools import pairwise
-from math import inf
+from functools import partial
 from typing import Any, Final
 
+import msgspec
 from pymilvus.grpc_gen import common_pb2
 
 from elanus.base.lru import LruCache
-from elanus.base.protobuf import chunk, integer
 from elanus.client import results
 from elanus.client.internals import SharedCaches, keys_filter
-from elanus.client.routes import Outcome, Route
+from elanus.client.routes import Outcome, Route, Statement
 from elanus.client.rows import RowPacker
-from elanus.client.vectors import placeholder_group
+from elanus.client.vectors import search_inputs
+from elanus.model.statements import STATEMENT_BYTES_MAX, Arguments
 
-TEMPLATES_MAX: Final = 1024
+SHAPES_MAX: Final = 1024
 SHAPE_BYTES_MAX: Final = 4096
 PACKERS_MAX: Final = 1024
-CACHED_FIELDS_MAX: Final = 256
 _OPTIONS: Final = frozenset(
     {
-        *("consistency_level", "filter_params", "limit", "offset", "ignore_growing", "order_by_fields"),
+        *("consistency_level", "limit", "offset", "ignore_growing", "order_by_fields"),
         *("group_by_field", "group_size", "strict_group_size", "ranker", "highlighter"),
     }
 )
 """The keyword arguments that affect nothing but the request message."""
-_VARIABLE_FIELDS: Final = {"Search": (5, 6, 11, 12), "Query": (4, 8), "Delete": (5,)}
-"""By field number: the filter; a search's vectors; a read's guarantee timestamp; a search's number of queries."""
+_ARGUMENT_FIELDS: Final = {
+    "Search": ("dsl", "expr_template_values", "placeholder_group", "nq"),
+    "Query": ("expr", "expr_template_values"),
+    "Delete": ("expr", "expr_template_values"),
+}
+"""The fields of each request that `Arguments` replace."""
+_SCALARS: Final = frozenset((bool, int, float, str))
+_INT64_END: Final = 1 << 63
 _MARSHAL_VERSION: Final = 2
 """The last one whose output does not depend on the objects' identities."""
-_integer = lru_cache(maxsize=CACHED_FIELDS_MAX)(integer)
+_encode: Final = msgspec.msgpack.Encoder().encode
 
 
 @dataclass(slots=True)
@@ -77,21 +81,15 @@ handles every error, retry and unusual result, and the server runs no request tw
 """
 
 
-@dataclass(frozen=True, slots=True)
-class _Template:
-    """A request's bytes around its variable fields. `timestamp` is None if it is that of the client's last write."""
-
-    parts: tuple[bytes, ...]
-    timestamp: int | None
-
-
-def _template_of(request: Any, numbers: tuple[int, ...]) -> _Template:
-    parts = []
-    for low, high in pairwise((0, *numbers, inf)):
-        fixed = {field.name: value for field, value in request.ListFields() if low < field.number < high}
-        parts.append(type(request)(**fixed).SerializeToString())
-    is_session = getattr(request, "use_default_consistency", False) or request.consistency_level == common_pb2.Session
-    return _Template(tuple(parts), None if is_session else getattr(request, "guarantee_timestamp", 0))
+def _checked_templates(values: Any) -> Any:
+    """Return `filter_params` if they are scalars, or lists of one type, that pymilvus would send as they are."""
+    for name, value in values.items():
+        items = value if type(value) is list else (value,)
+        (kind,) = set(map(type, items))
+        is_too_large = kind is int and (min(items) < -_INT64_END or max(items) >= _INT64_END)
+        if type(name) is not str or kind not in _SCALARS or is_too_large:
+            raise TypeError("not a plain template value")
+    return values
 
 
 class FastPath:
@@ -103,8 +101,8 @@ class FastPath:
 
     def __init__(self, caches: SharedCaches, route_of: Callable[[str], Route]) -> None:
         self._caches = caches
-        self._routes = {method: route_of(method) for method in (*_VARIABLE_FIELDS, "Insert", "Upsert")}
-        self._templates: LruCache[bytes, _Template] = LruCache(TEMPLATES_MAX)
+        self._routes = {method: route_of(method) for method in (*_ARGUMENT_FIELDS, "Insert", "Upsert")}
+        self._statements: LruCache[bytes, Statement] = LruCache(SHAPES_MAX)
         self._packers: LruCache[tuple[str, str], RowPacker] = LruCache(PACKERS_MAX)
 
     def search(
@@ -121,16 +119,10 @@ class FastPath:
         **options: Any,
     ) -> FastCall | None:
         """Plan a search."""
-        group = placeholder_group(data)
+        if not results.HITS_ARE_DICTS:
+            return None
         shape = ("search", collection_name, limit, output_fields, search_params, partition_names, anns_field, options)
-        call = FastCall(self._routes["Search"], b"", timeout, results.search_result)
-        template = self._template(call, shape, options)
-        if template is not None:
-            before, _, between, _, after = template.parts
-            text = chunk(5, filter.encode()) if filter != "" else b""
-            timestamp = self._timestamp(11, template, collection_name)
-            call.request = b"".join((before, text, group, between, timestamp, _integer(12, len(data)), after))
-        return call
+        return self._call("Search", shape, filter, timeout, results.search_result, search_inputs(data))
 
     def query(
         self,
@@ -147,7 +139,8 @@ class FastPath:
             if filter != "" or ids == "":
                 return None
             filter = self._keys_filter(collection_name, ids)
-        return self._query(("query", collection_name, output_fields, partition_names, options), filter, timeout)
+        shape = ("query", collection_name, output_fields, partition_names, options)
+        return self._call("Query", shape, filter, timeout, results.query_result)
 
     def get(
         self,
@@ -159,17 +152,8 @@ class FastPath:
         **options: Any,
     ) -> FastCall | None:
         """Plan a query by primary keys."""
-        filter = self._keys_filter(collection_name, ids)
-        return self._query(("get", collection_name, output_fields, partition_names, options), filter, timeout)
-
-    def _query(self, shape: tuple[Any, ...], filter: str, timeout: float | None) -> FastCall:
-        call = FastCall(self._routes["Query"], b"", timeout, results.query_result)
-        template = self._template(call, shape, shape[-1])
-        if template is not None:
-            before, between, after = template.parts
-            text = chunk(4, filter.encode()) if filter != "" else b""
-            call.request = b"".join((before, text, between, self._timestamp(8, template, shape[1]), after))
-        return call
+        shape = ("get", collection_name, output_fields, partition_names, options)
+        return self._call("Query", shape, self._keys_filter(collection_name, ids), timeout, results.query_result)
 
     def delete(
         self,
@@ -187,11 +171,8 @@ class FastPath:
             filter = self._keys_filter(collection_name, ids)
         if not filter:
             return None
-        call = FastCall(self._routes["Delete"], b"", timeout, partial(self._written, "Delete", collection_name))
-        template = self._template(call, ("delete", collection_name, partition_name, options), options)
-        if template is not None:
-            call.request = chunk(5, filter.encode()).join(template.parts)
-        return call
+        shape = ("delete", collection_name, partition_name, options)
+        return self._call("Delete", shape, filter, timeout, partial(self._written, "Delete", collection_name))
 
     def insert(
         self, collection_name: str, data: Any, timeout: float | None = None, partition_name: str | None = ""
@@ -226,23 +207,44 @@ class FastPath:
         self._caches.remember_write(collection, decoded[1])
         return decoded[0]
 
-    def _template(self, call: FastCall, shape: tuple[Any, ...], options: dict[str, Any]) -> _Template | None:
-        """Return the shape's template, or arrange for `call` to learn it. Raises ValueError if it cannot have one."""
+    def _call(
+        self,
+        method: str,
+        shape: tuple[Any, ...],
+        filter: str,
+        timeout: float | None,
+        decode: Callable[[bytes], Any],
+        inputs: tuple[Any, ...] = (),
+    ) -> FastCall | None:
+        """Return a call of the shape's statement, or one that learns it.
+
+        A shape has the collection second, and the other keyword arguments last. Raises ValueError if it is unusual.
+        """
+        options = shape[-1]
+        templates = _checked_templates(options.pop("filter_params")) if "filter_params" in options else {}
         key = marshal.dumps(shape, _MARSHAL_VERSION)
-        template = self._templates.peek(key)
-        if template is None and len(key) <= SHAPE_BYTES_MAX and options.keys() <= _OPTIONS:
-            call.learn, call.is_learning = partial(self._learn, key, call.route.method), True
-        return template
+        statement = self._statements.peek(key)
+        if statement is None:
+            if len(key) > SHAPE_BYTES_MAX or not options.keys() <= _OPTIONS:
+                return None
+            return FastCall(self._routes[method], b"", timeout, decode, partial(self._learn, key, method), None, True)
+        if type(filter) is not str:
+            return None
+        timestamp = statement.timestamp
+        if timestamp is None:
+            timestamp = self._caches.last_write(shape[1]) or 1  # as in pymilvus
+        timeout_s = None if timeout is None else float(timeout)
+        return FastCall(
+            statement, _encode(Arguments(filter, timestamp, timeout_s, templates, *inputs)), timeout, decode
+        )
 
     def _learn(self, key: bytes, method: str, request: Any) -> None:
-        self._templates.put(key, _template_of(request, _VARIABLE_FIELDS[method]))
-
-    def _timestamp(self, number: int, template: _Template, collection: str) -> bytes:
-        """Return the `guarantee_timestamp` field. As in pymilvus, it is 1 if the client has not written."""
-        timestamp = template.timestamp
-        if timestamp is None:
-            timestamp = self._caches.last_write(collection) or 1
-        return _integer(number, timestamp) if timestamp else b""
+        fields = {field.name: value for field, value in request.ListFields()}
+        shape = type(request)(**{name: fields[name] for name in fields.keys() - _ARGUMENT_FIELDS[method]})
+        is_session = fields.get("use_default_consistency") or request.consistency_level == common_pb2.Session
+        if shape.ByteSize() <= STATEMENT_BYTES_MAX:
+            timestamp = None if is_session else fields.get("guarantee_timestamp", 0)
+            self._statements.put(key, Statement(self._routes[method], shape.SerializeToString(), timestamp))
 
     def _keys_filter(self, collection: str, ids: Any) -> str:
         """Return the filter for these keys. Raises one of BAD_VALUE if there are none, or no schema is cached."""

@@ -7,9 +7,10 @@ returns None for a response that it leaves to pymilvus.
 from __future__ import annotations
 
 from functools import lru_cache, partial
-from itertools import repeat
+from itertools import accumulate, pairwise, repeat
 from typing import Any, Final
 
+import msgspec
 from pymilvus import DataType
 from pymilvus.client.entity_helper import extract_dynamic_field_from_result
 from pymilvus.client.search_result import Hit, HybridHits, SearchResult
@@ -19,10 +20,12 @@ from pymilvus.grpc_gen import milvus_pb2, schema_pb2
 
 from elanus.client.internals import require_names
 from elanus.client.rows import SCALAR_MEMBERS
+from elanus.model.statements import PlainRows
 
 KEY_NAMES_MAX: Final = 256
 _SUCCESS: Final = b"\x0a\x00"
 """How a response starts whose status is empty: no error, and no costs to report."""
+_STATUS_TAG: Final = _SUCCESS[0]
 _MEMBERS: Final = {int(kind): member for kind, member in SCALAR_MEMBERS.items()}
 _LAZY_TYPES: Final = frozenset(
     int(kind)
@@ -32,10 +35,11 @@ _LAZY_TYPES: Final = frozenset(
     )
 )
 """The types that `HybridExtraList` decodes when a row is read."""
-_HITS_ARE_DICTS: Final = issubclass(Hit, dict)
-"""In early releases of pymilvus 2.6, a hit is a `UserDict`."""
+HITS_ARE_DICTS: Final = issubclass(Hit, dict)
+"""In early releases of pymilvus 2.6, a hit is a `UserDict`, and searches are left to pymilvus."""
 _HAS_ELEMENTS: Final = "element_indices" in schema_pb2.SearchResultData.DESCRIPTOR.fields_by_name
 _NO_EXTRA: Final = dict(get_extra_info(None))
+_decode_plain = msgspec.msgpack.Decoder(PlainRows).decode
 _parse_search = milvus_pb2.SearchResults.FromString
 _parse_query = milvus_pb2.QueryResults.FromString
 _parse_mutation = milvus_pb2.MutationResult.FromString
@@ -99,7 +103,7 @@ def _verify_result_types() -> None:
         schema_pb2.SearchResultData(num_queries=1, topks=[1], scores=[0], ids={"int_id": {"data": [1]}})
     )
     require_names(result, "extra", "recalls", "_session_ts", "_search_iterator_v2_results")
-    if _HITS_ARE_DICTS:
+    if HITS_ARE_DICTS:
         require_names(result[0], "ids", "distances", "lazy_field_data", "dynamic_fields", "has_materialized", "start")
         require_names(result[0][0], "_pk_name")
 
@@ -120,7 +124,12 @@ def _dicts(names: list[str], columns: list[Any]) -> list[dict[str, Any]]:
 
 
 def search_result(reply: bytes) -> Any:
-    """Decode `SearchResults`."""
+    """Decode `SearchResults` or `PlainRows`."""
+    if reply[0] != _STATUS_TAG:
+        plain = _decode_plain(reply)
+        result = _SearchResult((_hits(plain.key_name, plain.keys, plain.scores, plain.names, plain.columns),))
+        result.extra, result._session_ts = {}, plain.session_timestamp
+        return result
     if not reply.startswith(_SUCCESS):
         return None
     response = _parse_search(reply)
@@ -128,29 +137,36 @@ def search_result(reply: bytes) -> Any:
     fields = found.fields_data[:]
     names = [field.field_name for field in fields if field.type in _MEMBERS]
     has_more = found.recalls or (_HAS_ELEMENTS and found.HasField("element_indices"))
-    if has_more or len(names) < len(fields) or not _HITS_ARE_DICTS:
+    if has_more or len(names) < len(fields) or not HITS_ARE_DICTS:
         return SearchResult(found, -1, status=response.status, session_ts=response.session_ts)
     ids, key = found.ids, found.primary_field_name or "id"
-    keys, scores, hit = ids.int_id.data[:] or ids.str_id.data[:], found.scores[:], _hit_class(key)
-    if names:
-        rows = zip(keys, scores, _dicts(names, list(map(_values, fields))), strict=False)
-        hits = [hit({key: one, "distance": score, "entity": entity}) for one, score, entity in rows]
-    else:
-        hits = [hit({key: one, "distance": score, "entity": {}}) for one, score in zip(keys, scores, strict=False)]
+    keys, scores, columns = ids.int_id.data[:] or ids.str_id.data[:], found.scores[:], list(map(_values, fields))
     result = _SearchResult()
     result.extra, result._session_ts = {}, response.session_ts
-    start = 0
-    for count in found.topks[:]:
-        end = start + count
-        group = _Hits(hits[start:end])
-        group.ids, group.distances = keys[start:end], scores[start:end]
-        result.append(group)
-        start = end
+    for start, end in pairwise(accumulate(found.topks[:], initial=0)):
+        result.append(_hits(key, keys[start:end], scores[start:end], names, [one[start:end] for one in columns]))
     return result
 
 
+def _hits(key: str, keys: list[Any], scores: list[float], names: list[str], columns: list[Any]) -> Any:
+    hit = _hit_class(key)
+    if names:
+        rows = zip(keys, scores, _dicts(names, columns), strict=False)
+        hits = _Hits([hit({key: one, "distance": score, "entity": entity}) for one, score, entity in rows])
+    else:
+        hits = _Hits(
+            [hit({key: one, "distance": score, "entity": {}}) for one, score in zip(keys, scores, strict=False)]
+        )
+    hits.ids, hits.distances = keys, scores
+    return hits
+
+
 def query_result(reply: bytes) -> Any:
-    """Decode `QueryResults`."""
+    """Decode `QueryResults` or `PlainRows`."""
+    if reply[0] != _STATUS_TAG:
+        plain = _decode_plain(reply)
+        extra = _NO_EXTRA | {"iterator_session_ts": plain.session_timestamp}
+        return _Rows([], _dicts(plain.names, plain.columns), extra=extra)
     if not reply.startswith(_SUCCESS):
         return None
     response = _parse_query(reply)

@@ -9,15 +9,17 @@ from typing import Any, Final, TypeAlias
 import grpc
 
 from elanus.client.idempotence import is_idempotent
-from elanus.http.direct_frames import REQUEST, encode_head
+from elanus.http.direct_frames import REQUEST, SLOTS, encode_head
 
 SERVICE: Final = "/milvus.proto.milvus.MilvusService/"
 TIMEOUT_MS_MAX: Final = 99_999_999
 """The header has eight digits."""
 _CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
+_UNIMPLEMENTED: Final = grpc.StatusCode.UNIMPLEMENTED.value[0]
 
 Outcome: TypeAlias = bytes | Exception | None
-"""The response message, the error to raise, or None if the call should go through gRPC."""
+"""The response message, the error to raise, or None if the call was not made: a statement's is then left to
+pymilvus, and any other to gRPC."""
 
 
 class Route:
@@ -35,7 +37,49 @@ class Route:
         head = self._head
         if timeout_s is not None and 1000 * timeout_s <= TIMEOUT_MS_MAX:
             head += b"\ngrpc-timeout:%dm" % ceil(1000 * timeout_s)
-        return b"".join((REQUEST.pack(len(message), len(head)), head, message))
+        return frame_of(head, message)
+
+
+class Statement(Route):
+    """A route whose request is prepared on each connection, so that its calls send only `model.statements.Arguments`.
+
+    `timestamp` is the request's guarantee timestamp, or None if that is the client's last write.
+    """
+
+    __slots__ = ("_request", "timestamp")
+
+    def __init__(self, route: Route, request: bytes, timestamp: int | None) -> None:
+        self.method, self.is_idempotent, self._head = route.method, route.is_idempotent, route._head
+        self._request, self.timestamp = request, timestamp
+
+    def prepare_frame(self, slot: bytes) -> bytes:
+        """Return the request that prepares the statement in this slot."""
+        return frame_of(b"%b=%b" % (slot, self._head), self._request)
+
+
+class StatementSlots(dict[Route, bytes]):
+    """The slots of the statements that one connection has prepared, oldest first."""
+
+    is_supported = True
+
+    def take_free(self) -> bytes:
+        """Return a slot to prepare a statement in, which may be that of the oldest."""
+        if len(self) == len(SLOTS):
+            return self.pop(next(iter(self)))
+        used = set(self.values())
+        return next(slot for slot in SLOTS if slot not in used)
+
+    def record(self, statement: Statement, slot: bytes, status: int) -> bool:
+        """Record the response to a `prepare_frame`, and return whether the statement is prepared."""
+        self.is_supported = status != _UNIMPLEMENTED
+        if not status:
+            self[statement] = slot
+        return not status
+
+
+def frame_of(head: bytes, message: bytes) -> bytes:
+    """Return a request as it is sent."""
+    return b"".join((REQUEST.pack(len(message), len(head)), head, message))
 
 
 class DirectRpcError(grpc.RpcError):

@@ -13,9 +13,9 @@ from contextlib import suppress
 from time import monotonic
 from typing import Final
 
-from elanus.client.connector import ATTEMPTS_MAX, Connector, NotSentError
+from elanus.client.connector import ATTEMPTS_MAX, Connector, NotSentError, as_not_sent
 from elanus.client.endpoint import exchange
-from elanus.client.routes import Outcome, Route, deadline_error, status_error
+from elanus.client.routes import Outcome, Route, Statement, StatementSlots, deadline_error, frame_of, status_error
 from elanus.http.direct_frames import CLOSING, RESPONSE
 
 IDLE_CONNECTIONS_MAX: Final = 64
@@ -27,14 +27,28 @@ _SIZES_BYTES: Final = RESPONSE.size
 class _Connection:
     """An upgraded socket."""
 
-    __slots__ = ("_socket", "_timeout_s")
+    __slots__ = ("_slots", "_socket", "_timeout_s")
 
     def __init__(self, opened: socket.socket) -> None:
         self._socket = opened
         self._timeout_s = opened.gettimeout()
+        self._slots = StatementSlots()
 
     def __del__(self) -> None:
         self._socket.close()
+
+    def run(self, statement: Statement, arguments: bytes, deadline_s: float | None) -> tuple[int, bytes] | None:
+        """Like `exchange`, for a statement. Return None if the server does not prepare it."""
+        slots = self._slots
+        if (slot := slots.get(statement)) is None:
+            if not slots.is_supported:
+                return None
+            slot = slots.take_free()
+            with as_not_sent():
+                status, _ = self.exchange(statement.prepare_frame(slot), deadline_s)
+            if not slots.record(statement, slot, status):
+                return None
+        return self.exchange(frame_of(slot, arguments), deadline_s)
 
     def exchange(self, frame: bytes, deadline_s: float | None) -> tuple[int, bytes]:
         """Send a request and return the response's status and body. Raises OSError, which includes TimeoutError."""
@@ -115,7 +129,6 @@ class ConnectionPool:
             self.close()
             self._process = os.getpid()
         deadline_s = None if timeout_s is None else monotonic() + timeout_s
-        frame = route.frame(message, timeout_s)
         for _ in range(ATTEMPTS_MAX):
             try:
                 connection = self._idle.pop()
@@ -127,7 +140,10 @@ class ConnectionPool:
             try:
                 if not route.is_idempotent and not connection.is_open():
                     raise NotSentError("the server has closed the connection")
-                status, body = connection.exchange(frame, deadline_s)
+                if isinstance(route, Statement):
+                    response = connection.run(route, message, deadline_s)
+                else:
+                    response = connection.exchange(route.frame(message, timeout_s), deadline_s)
             except BaseException as error:
                 connection.abort()
                 if not isinstance(error, OSError):
@@ -140,7 +156,7 @@ class ConnectionPool:
                 self._idle.append(connection)
             else:
                 connection.close()
-            return status_error(status, body) if status else body
+            return response and (status_error(*response) if response[0] else response[1])
         return None
 
     def _open(self, deadline_s: float | None) -> _Connection | Exception | None:

@@ -60,6 +60,10 @@ class Method:
     """Whether a started call continues after its client cancels or disconnects."""
     handle_each: Callable[[bytes], bytes] | None = None
     """Returns the response to one request message, without blocking. Any error but GrpcError ends the connection."""
+    prepare: Callable[[bytes, GrpcCall], Awaitable[Method]] | None = None
+    """Makes a statement of a request on a direct connection: a method whose messages are the arguments of its calls."""
+    handle_inline: Callable[[bytes], bytes | None] | None = None
+    """Returns a statement's response at once, or None to leave the call to `handle`."""
 
 
 @dataclass(frozen=True, slots=True)

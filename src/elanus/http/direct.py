@@ -1,17 +1,19 @@
 """The server's end of a direct connection (see `direct_frames`), which calls the same methods as gRPC.
 
-One task runs all the calls of a connection. A client that sends before it has read the previous response is
-disconnected, so a connection holds at most one request or response.
+One task runs all the calls of a connection, apart from statements that respond at once. A client that sends before it
+has read the previous response is disconnected, so a connection holds at most one request or response.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
-from elanus.http.application import GrpcError, Method, Peer
-from elanus.http.direct_frames import CLOSING, REQUEST, RESPONSE, decode_head
+from elanus.http.application import GrpcCall, GrpcError, Method, Peer
+from elanus.http.direct_frames import CLOSING, REQUEST, RESPONSE, SLOTS, decode_head
 from elanus.http.grpc import Status
 from elanus.http.headers import Headers
 from elanus.http.idle_timeout import StallTimeout
@@ -42,6 +44,7 @@ class DirectConnection(asyncio.Protocol):
         self._transport = transport
         self._peer = peer
         self._heads: dict[bytes, _Call] = {}
+        self._statements: dict[bytes, _Call] = {}
         self._parts: list[bytes] = []
         """The received parts of an incomplete request."""
         self._missing_bytes = 0
@@ -80,6 +83,7 @@ class DirectConnection(asyncio.Protocol):
         self._is_closed = True
         self._idle_timeout.end()
         self._free()
+        self._statements.clear()
         for timer in self._timers:
             timer.cancel()
         if self._task is not None and not self._task.done():
@@ -160,22 +164,42 @@ class DirectConnection(asyncio.Protocol):
         self._begin(parts[0][_SIZES_BYTES:start], b"".join((memoryview(parts[0])[start:], *parts[1:])))
 
     def _begin(self, head: bytes, message: bytes) -> None:
-        call = self._heads.get(head)
+        call = self._statements.get(head) or self._heads.get(head) or self._decode(head)
         if call is None:
-            if len(head) > self._limits.header_bytes_max:
-                self.cut()
-                return
-            path, headers = decode_head(head)
-            call = _Call(self._host.site.methods.get(path), headers, self._peer)
-            if len(self._heads) >= CACHED_HEADS_MAX:
-                self._heads.clear()
-            if len(head) <= CACHED_HEAD_BYTES_MAX:
-                self._heads[head] = call
+            self.cut()
+            return
+        run_inline = None if call.method is None else call.method.handle_inline
+        if run_inline is not None and (response := run_inline(message)) is not None:
+            self._respond(0, response)
+            return
         self._running = call
         self._next.set_result((call, message))
         if self._task is None:
             self._task = self._host.loop.create_task(self._serve())
             self._task.add_done_callback(self._done)
+
+    def _decode(self, head: bytes) -> _Call | None:
+        """Return the call that a new head stands for, or None if the head is too large."""
+        if len(head) > self._limits.header_bytes_max:
+            return None
+        path, headers = decode_head(head)
+        slot, is_preparing, prepared_path = path.partition(b"=")
+        if is_preparing and slot in SLOTS:
+            prepare = self._host.site.methods.get(prepared_path, Method()).prepare
+            return _Call(prepare and Method(partial(self._prepare, slot, prepare)), headers, self._peer)
+        call = _Call(self._host.site.methods.get(path), headers, self._peer)
+        if len(self._heads) >= CACHED_HEADS_MAX:
+            self._heads.clear()
+        if len(head) <= CACHED_HEAD_BYTES_MAX:
+            self._heads[head] = call
+        return call
+
+    async def _prepare(
+        self, slot: bytes, prepare: Callable[[bytes, GrpcCall], Awaitable[Method]], message: bytes, call: GrpcCall
+    ) -> bytes:
+        self._statements.pop(slot, None)
+        self._statements[slot] = _Call(await prepare(message, call), (), self._peer)
+        return b""
 
     async def _serve(self) -> None:
         """Run the connection's calls until it closes."""

@@ -9,6 +9,10 @@ proxy before it, lacks the protocol. Then requests and responses alternate. Inte
 The head is the method's path and then one `name:value` header per line. A client cancels a call by disconnecting. A
 server that is closing the connection sends the status `CLOSING` and ignores whatever follows, so a client that reads it
 in place of a response can safely resend.
+
+*Statements.* With `SLOT=` before the path, where SLOT is a decimal number below `STATEMENTS_MAX`, the request is not
+run but prepared, and replaces the connection's statement in that slot. Later requests whose head is just SLOT run it,
+and their message is its arguments. A server or a method without statements responds with UNIMPLEMENTED.
 """
 
 from __future__ import annotations
@@ -22,6 +26,8 @@ PROTOCOL: Final = "elanus-direct/1"
 REQUEST: Final = Struct("<IH")
 RESPONSE: Final = Struct("<IB")
 CLOSING: Final = 255
+STATEMENTS_MAX: Final = 256
+SLOTS: Final = tuple(b"%d" % number for number in range(STATEMENTS_MAX))
 
 
 def encode_head(path: str, headers: Iterable[tuple[str, str]]) -> bytes:

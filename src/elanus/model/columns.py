@@ -109,6 +109,11 @@ class Column:
         values = self.values[start:stop]
         return Column(values, None if self.valid is None else self.valid[start:stop])
 
+    def to_list(self) -> list[Any]:
+        """Return the Python values of a short column, with None for nulls."""
+        values: list[Any] = self.values.tolist()
+        return values if self.valid is None else _or_none(values, self.valid)
+
     @property
     def nbytes(self) -> int:
         """Approximate size in memory."""
@@ -151,10 +156,18 @@ class FewStrings(Column):
     def slice(self, start: int, stop: int) -> Column:
         return FewStrings(self.items[start:stop], self.kind, None if self.valid is None else self.valid[start:stop])
 
+    def to_list(self) -> list[Any]:
+        values: list[Any] = list(map(bytes.decode, self.items)) if self.kind is STRING else self.items
+        return values if self.valid is None else _or_none(values, self.valid)
+
     @property
     def nbytes(self) -> int:
         """The size of the Arrow array, with its offsets."""
         return sum(map(len, self.items)) + (8 if self.valid is None else 9) * len(self.items)
+
+
+def _or_none(values: list[Any], valid: Mask) -> list[Any]:
+    return [value if is_valid else None for value, is_valid in zip(values, valid.tolist(), strict=True)]
 
 
 def _strings_at(values: pa.Array, rows: list[int]) -> list[bytes]:

@@ -13,7 +13,8 @@ from elanus.expr import Filter, parse_filter_offloaded
 from elanus.model.reads import ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.search.masks import MaskCache, MaskContext
-from elanus.search.plan.drivers import Offloader, ReadPlan
+from elanus.search.plan.drivers import Offloader
+from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.first_rows import FirstRowsPlan, fetches_late
 from elanus.search.plan.queries import SegmentQueryPlan, TermCountPlan
 from elanus.search.plan.searches import SegmentSearchPlan
@@ -41,7 +42,7 @@ class SegmentExecutor:
         schema: CollectionSchema,
         filter_: Filter,
         visibility: Visibility,
-    ) -> ReadPlan[Any]:
+    ) -> FilteredPlan[Any]:
         """Return the plan of a read, whose result is `Hits` for a search and otherwise a `QueryResult`.
 
         `filter_` is the read's, bound against `schema`. `visibility` replaces its timestamp, partitions and TTL.

@@ -70,6 +70,7 @@ class MaskCache:
         self._masks = LruCache[tuple[object, ...], _Entry](
             CACHE_ENTRIES_MAX, bytes_max=bytes_max, on_evict=lambda _, entry: self._drop_plans(entry)
         )
+        self.forget_plans()
         self._plans.clear()
 
     def plans_of(self, mask: RowMask) -> dict[object, Any] | None:
@@ -86,7 +87,7 @@ class MaskCache:
 
     def _drop_plans(self, entry: _Entry | None) -> None:
         if entry is not None:
-            self._plans.pop(id(entry.mask), None)
+            self._plans.pop(id(entry.mask), {}).clear()  # A cached read plan may still reference the dictionary.
 
     def get(self, key: tuple[object, ...], version: object = None) -> RowMask | None:
         """Return the mask that was cached under this key with this version."""

@@ -49,6 +49,10 @@ _DECODED_BYTE_US: Final = 0.004
 class Gate(Protocol):
     """The access control hook. A call is authenticated before it is decoded and authorized before it runs."""
 
+    def epoch(self) -> object:
+        """Return a value that stays equal while `identify` and `check` decide alike. Raises UnavailableError."""
+        ...
+
     async def identify(self, caller: Caller) -> str:
         """Return the authenticated user's name. Raises CallerError if authentication fails."""
         ...
@@ -108,19 +112,40 @@ class RpcDispatcher:
         """
         return self._run(caller, CALLS[name], None, data)
 
+    def handle_decoded(self, caller: Caller, call: Call, request: Any) -> Coroutine[Any, Any, bytes | None]:
+        """Like `handle_bytes`, for a request that is already decoded."""
+        return self._run(caller, call, request, b"")
+
+    def read_inline(self, caller: Caller, user: str, call: Call, request: Any, encode: Callable[[Any], bytes]) -> Any:
+        """Run a read that the gate has allowed, and return its response; or return None and leave it all to `_run`."""
+        name, observer, started_s, code = call.name, self.observer, self._monotonic_s(), 0
+        if observer is not None and observer.is_alert and observer.may_profile(name, request):
+            return None
+        try:
+            if (reply := self._frontend.read_inline(call.quota, request)) is None:
+                return None
+            response: bytes | None = encode(reply)
+        except Exception as error:
+            reply, code, response = None, _code_of(error), self._encode_error(call, request, error)
+        seconds = self._monotonic_s() - started_s
+        self._observe(name, code, seconds)
+        if observer is not None and observer.count(name, request, reply, code, seconds):
+            observer.report(EndedRequest(name, caller, user, request, code, seconds, None))
+        return response
+
     def handle_call(self, caller: Caller, call: Call, request: Any) -> Coroutine[Any, Any, Any]:
         """Like `handle`, for a call that need not be in the table."""
         return self._run(caller, call, request, None)
 
     async def _run(self, caller: Caller, call: Call, request: Any, data: bytes | None) -> Any:
-        """Authenticate, run, time and count a call. With `data`, also decode the request and encode the outcome."""
+        """Authenticate, run, time and count a call. With `data`, encode the outcome, and decode a missing request."""
         name, observer, compute = call.name, self.observer, self._runtime.compute
         user, reply, recording, code = "", None, None, 0
         started_s = self._monotonic_s()
         try:
             if self.gate is not None:
                 user = await self.gate.identify(caller)
-            if data is not None:
+            if data is not None and request is None:
                 is_small = _DECODED_BYTE_US * len(data) <= INLINE_US_MAX
                 request = (
                     call.decode(data, caller.database)

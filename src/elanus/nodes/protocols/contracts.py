@@ -189,6 +189,10 @@ class Frontend(DdlCalls, Monitoring, Explaining, Protocol):
         """Charge a call against its quotas before running it. Raises RateLimitError or DeniedError."""
         ...
 
+    def read_inline(self, quota: Quota, request: SearchRequest | QueryRequest) -> SearchReply | QueryReply | None:
+        """Return what `admit` and then `search` or `query` would, if they succeed without awaiting. Else None."""
+        ...
+
     @reads
     async def describe_collection(self, request: CollectionRequest) -> CollectionReply: ...
     @reads

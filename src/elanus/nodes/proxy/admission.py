@@ -60,7 +60,7 @@ class CallAdmission:
 
     async def admit(self, quota: Quota, request: Any) -> None:
         """Charge a call against its limits. Raises DeniedError, DiskQuotaError or RateLimitError to reject it."""
-        if self._is_free(quota, request):
+        if self.is_free(quota, request):
             return
         if is_denied(quota, self._limits.denied):
             raise DeniedError
@@ -76,7 +76,7 @@ class CallAdmission:
         if refusal := self._limiter.take(limits, _amount(request), now_s, self.part / WHOLE_LIMIT):
             raise RateLimitError(refusal.rate)
 
-    def _is_free(self, quota: Quota, request: Any) -> bool:
+    def is_free(self, quota: Quota, request: Any) -> bool:
         """Return whether no limit or denial applies. This is the only cost of admission when no quotas are set."""
         if self._limits.denied or quota in self._limits.rates or not isinstance(request, CollectionRequest):
             return False

@@ -2,7 +2,7 @@
 
 Entries are fetched from the coordinator on a miss and evicted by its invalidations, which it sends before a DDL call
 returns. A description requested before an invalidation may arrive after it. It is returned to its caller, whose request
-preceded the DDL reply, but is not cached; `_generation` detects this race.
+preceded the DDL reply, but is not cached; `generation` detects this race.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ class CollectionCache:
         self._entries: LruCache[Key, CollectionEntry] = LruCache(COLLECTION_COUNT_MAX, on_evict=self._unlist)
         self._keys: dict[int, set[Key]] = {}
         """The keys of each collection's entries: its name, its aliases and its id."""
-        self._generation = 0
+        self.generation = 0
+        """Rises whenever a name may have come to mean another collection."""
 
     def peek(self, request: CollectionRequest) -> CollectionEntry | None:
         """Return the cached entry, or None."""
@@ -47,10 +48,10 @@ class CollectionCache:
 
     async def fetch(self, request: CollectionRequest) -> CollectionEntry:
         """Fetch a fresh entry from the coordinator and cache it. Waits for a coordinator's failover."""
-        generation = self._generation
+        generation = self.generation
         view = await self._coordinator.describe(resolve_database(request.about_same(CollectionRequest)))
         entry = CollectionEntry(view, self._services)
-        if generation == self._generation:
+        if generation == self.generation:
             self._keep(key_of(request), entry)
         return entry
 
@@ -63,7 +64,7 @@ class CollectionCache:
 
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection (0: all collections)."""
-        self._generation += 1
+        self.generation += 1
         if collection_id == 0:
             self._entries.clear()
             self._keys.clear()
@@ -74,6 +75,7 @@ class CollectionCache:
     def _keep(self, key: Key, entry: CollectionEntry) -> None:
         if (replaced := self._entries.peek(key)) is not None:
             self._unlist(key, replaced)
+            self.generation += (replaced.collection_id, replaced.name) != (entry.collection_id, entry.name)
         self._entries.put(key, entry)
         self._keys.setdefault(entry.collection_id, set()).add(key)
 

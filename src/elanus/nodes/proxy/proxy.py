@@ -15,6 +15,10 @@ from elanus.model.errors import (
 from elanus.model.requests import (
     NO_COLLECTION,
     CollectionRequest,
+    QueryReply,
+    QueryRequest,
+    SearchReply,
+    SearchRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
@@ -49,7 +53,7 @@ from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.upsert import Upserter
 from elanus.nodes.proxy.writes.writer import Writer
 from elanus.objects.store import ObjectStore
-from elanus.quotas.rates import NO_LIMITS, QuotaLimits
+from elanus.quotas.rates import NO_LIMITS, Quota, QuotaLimits
 
 
 class Proxy(Frontend, ProxyCache):
@@ -84,7 +88,7 @@ class Proxy(Frontend, ProxyCache):
         flusher = Flusher(runtime.clock, coordinator, routes)
         self._writer = Writer(runtime, routes, ids, reader)
         self.file_resources = FileResources(runtime, services.events, objects)
-        reads = ReadDispatcher(runtime, reader, cache, routes)
+        self._reads = reads = ReadDispatcher(runtime, reader, cache, routes)
         self.monitoring = MonitoringCalls(runtime, coordinator, cache, monitor)
         self.monitoring.process.recall = self.recall.measurements
         parts = (
@@ -105,6 +109,12 @@ class Proxy(Frontend, ProxyCache):
         )
         bind_calls(self, Frontend, parts, {name: forward(coordinator, name) for name in FORWARDED})
 
+    def read_inline(self, quota: Quota, request: SearchRequest | QueryRequest) -> SearchReply | QueryReply | None:
+        reply: SearchReply | QueryReply | None = None
+        if self._admission.is_free(quota, request):
+            reply = self._reads.read_inline(request)
+        return reply
+
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection from the cache (0: all collections)."""
         await self._cache.invalidate(collection_id)
@@ -116,6 +126,11 @@ class Proxy(Frontend, ProxyCache):
     def rights(self) -> Authorizer:
         """Return the current privileges. Raises UnavailableError if the cached policy has expired."""
         return self.access.rights()
+
+    @property
+    def names_version(self) -> int:
+        """See `wire.auth.authorize.AccessState`."""
+        return self._cache.generation
 
     async def resolve(self, request: CollectionRequest) -> tuple[str, str, int]:
         """Return the database, name and id of a collection; see `wire.auth.authorize.AccessState`."""

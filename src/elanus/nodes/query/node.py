@@ -59,7 +59,7 @@ from elanus.search.fulltext.bm25_stats import apply_local_idf
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.parallel import Lanes
-from elanus.search.plan.drivers import ReadPlan
+from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.searches import merged_on_node
 from elanus.segment.cache.column_cache import DecodedMemory
 from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles, FileCache
@@ -440,7 +440,7 @@ class QueryNode:
         self._note_decoded(*segments)
         return [found]
 
-    def plan_read(self, read: SegmentRead, filter_: Filter, visibility: Visibility) -> ReadPlan[Any] | None:
+    def plan_read(self, read: SegmentRead, filter_: Filter, visibility: Visibility) -> FilteredPlan[Any] | None:
         """Return the plan that `search` or `query` would run, for a delegator in this process to run it.
 
         Return None if they would have to do anything else first, or would fail.

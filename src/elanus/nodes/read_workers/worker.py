@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import NoReturn, Protocol, TypeVar
+from typing import Any, NoReturn, Protocol, TypeVar
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.interfaces import Runtime
@@ -18,7 +18,7 @@ from elanus.model.channel import Position
 from elanus.model.errors import CollectionNotLoadedError, UnsupportedError
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.nodes.protocols.codec import methods
-from elanus.nodes.protocols.contracts import ShardWrite, Streaming, WriteReply
+from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, Streaming, WriteReply
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_reads_singly
 from elanus.nodes.read_workers.protocol import Primary
 from elanus.wal.log import Confirm, Extent, LogWriter
@@ -135,6 +135,7 @@ class LocalStreamingNode(Protocol):
     async def search(self, read: ShardRead) -> Hits: ...
     async def query(self, read: ShardRead) -> QueryResult: ...
     async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]: ...
+    def read_inline(self, read: ShardRead, shards: Sequence[ShardRoute]) -> list[Any]: ...
 
 
 class LocalFirstReads:
@@ -146,6 +147,7 @@ class LocalFirstReads:
                 setattr(self, name, getattr(owner, name))
         self._near = near
         self._owner = owner
+        self.read_inline = near.read_inline
 
     async def search(self, read: ShardRead) -> Hits:
         return await self._read(read, self._near.search, self._owner.search)

@@ -5,8 +5,8 @@ therefore see the same MVCC snapshot, and can run concurrently however long each
 
 *One plan, two drivers.* `shard_plan` says which segments a read needs and where they are, and `search.plan` what to do
 on each. If nothing must be awaited, `Delegator.read_inline` runs the plan at once, on the growing segments and on those
-of query nodes in this process. Otherwise `Delegator.read` pins the view and calls the query nodes, which run the same
-plan.
+of query nodes in this process, and caches it (`inline_plan`). Otherwise `Delegator.read` pins the view and calls the
+query nodes, which run the same plan.
 
 *Term check.* A newer owner could have acknowledged writes that this node lacks. So a Strong read first reads the
 channel's record, and proceeds only if it still has this node's term (like Raft's read index). Reads that arrive during
@@ -42,7 +42,7 @@ from elanus.base.errors import (
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import HIT_US, INLINE_US_MAX, LoopBudget, run_or_offload
 from elanus.base.telemetry.metrics import METRICS
-from elanus.base.telemetry.profile import bind_to_profile, discard_stages_after, new_stage, note, stage
+from elanus.base.telemetry.profile import bind_to_profile, discard_stages_after, is_recording, new_stage, note, stage
 from elanus.expr import Filter, parse_filter, parse_filter_offloaded
 from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.expr.filters import parsing_us
@@ -62,10 +62,11 @@ from elanus.nodes.cluster.replica_choice import Parts, ReplicaChooser
 from elanus.nodes.protocols.contracts import DeleteRange, Query, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.profiling import segment_read
 from elanus.nodes.streaming.channel import Channel
+from elanus.nodes.streaming.inline_plan import InlinePlan, plan_key
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.query_batching import UNBATCHED, QueryNodeCaller
 from elanus.nodes.streaming.shard import Shard, View
-from elanus.nodes.streaming.shard_plan import Route, ShardPlan, is_seen, plan_shard
+from elanus.nodes.streaming.shard_plan import Route, ShardPlan, is_seen, plan_shard, prunes
 from elanus.nodes.streaming.term_check import TermCheck
 from elanus.objects.store import ObjectNotFoundError
 from elanus.search.execute import SegmentExecutor
@@ -73,7 +74,7 @@ from elanus.search.fulltext.bm25_stats import apply_local_idf, pin_read_timestam
 from elanus.search.grouping.reduce import merge_searched
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
-from elanus.search.plan.drivers import ReadPlan
+from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.vector_pruning import ByNode
 from elanus.segment.deletes import Deletes, concatenate_deletes
 from elanus.segment.growing import GrowingReader
@@ -82,8 +83,9 @@ from elanus.segment.reader import Visibility
 BOUNDED_STALENESS_S: Final = 5.0
 READ_ATTEMPTS_MAX: Final = 5
 READ_WAIT_S: Final = 10.0
-AWAITED_TURNS: Final = 16
-"""After a read ran out of its budget and was run again, this many reads of the same segments are not tried inline."""
+AWAITED_TURNS: Final = 48
+"""After a read ran out of its budget and was run again, this many attempts to read the same segments inline are
+declined. A read makes up to three."""
 _POLL_S: Final = 0.02
 _STRONG: Final = ConsistencyLevel.STRONG
 _BOUNDED: Final = ConsistencyLevel.BOUNDED
@@ -103,7 +105,7 @@ _READS: Final = METRICS.counter(
 _INLINE: Final = _READS.of("inline")
 _AWAITED: Final = _READS.of("awaited")
 
-LocalPlanner: TypeAlias = Callable[[SegmentRead, Filter, Visibility], ReadPlan[Any] | None]
+LocalPlanner: TypeAlias = Callable[[SegmentRead, Filter, Visibility], FilteredPlan[Any] | None]
 """`plan_read` of a query node in this process. Nodes behind an RPC boundary have none."""
 
 
@@ -153,47 +155,60 @@ class Delegator:
         view = None if shard is None else shard.view
         if shard is None or view is None or read.schema_version != shard.schema.version or read.corpus is not None:
             return None
-        vector, schema, filter_ = read.vector, shard.schema, MATCH_ALL
+        filter_ = MATCH_ALL
         if read.filter:
             if parsing_us(read.filter, read.templates) > INLINE_US_MAX:
                 return None
-            filter_ = parse_filter(read.filter, schema, read.templates, read.timezone, read.casts)
+            filter_ = parse_filter(read.filter, shard.schema, read.templates, read.timezone, read.casts)
         if read.level is _STRONG:
             self._channel.check_confirmed()
-        plan, visibility, routes, through = _bind(shard, view, read, filter_)
-        if plan.awaited_turns or (vector is not None and plan.has_regions):
-            plan.awaited_turns = max(0, plan.awaited_turns - 1)
+        is_profiled = is_recording()
+        key = None if is_profiled else plan_key(read, filter_)
+        plan: InlinePlan | None = shard.inline_plans.peek(key)
+        if plan is None or not plan.rebind(read, filter_):
+            if (plan := self._plan_inline(shard, view, read, filter_)) is None:
+                return None
+            if key is not None and (read.vector is not None or not prunes(view, filter_)):
+                shard.inline_plans.put(key, plan, sum([reader.row_count for reader in plan.growing]))  # their masks
+        if plan.growing and read.vector is not None and self._interims.are_due(plan.growing, read.vector):
             return None
-        plans, searched_count = [], 0
-        for node_ids, segment_ids in routes:
-            request = SegmentRead(
-                segment_ids=segment_ids, deletes_through=through, read=read, schema_version=schema.version
-            )
-            plan_read: LocalPlanner | None = getattr(self._nodes.get(node_ids[0]), "plan_read", None)
-            if plan_read is None or (sealed := plan_read(request, filter_, visibility)) is None:
-                return None
-            plans.append(("sealed", sealed))
-            searched_count += len(segment_ids)
-        growing = () if read.ignore_growing else view.growing_readers()
-        if growing or not plans:
-            if vector is not None and self._interims.are_due(growing, vector):
-                return None
-            plans.append(("growing", self._execution.plan(growing, read, schema, filter_, visibility)))
         parts = []
-        for name, one in plans:
-            if (span := new_stage(name, segments=len(one.readers))) is not None:
+        for name, one in plan.parts:
+            if is_profiled and (span := new_stage(name, segments=len(one.readers))) is not None:
                 one.record(span)
             try:
                 parts.append(one.run_inline(budget))
             except CorruptedError:
                 return None  # The other driver meets the damage too, and reports it.
             if parts[-1] is None:
-                plan.awaited_turns = AWAITED_TURNS
+                plan.shard_plan.awaited_turns = AWAITED_TURNS
+                shard.inline_plans.pop(key)
                 return None
         _INLINE.value += 1
-        SEARCHED_SEGMENTS.value += searched_count
-        PRUNED_SEGMENTS.value += plan.pruned_count
-        return parts[0] if len(parts) == 1 and vector is not None else _merge(parts, read, shard.last_position)
+        SEARCHED_SEGMENTS.value += len(plan.sealed)
+        PRUNED_SEGMENTS.value += plan.shard_plan.pruned_count
+        return parts[0] if len(parts) == 1 and read.vector is not None else _merge(parts, read, shard.last_position)
+
+    def _plan_inline(self, shard: Shard, view: View, read: ShardRead, filter_: Filter) -> InlinePlan | None:
+        """Plan a read for `read_inline`, or return None if it has to be awaited."""
+        plan, visibility, routes, through = _bind(shard, view, read, filter_)
+        if plan.awaited_turns or (read.vector is not None and plan.has_regions):
+            plan.awaited_turns = max(0, plan.awaited_turns - 1)
+            return None
+        parts = []
+        for node_ids, segment_ids in routes:
+            request = SegmentRead(
+                segment_ids=segment_ids, deletes_through=through, read=read, schema_version=read.schema_version
+            )
+            plan_read: LocalPlanner | None = getattr(self._nodes.get(node_ids[0]), "plan_read", None)
+            if plan_read is None or (part := plan_read(request, filter_, visibility)) is None:
+                return None
+            parts.append(("sealed", part))
+        sealed = [reader for _, part in parts for reader in part.readers]
+        growing = () if read.ignore_growing else view.growing_readers()
+        if growing or not parts:
+            parts.append(("growing", self._execution.plan(growing, read, shard.schema, filter_, visibility)))
+        return InlinePlan(read, plan, parts, sealed, growing)
 
     async def read(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> Any:
         """Return the shard's best `Hits`, or a `QueryResult`."""
@@ -280,7 +295,7 @@ class Delegator:
             await self._clock.sleep(_POLL_S)
         self._channel.stamps.raise_floor(timestamp)
         await self._channel.settle()
-        shard.last_timestamp = max(shard.last_timestamp, timestamp)
+        shard.advance_to(timestamp)
 
     async def _read_parts(self, shard: Shard, read: ShardRead, caller: QueryNodeCaller) -> list[Any]:
         """Read the shard's current view, and return the results of its query nodes and of its growing segments."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -32,6 +32,7 @@ from elanus.nodes.protocols.contracts import (
     Coordinator,
     FlushReply,
     Query,
+    ShardRoute,
     ShardStatus,
     ShardTarget,
     ShardWrite,
@@ -241,6 +242,16 @@ class StreamingNode:
             caller = BatchingCaller(self._storage.runtime.clock)
             outcomes += await gather_outcomes(self._read(one, caller) for one in left)
         return tuple(outcomes)
+
+    def read_inline(self, read: ShardRead, shards: Sequence[ShardRoute]) -> list[Any]:
+        """For a proxy in this process: return the shards' results, up to the first that has to be awaited."""
+        results, budget = [], LoopBudget(self._execution.inline_us_max)
+        for shard in shards:
+            read = read if read.vchannel == shard.vchannel else msgspec.structs.replace(read, vchannel=shard.vchannel)
+            if (result := self._read_inline(read, budget)) is None:
+                break
+            results.append(result)
+        return results
 
     def _read_inline(self, read: ShardRead, budget: LoopBudget) -> Any:
         """Return the read's result if nothing must be awaited for it, and otherwise None."""

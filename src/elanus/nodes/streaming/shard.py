@@ -25,6 +25,7 @@ from typing import Any, Final
 import numpy as np
 
 from elanus.base.errors import InvariantError, QuarantinedError, UnavailableError, check
+from elanus.base.limits import MIB
 from elanus.base.lru import LruCache
 from elanus.model.channel import Position
 from elanus.model.columns import Column
@@ -42,6 +43,8 @@ from elanus.segment.growing import GrowingReader, GrowingSegment
 from elanus.segment.reader import backfill_column
 
 PLANS_PER_VIEW_MAX: Final = 64
+INLINE_PLANS_MAX: Final = 256
+INLINE_PLAN_BYTES_MAX: Final = 4 * MIB
 SCHEMA_STEPS_MAX: Final = 8
 """Schema changes to remember. A proxy with an even older schema must refetch it from the coordinator."""
 
@@ -146,6 +149,8 @@ class Shard:
         self._orphaned_rows = 0
         """Rows of the active segment whose partition was dropped."""
         self.view: View | None = None
+        self.inline_plans: LruCache[object, Any] = LruCache(INLINE_PLANS_MAX, bytes_max=INLINE_PLAN_BYTES_MAX)
+        """The plans of recent reads (`inline_plan`). Every change of what a read sees clears them."""
         self.awaited = False
         self.quarantine = ""
         """Why the state in memory may be wrong. If set, the shard is not read, written or flushed."""
@@ -257,6 +262,7 @@ class Shard:
             case ChangeKind.ALTER_SCHEMA if change.schema is not None:
                 self._alter_schema(change.schema)
         self.partition_ids -= self.dropped_partitions
+        self.inline_plans.clear()
 
     def check_schema(self, schema: CollectionSchema) -> None:
         """Raise BadParameterError if a new field cannot be filled in for existing rows.
@@ -311,7 +317,13 @@ class Shard:
 
     def _moved_to(self, position: Position, timestamp: int) -> None:
         self.last_position = position
+        self.advance_to(timestamp)
+
+    def advance_to(self, timestamp: int) -> None:
+        """Note that every record up to `timestamp` is applied."""
         self.last_timestamp = max(self.last_timestamp, timestamp)
+        if self.inline_plans:
+            self.inline_plans.clear()
 
     # --- growing segments -------------------------------------------------------------------------------------------
     def growing(self) -> tuple[GrowingSegment, ...]:
@@ -467,6 +479,7 @@ class Shard:
             await self._turned.wait()
 
     def _retire(self) -> None:
+        self.inline_plans.clear()
         self._old_views = [view for view in self._old_views if view.is_pinned]
         if self.view is not None and self.view.is_pinned:
             self._old_views.append(self.view)

@@ -56,11 +56,15 @@ class ShardPlan:
         return [(node_ids, tuple(segment_ids)) for node_ids, segment_ids in routes.items()]
 
 
+def prunes(view: View, filter_: Filter) -> bool:
+    """Return whether the filter is compared with the segments' statistics, so that the plan depends on it."""
+    is_few = len(view.manifest.segments) <= UNPRUNED_SEGMENTS_MAX and not view.is_spread
+    return filter_.root is not None and (filter_.keys is None or not is_few)
+
+
 def plan_shard(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> ShardPlan:
     """Return the plan of a read, from the view's cache if possible."""
-    needed: Sequence[SegmentEntry] = view.manifest.segments
-    if filter_.root is not None and (filter_.keys is None or len(needed) > UNPRUNED_SEGMENTS_MAX or view.is_spread):
-        needed = view.ranges.needed(filter_)
+    needed = view.ranges.needed(filter_) if prunes(view, filter_) else view.manifest.segments
     # Partitions are only ever added to the dropped ones, so their number identifies them.
     key = id(needed), read.partition_ids, len(shard.dropped_partitions)
     plan: ShardPlan | None = view.plans.peek(key)

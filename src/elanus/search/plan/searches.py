@@ -24,7 +24,7 @@ from elanus.index.inverted_index.sparse_index import PostingsIndex
 from elanus.index.planner import VectorSearch, VectorSearchPlan
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Rows
-from elanus.model.reads import Hits, VectorQuery
+from elanus.model.reads import Hits, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
 from elanus.search.grouping.keys import row_groups_us, rows_among
@@ -64,8 +64,8 @@ class SearchTarget(msgspec.Struct, frozen=True):
 
     `vector_index` is the segment's, which may have another `metric`. `passing` counts the rows in `mask` (None: all).
     In an element-level search of `lists`, the vectors, the mask and the results refer to elements, not rows. `first_k`
-    rows are fetched in the first round, by `kernel` if that could be planned without the query vectors. If that round
-    is final and its hits are few, `cost_us` is its whole cost.
+    rows are fetched in the first round, by `kernel` if that could be planned without the query vectors. If its hits
+    are few, `cost_us` is that round's whole cost.
     """
 
     vector_index: VectorIndex | None
@@ -99,11 +99,13 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     _floor: float = -np.inf
     """A sparse query's rows that score at most this cannot be among the top k."""
 
+    _targets: dict[int, dict[object, Any]] = {}
+    """By a segment's position, the cache that had its target in the last run."""
+
     def __post_init__(self) -> None:
         vector, read = self.vector, self.read
         queries, params = vector.queries, vector.params if vector.radius is None else with_range(vector)
-        if queries.dtype is not _FLOAT32 or not queries.flags.c_contiguous:
-            self.vector = _as_searched(vector, self.schema)
+        self.vector = _as_searched(vector, self.schema)
         if vector.boosting is not None:
             bind = partial(parse_filter, schema=self.schema, timezone=read.timezone, casts=read.casts)
             self._boosts = [bind(boost.filter) for boost in vector.boosting.boosts]
@@ -112,8 +114,20 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         shape = vector.field_id, vector.metric, vector.k, len(queries), rescored, read.output_field_ids
         self._shape = shape, *params.items()
 
+    def rebind(self, read: ShardRead, filter_: Filter) -> None:
+        super().rebind(read, filter_)
+        assert read.vector is not None
+        self.vector, self._floor = _as_searched(read.vector, self.schema), -np.inf
+
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         reader, filter_ = self.readers[position], self.filter
+        targets = self._targets.get(position)
+        if (
+            targets
+            and (target := targets.get(self._shape))
+            and target.vector_index is reader.index(self.vector.field_id)
+        ):
+            return self._search_target(position, target, budget)
         if isinstance(reader, GrowingReader):
             self.hold_columns(reader, self._boosts)
         is_known = filter_.root is None or uncached_mask(reader, filter_, self.masking.cache) is None
@@ -134,22 +148,38 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             return None
         reader = self.readers[position]
         # A target references its mask, so it is cached where it is evicted with the mask.
-        targets = reader.plans if mask is None else self.masking.cache.plans_of(mask)
+        targets: dict[object, Any] | None = None
+        if isinstance(reader, GrowingReader):
+            targets = {}  # It ends with this plan.
+        elif reader.plans is not None:
+            targets = reader.plans if mask is None else self.masking.cache.plans_of(mask)
         index, target = reader.index(self.vector.field_id), None if targets is None else targets.get(self._shape)
         if target is None or target.vector_index is not index:
             valid = reader.column(self.vector.field_id).valid
             if valid is not None and not valid.any():
                 return None  # The field may be virtual, and reading its vectors would fill it in.
             target = self._new_target(reader, index, mask)
-            if targets is not None and target.kernel is not None and reader.plans is not None:
+            if targets is not None and target.kernel is not None:
                 if len(targets) >= TARGETS_PER_SEGMENT_MAX:
                     targets.clear()
                 targets[self._shape] = target
+        if targets is not None:
+            self._targets[position] = targets
+        return self._search_target(position, target, budget)
+
+    def _search_target(self, position: int, target: SearchTarget, budget: LoopBudget) -> Steps[None] | None:
+        """Search one segment, like `read_segment`."""
         if target.kernel is not None and target.cost_us <= budget.left_us:
             budget.left_us -= target.cost_us
-            nearest = target.kernel.run(VectorSearch(self.vector.queries, target.first_k, target.metric, self._params))
-            self.parts[position] = self._fetch_hits(reader, target, nearest)
-            return None
+            reader, k = self.readers[position], target.first_k
+            nearest = target.kernel.run(VectorSearch(self.vector.queries, k, target.metric, self._params))
+            if not target.may_repeat_keys:
+                self.parts[position] = self._fetch_hits(reader, target, nearest)
+                return None
+            hits = self._rank_hits(reader, target, nearest)
+            if k >= target.passing or not _may_miss_hits(target, self.vector.k, nearest, hits):
+                self.parts[position] = hits
+                return None
         return self._search(position, target) if target.passing else None
 
     def _search(self, position: int, target: SearchTarget) -> Steps[None]:
@@ -194,7 +224,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if not passing or has_nulls or isinstance(column, MultiVectors | SparseVectors):
             return target
         kernel = _plan_kernel(target, VectorSearch(vector.queries, k, metric, self._params))
-        if may_repeat_keys or self._is_rescored or k * len(vector.queries) > SMALL_ROWS:
+        if self._is_rescored or k * len(vector.queries) > SMALL_ROWS:
             return replace(target, kernel=kernel)
         hits_us = k * len(vector.queries) * (2 * HIT_US + BYTE_US * size_bytes)
         return replace(target, kernel=kernel, cost_us=SEGMENT_US + kernel.cost_us + hits_us)
@@ -432,6 +462,8 @@ def with_range(vector: VectorQuery) -> dict[str, Any]:
 
 def _as_searched(vector: VectorQuery, schema: CollectionSchema) -> VectorQuery:
     """Return the query with its vectors converted to the dtype that the field's search uses."""
+    if vector.queries.dtype is _FLOAT32 and vector.queries.flags.c_contiguous:
+        return vector
     field = schema.field_by_id(vector.field_id)
     check(field is not None, f"no field {vector.field_id}")
     assert field is not None

@@ -147,10 +147,15 @@ def search(data: bytes, database: str) -> SearchRequest:
     return _search(parse("SearchRequest", data), database)
 
 
-def _search(message: Any, database: str) -> SearchRequest:
+def search_without_queries(data: bytes, database: str) -> SearchRequest:
+    """Decode a search that is being prepared."""
+    return _search(parse("SearchRequest", data), database, has_queries=False)
+
+
+def _search(message: Any, database: str, *, has_queries: bool = True) -> SearchRequest:
     ids = decode_ids(message.ids) if message.WhichOneof("search_input") == "ids" else None
     queries, query_type = (np.empty((0, 0), "<f4"), DataType.FLOAT_VECTOR)
-    if ids is None:
+    if ids is None and has_queries:
         queries, query_type = placeholders(message.placeholder_group)
     return SearchRequest(
         database=message.db_name or database,

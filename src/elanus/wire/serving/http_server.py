@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from functools import partial
 from typing import Final
 
+from google.protobuf.message import DecodeError
+
 from elanus import __version__
+from elanus.base.errors import ElanusError
 from elanus.base.limits import REQUEST_BYTES_MAX
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.interfaces import Runtime
@@ -19,6 +22,7 @@ from elanus.nodes.protocols.backup import Backups
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.wire.auth.authenticate import caller_of
 from elanus.wire.auth.read_only import WriteGuard
+from elanus.wire.convert.statements import CODECS
 from elanus.wire.dispatch import Gate, Observe, Report, RpcDispatcher, too_large
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.dispatch import RestDispatcher
@@ -29,6 +33,7 @@ from elanus.wire.serving.backup_http import BACKUP_TARGETS, BackupDispatcher
 from elanus.wire.serving.certificates import Certificates
 from elanus.wire.serving.health import CHECK, WATCH, Health
 from elanus.wire.serving.shared_secret import require_token
+from elanus.wire.statements import Statement
 from elanus.wire.telemetry.observer import RequestObserver
 
 CONNECTIONS_SHARE: Final = 0.75
@@ -75,6 +80,8 @@ class HttpServer:
         self.calls = RpcDispatcher(
             frontend, runtime, report=report, observe=observe, gate=gate, observer=observer, check_write=guard
         )
+        # A program's own frontend or gate may be older than these methods.
+        self._has_statements = hasattr(frontend, "read_inline") and (gate is None or hasattr(gate, "epoch"))
         self._reader_token = reader_token
         self.certificates = certificates
         self.token = token
@@ -90,7 +97,11 @@ class HttpServer:
     def _build_site(self) -> Site:
         runtime, calls, allowed = self._runtime, self.calls, self._web_origins
         methods = {
-            f"/{SERVICE}/{name}".encode(): Method(partial(self._handle, name), runs_to_end=CALLS[name].mutates)
+            f"/{SERVICE}/{name}".encode(): Method(
+                partial(self._handle, name),
+                runs_to_end=CALLS[name].mutates,
+                prepare=partial(self._prepare, name) if name in CODECS and self._has_statements else None,
+            )
             for name in calls.names
         }
         methods[CHECK.encode()] = Method(self._health.check)
@@ -136,12 +147,29 @@ class HttpServer:
         if self._server is not None:
             await self._server.stop(grace_s)
 
-    async def _handle(self, name: str, data: bytes, call: GrpcCall) -> bytes:
+    def _handle(self, name: str, data: bytes, call: GrpcCall) -> Awaitable[bytes]:
+        caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
+        return _respond(self.calls.handle_bytes(name, data, caller))
+
+    async def _prepare(self, name: str, message: bytes, call: GrpcCall) -> Method:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
         try:
-            response = await self.calls.handle_bytes(name, data, caller)
-        except CallerError as error:
-            raise GrpcError(Status[error.grpc_status], error.message) from error
-        if response is None:
-            raise GrpcError(Status.INTERNAL, "the request cannot be parsed")
-        return response
+            await self.calls.identify(caller)  # Only a known user may make the server store something.
+            statement = Statement(self.calls, self._runtime, name, message, caller)
+        except (ElanusError, DecodeError) as error:
+            raise GrpcError(Status.INVALID_ARGUMENT, f"the call cannot be prepared: {error}") from error
+        return Method(
+            lambda arguments, _: _respond(statement.run(arguments)),
+            runs_to_end=CALLS[name].mutates,
+            handle_inline=statement.run_inline,
+        )
+
+
+async def _respond(handling: Awaitable[bytes | None]) -> bytes:
+    try:
+        response = await handling
+    except CallerError as error:
+        raise GrpcError(Status[error.grpc_status], error.message) from error
+    if response is None:
+        raise GrpcError(Status.INTERNAL, "the request cannot be parsed")
+    return response

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from hmac import compare_digest
-from typing import Final
+from typing import Final, TypeVar
 
-from elanus.http.application import GrpcCall, GrpcError, HttpRequest, HttpResponse, Method, Site, UnaryHandler
+from elanus.http.application import GrpcCall, GrpcError, HttpRequest, HttpResponse, Method, Site
 from elanus.http.grpc import Status
 from elanus.http.headers import Headers
+
+T = TypeVar("T")
 
 REFUSAL: Final = "this embedded server needs its secret: use the URI from elanus.address(), and pass no other token"
 
@@ -23,8 +26,8 @@ def require_token(site: Site, token: str, *others: str) -> Site:
     def is_admitted(headers: Headers) -> bool:
         return any(compare_digest(value, form) for name, value in headers if name == b"authorization" for form in forms)
 
-    def guarded(handler: UnaryHandler) -> UnaryHandler:
-        async def checked(data: bytes, call: GrpcCall) -> bytes:
+    def guarded(handler: Callable[[bytes, GrpcCall], Awaitable[T]]) -> Callable[[bytes, GrpcCall], Awaitable[T]]:
+        async def checked(data: bytes, call: GrpcCall) -> T:
             if not is_admitted(call.headers):
                 raise GrpcError(Status.UNAUTHENTICATED, REFUSAL)
             return await handler(data, call)
@@ -38,7 +41,9 @@ def require_token(site: Site, token: str, *others: str) -> Site:
         return await site.respond(request)
 
     methods = {
-        path: Method(guarded(method.handle), runs_to_end=method.runs_to_end)
+        path: Method(
+            guarded(method.handle), runs_to_end=method.runs_to_end, prepare=method.prepare and guarded(method.prepare)
+        )
         for path, method in site.methods.items()
         if method.handle is not None
     }

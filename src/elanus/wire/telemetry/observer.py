@@ -128,13 +128,21 @@ class RequestObserver:
             )
         return None
 
-    def _is_suspect(self, method: str, request: ReadRequest) -> bool:
-        key = method, request.database, request.collection
+    def may_profile(self, method: str, request: ReadRequest) -> bool:
+        """Return False if `begin` would not profile this read."""
+        return self._is_always_alert or bool(self._reads_to_profile((method, request.database, request.collection)))
+
+    def _reads_to_profile(self, key: tuple[str, str, str]) -> int:
+        """Return how many reads are still to be profiled after a slow one, or 0 if this second has had enough."""
         if not (remaining := self._profiled.peek(key)):
-            return False
+            return 0
         if (second := int(self._runtime.clock.monotonic_s())) != self._second:
             self._second, self._profiled_in_second = second, 0
-        if self._profiled_in_second >= PROFILED_PER_S_MAX:
+        return remaining if self._profiled_in_second < PROFILED_PER_S_MAX else 0
+
+    def _is_suspect(self, method: str, request: ReadRequest) -> bool:
+        key = method, request.database, request.collection
+        if not (remaining := self._reads_to_profile(key)):
             return False
         self._profiled_in_second += 1
         if remaining > 1:

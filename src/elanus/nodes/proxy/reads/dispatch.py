@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Any, Final
 
+from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.profile import is_recording
 from elanus.model.requests import (
     HybridSearchRequest,
     QueryReply,
@@ -41,7 +43,18 @@ class ReadDispatcher:
         self._pages = IteratorReader(runtime, reader, routes)
         self._range_pages = LegacyIteratorReader(reader, routes)
 
+    def read_inline(self, request: SearchRequest | QueryRequest) -> Any:
+        """Return the reply to a small, plain read if it succeeds without awaiting anything, and otherwise None."""
+        entry = self._cache.peek(request)
+        try:
+            return None if entry is None else self._reader.read_inline(request, entry)
+        except ElanusError:
+            return None  # The awaited read meets the same error, and knows whether to retry.
+
     async def search(self, request: SearchRequest) -> SearchReply:
+        reply: SearchReply | None = None if is_recording() else self.read_inline(request)
+        if reply is not None:
+            return reply
         check_known_name(request)
         search: Callable[[SearchRequest], Awaitable[SearchReply]] = self._reader.search
         if request.aggregation:
@@ -57,6 +70,9 @@ class ReadDispatcher:
         return await self._search_and_highlight(request, self._hybrid.search)
 
     async def query(self, request: QueryRequest) -> QueryReply:
+        reply: QueryReply | None = None if is_recording() else self.read_inline(request)
+        if reply is not None:
+            return reply
         check_collection(request)
         return await self._reader.query(request)
 

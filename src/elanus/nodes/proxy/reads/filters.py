@@ -36,7 +36,7 @@ def checked_filter(
         bound = parse_filter(text, entry.schema, templates, zone or entry.timezone, entry.casts)
     except FilterError as error:
         raise _refusal(error, plan) from None
-    return _loaded(entry, bound, plan)
+    return _loaded(entry, bound, plan) if entry.unloaded_field_ids else bound
 
 
 async def checked_filter_offloaded(

@@ -22,9 +22,10 @@ from elanus.base.limits import (
     TOP_K_MAX,
 )
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import run_or_offload
+from elanus.base.runtime.offload import INLINE_US_MAX, run_or_offload
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter
+from elanus.expr.filters import parsing_us
 from elanus.functions.chains import Stage
 from elanus.functions.rankers import MAX, MmrRanker
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
@@ -93,6 +94,44 @@ class Reader:
     def query(self, request: QueryRequest) -> Coroutine[Any, Any, QueryReply]:
         """Return the rows that match the filter, in primary key order, or their count."""
         return self._routes.with_entry(request, partial(self._query, request))
+
+    def read_inline(self, request: SearchRequest | QueryRequest, entry: CollectionEntry) -> Any:
+        """Return what `search` or `query` would if the read is plain and small and nothing has to be awaited.
+
+        Otherwise return None, or raise an error that may be due to a stale entry.
+        """
+        if not self._shards.may_read_inline(entry):
+            return None
+        if request.filter and parsing_us(request.filter, request.templates) > INLINE_US_MAX:
+            return None
+        if isinstance(request, QueryRequest):
+            return self._query_inline(request, entry)
+        plan = search_plan(entry, request)
+        if request.query_type is _TEXT or not is_plain_search(plan, request):
+            return None
+        bound = None
+        if request.filter:
+            bound = checked_filter(entry, request.filter, request.templates, zone=plan.read.timezone)
+        partition_ids = _searched_partitions(entry, plan, bound)
+        fresh, queries = freshness(request.consistency, entry), checked_queries(plan, request)
+        read = self._bind_search(entry, request, plan, fresh, partition_ids, queries)
+        if (parts := self._shards.read_inline(entry, entry.shards, read)) is None:
+            return None
+        assert read.vector is not None
+        self.recall.offer(entry, read, queries)
+        return page_reply(entry, plan, parts[0] if len(parts) == 1 else reduce_hits(parts, read.vector))
+
+    def _query_inline(self, request: QueryRequest, entry: CollectionEntry) -> QueryReply | None:
+        plan = query_plan(entry, request)
+        if plan.is_iterator:
+            return None
+        _check_loaded(entry, request)
+        bound = checked_filter(entry, request.filter, request.templates, zone=plan.time_form.zone)
+        read = self._bind_query(entry, request, plan, bound)
+        if read.limit > SMALL_ROWS and (bound.keys is None or len(bound.keys) > SMALL_ROWS):
+            return None
+        parts = self._shards.read_inline(entry, _owners(entry, bound), read)
+        return None if parts is None else query_reply(entry, plan, read, parts)
 
     async def _search(self, request: SearchRequest, entry: CollectionEntry) -> SearchReply:
         plan = search_plan(entry, request)
@@ -177,23 +216,30 @@ class Reader:
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, fresh: Freshness
     ) -> ShardRead:
         """Build the shard read from the cached plan and this request's vectors, filter and consistency."""
-        read, bound, partition_ids = plan.read, None, plan.read.partition_ids
+        bound = None
         if request.filter:
-            zone = read.timezone or entry.timezone
+            zone = plan.read.timezone or entry.timezone
             with stage("plan"):
                 bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
-            if bound.elements is not None:
-                check_searched_elements(plan, bound)
-        if entry.partition_key is not None:
-            check_pinned(entry, bound)
-            partition_ids = partition_ids if bound is None else pinned_partitions(entry, bound, partition_ids)
+        partition_ids = _searched_partitions(entry, plan, bound)
         function = entry.functions.filling(plan.field.field_id) if request.query_type is _TEXT else None
         if function is None:
             queries = checked_queries(plan, request)
         else:
             with stage("embed", field=plan.field.name):
                 queries = await function.queries(request.queries.tolist(), request.params)
-        vector = msgspec.structs.replace(plan.vector, queries=queries)
+        return self._bind_search(entry, request, plan, fresh, partition_ids, queries)
+
+    def _bind_search(
+        self,
+        entry: CollectionEntry,
+        request: SearchRequest,
+        plan: SearchPlan,
+        fresh: Freshness,
+        partition_ids: tuple[int, ...] | None,
+        queries: np.ndarray,
+    ) -> ShardRead:
+        read, vector = plan.read, msgspec.structs.replace(plan.vector, queries=queries)
         if request.function_score is not None or request.chains:
             read, vector = self._with_rescoring(entry, request, plan, vector)
         read = self._bind(entry, read, request, fresh, partition_ids, vector, RESPONSE_BYTES_MAX)
@@ -356,13 +402,9 @@ class Reader:
     async def _query(self, request: QueryRequest, entry: CollectionEntry) -> QueryReply:
         plan = query_plan(entry, request)
         read, bound = await self.query_read(entry, request, plan)
-        owners = entry.shards if bound.keys is None or len(entry.shards) == 1 else owners_of(entry, Column(bound.keys))
-        if not plan.is_iterator and bound.keys is not None and len(bound.keys) <= SMALL_ROWS:
-            parts = await self._shards.read_once(owners, read, QueryResult)  # Too few rows to reserve memory for.
-            with stage("reply", parts=len(parts)):
-                return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
-        async with self._runtime.memory.reserve(working_bytes(entry, read)):
-            parts = await self.query_shards(owners, read, one_timestamp=plan.is_iterator)
+        is_few = bound.keys is not None and len(bound.keys) <= SMALL_ROWS
+        async with self._runtime.memory.reserve(0 if is_few else working_bytes(entry, read)):
+            parts = await self.query_shards(_owners(entry, bound), read, one_timestamp=plan.is_iterator)
             with stage("reply", parts=len(parts)):
                 return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
 
@@ -370,12 +412,13 @@ class Reader:
         self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan
     ) -> tuple[ShardRead, Filter]:
         """Build the shard read from the cached plan and this request's filter, which is also returned."""
-        if request.partitions or not entry.is_loaded:
-            entry.check_partitions(request.partitions)
-            entry.require_loaded("query")
+        _check_loaded(entry, request)
         zone = plan.time_form.zone or entry.timezone
         with stage("plan"):
             bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
+        return self._bind_query(entry, request, plan, bound), bound
+
+    def _bind_query(self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan, bound: Filter) -> ShardRead:
         if bound.keys is None and plan.needs_limit and plan.limit < 0 and is_always_true(bound):
             raise BadParameterError("empty expression should be used with limit")
         if bound.elements is not None:
@@ -387,7 +430,7 @@ class Reader:
         # Skipped rows and dynamic keys that are not asked for are read, but do not count against the output limit.
         is_cut = plan.read.limit != plan.limit or bool(plan.outputs.keys)
         limit_bytes = INTERNAL_MESSAGE_BYTES_MAX if is_cut else OUTPUT_BYTES_MAX
-        return self._bind(entry, plan.read, request, fresh, partition_ids, None, limit_bytes), bound
+        return self._bind(entry, plan.read, request, fresh, partition_ids, None, limit_bytes)
 
     async def query_shards(
         self, shards: Sequence[ShardRoute], read: ShardRead, *, one_timestamp: bool = False
@@ -397,6 +440,27 @@ class Reader:
             return await self._shards.read_once(shards, read, QueryResult)
         by_shard = await self._shards.read(shards, [read], QueryResult, one_timestamp=True)
         return [found for (found,) in by_shard]
+
+
+def _searched_partitions(entry: CollectionEntry, plan: SearchPlan, bound: Filter | None) -> tuple[int, ...] | None:
+    """Check a search's filter against its plan, and return the partitions in which a row may match."""
+    partition_ids = plan.read.partition_ids
+    if bound is not None and bound.elements is not None:
+        check_searched_elements(plan, bound)
+    if entry.partition_key is None:
+        return partition_ids
+    check_pinned(entry, bound)
+    return partition_ids if bound is None else pinned_partitions(entry, bound, partition_ids)
+
+
+def _check_loaded(entry: CollectionEntry, request: QueryRequest) -> None:
+    if request.partitions or not entry.is_loaded:
+        entry.check_partitions(request.partitions)
+        entry.require_loaded("query")
+
+
+def _owners(entry: CollectionEntry, bound: Filter) -> Sequence[ShardRoute]:
+    return entry.shards if bound.keys is None or len(entry.shards) == 1 else owners_of(entry, Column(bound.keys))
 
 
 def working_bytes(entry: CollectionEntry, read: ShardRead) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -15,9 +15,13 @@ from elanus.nodes.protocols.contracts import ShardRoute, Streaming
 from elanus.nodes.protocols.profiling import shard_read
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.shard_router import ShardRouter
 
 P = TypeVar("P", Hits, QueryResult)
+
+AWAITED_TURNS: Final = 32
+"""After only some shards could be read inline, which was in vain, this many reads of the collection do not try."""
 
 
 class ShardFanOut:
@@ -25,6 +29,23 @@ class ShardFanOut:
 
     def __init__(self, routes: ShardRouter) -> None:
         self._routes = routes
+
+    def read_inline(self, entry: CollectionEntry, shards: Sequence[ShardRoute], read: ShardRead) -> list[Any] | None:
+        """Return what `read_once` would if nothing must be awaited, and otherwise None. See `may_read_inline`."""
+        node: Any = self._routes.node(shards[0])
+        parts: list[Any] = node.read_inline(read, shards)
+        if len(parts) == len(shards):
+            return parts
+        if parts:
+            entry.awaited_turns = AWAITED_TURNS
+        return None
+
+    def may_read_inline(self, entry: CollectionEntry) -> bool:
+        """Return whether the collection's streaming node is in this process, and a read of it is worth an attempt."""
+        if entry.awaited_turns:
+            entry.awaited_turns -= 1
+            return False
+        return hasattr(self._routes.node(entry.shards[0]), "read_inline")
 
     async def read_once(self, shards: Sequence[ShardRoute], read: ShardRead, kind: type[P]) -> Sequence[P]:
         """Return each shard's result of one read."""

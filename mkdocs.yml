@@ -71,6 +71,7 @@ nav:
           - guides/quotas.md
           - guides/deployment.md
           - guides/kubernetes.md
+          - guides/operate-cluster.md
           - guides/wal.md
           - guides/monitoring.md
           - guides/logs.md

@@ -237,7 +237,7 @@ def test_broker_wal_examples_in_docs_are_valid() -> None:
         else:
             known = len(client_properties(environment, ""))
             assert pulsar_location(urlsplit(url), client_properties(environment, "")).token_file
-        assert known == len(environment) - len({"POD_IP"})
+        assert known == len(environment) - len({"POD_IP", "POD_ZONE", "ELANUS_CLUSTER_LABELS"})
     assert found == ["kafka", "pulsar+ssl"]
 
 
@@ -317,6 +317,36 @@ def test_servers_exit_within_the_termination_grace_period(seconds: int) -> None:
         assert (server.drain_s > 0) == (container["name"] == "proxy" and seconds > 10)
 
 
+@pytest.mark.parametrize("values", [{}, {"handoverSeconds": 0}, {"handoverSeconds": 7200}])
+def test_termination_grace_period_covers_the_handover(values: dict[str, Any]) -> None:
+    for pod in pods(render(SHARED | values)):
+        (container,) = pod["containers"]
+        holds_data = container["name"] in ("streaming", "query")
+        handover_s = settings_of(container).cluster.handover_s_max if holds_data else 0
+        assert pod["terminationGracePeriodSeconds"] == 60 + handover_s
+
+
+def test_zone_label_reaches_the_servers(monkeypatch: pytest.MonkeyPatch) -> None:
+    for values, labels in (({}, ""), ({"settings": {"cluster.labels": "disk=ssd"}}, ",disk=ssd")):
+        (container,) = pods(render(SHARED | values))[0]["containers"]
+        _, zone, variable = container["env"]
+        assert zone["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.labels['topology.kubernetes.io/zone']"
+        monkeypatch.setenv(variable["name"], variable["value"])
+        assert settings_of(container).cluster.labels == f"zone=$({zone['name']}){labels}"
+
+
+def test_autoscalers_use_metrics_that_exist() -> None:
+    scales = {"autoscaling": {"enabled": True}}
+    documents = render(SHARED | {"roles": dict.fromkeys(("query", "data"), scales)})
+    targets = {
+        metric["external"]["metric"]["name"]: int(metric["external"]["target"]["averageValue"])
+        for scaler in of_kind(documents, "HorizontalPodAutoscaler")
+        for metric in scaler["spec"]["metrics"]
+    }
+    assert targets == {"elanus_loaded_bytes": int(0.7 * 2**32), "elanus_jobs": 4}
+    assert all(f"`{name}`" in (ROOT / "docs/reference/metrics.md").read_text() for name in targets)
+
+
 @pytest.mark.parametrize(
     ("resources", "factor", "limits"),
     [
@@ -345,7 +375,7 @@ def test_optional_resources_are_valid_and_refer_to_each_other() -> None:
     scales = {"autoscaling": {"enabled": True}}
     clients = [{"namespaceSelector": {"matchLabels": {"team": "search"}}}]
     values = {
-        "roles": {"proxy": scales, "query": scales},
+        "roles": {"proxy": scales, "query": scales, "data": scales},
         "probes": {"liveness": {"timeoutSeconds": 7}},
         "service": {"annotations": {"a": "b"}},
         "gateway": {"enabled": True, "parentRefs": [{"name": "public"}], "hostnames": ["a.b"]},
@@ -362,7 +392,7 @@ def test_optional_resources_are_valid_and_refer_to_each_other() -> None:
     deployments = of_kind(documents, "Deployment")
     scaled = {one["spec"]["scaleTargetRef"]["name"] for one in of_kind(documents, "HorizontalPodAutoscaler")}
     assert scaled == {one["metadata"]["name"] for one in deployments if "replicas" not in one["spec"]}
-    assert scaled == {"e-proxy", "e-query"}
+    assert scaled == {"e-proxy", "e-query", "e-data"}
     assert {pod["containers"][0]["livenessProbe"]["timeoutSeconds"] for pod in pods(documents)} == {7}
 
     service, metrics = sorted(of_kind(documents, "Service"), key=lambda one: one["metadata"]["name"])

@@ -104,7 +104,7 @@ def test_calls_of_later_servers_and_services_are_unknown(channel: grpc.Channel) 
 
 def test_unserved_calls_are_refused_in_their_own_type(channel: grpc.Channel) -> None:
     assert call(channel, "CalcDistance").status.code == 10
-    assert call(channel, "LoadBalance").code == 10
+    assert call(channel, "UpdateReplicateConfiguration").code == 10
 
 
 def test_metrics_come_as_a_document_even_when_refused(channel: grpc.Channel) -> None:

@@ -29,6 +29,8 @@ cacheBytesMax: 16000000000
 
 # The time in which a terminating pod hands over its work.
 terminationGraceSeconds: 60
+# How much longer a streaming or query pod may stay. It does so only while other pods are loading its data.
+handoverSeconds: 1800
 # How long a terminating proxy still accepts connections, while Kubernetes and load balancers remove its address.
 # It is part of `terminationGraceSeconds`.
 drainSeconds: 10
@@ -58,12 +60,16 @@ roles:
     replicas: 2
     resources:
       requests: {cpu: "1", memory: 4Gi}
-    # A HorizontalPodAutoscaler instead of `replicas`. `cpuPercent` is the target share of the CPU request.
-    autoscaling: {enabled: false, minReplicas: 2, maxReplicas: 8, cpuPercent: 70}
+    # A HorizontalPodAutoscaler instead of `replicas`. `loadedPercent` is the share of the memory request that loaded
+    # segments should take; it needs an adapter that serves elanus_loaded_bytes as an external metric. `cpuPercent` is
+    # the target share of the CPU request: a new pod lowers that only if there are many or large shards. 0: not used.
+    autoscaling: {enabled: false, minReplicas: 2, maxReplicas: 8, loadedPercent: 70, cpuPercent: 0}
   data:
     replicas: 1
     resources:
       requests: {cpu: "1", memory: 2Gi}
+    # `jobsPerPod` counts running and waiting tasks; it needs elanus_jobs as an external metric.
+    autoscaling: {enabled: false, minReplicas: 1, maxReplicas: 8, jobsPerPod: 4}
   proxy:
     replicas: 2
     resources:
@@ -143,6 +149,8 @@ jobs:
 spreading:
   topologyKeys: [kubernetes.io/hostname, topology.kubernetes.io/zone]
   whenUnsatisfiable: ScheduleAnyway
+# The pod label that names its zone. Kubernetes 1.35 and later copy it from the node. Empty: servers know no zones.
+zoneLabel: topology.kubernetes.io/zone
 disruptionBudgets: true
 nodeSelector: {}
 tolerations: []

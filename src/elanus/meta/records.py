@@ -45,6 +45,7 @@ PROTOCOL_VERSION: Final = "protocol_version"
 ELECTION: Final = "coordinator/election"
 TIMESTAMP_BOUND: Final = "coordinator/timestamp_bound"
 ID_BOUND: Final = "coordinator/id_bound"
+BALANCING: Final = "coordinator/balancing"
 NODE_ID_BOUND: Final = "coordinator/node_id_bound"
 ACCESS: Final = "access"
 DATABASES: Final = "database/"
@@ -151,7 +152,7 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
 
     Node ids are allocated at each start and never reused. `address` includes the process's incarnation. `capacity` is
     in the role's unit (task slots for a data node, bytes for a query node), or 0 if unreported. A `draining` node is
-    shutting down: it gets no new work, and its load is moved away. Resource groups select nodes by `labels`.
+    about to leave: it gets no new work, and its load is moved away. Resource groups select nodes by `labels`.
     `controls_access` says whether it was started with access control, on which all nodes of a cluster must agree.
     `protocol_version` is the newest that its release supports.
     """
@@ -169,6 +170,11 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
     def location(self) -> str:
         """The listen address, without the incarnation suffix that only peers need."""
         return self.address.partition("#")[0]
+
+    @property
+    def zone(self) -> str:
+        """The node's failure domain, or an empty string."""
+        return self.labels.get("zone", "")
 
     @property
     def key(self) -> str:
@@ -340,6 +346,16 @@ class GroupedNodes(CatalogRecord, frozen=True, kw_only=True):
     @property
     def key(self) -> str:
         return GROUPED_NODES
+
+
+class Balancing(CatalogRecord, frozen=True, kw_only=True):
+    """Whether an operator has suspended the balancing of channels and segments."""
+
+    is_suspended: bool = False
+
+    @property
+    def key(self) -> str:
+        return BALANCING
 
 
 class DroppedCollection(CatalogRecord, frozen=True, kw_only=True):
@@ -594,6 +610,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     DroppedCollection: "dropped",
     GroupConfigs: "group_configs",
     GroupedNodes: "grouped_nodes",
+    Balancing: "balancing",
     Intent: "intent",
     LastDefinition: "last_definition",
     SavedDefinition: "saved_definition",

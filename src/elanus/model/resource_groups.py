@@ -66,6 +66,14 @@ class TransferReplicasRequest(CollectionRequest, frozen=True, kw_only=True):
     replica_count: int
 
 
+class MoveSegmentsRequest(CollectionRequest, frozen=True, kw_only=True):
+    """Milvus's `LoadBalance`: moves sealed segments (default: all) from one query node to others of its replica."""
+
+    source_id: int
+    target_ids: tuple[int, ...] = ()
+    segment_ids: tuple[int, ...] = ()
+
+
 # --- replies --------------------------------------------------------------------------------------------------------
 class GroupNode(msgspec.Struct, frozen=True):
     """A query node of a group."""

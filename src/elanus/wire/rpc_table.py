@@ -353,6 +353,10 @@ _RESOURCE_GROUPS: Final = (
         "TransferReplica", needs("TransferReplica", "collection"), Quota.NONE, resource_groups.transfer_replicas,
         lambda frontend, request: frontend.transfer_replicas(request), _done, mutates=True,
     ),
+    Call(
+        "LoadBalance", needs("LoadBalance", "collection"), Quota.NONE, resource_groups.move_segments,
+        lambda frontend, request: frontend.move_segments(request), _done, mutates=True,
+    ),
 )  # fmt: skip
 
 _DATA: Final = (
@@ -569,7 +573,6 @@ _UNSERVED: Final = (
     ("ListIndexedSegment", ANYBODY, Quota.NONE),
     ("DescribeSegmentIndexData", ANYBODY, Quota.NONE),
     ("CalcDistance", ANYBODY, Quota.NONE),
-    ("LoadBalance", needs("LoadBalance"), Quota.NONE),
     ("RegisterLink", ANYBODY, Quota.NONE),
     ("ReplicateMessage", ANYBODY, Quota.NONE),
     ("UpdateReplicateConfiguration", needs("UpdateReplicateConfiguration"), Quota.NONE),

@@ -10,6 +10,7 @@ from typing import Any, cast
 import pytest
 
 from elanus.model.requests import CollectionRequest
+from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming import flush_policy
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.invariants import check_all
@@ -69,6 +70,40 @@ def test_owner_flushes_a_long_wal_before_it_leaves(
         assert await client.ids() == list(range(50))
 
     play_cluster(scenario, ClusterOptions(pchannel_count=1), check=check_all)
+
+
+@pytest.mark.parametrize(
+    ("load_s", "has_coordinator", "is_complete", "stays_s"),
+    [(20, True, True, 20), (20, False, False, 2), (90, True, False, 32)],
+    ids=["while-loading", "no-progress", "limit"],
+)
+def test_draining_query_node_stays_while_its_segments_are_loaded_elsewhere(
+    monkeypatch: pytest.MonkeyPatch, load_s: float, has_coordinator: bool, is_complete: bool, stays_s: float
+) -> None:
+    load_now = QueryNode.load
+
+    async def load_slowly(self: QueryNode, load: Any) -> None:
+        await asyncio.sleep(load_s)
+        await load_now(self, load)
+
+    async def scenario(world: ClusterWorld) -> None:
+        client = Client(cast("Any", world), "c")
+        await client.create()
+        await client.insert(rows(range(5)))
+        await client.flush()
+        await world.sleep(1)
+        (name,) = [name for name, held in world.holders().items() if held]
+        monkeypatch.setattr(QueryNode, "load", load_slowly)
+        await world.kill("query 2" if name == "query 1" else "query 1")
+        await world.join("query")
+        if not has_coordinator:
+            await world.kill(world.active)
+        begun_s = world.clock.monotonic_s()
+        assert await world.members[name].process.drain(2.0) == is_complete
+        assert stays_s <= world.clock.monotonic_s() - begun_s < stays_s + 1
+        assert await client.count() == 5
+
+    play_cluster(scenario, ClusterOptions(handover_s_max=30, pchannel_count=1))
 
 
 def test_uncached_collection_is_served_after_a_slow_failover_of_the_coordinator() -> None:

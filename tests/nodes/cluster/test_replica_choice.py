@@ -18,9 +18,9 @@ USUAL_S = 0.01
 class Replicas:
     """Two nodes with settable latencies, behind a chooser. A latency of None refuses the call."""
 
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, remote: tuple[int, ...] = ()) -> None:
         self.clock = runtime.clock
-        self.chooser = ReplicaChooser(runtime.clock, runtime.tasks, NODES)
+        self.chooser = ReplicaChooser(runtime.clock, runtime.tasks, NODES, remote.__contains__)
         self.latency_s: dict[int, float | None] = dict.fromkeys(NODES, USUAL_S)
         self.calls = Counter[int]()
 
@@ -92,3 +92,22 @@ async def test_refusal_moves_the_read_at_once(replicas: Replicas) -> None:
     replicas.latency_s[1] = None
     assert max(await replicas.read_many(50)) < 1.5 * USUAL_S
     assert replicas.calls[1] == 1
+
+
+def test_own_zone_is_preferred_until_it_is_busy_or_fails() -> None:
+    async def main(runtime: Runtime) -> None:
+        replicas = Replicas(runtime, remote=(2,))
+        for _ in range(100):
+            await replicas.read()
+        assert replicas.calls[2] <= 5
+        replicas.calls.clear()
+        reads = []
+        for _ in range(100):
+            reads.append(asyncio.ensure_future(replicas.read()))
+            await runtime.clock.sleep(USUAL_S / 20)
+        await asyncio.gather(*reads)
+        assert replicas.calls[1] > replicas.calls[2] > 10
+        replicas.latency_s[1] = None
+        assert await replicas.read() < 2 * USUAL_S
+
+    run(main)

@@ -61,3 +61,14 @@ app.kubernetes.io/component: {{ last . }}
 {{- end }}
 {{- toYaml $resources }}
 {{- end }}
+
+{{/* An autoscaler's target for a metric of the whole cluster, divided by the pods. Takes (list ROOT METRIC TARGET). */}}
+{{- define "elanus.perPodMetric" -}}
+- type: External
+  external:
+    metric:
+      name: {{ index . 1 }}
+      selector:
+        matchLabels: {app_kubernetes_io_instance: {{ (first .).Release.Name | quote }}}
+    target: {type: AverageValue, averageValue: {{ index . 2 | int64 | quote }}}
+{{- end }}

@@ -83,6 +83,8 @@ volumeMounts:
 {{- $servesClients := eq $component (include "elanus.frontend" $root) }}
 {{- /* The last ten seconds are for closing files and leaving the cluster. At most half of the rest goes to draining. */}}
 {{- $stopSeconds := sub $values.terminationGraceSeconds 10 }}
+{{- $handoverSeconds := has $component (list "streaming" "query") | ternary (int $values.handoverSeconds) 0 }}
+{{- $knowsZone := and $values.zoneLabel (not $standalone) }}
 {{- $drainSeconds := eq $component "proxy" | ternary (min $values.drainSeconds (div $stopSeconds 2)) 0 -}}
 metadata:
   labels:
@@ -91,7 +93,7 @@ metadata:
     {{- merge (dict) $values.podAnnotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "9091") | toYaml | nindent 4 }}
 spec:
   {{- include "elanus.podBasics" $root | nindent 2 }}
-  terminationGracePeriodSeconds: {{ $values.terminationGraceSeconds }}
+  terminationGracePeriodSeconds: {{ add $values.terminationGraceSeconds $handoverSeconds }}
   {{- if $values.affinity }}
   affinity:
     {{- toYaml $values.affinity | nindent 4 }}
@@ -146,7 +148,12 @@ spec:
         - --set=server.drain_s={{ $drainSeconds }}
         {{- end }}
         - --set=server.stop_grace_s={{ sub $stopSeconds $drainSeconds }}
+        {{- /* Left out at its default, so that the image may be of a release without this setting. */}}
+        {{- if and (has $component (list "streaming" "query")) (ne $handoverSeconds 1800) }}
+        - --set=cluster.handover_s_max={{ $handoverSeconds }}
+        {{- end }}
         {{- range $name, $value := $values.settings }}
+        {{- if and $knowsZone (eq $name "cluster.labels") }}{{ $value = print "zone=$(POD_ZONE)," $value | trimSuffix "," }}{{ end }}
         - {{ printf "--set=%s=%s" $name (include "elanus.text" $value) | quote }}
         {{- end }}
       env:
@@ -157,6 +164,13 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
+        {{- end }}
+        {{- if $knowsZone }}
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['{{ $values.zoneLabel }}']
+        - {name: ELANUS_CLUSTER_LABELS, value: "zone=$(POD_ZONE)"}
         {{- end }}
         {{- with $values.env }}
         {{- toYaml . | nindent 8 }}

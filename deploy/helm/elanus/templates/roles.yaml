@@ -29,6 +29,9 @@ spec:
 {{- if gt (int $spec.autoscaling.minReplicas) (int $spec.autoscaling.maxReplicas) }}
 {{- fail (printf "roles.%s.autoscaling.minReplicas must not exceed maxReplicas" $role) }}
 {{- end }}
+{{- if not (or $spec.autoscaling.cpuPercent $spec.autoscaling.loadedPercent $spec.autoscaling.jobsPerPod) }}
+{{- fail (printf "roles.%s.autoscaling needs a target above 0" $role) }}
+{{- end }}
 ---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
@@ -41,10 +44,19 @@ spec:
   minReplicas: {{ $spec.autoscaling.minReplicas }}
   maxReplicas: {{ $spec.autoscaling.maxReplicas }}
   metrics:
+    {{- with $spec.autoscaling.cpuPercent }}
     - type: Resource
       resource:
         name: cpu
-        target: {type: Utilization, averageUtilization: {{ $spec.autoscaling.cpuPercent }}}
+        target: {type: Utilization, averageUtilization: {{ . }}}
+    {{- end }}
+    {{- with $spec.autoscaling.loadedPercent }}
+    {{- $request := required (printf "roles.%s.autoscaling.loadedPercent needs a memory request" $role) (($spec.resources).requests).memory }}
+    {{- include "elanus.perPodMetric" (list $ "elanus_loaded_bytes" (div (mul (include "elanus.bytes" $request) .) 100)) | nindent 4 }}
+    {{- end }}
+    {{- with $spec.autoscaling.jobsPerPod }}
+    {{- include "elanus.perPodMetric" (list $ "elanus_jobs" .) | nindent 4 }}
+    {{- end }}
   # One pod at a time, so that each has handed over its work before the next terminates.
   behavior:
     scaleDown:

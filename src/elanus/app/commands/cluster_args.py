@@ -1,4 +1,4 @@
-"""The flags of `elanus run`, `up` and `status`. The implementation, `cluster.py`, is imported on demand."""
+"""The flags of `elanus run`, `up`, `status`, `balance` and `drain`. Their implementations are imported on demand."""
 
 from __future__ import annotations
 
@@ -36,15 +36,30 @@ STATUS = (
     "Show health, warnings with what to do, collections, jobs, nodes, memory, disk, WAL and requests. With --meta "
     "instead of SERVER, ask a cluster's nodes directly, and also show etcd and where every shard and segment is."
 )
+BALANCE = (
+    "Show the zone, channels and segments of a cluster's nodes. While balancing is suspended, channels and segments "
+    "leave only nodes that fail or drain."
+)
+DRAIN = (
+    "Move all work off a streaming, query or data node of a cluster, and wait for that. The process keeps running, "
+    "and gets no work until --undo or its restart."
+)
 UP_COUNTS = {"coordinator": 2, "streaming": 2, "query": 2, "data": 1, "proxy": 1}
 INTERVAL_S_MAX: Final = 3600
 _WORK: Final = "elanus.app.commands.cluster"
+_BALANCE: Final = "elanus.app.commands.balance"
 _SERVER_STATUS: Final = "elanus.app.commands.server_status"
 
 
 def _seconds(text: str) -> float:
     if not 0 < (seconds := float(text)) <= INTERVAL_S_MAX:
         raise argparse.ArgumentTypeError(f"give a number above 0 and up to {INTERVAL_S_MAX}")
+    return seconds
+
+
+def _wait_seconds(text: str) -> float:
+    if not (seconds := float(text)) >= 0:
+        raise argparse.ArgumentTypeError("give 0 or more")
     return seconds
 
 
@@ -89,3 +104,21 @@ def add(commands: Any) -> None:
             import_module(_SERVER_STATUS).run_status(args) if args.server else import_module(_WORK).show_status(args)
         )
     )
+
+    balance = commands.add_parser("balance", help="show, suspend or resume a cluster's balancing", description=BALANCE)
+    balance.add_argument("change", nargs="?", choices=("suspend", "resume"), help="what to do (default: only show)")
+    flags.add(balance, "--meta")
+    balance.set_defaults(action=lambda args: import_module(_BALANCE).run_balance(args))
+
+    drain = commands.add_parser("drain", help="move all work off a node of a cluster", description=DRAIN)
+    drain.add_argument("node", type=int, metavar="NODE", help="the node's id, as `elanus balance` shows it")
+    drain.add_argument("--undo", action="store_true", help="put the node back in service")
+    drain.add_argument(
+        "--wait",
+        type=_wait_seconds,
+        default=1800.0,
+        metavar="SECONDS",
+        help="fail if the node is not empty by then; 0: do not wait (default: %(default)s)",
+    )
+    flags.add(drain, "--meta")
+    drain.set_defaults(action=lambda args: import_module(_BALANCE).run_drain(args))

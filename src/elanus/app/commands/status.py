@@ -13,28 +13,23 @@ from typing import Any
 
 import msgspec
 
+from elanus.app.commands.cluster_connection import connect_to_cluster
 from elanus.app.commands.etcd_report import MemberReport, query_members
 from elanus.app.commands.status_text import status_text, table
 from elanus.app.config.settings import Settings
-from elanus.app.config.store_urls import open_meta
-from elanus.app.distributed.process import link_of
 from elanus.app.server import certificate_expiry
 from elanus.app.server.process_report import process_warnings
-from elanus.base.errors import CorruptedError, ElanusError
+from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.system import real_runtime
-from elanus.link.transport import StreamTransport
 from elanus.meta.catalog import fetch, fetch_all
 from elanus.meta.records import (
-    CLUSTER,
     COLLECTIONS,
     ELECTION,
     LOADS,
     NODES,
     PCHANNELS,
     SHARDS,
-    Cluster,
     Collection,
     Election,
     LoadRecord,
@@ -113,25 +108,12 @@ class ClusterReport(msgspec.Struct, kw_only=True):
 
 async def read(settings: Settings) -> ClusterReport:
     """Collect the report. Raises UnavailableError if the meta store is unreachable, CorruptedError if it is empty."""
-    runtime = real_runtime(lambda name, error: None)
-    try:
-        meta = await open_meta(runtime, settings.cluster.meta, os.environ)
-        try:
-            cluster = await fetch(meta, Cluster, CLUSTER)
-            if cluster is None:
-                raise CorruptedError(f"no cluster has ever been started on {settings.cluster.meta}")
-            link = link_of(settings.cluster, cluster.record.cluster_id)
-            transport = StreamTransport(link, runtime, report=lambda error: None, observe=lambda *call: None)
-            report = await _StatusCollector(runtime, meta, transport).report(cluster.record.cluster_id)
-            chosen = settings.cluster
-            report.warnings = warnings(report.nodes, runtime.clock.now_ms())
-            report.etcd = await query_members(runtime, chosen.meta, os.environ, chosen.meta_quota_bytes, CALL_S_MAX)
-            return report
-        finally:
-            await meta.close()
-    finally:
-        await runtime.stop_tasks()
-        runtime.close()
+    chosen = settings.cluster
+    async with connect_to_cluster(chosen) as (runtime, meta, transport, cluster_id):
+        report = await _StatusCollector(runtime, meta, transport).report(cluster_id)
+        report.warnings = warnings(report.nodes, runtime.clock.now_ms())
+        report.etcd = await query_members(runtime, chosen.meta, os.environ, chosen.meta_quota_bytes, CALL_S_MAX)
+        return report
 
 
 class _StatusCollector:

@@ -400,7 +400,8 @@ class ClusterSettings(Section, frozen=True, kw_only=True):
         str,
         Meta(
             pattern=r"^([^=,]+=[^=,]*(,[^=,]+=[^=,]*)*)?$",
-            description="Labels by which resource groups select a query node: KEY=VALUE[,KEY=VALUE].",
+            description="The process's labels: KEY=VALUE[,KEY=VALUE]. Resource groups select query nodes by them. "
+            "Replicas spread over the values of `zone`, and reads prefer their own.",
         ),
     ] = ""
     lease_s: Annotated[
@@ -418,6 +419,15 @@ class ClusterSettings(Section, frozen=True, kw_only=True):
             "exceed the lease plus the takeover time. 0: the lease plus ten seconds.",
         ),
     ] = 0.0
+    handover_s_max: Annotated[
+        float,
+        Meta(
+            ge=0.0,
+            le=86400.0,
+            description="How long a streaming or query node may stay beyond `server.stop_grace_s` after SIGTERM, in "
+            "seconds. It stays only while other nodes are loading its channels or segments.",
+        ),
+    ] = 1800.0
     rollback_window_s: Annotated[
         float,
         Meta(

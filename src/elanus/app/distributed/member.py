@@ -2,8 +2,9 @@
 
 On startup it reads the membership, allocates an id, creates and serves the role, and only then registers, so that no
 node is called before it can answer. A coordinator registers like any other node and stands for election for its whole
-life. On shutdown the node marks itself as draining, waits for its work to move away, and leaves. A killed node is
-noticed when its port refuses a connection, or else when its lease expires.
+life. On shutdown the node marks itself as draining, waits for its work to move away, and leaves. An operator can
+also drain it while it keeps running. A killed node is noticed when its port refuses a connection, or else when its
+lease expires.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from elanus.app.config.settings import SettingsError
 from elanus.app.server.roles import Roles
 from elanus.base.errors import ElanusError
 from elanus.meta.records import NodeRecord
+from elanus.model.errors import RequestError
 from elanus.nodes.cluster.coordinator_client import RETRY_DEADLINE_S, active_coordinator
 from elanus.nodes.cluster.membership import Membership, Registration, allocate_node_id
 from elanus.nodes.cluster.protocol_version import VersionUpgrade
@@ -24,6 +26,7 @@ from elanus.nodes.coordinator.balance.channel_count import resolve_channel_count
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
 from elanus.nodes.coordinator.election import Candidate, run_election_loop
 from elanus.nodes.data.node import DataNode
+from elanus.nodes.protocols.balancing import Draining
 from elanus.nodes.protocols.contracts import Coordinator, Data, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
 from elanus.nodes.protocols.replication import Replication
@@ -37,6 +40,7 @@ from elanus.objects.store import PinningStore
 
 ROLE_NAMES: Final = ("coordinator", "streaming", "query", "data", "proxy")
 DRAIN_POLL_S: Final = 0.1
+PROGRESS_POLL_S: Final = 0.5
 TAKE_OVER_S_MAX: Final = 10.0
 """Upper bound on the time from a lease's expiry until its holder's shards are served again."""
 
@@ -54,6 +58,10 @@ class ClusterProcess:
         self.query: QueryNode | None = None
         self.data: DataNode | None = None
         self.coordinator: CoordinatorRole | None = None
+        self.handover_steps = 0
+        """How often `drain` has seen the handover make progress."""
+        self._is_leaving = False
+        self._labels = dict(pair.split("=") for pair in context.settings.cluster.labels.split(",") if pair)
         self.membership = Membership(context.runtime, context.meta, transport)
         self._roles = roles
         self._context = context
@@ -126,6 +134,11 @@ class ClusterProcess:
 
         return ReplicationPeers(connect, self._context.protocol)
 
+    def _is_remote(self, node_id: int) -> bool:
+        records = self.membership.peers.records
+        own, other = records.get(self.node_id), records.get(node_id)
+        return own is not None and other is not None and own.zone not in ("", other.zone)
+
     def _offered(self) -> dict[type, object]:
         peers = self.membership.peers
         match self.role_name:
@@ -134,17 +147,18 @@ class ClusterProcess:
                 return {Coordinator: self.coordinator}
             case "streaming":
                 self.streaming = self._roles.streaming(self.node_id)
-                self.streaming.connect(self._active(RETRY_DEADLINE_S), peers.query, self._replication_peers())
-                return {Streaming: self.streaming, Replication: self.streaming.replication_service}
+                coordinator = self._active(RETRY_DEADLINE_S)
+                self.streaming.connect(coordinator, peers.query, self._replication_peers(), self._is_remote)
+                return {Streaming: self.streaming, Replication: self.streaming.replication_service, Draining: self}
             case "query":
                 self.query = self._roles.query()
-                return {Query: self.query}
+                return {Query: self.query, Draining: self}
             case "data":
                 self.data = self._roles.data()
-                return {Data: self._roles.journaled(self.data)}
+                return {Data: self._roles.journaled(self.data), Draining: self}
         cluster = self._context.settings.cluster
         retry_timeout_s = cluster.patience_s or cluster.lease_s + TAKE_OVER_S_MAX
-        self.proxy = self._roles.proxy(self._active(retry_timeout_s), peers.streaming, retry_timeout_s)
+        self.proxy = self._roles.proxy(self._active(retry_timeout_s), peers.streaming, retry_timeout_s, self._is_remote)
         self.proxy.access.outlives_refresh = self._context.settings.access.keep_stale_policy
         return {ProxyCache: self.proxy}
 
@@ -156,7 +170,7 @@ class ClusterProcess:
             address=self.address,
             capacity=self._capacity(),
             controls_access=self._context.settings.access.enabled,
-            labels=dict(pair.split("=") for pair in self._context.settings.cluster.labels.split(",") if pair),
+            labels=self._labels,
         )
         context = self._context
         self._registration = Registration(runtime, context.meta, record, lease_s, context.protocol)
@@ -182,22 +196,54 @@ class ClusterProcess:
         )
 
     # --- shutdown ---------------------------------------------------------------------------------------------------
+    async def set_draining(self, is_draining: bool) -> None:
+        """Implement `Draining`. Raises RequestError if the work would have nowhere to go, or the node is leaving."""
+        peers = self.membership.peers
+        nodes: dict[str, Mapping[int, object]] = {
+            "streaming": peers.streaming,
+            "query": peers.query,
+            "data": peers.data,
+        }
+        if self._registration is None or self._is_leaving:
+            raise RequestError(f"node {self.node_id} is starting or stopping")
+        if is_draining and not self._has_other(nodes[self.role_name]):
+            raise RequestError(f"node {self.node_id} is the last {self.role_name} node in service: add another first")
+        await self._registration.drain(is_draining)
+
     async def drain(self, retry_timeout_s: float, is_busy: Callable[[], bool] = bool) -> bool:
         """Mark this node as draining and wait until it holds nothing. Return whether that happened in time.
 
+        It gives up after `retry_timeout_s` without progress, and `cluster.handover_s_max` later at the latest.
         `is_busy` tells whether it serves a long-running call, which a data node or a coordinator finishes first.
         """
         runtime, clock = self._context.runtime, self._context.runtime.clock
+        self._is_leaving = True
         end_s = clock.monotonic_s() + retry_timeout_s
+        last_s = end_s + self._context.settings.cluster.handover_s_max
         if self.streaming is not None and self._has_other(self.membership.peers.streaming):
             with suppress(TimeoutError):
                 await runtime.tasks.timeout(retry_timeout_s / 2, self.streaming.prepare_handover())
         if self._registration is not None:
             await self._registration.drain()
-        while await self._holds(is_busy):
-            if clock.monotonic_s() >= end_s:
-                return False
-            await clock.sleep(DRAIN_POLL_S)
+
+        async def extend() -> None:
+            nonlocal end_s
+            coordinator = self._active(0.0)
+            while True:
+                await clock.sleep(PROGRESS_POLL_S)
+                with suppress(ElanusError):  # Without a coordinator that reports, there is no sign of progress.
+                    if self.role_name in (await coordinator.balance_report()).handing_over:
+                        end_s = min(last_s, clock.monotonic_s() + retry_timeout_s)
+                        self.handover_steps += 1
+
+        extending = runtime.tasks.spawn(extend(), name="progress of the handover")
+        try:
+            while await self._holds(is_busy):
+                if clock.monotonic_s() >= end_s:
+                    return False
+                await clock.sleep(DRAIN_POLL_S)
+        finally:
+            extending.cancel()
         return True
 
     def _has_other(self, nodes: Mapping[int, object]) -> bool:

@@ -4,7 +4,7 @@ It keeps no durable state on local disk. The only directory that it writes to, `
 so the root file system may be read-only.
 
 On shutdown, a proxy stops accepting connections and lets its calls finish. Any other role first drains, handing over
-its work for up to `server.stop_grace_s`. A killed process is noticed when its lease expires.
+its work, and gives up after `server.stop_grace_s` without progress. A killed process is noticed when its lease expires.
 """
 
 from __future__ import annotations
@@ -228,8 +228,12 @@ class Node:
             lets_everybody_in=identity.is_open,
         )
 
+    def handover_steps(self) -> int:
+        """Return a number that rises while `stop` sees other nodes take this one's work."""
+        return self.process.handover_steps
+
     async def stop(self, grace_s: float) -> None:
-        """Shut down gracefully, draining for at most `grace_s`."""
+        """Shut down gracefully, draining until `grace_s` have passed without progress."""
         self._leaving = True
         if self._wire is not None:
             await self._wire.stop(grace_s)

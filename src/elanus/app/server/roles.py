@@ -28,6 +28,7 @@ from elanus.nodes.cluster.coordinator_client import sole_coordinator
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
+from elanus.nodes.cluster.replica_choice import IsRemote, no_zones
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
 from elanus.nodes.coordinator.election import Candidate, Leadership, SoleLeadership
@@ -215,7 +216,11 @@ class Roles:
         return self._crash_journals[-1]
 
     def proxy(
-        self, coordinator: Coordinator, streaming: Mapping[int, Streaming], retry_timeout_s: float = RETRY_DEADLINE_S
+        self,
+        coordinator: Coordinator,
+        streaming: Mapping[int, Streaming],
+        retry_timeout_s: float = RETRY_DEADLINE_S,
+        is_remote: IsRemote = no_zones,
     ) -> Proxy:
         """Create a proxy that retries calls to unavailable shards for `retry_timeout_s`."""
         context, monitoring = self.context, self.context.settings.monitoring
@@ -230,6 +235,7 @@ class Roles:
             objects=context.objects,
             monitor=self.monitor,
             recall_sampling=RecallSampling(monitoring.recall_sample_ratio, monitoring.recall_time_share),
+            is_remote=is_remote,
         )
 
     def start_policy_refresh(self, proxy: Proxy, node_id: int) -> None:

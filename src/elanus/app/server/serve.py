@@ -84,6 +84,15 @@ class Degradable(Protocol):
         ...
 
 
+@runtime_checkable
+class HandingOver(Protocol):
+    """A server whose stop may outlast its grace period, as long as it makes progress."""
+
+    def handover_steps(self) -> int:
+        """Return a number that rises with the progress. Called from another thread."""
+        ...
+
+
 Start = Callable[[Settings], Awaitable[Server]]
 
 
@@ -207,7 +216,7 @@ async def serve(start: Start, settings: Settings, hooks: ServerHooks) -> None:
             await _serve_until(server, health, hooks, stop_requested)
             await asyncio.sleep(settings.server.drain_s)
         finally:
-            with _late_stop_cut(settings):
+            with _late_stop_cut(settings, server.handover_steps if isinstance(server, HandingOver) else int):
                 await server.stop(settings.server.stop_grace_s)
 
 
@@ -272,18 +281,21 @@ def _watch_signals(stop_requested: asyncio.Event) -> Callable[[], None]:
 
 
 @contextlib.contextmanager
-def _late_stop_cut(settings: Settings) -> Iterator[None]:
-    """Exit if the shutdown in this block takes too long. Uses a thread, since the event loop may be stuck."""
+def _late_stop_cut(settings: Settings, progress: Callable[[], int] = int) -> Iterator[None]:
+    """Exit if the shutdown in this block makes no progress for too long. Uses a thread, as the loop may be stuck."""
     seconds = settings.server.stop_grace_s + STOP_S_MAX - ServerSettings().stop_grace_s
 
-    def cut() -> None:
-        sys.stderr.write(f"elanus: the stop took longer than {seconds} s and was cut\n")
-        os._exit(EXIT_CUT)
+    ended = threading.Event()
 
-    timer = threading.Timer(seconds, cut)
-    timer.daemon = True
-    timer.start()
+    def watch(seen: int) -> None:
+        while not ended.wait(seconds):
+            before, seen = seen, progress()
+            if seen == before:
+                sys.stderr.write(f"elanus: the stop took longer than {seconds} s and was cut\n")
+                os._exit(EXIT_CUT)
+
+    threading.Thread(target=watch, args=(progress(),), daemon=True).start()
     try:
         yield
     finally:
-        timer.cancel()
+        ended.set()

@@ -96,6 +96,8 @@ def _add_state(registry: Registry, report: StatusReport) -> None:
     nodes = registry.gauge("elanus_nodes", "Registered nodes that answer, by role.", ("role",))
     for role in ROLES:
         nodes.of(role).set(_node_count(report, role))
+    loaded = registry.gauge("elanus_loaded_bytes", "Memory that the segments on all query nodes need, with replicas.")
+    loaded.of().set(sum(one.segment_bytes for one in report.nodes))
     warnings = registry.gauge("elanus_warnings", "The warnings that `elanus status` shows.", ("severity", "kind"))
     warnings.of(CRITICAL, "writes_refused")  # Series that exist while all is well, for dashboards.
     warnings.of(WARNING, "index_failed")

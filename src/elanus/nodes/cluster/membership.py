@@ -83,6 +83,10 @@ class Peers:
         """Return the sorted ids of the nodes that are not draining."""
         return sorted(node_id for node_id in nodes if node_id not in self.draining)
 
+    def zones(self) -> dict[int, str]:
+        """Return the zone of each node that has one."""
+        return {node_id: record.zone for node_id, record in self.records.items() if record.zone}
+
     async def call_while_member(self, tasks: Tasks, node_id: int, call: Coroutine[Any, Any, T]) -> T:
         """Await a call to a node. Raises ReplyLostError if the node leaves first, so a paused node cannot block it."""
         outcome: asyncio.Future[T] = create_detached_future()
@@ -225,9 +229,9 @@ class Registration:
         await self._announce()
         self._renewal_loop.start()
 
-    async def drain(self) -> None:
-        """Mark the node as draining."""
-        self.record = msgspec.structs.replace(self.record, draining=True)
+    async def drain(self, draining: bool = True) -> None:
+        """Mark the node as draining, or take that back."""
+        self.record = msgspec.structs.replace(self.record, draining=draining)
         await self._announce()
 
     async def end(self) -> None:

@@ -43,6 +43,10 @@ STORED_CHANNEL_COUNT: Final = 2
 """From this version, every coordinator serves all channels of the store, so their number may rise."""
 CONFIRMING_FOLLOWERS: Final = 2
 """From this version, no follower of a WAL in an object store shows a Strong read what the owner has not applied."""
+WARM_HANDOVERS: Final = 2
+"""From this version, a channel's next owner follows it first, and then opens the WAL from its own position."""
+SUSPENDS_BALANCING: Final = 2
+"""From this version, every coordinator obeys a stored suspension of balancing."""
 STAGES_OUTPUTS: Final = 2
 """From this version, a backfill stores its embeddings before it rewrites a segment."""
 

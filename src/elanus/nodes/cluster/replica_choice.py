@@ -4,7 +4,8 @@ Proxies use it for the delegators of a shard, and delegators for the query nodes
 
 *Choice.* A node's cost is its recent latency times its calls in flight, this one included. Requests rotate over the
 nodes that cost less than `SIMILAR` times the cheapest. A latency fades while a node is not called, so that a node that
-was slow is tried again.
+was slow is tried again. A node in another zone costs `REMOTE` times as much, so it gets requests only while those of
+the caller's zone are busy, slow or gone.
 
 *Hedging.* A call that takes `LATE` times the usual latency is also sent to other nodes, and the first result counts. At
 most `HEDGE_SHARE` of the calls are hedged, so an overloaded cluster gets little extra work. A node that failed or was
@@ -26,6 +27,7 @@ from elanus.base.telemetry.metrics import METRICS
 T = TypeVar("T")
 
 SIMILAR: Final = 2.0
+REMOTE: Final = 8.0
 LATENCY_S_MIN: Final = 0.002
 """Differences below this are noise."""
 HALF_LIFE_S: Final = 2.0
@@ -41,6 +43,15 @@ AVOID_S: Final = 2.0
 _HEDGES: Final = METRICS.counter(
     "elanus_hedged_reads_total", "Internal reads that were late, and were sent to another replica too."
 )
+
+
+IsRemote = Callable[[int], bool]
+"""Returns whether a node is in another zone than this process."""
+
+
+def no_zones(node_id: int) -> bool:
+    """The `IsRemote` of a process without a zone."""
+    return False
 
 
 @dataclass(slots=True)
@@ -69,7 +80,10 @@ class Parts(NamedTuple):
 class ReplicaChooser:
     """Tracks one process's calls to the `members` of a role. Without `tasks`, nothing is hedged."""
 
-    def __init__(self, clock: Clock, tasks: Tasks | None, members: Collection[int]) -> None:
+    def __init__(
+        self, clock: Clock, tasks: Tasks | None, members: Collection[int], is_remote: IsRemote = no_zones
+    ) -> None:
+        self._is_remote = is_remote
         self._clock = clock
         self._tasks = tasks
         self._members = members
@@ -92,7 +106,8 @@ class ReplicaChooser:
         keys = {}
         for node_id in sorted(node_ids):
             load = self._loads.get(node_id) or _NodeLoad()
-            keys[node_id] = (node_id not in self._members, now_s < load.avoided_until_s, load.cost(now_s))
+            cost = load.cost(now_s) * (REMOTE if self._is_remote(node_id) else 1.0)
+            keys[node_id] = (node_id not in self._members, now_s < load.avoided_until_s, cost)
         is_gone, is_avoided, cost = min(keys.values())
         best = [node_id for node_id, key in keys.items() if key < (is_gone, is_avoided, SIMILAR * cost)]
         first = self._turn % len(best)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from elanus.nodes.coordinator.api.aliases import AliasDdl
 from elanus.nodes.coordinator.api.backups import Backups
+from elanus.nodes.coordinator.api.balancing import BalanceService
 from elanus.nodes.coordinator.api.base import DdlRunner
 from elanus.nodes.coordinator.api.collections import CollectionDdl
 from elanus.nodes.coordinator.api.compaction import Compaction
@@ -53,6 +54,7 @@ class Coordinator:
             StoreMonitor(ddl, health),
             views,
             ResourceGroups(ddl),
+            BalanceService(ddl),
             Compaction(ddl),
             indexing,
             BulkImport(ddl),

@@ -24,9 +24,18 @@ from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Tasks
 from elanus.base.runtime.periodic import Loop, LoopSchedule
-from elanus.meta.catalog import check_guards, create, elected, run, stored
+from elanus.meta.catalog import check_guards, create, elected, fetch, run, stored
 from elanus.meta.follow import follow
-from elanus.meta.records import SHARDS, Collection, CollectionState, Database, LoadRecord, ShardPointer
+from elanus.meta.records import (
+    BALANCING,
+    SHARDS,
+    Balancing,
+    Collection,
+    CollectionState,
+    Database,
+    LoadRecord,
+    ShardPointer,
+)
 from elanus.meta.store import Item, Snapshot
 from elanus.model.channel import pchannel_name, pchannel_of
 from elanus.model.schema import DEFAULT_DATABASE
@@ -172,6 +181,8 @@ class Leader:
         await self.catalog.refresh()
         await self._ensure_default_database()
         await self.node_groups.learn()
+        if (balancing := await fetch(context.meta, Balancing, BALANCING)) is not None:
+            self.set_rebalancing(not balancing.record.is_suspended)
         await self.oracle.start()
 
     async def start(self) -> None:
@@ -183,7 +194,9 @@ class Leader:
             await self.placement.start()
         if not self._scans_shards:
             await self.collector.start(self.catalog)
-        await self.channels.start(self._channel_moved, self._channel_opened, self._shard_channels)
+        await self.channels.start(
+            self._channel_moved, self._channel_opened, self._shard_channels, self.placement.lacks_views
+        )
         self.snapshots.start()
         await self.ddl.finish_all()
         await self.catalog.refresh()
@@ -251,6 +264,13 @@ class Leader:
         """Reassign nodes and replicas after the resource groups have changed."""
         self.node_groups.decide()
         self._mark_all()
+
+    def set_rebalancing(self, is_on: bool) -> None:
+        """Allow or forbid moves of channels and segments that only even out the load."""
+        self.placement.rebalances = is_on
+        self.channels.set_rebalancing(is_on)
+        if self._leave is not None:
+            self._mark_all()
 
     def _shard_channels(self) -> list[tuple[str, ...]]:
         return [tuple(map(pchannel_of, known.record.vchannels)) for known in self.catalog.collections.values()]

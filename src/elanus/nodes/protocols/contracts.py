@@ -65,6 +65,7 @@ from elanus.model.requests import (
 )
 from elanus.model.resource_groups import (
     CreateResourceGroupRequest,
+    MoveSegmentsRequest,
     ReplicaReply,
     ResourceGroupReply,
     ResourceGroupRequest,
@@ -77,6 +78,7 @@ from elanus.model.segment import Cells, DeleteFile, DeletionVector, IndexFile, M
 from elanus.model.ttl import Expiry
 from elanus.model.wal_records import DdlOperation, ShardChange
 from elanus.nodes.protocols.backup import CoordinatorBackupCalls, StreamingBackupCalls
+from elanus.nodes.protocols.balancing import BalanceControl
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
 from elanus.nodes.protocols.data_management import ImportJobs, ImportTasks, SchemaChanges, Snapshots
 from elanus.nodes.protocols.explain import Explaining
@@ -152,6 +154,11 @@ class DdlCalls(ImportJobs, SchemaChanges, Snapshots, Protocol):
     async def list_resource_groups(self) -> tuple[str, ...]: ...
     async def transfer_nodes(self, request: TransferNodesRequest) -> None: ...
     async def transfer_replicas(self, request: TransferReplicasRequest) -> None: ...
+    @call(Effect.MORE, lasts=True)
+    async def move_segments(self, request: MoveSegmentsRequest) -> None:
+        """Return once the segments are served from their new nodes."""
+        ...
+
     @idempotent
     async def compact(self, request: CompactRequest) -> CompactReply: ...
     @reads
@@ -298,7 +305,7 @@ It exceeds the coordinator's failover time, and bounds how long a revocation may
 """
 
 
-class Coordinator(DdlCalls, CoordinatorBackupCalls, StoreHealth, StoreMonitoring, Protocol):
+class Coordinator(DdlCalls, CoordinatorBackupCalls, StoreHealth, StoreMonitoring, BalanceControl, Protocol):
     """The coordinator: runs DDL, allocates ids and timestamps, and decides which node serves what.
 
     One is active at a time; standbys reject every call.

@@ -22,6 +22,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
+from elanus.nodes.cluster.replica_choice import IsRemote, no_zones
 from elanus.nodes.protocols.contracts import (
     Coordinator,
     Frontend,
@@ -75,6 +76,7 @@ class Proxy(Frontend, ProxyCache):
         objects: ObjectStore | None = None,
         monitor: ProcessMonitor | None = None,
         recall_sampling: RecallSampling | None = None,
+        is_remote: IsRemote = no_zones,
     ) -> None:
         services = services or Services(runtime)
         self.runtime = runtime
@@ -82,7 +84,7 @@ class Proxy(Frontend, ProxyCache):
         self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
         self._cache = cache = CollectionCache(coordinator, services, runtime.tasks)
         self._admission = CallAdmission(runtime.clock, cache, limits)
-        routes = ShardRouter(runtime.clock, cache, streaming_nodes, retry_timeout_s, runtime.tasks)
+        routes = ShardRouter(runtime.clock, cache, streaming_nodes, retry_timeout_s, runtime.tasks, is_remote)
         ids, reader = IdSource(coordinator), Reader(runtime, routes, recall_sampling)
         self.recall = reader.recall
         flusher = Flusher(runtime.clock, coordinator, routes)

@@ -45,7 +45,7 @@ from elanus.model.errors import (
     WriteConflictError,
 )
 from elanus.model.requests import CollectionRequest
-from elanus.nodes.cluster.replica_choice import Parts, ReplicaChooser
+from elanus.nodes.cluster.replica_choice import IsRemote, Parts, ReplicaChooser, no_zones
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, Streaming, WriteReply
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry, UnknownPartitionNameError
@@ -88,12 +88,13 @@ class ShardRouter:
         nodes: Mapping[int, Streaming],
         retry_timeout_s: float = RETRY_DEADLINE_S,
         tasks: Tasks | None = None,
+        is_remote: IsRemote = no_zones,
     ) -> None:
         self._clock = clock
         self._retry_deadline_s = retry_timeout_s
         self._cache = cache
         self._nodes = nodes
-        self._replicas = ReplicaChooser(clock, tasks, nodes)
+        self._replicas = ReplicaChooser(clock, tasks, nodes, is_remote)
 
     def node(self, shard: ShardRoute) -> Streaming:
         """Return the shard's owner. Raises ChannelNotAvailableError if it has none."""

@@ -26,7 +26,7 @@ from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.segment import Manifest
 from elanus.model.wal_records import DdlOperation, ShardChange
 from elanus.nodes.cluster.protocol_version import CONFIRMING_FOLLOWERS
-from elanus.nodes.cluster.replica_choice import ReplicaChooser
+from elanus.nodes.cluster.replica_choice import IsRemote, ReplicaChooser, no_zones
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.protocols.contracts import (
     Coordinator,
@@ -94,7 +94,11 @@ class StreamingNode:
         self._interims = InterimBuilds(storage.runtime, events, enabled=limits.interim_indexes)
 
     def connect(
-        self, coordinator: Coordinator, nodes: Mapping[int, Query], replication: ReplicationPeers | None = None
+        self,
+        coordinator: Coordinator,
+        nodes: Mapping[int, Query],
+        replication: ReplicationPeers | None = None,
+        is_remote: IsRemote = no_zones,
     ) -> None:
         """Set the node's peers. Must be called before any channel is assigned.
 
@@ -103,7 +107,7 @@ class StreamingNode:
         self._replication = replication
         self._coordinator = coordinator
         self._nodes = nodes
-        self._replicas = ReplicaChooser(self._storage.runtime.clock, self._storage.runtime.tasks, nodes)
+        self._replicas = ReplicaChooser(self._storage.runtime.clock, self._storage.runtime.tasks, nodes, is_remote)
         self._flusher = Flusher(self._storage, coordinator, self._limits.retention_ms)
         runtime, channels = self._storage.runtime, self._channels
         self._scheduler = FlushScheduler(runtime, channels, self._flusher, self._truncator, self._events)

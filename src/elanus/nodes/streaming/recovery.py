@@ -46,6 +46,7 @@ DEFERRED_SHARD_BYTES_MAX: Final = MIB
 DEFERRED_SHARE_MAX: Final = 0.1
 """Records are kept only from the start of the WAL, up to this share of the memory budget: they pin the buffers that
 they were read into, and become growing rows without a flush."""
+PROMOTED_SHARDS_AT_ONCE: Final = 32
 
 Flush = Callable[[Shard], Awaitable[object]]
 
@@ -135,16 +136,24 @@ class ChannelRecovery:
     async def take_newest(self, channel: Channel) -> None:
         """Install the manifests that the previous owner committed."""
         manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
-        for vchannel, shard in list(channel.shards.items()):
-            if shard.quarantine:
-                continue
+
+        def is_newer(version: int, shard: Shard) -> bool:
+            return not shard.committed or version > shard.manifest.version
+
+        async def take(shard: Shard) -> None:
+            pointer = await fetch(self._storage.meta, ShardPointer, shard_key(shard.vchannel))
+            if pointer is None or not is_newer(pointer.record.version, shard):
+                return
             try:
-                head = await manifests.read(vchannel)
+                head = await manifests.read(shard.vchannel)
             except (CorruptedError, ObjectNotFoundError) as error:
                 shard.enter_quarantine(f"{error.message}; stop the server, then {WAY_OUT}")
-                continue
-            if head is not None and (not shard.committed or head.manifest.version > shard.manifest.version):
+                return
+            if head is not None and is_newer(head.manifest.version, shard):
                 shard.install(head.manifest)
+
+        steps = [partial(take, shard) for shard in channel.shards.values() if not shard.quarantine]
+        await run_concurrently(steps, PROMOTED_SHARDS_AT_ONCE)
 
     # --- replay -----------------------------------------------------------------------------------------------------
     async def catch_up(self, channel: Channel, after: Position) -> None:

@@ -59,9 +59,12 @@ class ClusterOptions(StoreOptions, frozen=True, kw_only=True):
     lease_s: float = 2.0
     reply_bytes_max: int = 64 * 1024 * 1024
     access: bool = False
+    handover_s_max: float = ClusterSettings().handover_s_max
 
     def settings(self) -> Settings:
-        cluster = ClusterSettings(lease_s=self.lease_s, reply_bytes_max=self.reply_bytes_max)
+        cluster = ClusterSettings(
+            lease_s=self.lease_s, reply_bytes_max=self.reply_bytes_max, handover_s_max=self.handover_s_max
+        )
         access = AccessSettings(enabled=self.access)
         return msgspec.structs.replace(super().settings(), cluster=cluster, access=access)
 
@@ -207,7 +210,7 @@ class ClusterWorld:
         while not self.has_leader:
             await self.sleep(0.1)
 
-    async def join(self, role: str) -> Member:
+    async def join(self, role: str, zone: str = "") -> Member:
         """Start another process of this role."""
         number = 1
         while f"{role} {number}" in self.members:
@@ -218,7 +221,11 @@ class ClusterWorld:
         meta = GatedMeta(self.meta)
         log = RecordingLog(self._log, self.log_history)
         events = Events(runtime.clock.now_ms, level=Level.ERROR, sink=discard)
-        context = ProcessContext(runtime, meta, self.objects, log, events, self.options.settings(), lambda: 1 << 40)
+        settings = self.options.settings()
+        if zone:
+            labelled = msgspec.structs.replace(settings.cluster, labels=f"zone={zone}")
+            settings = msgspec.structs.replace(settings, cluster=labelled)
+        context = ProcessContext(runtime, meta, self.objects, log, events, settings, lambda: 1 << 40)
         transport = self.network.transport(tasks, name, codec=self.options.codec)
         process = await ClusterProcess.start(self._make(context), transport, role)
         self.members[name] = Member(name, runtime, tasks, meta, log, process)

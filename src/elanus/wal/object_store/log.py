@@ -270,10 +270,10 @@ class ObjectLog:
             if not await slots.was_opened(target.term):
                 raise CorruptedError(f"{slots.pchannel}: term {target.term}, from which to replay, was never opened")
             return target
-        below = [key for key in await slots.keys(target.term) if key < target]
-        if not below:
+        below = await slots.last_through(Key(target.term, target.sequence - 1))
+        if below is None:
             raise CorruptedError(f"{slots.pchannel}: the slot below {replay_from}, from which to replay, is missing")
-        return below[-1]
+        return below
 
     async def _walk_and_claim(self, slots: Slots, walk: SlotCursor, opened: _OpenState, replay_from: Position) -> None:
         """Walk to the end of the chain and fence it. Raises FencedError, CorruptedError or StorageError."""

@@ -28,6 +28,9 @@ READ_AHEAD_SLOTS: Final = 64
 READ_AHEAD_BYTES: Final = 64 * MIB
 LIST_AFTER_SLOTS: Final = 3
 """After this many consecutive slots are found, a listing for read-ahead pays off."""
+LIST_AFTER_SLOTS_MAX: Final = 16
+LISTED_PER_GET: Final = 128
+"""Listing this many keys takes as long as one get, so a cursor far into a term reads a few more slots without it."""
 
 
 class Slots:
@@ -63,6 +66,12 @@ class Slots:
         found = await self._store.list(paths.log_prefix(self.pchannel, term))
         return [Key(*parsed) for parsed in map(paths.parse_log_slot, found) if parsed is not None]
 
+    async def last_through(self, key: Key) -> Key | None:
+        """Return the last slot of `key`'s term that is not after it. Lists the term only if `key` itself is absent."""
+        if await self._store.stat(self.name(key)) is not None:
+            return key
+        return max((one for one in await self.keys(key.term) if one <= key), default=None)
+
     async def all_keys(self) -> list[Key]:
         """Return the keys of all slots in order."""
         found = await self._store.list(paths.log_prefix(self.pchannel))
@@ -80,9 +89,9 @@ class Slots:
     async def beginning(self, after: Position) -> Key:
         """Return a slot from which the chain covers all records after `after`. Raises TruncatedError if any is gone."""
         key = Key(after.term, after.sequence)
-        below = [one for one in await self.keys(key.term) if one <= key]
-        if below and await self._leads_over(below[-1], key):
-            return below[-1]
+        below = await self.last_through(key)
+        if below is not None and await self._leads_over(below, key):
+            return below
         mark = await self.truncated()
         if key < mark:
             raise TruncatedError(f"{self.pchannel}: records above {after} were truncated; those from {mark} are kept")
@@ -120,7 +129,8 @@ class SlotCursor:
     async def next(self) -> Slot | None:
         """Return the slot at `key` and advance, or None if it is absent. Raises CorruptedError or StorageError."""
         key = self.key
-        if self._in_a_row >= LIST_AFTER_SLOTS and self._listed != key.term:
+        list_after = min(LIST_AFTER_SLOTS_MAX, LIST_AFTER_SLOTS + key.sequence // LISTED_PER_GET)
+        if self._in_a_row >= list_after and self._listed != key.term:
             self._hints = deque(one for one in await self._slots.keys(key.term) if one >= key)
             self._listed = key.term
         self._read_ahead()

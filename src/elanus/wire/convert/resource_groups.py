@@ -10,6 +10,7 @@ from elanus.model.resource_groups import (
     DEFAULT_GROUP_NODES_MAX,
     DEFAULT_RESOURCE_GROUP,
     CreateResourceGroupRequest,
+    MoveSegmentsRequest,
     ReplicaReply,
     ResourceGroupConfig,
     ResourceGroupReply,
@@ -51,6 +52,17 @@ def transfer_replicas(data: bytes, database: str) -> TransferReplicasRequest:
         source=message.source_resource_group,
         target=message.target_resource_group,
         replica_count=message.num_replica,
+    )
+
+
+def move_segments(data: bytes, database: str) -> MoveSegmentsRequest:
+    message = parse("LoadBalanceRequest", data)
+    return MoveSegmentsRequest(
+        database=message.db_name or database,
+        collection=message.collectionName,
+        source_id=message.src_nodeID,
+        target_ids=tuple(message.dst_nodeIDs),
+        segment_ids=tuple(message.sealed_segmentIDs),
     )
 
 

@@ -128,6 +128,7 @@ _READ: Final[Mapping[str, str]] = {
     **_each("DropResourceGroupRequest DescribeResourceGroupRequest", "resource_group"),
     "ListResourceGroupsRequest": "",
     "TransferNodeRequest": "source_resource_group target_resource_group num_node",
+    "LoadBalanceRequest": "src_nodeID dst_nodeIDs sealed_segmentIDs collectionName db_name",
     "TransferReplicaRequest": "source_resource_group target_resource_group collection_name num_replica db_name",
     "ResourceGroupConfig": "requests limits transfer_from transfer_to node_filter",
     "ResourceGroupLimit": "node_num",

@@ -5,6 +5,9 @@ node's id; the node opens the WAL under that term, which fences all lower terms;
 step alone decides ownership: opening under a lower term fails, and the WAL fences a former owner that was never
 notified.
 
+A planned move is a *warm handover*: while the owner still serves, its successor follows the channel until it has caught
+up and has a view of every loaded shard. The assignment then has only the last few records left to replay.
+
 Leases only indicate which nodes to replace, and `streaming_probe` which ones the coordinator cannot reach. A node
 paused for longer than its lease loses its channels and is fenced when it resumes. A node that rejoins under the same id
 keeps the channels that were not reassigned meanwhile. A live node that has nevertheless released a channel reports this
@@ -30,6 +33,7 @@ from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.catalog import assign, elected, fetch_channel, run
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.cluster.protocol_version import WARM_HANDOVERS
 from elanus.nodes.coordinator.balance.streaming_probe import StreamingProbe
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.protocols.contracts import Streaming
@@ -40,6 +44,9 @@ RETRY_S: Final = 0.5
 RETRY_S_MAX: Final = 4.0
 RESIGN_RETRY_S: Final = 2.0
 UNEVEN: Final = 1.25
+CATCH_UP_POLL_S: Final = 0.1
+CATCH_UP_S_MAX: Final = 60.0
+"""After this time, a channel moves even though its successor has not caught up."""
 
 
 def plan_owners(
@@ -117,19 +124,24 @@ class _OwnerPlan:
 
 
 def plan_followers(
-    owners: Mapping[str, int], copies: Mapping[str, int], current: Mapping[str, Collection[int]], nodes: Sequence[int]
+    owners: Mapping[str, int],
+    copies: Mapping[str, int],
+    current: Mapping[str, Collection[int]],
+    nodes: Sequence[int],
+    zones: Mapping[int, str] = MappingProxyType({}),
 ) -> dict[str, set[int]]:
-    """Choose each channel's followers so that it has `copies` delegators, including the owner."""
+    """Choose each channel's followers so that it has `copies` delegators, the owner included, in different zones."""
     counts = {node_id: list(owners.values()).count(node_id) for node_id in nodes}
     target: dict[str, set[int]] = {}
     for name, owner in sorted(owners.items()):
-        others = [one for one in nodes if one != owner]
-        count = min(len(others), copies.get(name, 1) - 1)
-        keep = current.get(name, ())
-        others.sort(key=lambda one: (one not in keep, counts[one], one))
-        target[name] = set(others[:count])
-        for one in target[name]:
-            counts[one] += 1
+        others, keep = set(nodes) - {owner}, current.get(name, ())
+        target[name], in_zone = set(), Counter([zones.get(owner)])
+        for _ in range(min(len(others), copies.get(name, 1) - 1)):
+            *_, chosen = min((in_zone[zones.get(one)], one not in keep, counts[one], one) for one in others)
+            others.remove(chosen)
+            target[name].add(chosen)
+            in_zone[zones.get(chosen)] += 1
+            counts[chosen] += 1
     return target
 
 
@@ -155,7 +167,11 @@ class ChannelAssigner:
         self._loops: dict[str, Loop] = {}
         self._settled: dict[str, asyncio.Event] = {}
         self.followers: dict[str, set[int]] = {}
+        self.successors: dict[str, int] = {}
+        """The node that is catching up, for each channel that is about to move."""
+        self._rebalances = True
         self._shard_channels: Callable[[], Iterable[Sequence[str]]] = tuple
+        self._lacks_views: Callable[[str, int], bool] = lambda *_: False
         self._balanced_over: set[int] = set()
         """The nodes of the last plan. Channels are rebalanced only when these change, since a move stalls writes."""
         self._copies: dict[str, int] = {}
@@ -225,19 +241,27 @@ class ChannelAssigner:
             self.followers[pchannel].discard(node_id)
             self._reconcile_followers()
 
+    def set_rebalancing(self, is_on: bool) -> None:
+        """Allow or forbid moves that only even out the load."""
+        self._rebalances = is_on
+        if self._leave is not None:
+            self._plan(self._target)
+
     async def start(
         self,
         moved: Callable[[str, int], Awaitable[None]],
         opened: Callable[[str], None],
         shard_channels: Callable[[], Iterable[Sequence[str]]] = tuple,
+        lacks_views: Callable[[str, int], bool] = lambda *_: False,
     ) -> None:
         """Start reconciling and wait until every channel has an owner.
 
         `moved` is called when a node starts or stops serving a channel, `opened` when a channel opens under a new term.
-        `shard_channels` returns the channels of each collection's shards. With a sole coordinator, an
-        error in opening a channel is raised.
+        `shard_channels` returns the channels of each collection's shards, and `lacks_views` whether a node cannot
+        serve all loaded shards of a channel yet. With a sole coordinator, an error in opening a channel is raised.
         """
-        self._moved, self._opened, self._shard_channels = moved, opened, shard_channels
+        self._moved, self._opened = moved, opened
+        self._shard_channels, self._lacks_views = shard_channels, lacks_views
         current = {}
         for name in self.names:
             channel = await fetch_channel(self._context.meta, name)
@@ -266,8 +290,13 @@ class ChannelAssigner:
         for known in self.followers.values():
             known.intersection_update(streaming)
         nodes = self._reach.within(self._peers.non_draining(streaming) or sorted(streaming))
-        rebalances, self._balanced_over = set(nodes) != self._balanced_over, set(nodes)
-        collections = self._shard_channels() if rebalances else ()
+        has_changed = set(nodes) != self._balanced_over
+        if self._rebalances:
+            self._balanced_over = set(nodes)
+        collections, rebalances = self._shard_channels() if has_changed else (), has_changed and self._rebalances
+        # A move that has not happened yet is planned afresh if its successor has gone, or if rebalancing is forbidden.
+        unmoved = {name for name in self.successors if current.get(name) not in nodes or not self._rebalances}
+        current = {**current, **{name: self.owners[name] for name in unmoved if self.owners.get(name) in nodes}}
         self._target = plan_owners(self.names, current, nodes, self.followers, collections, rebalances=rebalances)
         for loop in self._loops.values():
             loop.wake()
@@ -295,8 +324,10 @@ class ChannelAssigner:
     def _reconcile_followers(self) -> None:
         """Start the missing follow and unfollow calls. Each one replans when it finishes."""
         nodes = self._reach.within(self._peers.non_draining(self._peers.streaming))
-        target = plan_followers(self.owners, self._copies, self.followers, nodes)
+        target = plan_followers(self.owners, self._copies, self.followers, nodes, self._peers.zones())
         for name, chosen in target.items():
+            if self.successors.get(name) in nodes:
+                chosen.add(self.successors[name])
             for node_id in chosen ^ (self.followers[name] - {self.owners[name]}):
                 if (name, node_id) not in self._updating_followers:
                     self._updating_followers.add((name, node_id))
@@ -318,6 +349,7 @@ class ChannelAssigner:
             self._context.events.warning("channel.follow_failed", pchannel=name, node=node_id, error=error.message)
             await self._check_leading()
             if error.action is Action.UNSUPPORTED:
+                self.successors.pop(name, None)
                 return  # This kind of WAL does not support followers, so retrying is pointless.
             await self._context.runtime.clock.sleep(RETRY_S)
         finally:
@@ -329,6 +361,38 @@ class ChannelAssigner:
         target = self._target.get(name)
         if target is None:
             return
+        try:
+            if self._context.protocol.active >= WARM_HANDOVERS:
+                await self._catch_up(name, target)
+            if self._target.get(name) == target:  # Otherwise the new plan has woken this loop again.
+                await self._move(name, target)
+        finally:
+            if self.successors.pop(name, None) is not None:
+                self._reconcile_followers()
+
+    async def _catch_up(self, name: str, node_id: int) -> None:
+        """Have the node follow the channel, and wait until it is ready to own it or waiting no longer helps."""
+        if not self._is_planned_move(name, node_id):
+            return
+        clock = self._context.runtime.clock
+        end_s = clock.monotonic_s() + CATCH_UP_S_MAX
+        self.successors[name] = node_id
+        self._reconcile_followers()
+        while name in self.successors and self._is_planned_move(name, node_id):
+            if node_id in self.followers[name] and not self._lacks_views(name, node_id):
+                return
+            if clock.monotonic_s() >= end_s:
+                self._context.events.warning("channel.not_caught_up", pchannel=name, node=node_id)
+                return
+            await clock.sleep(CATCH_UP_POLL_S)
+
+    def _is_planned_move(self, name: str, node_id: int) -> bool:
+        """Return whether the channel is to move to this node while another one serves it well."""
+        owner = self.owners.get(name)
+        is_served = owner in self._peers.streaming and owner not in self._reach.lost and name not in self._needing_term
+        return is_served and owner != node_id == self._target.get(name) and node_id not in self._peers.draining
+
+    async def _move(self, name: str, target: int) -> None:
         if self.owners.get(name) != target or name in self._needing_term:
             try:
                 with isolate_errors(self._context.runtime.tasks, f"assignment of {name}"):
@@ -376,6 +440,7 @@ class ChannelAssigner:
         self._needing_term.discard(name)
         self.owners[name] = node_id
         self.followers[name].discard(node_id)
+        self.successors.pop(name, None)
         self._settled[name].set()
         if self._opened is not None:
             self._opened(name)

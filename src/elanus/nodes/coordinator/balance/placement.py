@@ -6,6 +6,8 @@
 2. Tell the delegators to serve that manifest, and which nodes hold its segments.
 3. Release the segments that no read can still use.
 
+Shards go through these steps concurrently, as many as a replica has nodes.
+
 It runs after every change to a manifest, a load record, cluster membership or a channel's owner. If it is interrupted,
 the next run completes the work. A shard that has settled is skipped until something that its plan depends on changes.
 
@@ -22,12 +24,13 @@ from collections import Counter, UserDict
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
 from elanus.base.errors import CorruptedError, ElanusError, QuarantinedError, UnavailableError
-from elanus.base.runtime.tasks import gather_all
+from elanus.base.runtime.tasks import gather_all, run_concurrently
 from elanus.index.errors import IndexParameterError
 from elanus.index.registry import resolve
 from elanus.meta.manifests import Head
@@ -66,6 +69,7 @@ T = TypeVar("T")
 
 LOAD_BATCH_MAX: Final = 32
 """Segments per load call: large enough for few calls, small enough to report progress."""
+SHARDS_AT_ONCE_MAX: Final = 16
 
 
 class Owners(Protocol):
@@ -106,6 +110,10 @@ class ShardState:
     """The inputs of the last round, if it left no work."""
     served_segments: tuple[SegmentEntry, ...] = ()
     """The segments of `served_version`, unless that is -1."""
+    manual_moves: dict[int, int] = field(default_factory=dict)
+    """For each segment that an operator is moving, its new node."""
+    manual_for: Groups = ()
+    """The replicas' nodes at an operator's last move. The shard is not rebalanced while they stay the same."""
 
 
 class _PlanInputs(NamedTuple):
@@ -118,6 +126,7 @@ class _PlanInputs(NamedTuple):
     load_id: int
     groups: Groups
     departures: int
+    rebalances: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,11 +183,16 @@ class Placement:
         self.shards: dict[str, ShardState] = {}
         self.held: dict[int, NodeSegments] = {}
         self._replicas: dict[int, Replicas] = {}
-        self._progress: dict[int, tuple[int, int]] = {}
+        self.rebalances = True
+        """Whether loaded segments may move only to even out the load."""
+        self._progress: dict[int, dict[str, float]] = {}
+        """The loaded share of each shard, by collection."""
         self._expected: set[int] = set()
         self._orphans: set[tuple[int, int]] = set()
         self._loading_weight: dict[int, int] = {}
         """Weight of the in-flight loads on each node."""
+        self._vacating: dict[str, set[tuple[int, int]]] = {}
+        """For each shard that is loading, the (segment, node) pairs that its new plan no longer has."""
         self._releasing: dict[str, ShardState] = {}
         """The shards that have surplus segments."""
         self._unlimited: set[int] = set()
@@ -278,6 +292,20 @@ class Placement:
         state = self.shards.get(vchannel)
         return () if state is None else tuple(one for one in followers if one in state.targets)
 
+    def lacks_views(self, pchannel: str, node_id: int) -> bool:
+        """Return whether the node cannot yet serve one of the channel's shards that its owner serves."""
+        return any(
+            state.served_version >= 0 and node_id not in state.targets and pchannel_of(vchannel) == pchannel
+            for vchannel, state in self.shards.items()
+        )
+
+    @property
+    def is_draining_node(self) -> bool:
+        """Whether segments of a draining node are being loaded elsewhere."""
+        draining = [self._held_by(node_id) for node_id in self._peers.draining]
+        loading = (self.shards[vchannel].manifest for vchannel in self._vacating)
+        return any(entry.segment_id in held for one in loading for entry in one.segments for held in draining)
+
     def is_read(self, vchannel: str, version: int) -> bool:
         """Return whether reads may still use a view older than manifest `version`."""
         state = self.shards.get(vchannel)
@@ -288,16 +316,15 @@ class Placement:
     def expect(self, collection_id: int) -> None:
         """Reset a collection's load progress after its load record has changed."""
         self._expected.add(collection_id)
-        self._progress[collection_id] = (0, 1)
+        self._progress.pop(collection_id, None)
 
     def percentage(self, collection: Collection) -> int:
         """Return a collection's load progress, 0..100."""
-        done, target = self._progress.get(collection.collection_id, (0, 1))
         states = [self.shards.get(vchannel) for vchannel in collection.vchannels]
         served = all(state is not None and state.served_version >= 0 for state in states)
         if served and collection.collection_id not in self._expected:
             return 100
-        return min(99, 100 * done // max(1, target))
+        return min(99, int(100 * sum(self._progress.get(collection.collection_id, {}).values()) / len(states)))
 
     def replicas(self, collection: Collection, load: LoadRecord) -> Replicas:
         """Plan the collection's replicas over the current nodes.
@@ -309,7 +336,7 @@ class Placement:
         before = self._replicas.get(load.collection_id, ())
         if not before and load.replica_count > 1:
             before = replicas_by_holders(self._holders(collection), load.group_of_each, members)
-        replicas = plan_replicas(before, load.group_of_each, members)
+        replicas = plan_replicas(before, load.group_of_each, members, self._peers.zones(), rebalances=self.rebalances)
         if any(one.nodes for one in replicas):
             return replicas
         holding = {node_id for nodes in self._holders(collection) for node_id in nodes}
@@ -318,12 +345,16 @@ class Placement:
     def _holders(self, collection: Collection) -> list[list[int]]:
         """Return the nodes that hold each of the collection's segments."""
         states = [self.shards.get(vchannel) for vchannel in collection.vchannels]
-        return [
-            [node_id for node_id, held in self.held.items() if entry.segment_id in held]
-            for state in states
-            if state is not None
-            for entry in state.manifest.segments
-        ]
+        entries = (entry for state in states if state is not None for entry in state.manifest.segments)
+        holders: dict[int, list[int]] = {entry.segment_id: [] for entry in entries}
+        self._add_holders(holders)
+        return list(holders.values())
+
+    def _add_holders(self, nodes: Mapping[int, list[int]]) -> None:
+        """Append to each segment's list the nodes that hold it."""
+        for node_id, segments in self.held.items():
+            for segment_id in nodes.keys() & segments.data.keys():
+                nodes[segment_id].append(node_id)
 
     async def check_memory(self, collection: Collection, load: LoadRecord) -> None:
         """Raise MemoryLimitError if the segments still to be loaded exceed a resource group's free memory.
@@ -368,7 +399,9 @@ class Placement:
         replicas = self._replicas[collection.collection_id] = self.replicas(collection, load)
         groups = tuple(one.nodes for one in replicas if one.nodes)
         settled = True
-        for vchannel in collection.vchannels:
+
+        async def reconcile_shard(vchannel: str) -> None:
+            nonlocal settled
             state = await self.shard_as_seen(vchannel)
             if state is not None and not self._is_settled(collection, load, state, groups):
                 inputs, state.settled_for = self._inputs(collection, load, state, groups), None
@@ -376,6 +409,9 @@ class Placement:
                     state.settled_for = inputs
                 else:
                     settled = False
+
+        at_once = min(SHARDS_AT_ONCE_MAX, max(map(len, groups), default=1))
+        await run_concurrently([partial(reconcile_shard, vchannel) for vchannel in collection.vchannels], at_once)
         if self._catalog.loads.get(collection.collection_id) is not None:
             self._expected.discard(collection.collection_id)
         return settled
@@ -383,7 +419,9 @@ class Placement:
     def _inputs(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> _PlanInputs:
         delegators = self._owners.delegators(pchannel_of(state.manifest.vchannel))
         load_id = self._catalog.load_id(collection.collection_id)
-        return _PlanInputs(state.manifest.version, delegators, collection, load, load_id, groups, self._departures)
+        return _PlanInputs(
+            state.manifest.version, delegators, collection, load, load_id, groups, self._departures, self.rebalances
+        )
 
     def _is_settled(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> bool:
         inputs = self._inputs(collection, load, state, groups)
@@ -424,12 +462,12 @@ class Placement:
         if desired and not groups:
             raise UnavailableError(f"there is no query node now in {', '.join(sorted(set(load.group_of_each)))}")
         siblings = [self.shards[one] for one in collection.vchannels if one != manifest.vchannel and one in self.shards]
-        unsettled = [one for one in siblings if not self._is_settled(collection, load, one, groups)]
-        others = [entry for sibling in unsettled for entry in entries_to_load(sibling.manifest, load)]
+        unplanned = [one for one in siblings if one.manifest.vchannel not in self._vacating]
+        unsettled = [one for one in unplanned if not self._is_settled(collection, load, one, groups)]
+        others = [entry for sibling in unsettled for entry in _unplaced(sibling, load, groups)]
         locations = self._plan(state, desired, others, groups)
         requested = {(segment_id, node_id) for segment_id, nodes in locations.items() for node_id in nodes}
         state.requested |= requested
-        await self._load_all(collection, manifest, desired, locations)
         target = ShardTarget(
             manifest=manifest,
             loaded=True,
@@ -437,9 +475,14 @@ class Placement:
             partition_ids=load.partition_ids,
             coordinator_term=self.term,
         )
-        for node_id in delegators:
-            if state.targets.get(node_id) != target:
-                await self._set_target(state, node_id, target)
+        self._vacating[manifest.vchannel] = state.requested - requested
+        try:
+            await self._load_all(collection, manifest, desired, locations)
+            for node_id in delegators:
+                if state.targets.get(node_id) != target:
+                    await self._set_target(state, node_id, target)
+        finally:
+            del self._vacating[manifest.vchannel]
         before, state.locations = state.locations, locations
         state.served_version, state.served_segments = manifest.version, manifest.segments
         state.surplus |= state.requested - requested
@@ -461,12 +504,13 @@ class Placement:
             return {entry.segment_id: tuple(node_id for (node_id,) in groups) for entry in target}
         # List the serving location first: a moved segment also stays on its old node until reads there finish.
         current = {entry.segment_id: list(state.locations.get(entry.segment_id, ())) for entry in (*target, *others)}
+        self._add_holders(current)
+        for segment_id in state.manual_moves.keys() & current.keys():
+            current[segment_id].insert(0, state.manual_moves[segment_id])
         loads = dict(self._loading_weight)
         for node_id, segments in self.held.items():
             loads[node_id] = loads.get(node_id, 0) + segments.weight
-            for segment_id in current.keys() & segments.data.keys():
-                current[segment_id].append(node_id)
-        leaving = {pair for one in self._releasing.values() for pair in one.surplus}
+        leaving = {pair for one in self._releasing.values() for pair in one.surplus}.union(*self._vacating.values())
         leaving |= {(one, node_id) for one, nodes in state.locations.items() if one not in current for node_id in nodes}
         for segment_id, node_id in leaving:
             held = self._held_by(node_id).get(segment_id)
@@ -478,6 +522,7 @@ class Placement:
             loads,
             others={entry.segment_id: entry.size_bytes for entry in others},
             rooms={one: self._peers.records[one].capacity for one in self._peers.query if one in self._peers.records},
+            rebalances=self.rebalances and state.manual_for != groups,
         )
 
     async def _load_all(
@@ -490,8 +535,8 @@ class Placement:
                 if self._held_by(node_id).get(entry.segment_id) != _held(entry, manifest):
                     by_node.setdefault(node_id, []).append(entry)
         total = max(1, sum(len(nodes) for nodes in locations.values()))
-        missing = sum(len(entries) for entries in by_node.values())
-        self._progress[collection.collection_id] = (total - missing, total)
+        progress = self._progress.setdefault(collection.collection_id, {})
+        progress[manifest.vchannel] = 1 - sum(map(len, by_node.values())) / total
 
         async def load(node_id: int, entries: Sequence[SegmentEntry]) -> None:
             for start in range(0, len(entries), LOAD_BATCH_MAX):
@@ -510,8 +555,7 @@ class Placement:
                 await self._peers.call_while_member(self._tasks, node_id, self._node(node_id).load(order))
                 held = self.held.setdefault(node_id, NodeSegments())
                 held.update({entry.segment_id: _held(entry, manifest) for entry in batch})
-                done, all_ = self._progress.get(collection.collection_id, (0, total))
-                self._progress[collection.collection_id] = (done + len(batch), all_)
+                progress[manifest.vchannel] += len(batch) / total
 
         with self._counted(by_node):
             await gather_all([load(node_id, entries) for node_id, entries in by_node.items()])
@@ -562,10 +606,11 @@ class Placement:
                 status: ShardStatus = await self._owners.call_node(node_id, lambda node: node.status(vchannel))
                 if 0 <= status.pinned_version < state.served_version:
                     return False
-        for segment_id, node_id in sorted(state.surplus):
-            if node_id not in state.locations.get(segment_id, ()):
-                await self._release_at(node_id, (segment_id,))
-            state.surplus.discard((segment_id, node_id))
+        for node_id in sorted({node_id for _, node_id in state.surplus}):
+            pairs = {pair for pair in state.surplus if pair[1] == node_id}
+            if unused := sorted(one for one, _ in pairs if node_id not in state.locations.get(one, ())):
+                await self._release_at(node_id, tuple(unused))
+            state.surplus -= pairs
         self._releasing.pop(vchannel, None)
         return True
 
@@ -608,6 +653,14 @@ def entries_to_load(manifest: Manifest, load: LoadRecord) -> list[SegmentEntry]:
     """Return the shard's segments in the loaded partitions."""
     chosen = load.partition_ids
     return [entry for entry in manifest.segments if chosen is None or entry.partition_id in chosen]
+
+
+def _unplaced(state: ShardState, load: LoadRecord, groups: Groups) -> list[SegmentEntry]:
+    """Return the shard's segments that are not served from a node of every group."""
+    complete = {
+        nodes for nodes in set(state.locations.values()) if all(not set(nodes).isdisjoint(group) for group in groups)
+    }
+    return [one for one in entries_to_load(state.manifest, load) if state.locations.get(one.segment_id) not in complete]
 
 
 def _held(entry: SegmentEntry, manifest: Manifest) -> LoadedSegment:

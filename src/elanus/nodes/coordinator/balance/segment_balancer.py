@@ -1,12 +1,13 @@
 """Decides which query node holds which segments.
 
 A collection's replicas in one resource group split that group's query nodes among them, and each replica holds every
-segment once. Within a replica a shard's segments are colocated, because every read of the shard costs work on each node
-that holds part of it. The even share is the average load per node.
+segment once. Where zones allow it, no two replicas share one, so that losing a zone loses no segment.
+
+Within a replica a shard's segments are colocated, because every read of the shard costs work on each node that holds
+part of it. The even share is the average load per node.
 
 1. A new segment goes to the node with most of its shard. If that node already has `COLOCATED_BYTES` of the shard and
-its
-   even share overall, it goes to another node with part of the shard, or else to the least loaded node.
+   its even share overall, it goes to another node with part of the shard, or else to the least loaded node.
 2. Loaded segments leave a node only while it holds more than its even share and more than `UNEVEN` times the least
    loaded node. Its part of a shard moves as a unit, so the shard spans no more nodes than before. Single segments move
    only from parts larger than `COLOCATED_BYTES`.
@@ -52,12 +53,20 @@ class Replica(NamedTuple):
 Replicas = tuple[Replica, ...]
 
 
-def plan_replicas(before: Replicas, target: Sequence[str], members: Mapping[str, Sequence[int]]) -> Replicas:
+def plan_replicas(
+    before: Replicas,
+    target: Sequence[str],
+    members: Mapping[str, Sequence[int]],
+    zones: Mapping[int, str] = {},
+    *,
+    rebalances: bool = True,
+) -> Replicas:
     """Plan one replica per entry of `target`, a list of resource groups. `members` holds each group's nodes."""
     parts: dict[str, Iterator[tuple[int, ...]]] = {}
     for name in set(target):
         old = tuple(one.nodes for one in before if one.resource_group == name)
-        parts[name] = iter(plan_groups(old, members[name], target.count(name)) if members[name] else ())
+        nodes, count = members[name], target.count(name)
+        parts[name] = iter(plan_groups(old, nodes, count, zones, rebalances=rebalances) if nodes else ())
     return tuple(Replica(name, next(parts[name], ())) for name in target)
 
 
@@ -75,9 +84,71 @@ def replicas_by_holders(
     )
 
 
-def plan_groups(before: Groups, nodes: Sequence[int], replica_count: int) -> Groups:
-    """Split `nodes` into at most `replica_count` near-equal groups, keeping nodes in their group if possible."""
+def plan_groups(
+    before: Groups, nodes: Sequence[int], replica_count: int, zones: Mapping[int, str] = {}, *, rebalances: bool = True
+) -> Groups:
+    """Split `nodes` into at most `replica_count` groups, keeping nodes in their group if possible.
+
+    The groups follow the zones unless one would get less than half of its even share of the nodes. Otherwise they are
+    near-equal. Without `rebalances`, a node changes its group only if another one would be empty.
+    """
     count = max(1, min(replica_count, len(nodes)))
+    by_zone: dict[str, list[int]] = {}
+    for node in nodes:
+        by_zone.setdefault(zones.get(node, ""), []).append(node)
+    if (rebalances or not before) and count > 1 and len(by_zone) > 1:
+        members = [by_zone[zone] for zone in sorted(by_zone)]
+        size_min = len(nodes) // count / 2
+        fresh, sticky = (
+            _join_zones(old, members, count, size_min) if len(members) >= count else _split_zones(old, members, count)
+            for old in ((), before)
+        )
+        if min(map(len, fresh)) >= size_min:  # This must not depend on `before`, or plans could alternate.
+            return sticky if min(map(len, sticky)) >= size_min else fresh
+    return _split_evenly(before, nodes, count, rebalances=rebalances)
+
+
+def _join_zones(before: Groups, zones: list[list[int]], count: int, size_min: float) -> Groups:
+    """Give each zone's nodes to one of `count` groups: to the one that has most of them, or else to the smallest."""
+    groups: list[list[list[int]]] = [[] for _ in range(count)]
+
+    def size(group: list[list[int]]) -> int:
+        return sum(map(len, group))
+
+    new_zones = []
+    for zone in sorted(zones, key=len, reverse=True):
+        shared = [len(set(zone).intersection(old)) for old in before[:count]]
+        if any(shared):
+            groups[shared.index(max(shared))].append(zone)
+        else:
+            new_zones.append(zone)
+    for zone in new_zones:
+        min(groups, key=size).append(zone)
+    while size(least := min(groups, key=size)) < size_min:
+        donors = [one for one in groups if one and size(one) - min(map(len, one)) > size(least)]
+        if not donors:
+            break
+        donor = max(donors, key=size)
+        donor.sort(key=len)
+        least.append(donor.pop(0))
+    return tuple(tuple(sorted(node for zone in group for node in zone)) for group in groups)
+
+
+def _split_zones(before: Groups, zones: list[list[int]], count: int) -> Groups:
+    """Split fewer zones into `count` groups, each within one zone."""
+    olds = [tuple(old for old in before if 2 * len(set(zone).intersection(old)) > len(old)) for zone in zones]
+    shares = [1] * len(zones)
+    for _ in range(count - len(zones)):
+        *_, number = max(
+            (shares[number] < len(olds[number]), len(zone) / (shares[number] + 1), number)
+            for number, zone in enumerate(zones)
+            if shares[number] < len(zone)
+        )
+        shares[number] += 1
+    return tuple(group for parts in zip(olds, zones, shares, strict=True) for group in _split_evenly(*parts))
+
+
+def _split_evenly(before: Groups, nodes: Sequence[int], count: int, *, rebalances: bool = True) -> Groups:
     groups = [[node for node in group if node in nodes] for group in before[:count]]
     groups += [[] for _ in range(count - len(groups))]
     assigned = {node for group in groups for node in group}
@@ -86,7 +157,7 @@ def plan_groups(before: Groups, nodes: Sequence[int], replica_count: int) -> Gro
             min(groups, key=len).append(node)
     while True:
         most, least = max(groups, key=len), min(groups, key=len)
-        if len(most) - len(least) < 2:
+        if len(most) - len(least) < 2 or (least and not rebalances):
             return tuple(tuple(sorted(group)) for group in groups)
         least.append(most.pop())
 
@@ -125,12 +196,14 @@ def plan_segment_locations(
     loads: Mapping[int, int],
     others: Mapping[int, int] = {},
     rooms: Mapping[int, int] = {},
+    *,
+    rebalances: bool = True,
 ) -> SegmentNodes:
     """Choose one node per group for each segment of a shard.
 
     `sizes`: bytes by segment id. `current`: the nodes that hold each segment. `loads`: each node's total weight,
     including these segments. `others`: the collection's other segments, which every group will also hold. `rooms`: each
-    node's capacity in bytes, if it reports one.
+    node's capacity in bytes, if it reports one. Without `rebalances`, loaded segments stay where they are.
     """
     colocated_bytes = min([COLOCATED_BYTES, *(free // CAPACITY_SHARE for free in rooms.values() if free)])
     all_sizes = {**others, **sizes}
@@ -142,7 +215,8 @@ def plan_segment_locations(
         shard = _Shard(weights, (sum(weights.values()) + missing) / len(group), colocated_bytes)
         for segment_id in sorted(sizes, key=lambda one: (there[one] is None, -sizes[one], one)):
             shard.add(segment_id, sizes[segment_id] + SEGMENT_WEIGHT, there[segment_id])
-        shard.settle()
+        if rebalances:
+            shard.settle()
         for segment_id, node in shard.nodes.items():
             locations[segment_id].append(node)
     return {segment_id: tuple(nodes) for segment_id, nodes in locations.items()}

@@ -63,6 +63,7 @@ FORWARDED: Final[Mapping[str, tuple[Step, ...]]] = {
     "list_resource_groups": (),
     "transfer_nodes": (),
     "transfer_replicas": (check_collection,),
+    "move_segments": (check_collection,),
     "replicas": (check_collection,),
     # Snapshots
     "create_snapshot": (check_snapshot, check_new_snapshot),

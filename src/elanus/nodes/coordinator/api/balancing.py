@@ -1,0 +1,107 @@
+"""Coordinator handlers by which operators steer the balancing of channels and segments."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from elanus.base.errors import UnavailableError
+from elanus.meta.catalog import create_or_replace, fetch, run
+from elanus.meta.records import BALANCING, Balancing
+from elanus.model.errors import BadParameterError, CollectionNotLoadedError, RequestError
+from elanus.model.resource_groups import MoveSegmentsRequest
+from elanus.nodes.cluster.protocol_version import SUSPENDS_BALANCING
+from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded, uninterrupted
+from elanus.nodes.coordinator.balance.placement import Placement, ShardState
+from elanus.nodes.coordinator.balance.segment_balancer import Groups
+from elanus.nodes.protocols.balancing import BalanceReport, NodeWork
+
+
+class BalanceService(Service):
+    """Reports what each node holds, suspends balancing, and moves segments on request."""
+
+    @confirmed
+    async def balance_report(self) -> BalanceReport:
+        leader = self.leader
+        channels, placement, draining = leader.channels, leader.placement, leader.peers.draining
+        owned = Counter(channels.owners.values())
+        followed = Counter(node_id for nodes in channels.followers.values() for node_id in nodes)
+        nodes = tuple(
+            NodeWork(
+                node_id=node_id,
+                role=record.role,
+                zone=record.zone,
+                is_draining=record.draining,
+                owned_channels=owned[node_id],
+                followed_channels=followed[node_id],
+                segments=len(placement.held.get(node_id, ())),
+            )
+            for node_id, record in sorted(leader.peers.records.items())
+            if record.role in ("streaming", "query", "data")
+        )
+        is_busy = {
+            "streaming": any(channels.owners.get(name) in draining for name in channels.successors),
+            "query": placement.is_draining_node,
+        }
+        handing_over = tuple(role for role in is_busy if is_busy[role])
+        return BalanceReport(is_suspended=not placement.rebalances, nodes=nodes, handing_over=handing_over)
+
+    async def suspend_balancing(self, is_suspended: bool) -> None:
+        await run_shielded(self.leader, self._store_suspension(is_suspended), "suspend_balancing")
+
+    async def _store_suspension(self, is_suspended: bool) -> None:
+        async with self.ddl.exclusive():
+            leader = self.leader
+            if leader.context.protocol.active < SUSPENDS_BALANCING:
+                raise RequestError("balancing cannot be suspended until the upgrade has raised the protocol version")
+            stored = await fetch(leader.context.meta, Balancing, BALANCING)
+            change = create_or_replace(stored, Balancing(is_suspended=is_suspended))
+            await run(leader.context.meta, change, (leader.guard,))
+            leader.set_rebalancing(not is_suspended)
+
+    @uninterrupted
+    async def move_segments(self, request: MoveSegmentsRequest) -> None:
+        leader = self.leader
+        await leader.confirm()
+        record, placement = leader.catalog.collection(request).record, leader.placement
+        load = leader.catalog.loads.get(record.collection_id)
+        if load is None or placement.percentage(record) < 100:
+            raise CollectionNotLoadedError(record.name)
+        groups = tuple(one.nodes for one in placement.replicas(record, load.record) if one.nodes)
+        states = [placement.shards[vchannel] for vchannel in record.vchannels]
+        moves = _plan_moves(request, placement, groups, states)
+        for state, segment_id, node_id in moves:
+            state.manual_moves[segment_id], state.manual_for, state.settled_for = node_id, groups, None
+        try:
+            await leader.reconcile(record.collection_id)
+        finally:
+            for state, segment_id, _ in moves:
+                state.manual_moves.pop(segment_id, None)
+        if any(request.source_id in state.locations.get(segment_id, ()) for state, segment_id, _ in moves):
+            reason = leader.load_failure(record.collection_id) or "the nodes have changed"
+            raise UnavailableError(f"not all segments have moved: {reason}")
+
+
+def _plan_moves(
+    request: MoveSegmentsRequest, placement: Placement, groups: Groups, states: list[ShardState]
+) -> list[tuple[ShardState, int, int]]:
+    """Return (shard, segment, new node) for each move. Raises BadParameterError."""
+    source = request.source_id
+    replica = next((nodes for nodes in groups if source in nodes), None)
+    if replica is None:
+        raise BadParameterError(f"source node {source} is in no replica of the collection")
+    others = set(replica) - {source}
+    if strangers := set(request.target_ids) - others:
+        raise BadParameterError(f"destination node {min(strangers)} is not another node of the source's replica")
+    if not others:
+        raise BadParameterError(f"node {source} is the only one of its replica")
+    shard_of = {one: state for state in states for one, nodes in state.locations.items() if source in nodes}
+    if absent := set(request.segment_ids) - shard_of.keys():
+        raise BadParameterError(f"segment {min(absent)} of this collection is not served by node {source}")
+    weights = {one: placement.held[one].weight if one in placement.held else 0 for one in request.target_ids or others}
+    moves = []
+    for segment_id in sorted(set(request.segment_ids) or shard_of):
+        _, target = min((weight, node_id) for node_id, weight in weights.items())
+        held = placement.held.get(source, {}).get(segment_id)
+        weights[target] += 0 if held is None else held.weight
+        moves.append((shard_of[segment_id], segment_id, target))
+    return moves

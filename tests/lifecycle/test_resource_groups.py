@@ -81,6 +81,18 @@ def test_older_clients_transfer_nodes(client: MilvusClient, server: LocalServer,
         connections.disconnect("groups")
 
 
+def test_load_balance_needs_another_node(client: MilvusClient, server: LocalServer, loaded: str) -> None:
+    connections.connect("balance", uri=server.uri)
+    try:
+        (node,) = described(client, DEFAULT).nodes
+        with pytest.raises(MilvusException, match="the only one of its replica"):
+            utility.load_balance(loaded, node.node_id, using="balance")
+        with pytest.raises(MilvusException, match="destination node 99"):
+            utility.load_balance(loaded, node.node_id, [99], [1], using="balance")
+    finally:
+        connections.disconnect("balance")
+
+
 def test_refusals_have_milvus_codes_and_texts(client: MilvusClient, loaded: str) -> None:
     client.create_resource_group("mine", config=wants(1))
 

@@ -28,6 +28,7 @@ from types import MappingProxyType
 from typing import Any, Final, TypeVar
 
 from elanus.base.errors import Action, ElanusError, UnavailableError
+from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.meta.catalog import assign, elected, fetch_channel, run
@@ -44,7 +45,8 @@ RETRY_S: Final = 0.5
 RETRY_S_MAX: Final = 4.0
 RESIGN_RETRY_S: Final = 2.0
 UNEVEN: Final = 1.25
-CATCH_UP_POLL_S: Final = 0.1
+CATCH_UP_POLL_S: Final = 0.005
+CATCH_UP_POLL_S_MAX: Final = 0.2
 CATCH_UP_S_MAX: Final = 60.0
 """After this time, a channel moves even though its successor has not caught up."""
 
@@ -376,6 +378,7 @@ class ChannelAssigner:
             return
         clock = self._context.runtime.clock
         end_s = clock.monotonic_s() + CATCH_UP_S_MAX
+        backoff = Backoff(None, CATCH_UP_POLL_S, CATCH_UP_POLL_S_MAX)
         self.successors[name] = node_id
         self._reconcile_followers()
         while name in self.successors and self._is_planned_move(name, node_id):
@@ -384,7 +387,7 @@ class ChannelAssigner:
             if clock.monotonic_s() >= end_s:
                 self._context.events.warning("channel.not_caught_up", pchannel=name, node=node_id)
                 return
-            await clock.sleep(CATCH_UP_POLL_S)
+            await clock.sleep(backoff.next_s())
 
     def _is_planned_move(self, name: str, node_id: int) -> bool:
         """Return whether the channel is to move to this node while another one serves it well."""

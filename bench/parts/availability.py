@@ -15,6 +15,7 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
+import logging
 import shutil
 import signal
 import subprocess
@@ -31,7 +32,6 @@ from typing import Any, NamedTuple
 
 import numpy as np
 from pymilvus import DataType, MilvusClient
-
 from tests.cluster.clusters import RoleProcess
 from tests.support.services import BUCKET, Service, free_port, s3_environment, start_etcd, start_minio
 
@@ -318,6 +318,7 @@ def main() -> int:
     args = parser.parse_args()
     if unknown := set(args.events) - EVENTS.keys():
         parser.error(f"no such event: {', '.join(sorted(unknown))}")
+    logging.disable()  # pymilvus logs a traceback for each failed call.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="elanus-availability-")))

@@ -11,7 +11,7 @@ from elanus.model.errors import BadParameterError, CollectionNotLoadedError, Req
 from elanus.model.resource_groups import MoveSegmentsRequest
 from elanus.nodes.cluster.protocol_version import SUSPENDS_BALANCING
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded, uninterrupted
-from elanus.nodes.coordinator.balance.placement import Placement, ShardState
+from elanus.nodes.coordinator.balance.placement import NodeSegments, Placement, ShardState
 from elanus.nodes.coordinator.balance.segment_balancer import Groups
 from elanus.nodes.protocols.balancing import BalanceReport, NodeWork
 
@@ -98,10 +98,9 @@ def _plan_moves(
     if absent := set(request.segment_ids) - shard_of.keys():
         raise BadParameterError(f"segment {min(absent)} of this collection is not served by node {source}")
     weights = {one: placement.held[one].weight if one in placement.held else 0 for one in request.target_ids or others}
-    moves = []
+    moves, held = [], placement.held.get(source, NodeSegments())
     for segment_id in sorted(set(request.segment_ids) or shard_of):
         _, target = min((weight, node_id) for node_id, weight in weights.items())
-        held = placement.held.get(source, {}).get(segment_id)
-        weights[target] += 0 if held is None else held.weight
+        weights[target] += held[segment_id].weight if segment_id in held else 0
         moves.append((shard_of[segment_id], segment_id, target))
     return moves

@@ -374,7 +374,7 @@ class ChannelAssigner:
 
     async def _catch_up(self, name: str, node_id: int) -> None:
         """Have the node follow the channel, and wait until it is ready to own it or waiting no longer helps."""
-        if not self._is_planned_move(name, node_id):
+        if not self._is_planned_move(name, node_id) or all(name not in one for one in self._shard_channels()):
             return
         clock = self._context.runtime.clock
         end_s = clock.monotonic_s() + CATCH_UP_S_MAX

@@ -25,6 +25,7 @@ pytestmark = pytest.mark.slow
 def test_writes_go_on_without_a_coordinator() -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         client, keys = client_via(cluster), count()
+        await cluster.sleep(1)  # Channels still move at the start, and only a coordinator tells proxies of that.
         await client.create(shard_count=2)
         await client.insert(rows([next(keys) for _ in range(10)]))
         for name in ("coordinator-1", "coordinator-2"):
@@ -37,6 +38,7 @@ def test_writes_go_on_without_a_coordinator() -> None:
 
 async def expiring_rows_get_the_current_time(cluster: VirtualCluster) -> None:
     client = client_via(cluster)
+    await cluster.sleep(1)
     await client.create(properties={"collection.ttl.seconds": "5"})
     await client.insert(rows([1]))
     for name in ("coordinator-1", "coordinator-2"):

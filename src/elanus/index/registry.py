@@ -34,9 +34,10 @@ from elanus.index.file import read_trailer
 from elanus.index.graphs.diskann import DiskAnn
 from elanus.index.graphs.hnsw import Hnsw
 from elanus.index.graphs.hnsw_quantized import HnswPq, HnswPrq, HnswSq
-from elanus.index.inverted_file.ivf import IvfType
+from elanus.index.inverted_file.ivf import IvfIndex, IvfType
 from elanus.index.inverted_file.ivf_binary import BinIvfFlat
 from elanus.index.inverted_file.ivf_types import IvfFlat, IvfPq, IvfRabitq, IvfSq8
+from elanus.index.inverted_file.list_ranges import UnverifiedLists, Verify
 from elanus.index.inverted_file.scann import Scann
 from elanus.index.inverted_index.minhash_lsh import MinHashLsh
 from elanus.index.inverted_index.sparse_index import SparseInverted, SparseWand
@@ -306,6 +307,22 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
     if is_vector_array_index(trailer):
         return VectorArrayIndex(data, open_one)
     return NullableIndex(data, open_one) if is_nullable_index(trailer) else open_one(data)
+
+
+def has_plain_lists(index_type: str) -> bool:
+    """Return whether `load_unverified` can leave most of such an index's file to the searches that read it."""
+    return isinstance(_BY_FILE.get(index_type), IvfFlat | IvfSq8 | IvfPq)
+
+
+def load_unverified(data: memoryview, verify: Verify) -> VectorIndex:
+    """Like `load`, for a file of which only the trailer is verified. Raises CorruptedError, and so may its searches."""
+    unverified = UnverifiedLists.find(data, verify)
+    index = load(data)
+    if isinstance(index, IvfIndex):
+        index.unverified = unverified
+    else:
+        verify(0, len(data))
+    return index
 
 
 def is_disk_index(index_type: str) -> bool:

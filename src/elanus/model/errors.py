@@ -370,6 +370,10 @@ class ReadTimeoutError(ElanusError):
     action = Action.RETRY
 
 
+class ShardLoadingError(ReadTimeoutError):
+    """The shard is not readable yet, but its segments are being loaded. The proxy keeps waiting."""
+
+
 class WriteConflictError(ElanusError):
     """A key of a guarded write changed after it was read. Nothing was done: repeat the read, then the write."""
 

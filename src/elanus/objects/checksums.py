@@ -1,7 +1,8 @@
 """Checksummed writes and reads of the files that manifests list by key, length and CRC-32 (zlib's polynomial).
 
-A load reads and verifies each file once before using its mapping, so corruption raises an error here and never causes a
-wrong result. Checksums of all but small files are computed off the event loop.
+Bytes are verified before they are used, so corruption raises an error and never causes a wrong result: a whole file
+here, or a large one block by block (`block_checksums`). Checksums of all but small files are computed
+off the event loop.
 """
 
 from __future__ import annotations
@@ -16,11 +17,14 @@ from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB, MIB
 from elanus.base.runtime.interfaces import ReadFile, Runtime
 from elanus.model.segment import FileRef
+from elanus.objects.block_checksums import BlockVerifier, add_block_checksums
 from elanus.objects.store import Content, ObjectNotFoundError, ObjectStore, buffers, size_of
 
 INLINE_BYTES_MAX: Final = 64 * KIB
 """Up to this size, computing a checksum is cheaper than switching threads."""
 READ_BYTES: Final = 8 * MIB
+WHOLE_BYTES_MAX: Final = MIB
+"""A file up to this size is verified as a whole."""
 
 
 def checksum(data: Content) -> int:
@@ -38,6 +42,31 @@ async def write_file(runtime: Runtime, store: ObjectStore, key: str, data: Conte
     ref = FileRef(key, size_of(data), await _checksum(runtime, data))
     await store.put(key, data)
     return ref
+
+
+async def write_with_block_checksums(runtime: Runtime, store: ObjectStore, key: str, data: Content) -> FileRef:
+    """Like `write_file`, for a Parquet, Arrow or index file that is to be verified by block."""
+    parts, whole = await runtime.compute.run_io(add_block_checksums, data)
+    await store.put(key, parts)
+    return FileRef(key, size_of(parts), whole)
+
+
+async def write_mappable(runtime: Runtime, store: ObjectStore, key: str, data: Content) -> FileRef:
+    """Store a Parquet, Arrow or index file, with block checksums if it is large."""
+    write = write_with_block_checksums if size_of(data) > WHOLE_BYTES_MAX else write_file
+    return await write(runtime, store, key, data)
+
+
+async def map_lazily(runtime: Runtime, store: ObjectStore, ref: FileRef) -> tuple[memoryview, BlockVerifier | None]:
+    """Return the object as read-only memory, and the verifier that must precede every use; None if all is verified.
+
+    Raises CorruptedError or ObjectNotFoundError.
+    """
+    if ref.size_bytes > WHOLE_BYTES_MAX:
+        data = await store.map(ref.key)
+        if (verifier := await runtime.compute.run_io(BlockVerifier.open, ref, data)) is not None:
+            return data, verifier
+    return await map_verified(runtime, store, ref), None
 
 
 async def read_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> bytes:

@@ -23,7 +23,7 @@ from elanus.model.reads import ShardRead
 from elanus.search.masks import COMPARISON_US, MaskCache, MaskContext, cached_mask, matching_among
 from elanus.search.merging.reduce import key_ranks
 from elanus.search.plan.drivers import Steps
-from elanus.segment.pk_index import Key, KeyBound, take_values
+from elanus.segment.pk_index import Key, KeyBound
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
@@ -76,7 +76,7 @@ def scan_in_key_order(
         rows = matching_among(reader, rows, filter_, visibility, masking)
         if not reader.may_repeat_keys:
             return rows, len(rows), last
-        return rows, len(np.unique(key_ranks(take_values(reader.keys, rows)))), last
+        return rows, len(np.unique(key_ranks(reader.key_column.take(rows).values))), last
 
     found, missing, field_ids = list[Rows](), limit, tuple(filter_.field_ids)
     while (budget := budget - count) >= 0:

@@ -332,6 +332,10 @@ class GrowingReader:
         return self.column(self._segment.primary_id).values
 
     @property
+    def key_column(self) -> Column:
+        return self.column(self._segment.primary_id)
+
+    @property
     def timestamps(self) -> Timestamps:
         return self._segment.timestamps(self._row_count)
 

@@ -1,9 +1,9 @@
 """Primary key lookup by vectorized binary search.
 
-A sealed segment is sorted by key, so its key column is its own index. A growing segment keeps sorted runs and merges
-runs of similar size (the logarithmic method of Bentley and Saxe, 1980): each key takes part in O(log n) merges, and a
-lookup does a binary search in each of O(log n) runs. Short runs are always merged, because sorting so few keys costs
-less than searching an extra run.
+A sealed segment is sorted by key, so its key column is its own index (`formats.key_index`). A growing segment keeps
+sorted runs and merges runs of similar size (the logarithmic method of Bentley and Saxe, 1980): each key takes part in
+O(log n) merges, and a lookup does a binary search in each of O(log n) runs. Short runs are always merged, because
+sorting so few keys costs less than searching an extra run.
 """
 
 from __future__ import annotations
@@ -86,6 +86,11 @@ def find_rows(sorted_keys: Values, probes: Values) -> tuple[Rows, Rows]:
     else:
         left = search_sorted(sorted_keys, probes)
         right = search_sorted(sorted_keys, probes, "right")
+    return pairs_between(left, right)
+
+
+def pairs_between(left: Rows, right: Rows) -> tuple[Rows, Rows]:
+    """Return all pairs (i, position) with left[i] <= position < right[i]."""
     if len(left) == 1:
         start, stop = left.item(), right.item()
         return _NOTHING if start == stop else (np.zeros(stop - start, np.int64), np.arange(start, stop))

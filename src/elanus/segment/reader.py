@@ -52,7 +52,12 @@ class SegmentReader(Protocol):
 
     @property
     def keys(self) -> Values:
-        """Primary keys by row."""
+        """Primary keys by row. This may read them all; take rows from `key_column`."""
+        ...
+
+    @property
+    def key_column(self) -> Column:
+        """The column of the primary keys."""
         ...
 
     @property

@@ -19,10 +19,13 @@ from elanus.model.channel import Position
 from elanus.model.segment import FileRef, IndexFile, SegmentEntry, TextFile
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.objects import paths
-from elanus.objects.store import Content
+from elanus.objects.block_checksums import add_block_checksums
+from elanus.objects.checksums import WHOLE_BYTES_MAX
+from elanus.objects.store import Content, size_of
 from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, hide, never_deleted
 from elanus.segment.formats.deletion_vectors import decode_deletion_vector
 from elanus.segment.formats.files import ScalarFile, replace_deleted_at
+from elanus.segment.formats.key_index import STORED_BYTES_MIN, add_key_index
 from elanus.segment.formats.storage import SegmentDestination
 from elanus.segment.pk_index import find_rows
 
@@ -128,7 +131,7 @@ async def restore_segment(
 
 def _mark_deleted(
     data: bytes | memoryview, vector_files: Sequence[bytes | memoryview], entry: SegmentEntry, origin: SourceShard
-) -> tuple[RowDeletes, memoryview | None]:
+) -> tuple[RowDeletes, Content | None]:
     """Return the deleted rows and the rewritten scalar file, or None for the file if it is unchanged."""
     scalars = ScalarFile(data, entry.scalars.key)
     files = zip(vector_files, entry.deletion_vectors, strict=True)
@@ -137,7 +140,13 @@ def _mark_deleted(
     deleted = RowDeletes.of_marks(marks)
     if np.array_equal(marks, never_deleted(len(marks)) if before is None else before):
         return deleted, None
-    return deleted, memoryview(replace_deleted_at(data, marks if len(deleted.rows) else None))
+    file: Content = memoryview(replace_deleted_at(data, marks if len(deleted.rows) else None))
+    keys = scalars.column(origin.primary_id)
+    if keys.nbytes >= STORED_BYTES_MIN:
+        file = add_key_index(file, keys.values)
+    elif size_of(file) <= WHOLE_BYTES_MAX:
+        return deleted, file
+    return deleted, add_block_checksums(file)[0]
 
 
 async def _texts(carrier: FileCopier, texts: TextFile, key: str) -> TextFile:

@@ -4,7 +4,8 @@ The data is immutable; only deletes and indexes change. `deleted` and the set of
 assignment, and `deletes_through` is the position up to which every delete of the shard has been applied. A field
 without its index may have an interim index.
 
-Keys and deletes are always in memory. Everything else is in files, which a query node may evict (`cache.file_cache`).
+Deletes are always in memory. Everything else is in files, which a query node may evict (`cache.file_cache`); it then
+keeps the keys in memory too. A large file is verified as it is read, so every read may raise CorruptedError.
 """
 
 from __future__ import annotations
@@ -19,26 +20,29 @@ from elanus.expr import Lookup, ShredCache
 from elanus.expr.binding.bound_tree import ColumnCompare, RowLeaf
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
+from elanus.index.declaration import DENSE_TYPES
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.vectors import Vectors
 from elanus.model.channel import ORIGIN, Position
-from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values
+from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values, repeated
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import IndexFile, SegmentEntry, ValueRange
 from elanus.segment.cache.lazy_vectors import LazyVectorColumn, LazyVectors
 from elanus.segment.cache.remote_rows import RemoteRows
 from elanus.segment.deleted_rows import DeletedRows, DeleteTracker
 from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, never_deleted, rows_hit
-from elanus.segment.formats.files import ScalarFile
+from elanus.segment.formats.files import TIMESTAMP_ID, ScalarFile
+from elanus.segment.formats.mapped_column import MappedColumn, MappedVectors
 from elanus.segment.formats.open_files import FileHandle, VectorFile
 from elanus.segment.formats.text_files import TextLocatorColumn, TextSource
 from elanus.segment.interim_index import InterimHeads
-from elanus.segment.pk_index import Key, KeyBound, find_rows, has_duplicates, next_ranges
+from elanus.segment.pk_index import Key, KeyBound
 from elanus.segment.reader import Visibility, backfill_column, visible_rows
 from elanus.segment.vector_columns import searchable
 
 NO_ROWS: Final[Mapping[int, RemoteRows]] = {}
 NO_TEXTS: Final[Mapping[int, Sequence[TextSource]]] = {}
+_NO_DELETES: Final = RowDeletes.of_marks(None)
 
 
 class BuiltScalar(NamedTuple):
@@ -82,27 +86,31 @@ class SealedSegment:
         self._vectors = vectors
         self._remote_rows = remote_rows
         self._texts = texts
-        keys = opened.column(schema.primary.field_id)
-        self._cached = {schema.primary.field_id: keys}
+        self.key_index = opened.key_index(schema.primary.field_id, may_view=not scalars.may_leave)
+        self.key_column = self.key_index.column
+        self._cached = {schema.primary.field_id: self.key_column}
         """Columns that do not depend on an evictable file: the key, fields added after the segment was written, and the
         lazy vector columns.
         """
         self._searchable: dict[int, Vectors | ScoredVectors] = {}
-        self._keys = keys.values
         self._stored: dict[int, bool] = {}
         self._dropped: dict[int, FieldSchema] = {}
         """Dropped fields, retained for reads in flight."""
         self.block_bounds = opened.block_bounds
         dtypes = {one.field_id: NUMPY_DTYPES.get(one.data_type) for one in schema.fields}
         fixed = {one: np.dtype(dtype).itemsize * entry.row_count for one, dtype in dtypes.items() if dtype is not None}
-        self._sizes = fixed | entry.field_bytes
+        self._sizes = fixed | entry.field_bytes | {TIMESTAMP_ID: 8 * entry.row_count}
         """The decoded size of the scalar file's columns, where it is known."""
-        self._decoded_ids: set[int] = set()
+        self._decoded_ids = self._constant_ids()
         """Fields that are known to need no decoding."""
         self._value_bytes: dict[int, float] = {}
         self._deletes = DeleteTracker(entry.row_count)
-        self._deletes.add(RowDeletes.of_marks(opened.deleted_at()))
-        self._may_repeat_keys = has_duplicates(self.keys)
+        self._deletes.add(opened.marked_rows())
+        self._may_repeat_keys = self.key_index.has_duplicates
+
+    def _constant_ids(self) -> set[int]:
+        """Return the id of the timestamps if all rows have the same, as those of an import do."""
+        return {TIMESTAMP_ID} if self.entry.timestamp_min == self.entry.timestamp_max else set()
 
     @property
     def row_count(self) -> int:
@@ -110,13 +118,17 @@ class SealedSegment:
 
     @property
     def keys(self) -> Values:
-        return self._keys
+        return self.key_column.values
 
     @property
     def timestamps(self) -> Timestamps:
+        if self.entry.timestamp_min == self.entry.timestamp_max:
+            return np.broadcast_to(np.uint64(self.entry.timestamp_max), self.row_count)
         return self._scalars.get().timestamps()
 
     def timestamps_at(self, rows: Rows) -> Timestamps:
+        if self.entry.timestamp_min == self.entry.timestamp_max:
+            return repeated(self.entry.timestamp_max, len(rows), np.uint64)
         return self._scalars.get().timestamps_at(rows)
 
     @property
@@ -159,7 +171,7 @@ class SealedSegment:
 
     def forget_decoded(self) -> None:
         """Drop the decoded columns and JSON paths, except for the keys."""
-        self.shreds, self._decoded_ids = ShredCache(self.row_count), set()
+        self.shreds, self._decoded_ids = ShredCache(self.row_count), self._constant_ids()
         if self._scalars.value is not None:
             self._scalars.value.forget()
 
@@ -199,11 +211,22 @@ class SealedSegment:
             return 0.0
         total_us = 0.0
         for field_id in field_ids:
-            if not self._is_encoded(field_id) or scalars.is_decoded(field_id):
+            if field_id in self._decoded_ids:
+                continue
+            if (mapped := self.unverified_column(field_id)) is not None:
+                is_key = field_id == self.sorted_field_id
+                total_us += self.key_index.verify_us(row_count) if is_key else mapped.verify_us(row_count)
+            elif not self._is_encoded(field_id) or scalars.is_decoded(field_id):
                 self._decoded_ids.add(field_id)
             else:  # Measuring a column whose size an earlier release did not record would decode it.
                 total_us += scalars.decode_us(field_id, self._sizes.get(field_id, self.entry.scalar_bytes), row_count)
         return total_us
+
+    def unverified_column(self, field_id: int) -> MappedColumn | None:
+        """Return the field's column if it is mapped and may have blocks that are not verified."""
+        file = self._vectors.get(field_id)
+        column = self._cached.get(field_id) if file is None or file.value is None else file.value.column
+        return column if isinstance(column, MappedColumn) and not column.is_verified else None
 
     def block_ranges(self, field_id: int) -> Sequence[ValueRange | None]:
         """Return a field's min/max statistics in each block; None where they are unknown."""
@@ -248,7 +271,12 @@ class SealedSegment:
             column, field = self.column(field_id), self._field(field_id)
             if isinstance(column, LazyVectorColumn) and not column.is_dense:
                 return column.file.get().searchable(field)
-            known = LazyVectors(column) if isinstance(column, LazyVectorColumn) else searchable(column.values, field)
+            if isinstance(column, LazyVectorColumn):
+                known = LazyVectors(column)
+            elif isinstance(column, MappedColumn) and field.data_type in DENSE_TYPES and not column.is_verified:
+                known = MappedVectors(column)
+            else:
+                known = searchable(column.values, field)
             self._searchable[field_id] = known
         return known
 
@@ -275,21 +303,26 @@ class SealedSegment:
 
     def apply_deletes(self, deletes: Deletes, through: Position) -> None:
         """Apply a batch of deletes that directly follows `deletes_through`."""
-        found = find_rows(self.keys, deletes.keys.values) if len(deletes) else None
-        if found is not None and len(found[1]):
-            self.delete_rows(rows_hit(deletes, found, self.entry, self.timestamps_at))
+        self.delete_rows(self.resolve_deletes(deletes))
         self.deletes_through = max(self.deletes_through, through)
+
+    def resolve_deletes(self, deletes: Deletes) -> RowDeletes:
+        """Return the rows that the deletes hide. Runs on any thread."""
+        found = self.key_index.find(deletes.keys.values) if len(deletes) else None
+        if found is None or not len(found[1]):
+            return _NO_DELETES
+        return rows_hit(deletes, found, self.entry, self.timestamps_at)
 
     def delete_rows(self, deletes: RowDeletes) -> None:
         """Apply resolved deletes, without advancing `deletes_through`."""
-        self._deletes.add(deletes)
+        if len(deletes.rows):
+            self._deletes.add(deletes)
 
     def find(self, keys: Values) -> tuple[Rows, Rows]:
-        return find_rows(self.keys, keys)
+        return self.key_index.find(keys)
 
     def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
-        (part,), last = next_ranges([self.keys], start, count)
-        return np.arange(part.start, part.stop), last
+        return self.key_index.rows_by_key(start, count)
 
     def visible(self, visibility: Visibility, rows: Rows | None = None) -> Mask | None:
         live, entry = self._deletes.state.live_at(visibility.timestamp, rows), self.entry

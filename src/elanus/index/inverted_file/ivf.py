@@ -33,6 +33,7 @@ from elanus.index.calibrate import (
 from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, Declaration
 from elanus.index.file import Effort, Trailer, map_faiss, read_trailer, write
+from elanus.index.inverted_file.list_ranges import UnverifiedLists
 from elanus.index.parameters import IntegerParameter, Parameter, Setting
 from elanus.index.progress import report_progress
 from elanus.index.scan.faiss_kernels import faiss_metric, library, selector, threads_set
@@ -211,6 +212,8 @@ class IvfIndex:
         self.row_count = trailer.row_count
         self.dimension = trailer.dimension
         self.size_bytes = len(data)
+        self.unverified: UnverifiedLists | None = None
+        """Set by a loader that has verified only the rest of the file."""
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         """Search the nearest lists, applying the mask within them."""
@@ -218,11 +221,25 @@ class IvfIndex:
         queries = prepare(queries, self.metric)
         chosen = None if mask is None else selector(mask)
         parameters = self._kind.search_parameters_of(self._nprobe(params), chosen, params)
-        scores, rows = self._index.search(queries, k, params=parameters)
+        if (unverified := self.unverified) is None:
+            scores, rows = self._index.search(queries, k, params=parameters)
+        else:
+            scores, rows = self._verify_and_search(unverified, queries, k, parameters)
         if not self.scores_exactly:
             # If all codes in a list are equal, the fast-scan tables have a zero scale and produce NaN.
             np.nan_to_num(scores, copy=False, nan=0.0, posinf=np.inf, neginf=-np.inf)
         return BestRows(scores, rows)
+
+    def _verify_and_search(self, unverified: UnverifiedLists, queries: Floats, k: int, parameters: Any) -> BestRows:
+        """Do what faiss's `search` does, and verify the lists between choosing and scanning them."""
+        distances, lists = self._index.quantizer.search(queries, parameters.nprobe)
+        if unverified.verify(lists[lists >= 0]):
+            self.unverified = None
+        found = BestRows(np.empty((len(queries), k), np.float32), np.empty((len(queries), k), np.int64))
+        pointer = library().swig_ptr
+        arrays = map(pointer, (lists, distances, found.scores, found.rows))
+        self._index.search_preassigned_c(len(queries), pointer(queries), k, *arrays, False, parameters)
+        return found
 
     def candidates(self, k: int, params: SearchParams) -> int:
         return k if self.scores_exactly else candidate_count(k, params, self._trailer.params)

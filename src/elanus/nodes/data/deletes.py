@@ -10,13 +10,13 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import DeleteFile, DeletionVector, SegmentEntry
 from elanus.nodes.protocols.contracts import ResolveDeletesTask
 from elanus.objects import paths
-from elanus.objects.checksums import map_verified, read_verified, write_file
+from elanus.objects.checksums import map_lazily, read_verified, write_file
 from elanus.objects.store import ObjectStore
 from elanus.segment.deletes import ALL_PARTITIONS, Deletes, RowDeletes, concatenate_deletes, decode_deletes, rows_hit
 from elanus.segment.formats.deletion_vectors import count_retained, encode_deletion_vector, read_deletion_vector
 from elanus.segment.formats.files import ScalarFile
 from elanus.segment.min_max_stats import positions_in_range
-from elanus.segment.pk_index import find_rows, sort_order
+from elanus.segment.pk_index import sort_order
 
 
 async def resolve_deletes(
@@ -52,8 +52,9 @@ async def _resolve_segment(
     runtime: Runtime, objects: ObjectStore, task: ResolveDeletesTask, entry: SegmentEntry, deletes: Deletes
 ) -> tuple[DeletionVector, ...]:
     """Write the segment's next vector and return all its vectors, or none if it loses no row."""
-    data, run = await map_verified(runtime, objects, entry.scalars), runtime.compute.run_background
-    hit = await run(_unmarked_rows_hit, data, entry, task.primary_id, deletes)
+    (data, verifier), run = await map_lazily(runtime, objects, entry.scalars), runtime.compute.run_background
+    scalars = await run(ScalarFile, data, entry.scalars.key, verifier)
+    hit = await run(_unmarked_rows_hit, scalars, entry, task.primary_id, deletes)
     if not len(hit.rows):
         return ()
     earlier = [await read_deletion_vector(runtime, objects, one, entry.row_count) for one in entry.deletion_vectors]
@@ -72,9 +73,8 @@ async def _resolve_segment(
     return (*entry.deletion_vectors[:retained], vector)
 
 
-def _unmarked_rows_hit(data: memoryview, entry: SegmentEntry, primary_id: int, deletes: Deletes) -> RowDeletes:
+def _unmarked_rows_hit(scalars: ScalarFile, entry: SegmentEntry, primary_id: int, deletes: Deletes) -> RowDeletes:
     """Return the rows that the deletes hide, except those that the scalar file already marks."""
-    scalars = ScalarFile(data, entry.scalars.key)
-    found = find_rows(scalars.column(primary_id).values, deletes.keys.values)
+    found = scalars.key_index(primary_id).find(deletes.keys.values)
     hit = rows_hit(deletes, found, entry, scalars.timestamps_at)
-    return hit.without([RowDeletes.of_marks(scalars.deleted_at())]) if len(hit.rows) else hit
+    return hit.without([scalars.marked_rows()]) if len(hit.rows) else hit

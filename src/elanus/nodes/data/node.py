@@ -24,7 +24,15 @@ from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import Bytes, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.progress import BuildProgress
-from elanus.index.registry import build, build_scalar, file_version, find_index_type, resolve, streamed_build_bytes
+from elanus.index.registry import (
+    build,
+    build_scalar,
+    file_version,
+    find_index_type,
+    has_plain_lists,
+    resolve,
+    streamed_build_bytes,
+)
 from elanus.index.vectors import OwnVectors, as_float32
 from elanus.model.channel import Position
 from elanus.model.columns import Mask, Values
@@ -51,7 +59,7 @@ from elanus.nodes.task_cost import (
     resolve_bytes,
 )
 from elanus.objects import paths
-from elanus.objects.checksums import map_verified, read_private_copy, write_file
+from elanus.objects.checksums import map_verified, read_private_copy, write_file, write_mappable
 from elanus.objects.store import ObjectStore
 from elanus.rows.structs import counting_subfield
 from elanus.segment.formats.files import ScalarFile, open_vectors
@@ -118,7 +126,8 @@ class DataNode:
                 parts = await self._scalar_parts(task, field)
             directory = paths.directory_of(task.entry.scalars.key)
             key = paths.index(directory, task.definition.index_id, task.token, resolved.index_type)
-            ref = await write_file(self._runtime, self._objects, key, list(parts))
+            write = write_mappable if has_plain_lists(resolved.index_type) else write_file
+            ref = await write(self._runtime, self._objects, key, list(parts))
             del parts
             await self._runtime.compute.run_io(release_memory)
         return IndexFile(
@@ -248,7 +257,7 @@ class DataNode:
         assert entry is not None
         reads_texts = any(entry.lacks_output(field.field_id) for field in schema.fields if field.is_function_output)
         segment = await open_segment(self._runtime, self._objects, entry, schema, reads_texts=reads_texts)
-        await fold_deletes(self._runtime, self._objects, segment, manifest)
+        await fold_deletes(self._runtime, self._objects, segment, manifest, is_shared=False)
         return segment
 
 

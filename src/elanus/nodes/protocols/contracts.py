@@ -526,6 +526,8 @@ class DeleteRange(msgspec.Struct, frozen=True, kw_only=True):
     keys: Column
     timestamps: np.ndarray
     partition_ids: np.ndarray
+    candidate_ids: tuple[int, ...] | None = None
+    """The only segments that may hold one of the keys; None if unknown."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -542,6 +544,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes_max: int = 0
     deleted: dict[int, int] = {}
     """The deleted rows of each segment that has any."""
+    loading: tuple[int, ...] = ()
+    """The collections whose segments the node is loading."""
 
 
 class Query(SegmentReading, Protocol):
@@ -562,6 +566,11 @@ class Query(SegmentReading, Protocol):
 
         Releases the segment and raises CorruptedError or ObjectNotFoundError if one is damaged or missing.
         """
+        ...
+
+    @reads
+    async def key_filter(self, segment_id: int) -> np.ndarray:
+        """Return the Bloom filter of a loaded segment's keys (`segment.key_filter`). Raises SegmentNotFoundError."""
         ...
 
     @reads

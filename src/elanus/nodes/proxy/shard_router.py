@@ -3,6 +3,7 @@
 Retry rules:
 
 1. A read is retried on a fresh view, until the retry deadline, if a shard has moved, is not ready or did not reply.
+   While a shard's segments are being loaded, it is retried until the client's own deadline.
 2. A write is resent to a shard only after `ChannelNotAvailableError` or `UnavailableError`, which prove that it was not
    timestamped there. Any other failure ends it, and the outcome is unknown unless the error proves that nothing was
    done.
@@ -42,6 +43,7 @@ from elanus.model.errors import (
     SchemaChangedError,
     SchemaMismatchError,
     SegmentNotFoundError,
+    ShardLoadingError,
     WriteConflictError,
 )
 from elanus.model.requests import CollectionRequest
@@ -172,6 +174,10 @@ class ShardRouter:
                 if not await retries.pause():
                     raise
                 entry = await self._newest(request, entry)
+            except ShardLoadingError:
+                if not repeats:
+                    raise
+                entry, retries = await self._newest(request, entry), None
             except STALE:
                 if fresh:
                     raise

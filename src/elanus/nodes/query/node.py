@@ -6,8 +6,9 @@ store and the delegators.
 
 Invariants:
 
-- A segment is listed only once its keys are in memory and it has the deletes of the manifest it was loaded with.
-- Each file is verified before it is read.
+- A segment is listed only once its keys can be searched and it has the deletes of the manifest it was loaded with.
+- Bytes are verified before they are used: a large data file or IVF index by block, and other files when they are
+  opened. Until a collection is first read, its large indexes are opened only by the reads that need them.
 - A range of deletes is applied only if it starts at or below the segment's position; a later one would leave a gap.
 - A read is served only if every segment it names is listed and has reached the read's position.
 - All state changes happen on the event loop, between awaits.
@@ -23,10 +24,13 @@ from operator import attrgetter
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+import numpy as np
 from msgspec.structs import replace
 
 from elanus.base.chunked_numpy import copy_to_heap
 from elanus.base.errors import CorruptedError, OverloadedError, UnavailableError, UnforeseenError, suppress_transient
+from elanus.base.limits import MIB
+from elanus.base.lru import LruCache
 from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
@@ -35,7 +39,8 @@ from elanus.base.telemetry.profile import Span, record_apart
 from elanus.expr import Filter
 from elanus.index.contract import VectorIndex
 from elanus.index.effort import BACKGROUND
-from elanus.index.registry import is_disk_index, is_readable, is_scalar, load_scalar
+from elanus.index.native.graph import KernelSearchable
+from elanus.index.registry import has_plain_lists, is_disk_index, is_readable, is_scalar, load_scalar, load_unverified
 from elanus.index.registry import load as load_index
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scan.interim import build_codes
@@ -52,6 +57,7 @@ from elanus.nodes.protocols.profiling import segment_read, with_profile
 from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, run_reads_singly
 from elanus.nodes.query.interim_memory import InterimMemory
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
+from elanus.objects.block_checksums import BlockVerifier
 from elanus.objects.checksums import open_local, verify_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.search.execute import SegmentExecutor
@@ -62,9 +68,9 @@ from elanus.search.parallel import Lanes
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.searches import merged_on_node
 from elanus.segment.cache.column_cache import DecodedMemory
-from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles, FileCache
+from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles, FileCache, FileNotResidentError
 from elanus.segment.deletes import Deletes
-from elanus.segment.formats.storage import fold_deletes, load_segment
+from elanus.segment.formats.storage import apply_deletes, fold_deletes, load_segment
 from elanus.segment.interim_index import build_interim_head
 from elanus.segment.memory_estimate import footprint
 from elanus.segment.reader import Visibility
@@ -83,6 +89,11 @@ RAW_VECTORS_SHARE: Final = 3
 """Recall is measured while the raw vectors take at most the process's memory divided by this."""
 IN_MEMORY_SHARE: Final = 2
 """Files read into memory may use the process's memory divided by this; further ones are memory-mapped anyway."""
+DEFERRED_BYTES_MIN: Final = 16 * MIB
+"""An index of this size is large."""
+LOADING_COLLECTIONS_MAX: Final = 256
+LOADING_PAUSE_S_MAX: Final = 5.0
+"""A collection counts as loading for this long after a segment was added, while the next call may be on its way."""
 _TEXT_FILES: Final = attrgetter("entry.texts")
 
 
@@ -114,6 +125,8 @@ class QueryNode:
         self._files: dict[int, CachedSegmentFiles] = {}
         self._loading: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         """Per-segment locks, which exist only while a load holds or awaits them."""
+        self._loaded_s = LruCache[int, float](LOADING_COLLECTIONS_MAX)
+        """When a segment was last added, by collection id."""
         self._file_cache = FileCache(runtime, objects)
         self._decoded = DecodedMemory(process_bytes_max // DECODED_SHARE)
         self._process_bytes_max = process_bytes_max
@@ -159,6 +172,8 @@ class QueryNode:
                 if self._files.get(segment_id) is not files:
                     raise UnavailableError(f"segment {segment_id} was released while it was being loaded")
                 self._segments[segment_id] = segment
+                if known is None:
+                    self._loaded_s.put(files.collection_id, self._runtime.clock.monotonic_s())
                 if segment.plans is None and not self._file_cache.is_limited:  # A plan would keep evicted files mapped.
                     segment.plans = {}
             finally:
@@ -192,13 +207,23 @@ class QueryNode:
     ) -> Sequence[CachedFile[Any]]:
         """Return the files to fetch at this warmup stage.
 
-        Without a cache limit, all are fetched synchronously except text files, which are fetched on demand.
+        Without a cache limit, all are fetched synchronously except text files and deferred indexes.
         """
         if not self._file_cache.is_limited:
-            texts = set(entry.text_files)
-            return [file for file in files.all if file.ref not in texts] if when is Warmup.SYNC else ()
+            on_demand = {*entry.text_files, *self._deferred_indexes(files, entry, load)}
+            return [file for file in files.all if file.ref not in on_demand] if when is Warmup.SYNC else ()
         warmups = _warmups(entry, load)
         return [file for file in files.all if warmups.get(file.ref, Warmup.SYNC) == when]
+
+    def _deferred_indexes(self, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad) -> list[FileRef]:
+        """Return the index files that are opened on first use, so that a start does not read them.
+
+        Once a collection is being read, a new index is opened in advance, so that no search has to wait for it.
+        """
+        mapped = (one.file for one in entry.indexes if one.index_id not in load.in_memory)
+        large = [file for file in mapped if file.size_bytes >= DEFERRED_BYTES_MIN]
+        others = self._files.values() if large else ()
+        return [] if any(one.was_read and one.collection_id == files.collection_id for one in others) else large
 
     async def _load_indexes(
         self, segment: SealedSegment, files: CachedSegmentFiles, entry: SegmentEntry, load: SegmentLoad
@@ -212,7 +237,7 @@ class QueryNode:
         readable = [one for one in entry.indexes if is_readable(one)]
         # Fields with an unreadable index are scanned until the coordinator has it rebuilt.
         opened = [
-            (one, known.get(one.file) or self._index_file(files, one, one.index_id in load.in_memory))
+            (one, known.get(one.file) or self._index_file(segment, files, one, one.index_id in load.in_memory))
             for one in readable
         ]
         due = self._due(files, entry, load, Warmup.SYNC)
@@ -225,7 +250,9 @@ class QueryNode:
         needed = {*entry.data_files, *(one.file for one in entry.indexes)}
         files.drop([file for file in files.all if file.ref not in needed])
 
-    def _index_file(self, files: CachedSegmentFiles, index: IndexFile, in_memory: bool) -> CachedFile[Any]:
+    def _index_file(
+        self, segment: SealedSegment, files: CachedSegmentFiles, index: IndexFile, in_memory: bool
+    ) -> CachedFile[Any]:
         """Register an index file.
 
         `in_memory` copies it into process memory, except the parts read from disk on demand.
@@ -234,15 +261,27 @@ class QueryNode:
         is_on_disk = not is_scalar(kind) and is_disk_index(kind)
         in_memory = in_memory and (is_on_disk or self._has_memory(index.file))
 
+        vectors = segment.unverified_column(index.field_id)
+        vector_file = segment.entry.vectors.get(index.field_id)
+
         async def opened(data: memoryview) -> VectorIndex | ScalarIndex:
             # Off the event loop, because the first call imports a library.
             if is_on_disk:
                 local = await open_local(self._runtime, self._objects, index.file)
                 return await run_io(load_index, data, local, in_memory)
             data = await run_io(copy_to_heap, data) if in_memory else data
-            return await (run_io(load_scalar, kind, data) if is_scalar(kind) else run_io(load_index, data))
+            loaded = await (run_io(load_scalar, kind, data) if is_scalar(kind) else run_io(load_index, data))
+            if isinstance(loaded, KernelSearchable) and vectors is not None and vector_file is not None:
+                # The graph kernel may read any vector. Reading the file keeps its pages out of the process's memory.
+                await verify_file(self._runtime, self._objects, vector_file)
+                vectors.verifier.mark_verified()
+            return loaded
 
-        return files.add(index.file, opened, stays=in_memory and not is_on_disk)
+        def opened_lazily(data: memoryview, verifier: BlockVerifier) -> Awaitable[VectorIndex | ScalarIndex]:
+            return run_io(load_unverified, data, verifier.verify)
+
+        lazily = opened_lazily if has_plain_lists(kind) and not in_memory else None
+        return files.add(index.file, opened, stays=in_memory and not is_on_disk, open_lazily=lazily)
 
     def _has_memory(self, file: FileRef | None) -> bool:
         """Return whether the file fits in the budget for files read into memory."""
@@ -351,7 +390,8 @@ class QueryNode:
                 raise
 
     async def _fold_deletes(self, segment: SealedSegment, manifest: Manifest) -> None:
-        await fold_deletes(self._runtime, self._objects, segment, manifest)
+        is_shared = segment.entry.segment_id in self._segments
+        await fold_deletes(self._runtime, self._objects, segment, manifest, is_shared=is_shared)
 
     async def release(self, segment_ids: tuple[int, ...], coordinator_term: int) -> None:
         self._terms.accept(coordinator_term)
@@ -371,10 +411,22 @@ class QueryNode:
 
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None:
         columns = Deletes(deletes.keys, deletes.timestamps, deletes.partition_ids)
+        candidates = set(segment_ids if deletes.candidate_ids is None else deletes.candidate_ids)
         for segment_id in segment_ids:
             segment = self._segments.get(segment_id)
-            if segment is not None:
-                await self._files[segment_id].read(partial(_apply_deletes, segment, columns, deletes))
+            if segment is None or not deletes.after <= segment.deletes_through < deletes.through:
+                continue  # They would leave a gap, or are already applied.
+            if segment_id in candidates:
+                apply = partial(apply_deletes, self._runtime.compute, segment, columns, deletes.through)
+                await self._files[segment_id].read(apply)
+            else:
+                segment.deletes_through = deletes.through
+
+    async def key_filter(self, segment_id: int) -> np.ndarray:
+        segment = self._segments.get(segment_id)
+        if segment is None:
+            raise SegmentNotFoundError(segment_id)
+        return await self._runtime.compute.run_io(segment.key_index.filter)
 
     # --- reading ----------------------------------------------------------------------------------------------------
     async def search(self, read: SegmentRead) -> Hits:
@@ -434,11 +486,12 @@ class QueryNode:
 
         if self._file_cache.is_limited:
             self._improve_soon()
-        if self._may_need_fetch(segments):
-            return await self._lanes.each(segments, one)
-        found = await respond(segments, read.read, schema, visibility)
-        self._note_decoded(*segments)
-        return [found]
+        if not self._may_need_fetch(segments):
+            with suppress(FileNotResidentError):  # a deferred index
+                found = await respond(segments, read.read, schema, visibility)
+                self._note_decoded(*segments)
+                return [found]
+        return await self._lanes.each(segments, one)
 
     def plan_read(self, read: SegmentRead, filter_: Filter, visibility: Visibility) -> FilteredPlan[Any] | None:
         """Return the plan that `search` or `query` would run, for a delegator in this process to run it.
@@ -498,7 +551,15 @@ class QueryNode:
                 # The read's field names may refer to other fields in this schema.
                 raise SchemaChangedError(segment.schema.name)
             segments.append(segment)
+        if segments:
+            self._files[read.segment_ids[0]].was_read = True
         return segments
+
+    def _loading_collections(self) -> tuple[int, ...]:
+        """Return the ids of the collections of which a segment is being loaded, or has just been."""
+        since_s = self._runtime.clock.monotonic_s() - LOADING_PAUSE_S_MAX
+        opening = {files.collection_id for one, files in self._files.items() if one not in self._segments}
+        return tuple(sorted(opening.union(one for one, at_s in self._loaded_s.items() if at_s >= since_s)))
 
     async def status(self) -> NodeStatus:
         return NodeStatus(
@@ -508,6 +569,7 @@ class QueryNode:
             memory_bytes=sum(footprint(segment.entry) for segment in self._segments.values()),
             memory_bytes_max=self._memory_bytes_max,
             deleted={one: count for one, segment in self._segments.items() if (count := segment.deleted_count)},
+            loading=self._loading_collections(),
         )
 
 
@@ -521,12 +583,6 @@ def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]
     for field_id, texts in entry.texts.items():
         found |= {one.file: load.field_warmup.get(field_id, Warmup.DISABLE) for one in texts}
     return found | {one.file: load.index_warmup.get(one.index_id, Warmup.SYNC) for one in entry.indexes}
-
-
-async def _apply_deletes(segment: SealedSegment, columns: Deletes, deletes: DeleteRange) -> None:
-    """Apply the deletes, unless they would leave a gap or are already applied."""
-    if deletes.after <= segment.deletes_through < deletes.through:
-        segment.apply_deletes(columns, deletes.through)
 
 
 def _visibility(read: SegmentRead) -> Visibility:

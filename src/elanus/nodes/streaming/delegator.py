@@ -28,6 +28,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -38,6 +39,7 @@ from elanus.base.errors import (
     ReplyLostError,
     StorageError,
     UnavailableError,
+    suppress_transient,
 )
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import HIT_US, INLINE_US_MAX, LoopBudget, run_or_offload
@@ -54,6 +56,7 @@ from elanus.model.errors import (
     DeletesBehindError,
     ReadTimeoutError,
     SegmentNotFoundError,
+    ShardLoadingError,
 )
 from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema
@@ -64,9 +67,10 @@ from elanus.nodes.protocols.profiling import segment_read
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.inline_plan import InlinePlan, plan_key
 from elanus.nodes.streaming.interim import InterimBuilds
+from elanus.nodes.streaming.key_filters import KeyFilterLoader
 from elanus.nodes.streaming.query_batching import UNBATCHED, QueryNodeCaller
 from elanus.nodes.streaming.shard import Shard, View
-from elanus.nodes.streaming.shard_plan import Route, ShardPlan, is_seen, plan_shard, prunes
+from elanus.nodes.streaming.shard_plan import UNPRUNED_SEGMENTS_MAX, Route, ShardPlan, is_seen, plan_shard, prunes
 from elanus.nodes.streaming.term_check import TermCheck
 from elanus.objects.store import ObjectNotFoundError
 from elanus.search.execute import SegmentExecutor
@@ -76,6 +80,7 @@ from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.vector_pruning import ByNode
+from elanus.segment.cache.file_cache import FileNotResidentError
 from elanus.segment.deletes import Deletes, concatenate_deletes
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import Visibility
@@ -83,6 +88,7 @@ from elanus.segment.reader import Visibility
 BOUNDED_STALENESS_S: Final = 5.0
 READ_ATTEMPTS_MAX: Final = 5
 READ_WAIT_S: Final = 10.0
+STATUS_WAIT_S: Final = 1.0
 AWAITED_TURNS: Final = 48
 """After a read ran out of its budget and was run again, this many attempts to read the same segments inline are
 declined. A read makes up to three."""
@@ -129,6 +135,7 @@ class Delegator:
         self._nodes = nodes
         self._execution = execution
         self._interims = interims
+        self._key_filters = KeyFilterLoader(runtime, nodes)
         self._sent: dict[tuple[int, str, int], Position] = {}
         self.replicas = ReplicaChooser(runtime.clock, runtime.tasks, nodes)
         """The delegators of one node share one."""
@@ -178,8 +185,8 @@ class Delegator:
                 one.record(span)
             try:
                 parts.append(one.run_inline(budget))
-            except CorruptedError:
-                return None  # The other driver meets the damage too, and reports it.
+            except (CorruptedError, FileNotResidentError):
+                return None  # The other driver reports the damage, or opens the file.
             if parts[-1] is None:
                 plan.shard_plan.awaited_turns = AWAITED_TURNS
                 shard.inline_plans.pop(key)
@@ -192,6 +199,8 @@ class Delegator:
     def _plan_inline(self, shard: Shard, view: View, read: ShardRead, filter_: Filter) -> InlinePlan | None:
         """Plan a read for `read_inline`, or return None if it has to be awaited."""
         plan, visibility, routes, through = _bind(shard, view, read, filter_)
+        if shard.key_filters.missing:
+            self._key_filters.load_soon(shard, view)
         if plan.awaited_turns or (read.vector is not None and plan.has_regions):
             plan.awaited_turns = max(0, plan.awaited_turns - 1)
             return None
@@ -260,12 +269,22 @@ class Delegator:
             try:
                 await self._tasks.timeout(READ_WAIT_S, shard.wait_view())
             except TimeoutError:
-                raise ReadTimeoutError(f"{read.vchannel} is not serviceable yet") from None
+                kind = ShardLoadingError if await self._is_loading(shard) else ReadTimeoutError
+                if shard.view is None:
+                    raise kind(f"{read.vchannel} is not serviceable yet") from None
         if shard.view is None:
             shard.check_quarantine()
             if shard.unloaded_reason:
                 raise QuarantinedError(f"the collection is quarantined: {shard.unloaded_reason}")
             raise CollectionNotLoadedError(shard.manifest.collection_id)
+
+    async def _is_loading(self, shard: Shard) -> bool:
+        """Return whether a query node is loading segments of the shard's collection."""
+        for node in list(self._nodes.values()):
+            with suppress(TimeoutError), suppress_transient():
+                if shard.manifest.collection_id in (await self._tasks.timeout(STATUS_WAIT_S, node.status())).loading:
+                    return True
+        return False
 
     async def confirm_newest(self) -> None:
         """Return once this node has applied every write that was acknowledged or exposed before the call."""
@@ -315,6 +334,8 @@ class Delegator:
             self._channel.check_confirmed()
         with shard.view as view:
             plan, visibility, routes, through = _bind(shard, view, read, filter_)
+            if shard.key_filters.missing:
+                self._key_filters.load_soon(shard, view)
             PRUNED_SEGMENTS.inc(plan.pruned_count)
             by_node, vector = self._choose_nodes(routes), read.vector
             growing = () if read.ignore_growing else view.growing_readers()
@@ -392,7 +413,7 @@ class Delegator:
         request = msgspec.structs.replace(request, read=read)
         try:
             node = self._node(node_id)
-            await self._send_deletes(view, node_id, snapshot.unsent.pop(node_id, None))
+            await self._send_deletes(shard, view, node_id, snapshot.unsent.pop(node_id, None))
             try:
                 with stage("call") as span:
                     if span is None:
@@ -432,11 +453,15 @@ class Delegator:
         parts = shard.deletes.parts_between(after, through) if through > after else []
         return _UnsentDeletes(shard.vchannel, after, through, parts) if parts else None
 
-    async def _send_deletes(self, view: View, node_id: int, unsent: _UnsentDeletes | None) -> None:
+    async def _send_deletes(self, shard: Shard, view: View, node_id: int, unsent: _UnsentDeletes | None) -> None:
         if unsent is None:
             return
         cost_us = HIT_US * sum(map(len, unsent.parts))
         deletes = await run_or_offload(self._compute, cost_us, _concatenate_deletes, unsent)
+        if len(view.locations) > UNPRUNED_SEGMENTS_MAX:
+            entries = shard.segments_with_keys(view, deletes.keys.values)
+            if entries is not None:
+                deletes = msgspec.structs.replace(deletes, candidate_ids=tuple(one.segment_id for one in entries))
         await self._node(node_id).apply_deletes(deletes, tuple(view.locations))
         shard_key = (node_id, deletes.vchannel)
         self._sent = {key: at for key, at in self._sent.items() if key[:2] != shard_key}

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -28,14 +29,15 @@ from elanus.base.errors import InvariantError, QuarantinedError, UnavailableErro
 from elanus.base.limits import MIB
 from elanus.base.lru import LruCache
 from elanus.model.channel import Position
-from elanus.model.columns import Column
+from elanus.model.columns import Column, Values
 from elanus.model.errors import BadParameterError, ChannelNotAvailableError, SchemaChangedError
 from elanus.model.reads import ANY_SCHEMA, ShardRead
 from elanus.model.schema import CollectionSchema
-from elanus.model.segment import Manifest
+from elanus.model.segment import Manifest, SegmentEntry
 from elanus.model.wal_records import ChangeKind, ChangeRecord, ShardChange, WriteRecord
 from elanus.nodes.protocols.contracts import ShardStatus, ShardTarget
 from elanus.nodes.streaming.usage import GrowingUsage
+from elanus.search.key_pruning import KeyFilters, SegmentKeys
 from elanus.search.pruning import SegmentRanges
 from elanus.search.vector_pruning import SegmentRegions
 from elanus.segment.deletes import DeleteLog, Deletes
@@ -151,6 +153,8 @@ class Shard:
         self.view: View | None = None
         self.inline_plans: LruCache[object, Any] = LruCache(INLINE_PLANS_MAX, bytes_max=INLINE_PLAN_BYTES_MAX)
         """The plans of recent reads (`inline_plan`). Every change of what a read sees clears them."""
+        self.key_filters = KeyFilters()
+        self._segment_keys: tuple[object, SegmentKeys] | None = None
         self.awaited = False
         self.quarantine = ""
         """Why the state in memory may be wrong. If set, the shard is not read, written or flushed."""
@@ -427,7 +431,8 @@ class Shard:
         """Atomically swap the view to a manifest whose segments are loaded at the target's locations."""
         if not target.loaded:
             self._retire()
-            self.view = None
+            self.view, self._segment_keys = None, None
+            self.key_filters.clear()
             self._drop_through(self.manifest.flushed_through)
             return
         manifest = target.manifest
@@ -453,6 +458,15 @@ class Shard:
         self._retire()
         self.view = view
         self._notify_waiters()
+
+    def segments_with_keys(self, view: View, keys: Values) -> Sequence[SegmentEntry] | None:
+        """Return the view's segments that may hold one of the keys, or None if the keys are too many to tell."""
+        locations = view.locations  # Only views of the same segments share this object.
+        if self._segment_keys is None or self._segment_keys[0] is not locations:
+            self.key_filters.retain(locations)
+            entries = [entry for entry in view.manifest.segments if entry.segment_id in locations]
+            self._segment_keys = locations, SegmentKeys(entries, self.schema.primary.field_id, self.key_filters)
+        return self._segment_keys[1].needed(keys)
 
     def expect(self, awaited: bool) -> None:
         """Set whether a view is expected, which makes reads wait for it."""

@@ -64,7 +64,11 @@ def prunes(view: View, filter_: Filter) -> bool:
 
 def plan_shard(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> ShardPlan:
     """Return the plan of a read, from the view's cache if possible."""
-    needed = view.ranges.needed(filter_) if prunes(view, filter_) else view.manifest.segments
+    needed: Sequence[SegmentEntry] = view.manifest.segments
+    if prunes(view, filter_):
+        by_key = None if filter_.keys is None else shard.segments_with_keys(view, filter_.keys)
+        # Further conditions on the rows of a few keys are cheaper to evaluate than to prune by.
+        needed = view.ranges.needed(filter_) if by_key is None else by_key
     # Partitions are only ever added to the dropped ones, so their number identifies them.
     key = id(needed), read.partition_ids, len(shard.dropped_partitions)
     plan: ShardPlan | None = view.plans.peek(key)

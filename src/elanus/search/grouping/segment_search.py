@@ -25,7 +25,7 @@ import numpy as np
 
 from elanus.base.runtime.offload import HIT_US
 from elanus.index.contract import BestRows, Bools, Floats, RowMask
-from elanus.model.columns import Column, Rows
+from elanus.model.columns import Rows
 from elanus.model.reads import Grouping, Hits, VectorQuery
 from elanus.search.grouping.keys import cached_groups, group_values, row_groups, row_groups_us
 from elanus.search.grouping.reduce import Codes, group_codes, grouped_rows
@@ -167,7 +167,7 @@ class GroupedSearch:
 
     def _best(self, seen: _Candidates) -> Rows:
         """Return the positions of the hits in result order, with each key once."""
-        ranks = key_ranks(Column(self.reader.keys).take(seen.rows).values)
+        ranks = key_ranks(self.reader.key_column.take(seen.rows).values)
         return best_rows(seen.queries, -seen.scores if self.larger_is_better else seen.scores, ranks, len(seen.rows))
 
     def _next_batches(self, share: _QueryBatch, left: _UnfinishedQueries) -> list[_QueryBatch]:
@@ -237,7 +237,7 @@ class GroupedSearch:
         is_output = self.grouping.field_id in fields and not self.grouping.path and not self.grouping.further_field_ids
         return Hits(
             counts=np.bincount(seen.queries, minlength=len(self.vector.queries)).astype(np.int64),
-            keys=Column(self.reader.keys).take(rows),
+            keys=self.reader.key_column.take(rows),
             scores=seen.scores[order],
             fields=fields,
             groups=fields[self.grouping.field_id] if is_output else group_values(self.reader, self.grouping, rows),

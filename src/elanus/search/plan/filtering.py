@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-import numpy as np
-
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter
 from elanus.index.contract import RowMask
@@ -102,8 +100,7 @@ def without_nulls(reader: SegmentReader, field_id: int, mask: RowMask | None) ->
 
 def take_keys(reader: SegmentReader, rows: Rows) -> Column:
     """Return the primary keys of these rows."""
-    keys = reader.keys
-    return Column(keys.take(rows)) if isinstance(keys, np.ndarray) else Column(keys).take(rows)
+    return reader.key_column.take(rows)
 
 
 def take_fields(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> dict[int, Column]:

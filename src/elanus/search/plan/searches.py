@@ -445,7 +445,7 @@ def merged_on_node(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
 
 def without_hits(readers: Sequence[SegmentReader], query_count: int, field_ids: Sequence[int], timestamp: int) -> Hits:
     """Return an empty result read at `timestamp`."""
-    hits = empty_hits(query_count, readers[0].keys if readers else None)
+    hits = empty_hits(query_count, readers[0].key_column.slice(0, 0).values if readers else None)
     fields = {field_id: readers[0].column(field_id).slice(0, 0) for field_id in field_ids} if readers else {}
     return replace(hits, fields=fields, read_timestamp=timestamp)
 

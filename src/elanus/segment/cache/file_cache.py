@@ -4,8 +4,9 @@ Search code assumes that every file is resident. If one is not, `CachedFile.get`
 `CachedSegmentFiles.read`, which wraps every read of a segment, then fetches the file and reruns the read. This is safe
 because the files are immutable, and costs nothing when all files are resident.
 
-With a local object store nothing is evicted, and files close with their segment. With a size-limited disk cache
-(`store.PinningStore`), whole files are evicted as `eviction` chooses. The rules:
+With a local object store nothing is evicted, files close with their segment, and large ones are verified by block. With
+a size-limited disk cache (`store.PinningStore`), whole files are verified as they arrive, and evicted as `eviction`
+chooses. The rules:
 
 1. An evicted file is a miss for new reads at once. Its copy is removed and its space freed only when all reads that
    were in flight at that time, and may still view it, have ended.
@@ -27,7 +28,8 @@ from elanus.base.errors import Action, ElanusError, OutcomeUnknownError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.segment import FileRef
-from elanus.objects.checksums import map_verified
+from elanus.objects.block_checksums import BlockVerifier
+from elanus.objects.checksums import map_lazily, map_verified
 from elanus.objects.store import ObjectStore, PinningStore
 from elanus.segment.cache.eviction import Usage, choose_victim
 from elanus.segment.cache.remote_rows import RemoteRows, RowsNotResidentError, VectorChunk, VectorChunkCache
@@ -39,6 +41,7 @@ PREFETCH_USES_MIN: Final = 2.0
 """An optional file is fetched once its decayed use count reaches this value."""
 
 Opener = Callable[[memoryview], Awaitable[T]]
+LazyOpener = Callable[[memoryview, BlockVerifier], Awaitable[T]]
 
 
 class FileNotResidentError(ElanusError):
@@ -66,13 +69,14 @@ class CachedFile(Generic[T]):
 
     __slots__ = (
         *("coming", "files", "holder_count", "is_lent", "is_used", "miss_count"),
-        *("open", "ref", "stays", "usage", "value"),
+        *("open", "open_lazily", "ref", "stays", "usage", "value"),
     )
 
     def __init__(self, files: CachedSegmentFiles, ref: FileRef, open: Opener[T], *, stays: bool) -> None:
         self.files = files
         self.ref = ref
         self.open = open
+        self.open_lazily: LazyOpener[T] | None = None
         self.stays = stays
         self.usage = Usage(0.0)
         self.is_used = False
@@ -122,13 +126,19 @@ class CachedSegmentFiles:
         self.leaving: dict[CachedFile[Any], set[_ReadAttempt]] = {}
         """For each evicted file that still occupies space, the reads that may view it."""
         self.file_cache = file_cache
+        self.was_read = False
+        """Whether a client's read has started with this segment."""
 
-    def add(self, ref: FileRef, open: Opener[T], *, stays: bool = False) -> CachedFile[T]:
+    def add(
+        self, ref: FileRef, open: Opener[T], *, stays: bool = False, open_lazily: LazyOpener[T] | None = None
+    ) -> CachedFile[T]:
         """Register a file, to be fetched on first use. `open` turns its bytes into the value that readers get.
 
-        Pass `stays` if that value does not view the bytes; it is then retained until the file is dropped.
+        Pass `stays` if that value does not view the bytes; it is then retained until the file is dropped. A local
+        file with block checksums goes to `open_lazily` instead, unverified.
         """
         file = CachedFile(self, ref, open, stays=stays)
+        file.open_lazily = open_lazily
         self.all.append(file)
         self.file_cache.copied_bytes += file.size_bytes if stays else 0
         return file
@@ -322,8 +332,13 @@ class FileCache:
         if self._lender is not None:
             data = await self._lender.lend(file.ref)
             file.is_lent = True
-        else:
+        elif file.open_lazily is None:
             data = await map_verified(self._runtime, self._objects, file.ref)
+        else:
+            data, verifier = await map_lazily(self._runtime, self._objects, file.ref)
+            if verifier is not None:
+                file.value = await file.open_lazily(data, verifier)
+                return
         file.value = await file.open(data)
 
     async def prefetch_hottest(self, done_without: Iterable[CachedFile[Any]]) -> bool:

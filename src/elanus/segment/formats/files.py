@@ -6,11 +6,14 @@ small row groups, its *blocks*, so that a few rows can be read without the other
 Arrow IPC file with one record batch, so the object, the cached file and the mapped array are the same bytes.
 Out-of-line TEXT values (`text_files`) are Arrow IPC files too, compressed in chunks. Every file has
 a format version in its metadata.
+
+A large file also has block checksums (`objects.block_checksums`), and a scalar file its key index (`key_index`). Both
+lie between the data and the footer, so the formats stay readable to whoever does not know them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
@@ -27,9 +30,13 @@ from elanus.base.limits import KIB, MIB
 from elanus.model.columns import Batch, Column, Rows, from_arrow, to_arrow
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import RANGE_CHARACTERS_MAX, ValueRange
+from elanus.model.timestamp import TIMESTAMP_MAX
+from elanus.objects.block_checksums import BlockVerifier
 from elanus.segment.cache.small_file_cache import SMALL_BYTES, cache_small_files
-from elanus.segment.deletes import Timestamps
+from elanus.segment.deletes import RowDeletes, Timestamps
 from elanus.segment.formats.block_column import DECODED_BYTE_US, BlockColumn, decode_us
+from elanus.segment.formats.key_index import KeyIndex, open_key_index
+from elanus.segment.formats.mapped_column import mapped_column
 from elanus.segment.formats.text_files import CompressedTexts, chunk_bounds
 from elanus.segment.stacked_vectors import StackedVectors
 
@@ -41,6 +48,8 @@ DELETED_AT_COLUMN: Final = "$deleted_at"
 VERSION_KEY: Final = b"elanus.format"
 _FIELD_ID_KEY: Final = b"PARQUET:field_id"
 _BOUNDS_KEY: Final = b"elanus.pieces"
+_ARROW_HEAD_BYTES: Final = 4 * KIB
+"""Holds the schema and the header of the record batch of a vector file."""
 _DELETED_AT_ID: Final = 2
 TIMESTAMP_ID: Final = 1
 WHOLE_BYTES_MAX: Final = 4 * MIB
@@ -199,6 +208,16 @@ def open_vectors(data: memoryview | bytes, name: str) -> Column:
     return from_arrow(_open_single_column(data, name, "vector"))
 
 
+def open_unverified_vectors(data: memoryview, name: str, verifier: BlockVerifier) -> Column:
+    """Like `open_vectors`. Dense vectors without nulls are verified as they are read, and others now."""
+    verifier.verify(0, _ARROW_HEAD_BYTES)
+    array = _open_single_column(data, name, "vector")
+    if array.null_count or not pa.types.is_fixed_size_list(array.type):
+        verifier.verify(0, len(data))
+        return from_arrow(array)
+    return mapped_column(from_arrow(array).values, verifier)
+
+
 def open_texts(data: memoryview | bytes, name: str) -> pa.Array | CompressedTexts:
     """Return the values of a text file as a view of `data`."""
     try:
@@ -264,14 +283,33 @@ def _scalars_of(data: memoryview | bytes) -> _Scalars:
     return scalars
 
 
-def _decode(file: pq.ParquetFile, file_name: str, name: str, block: int | None) -> Column:
-    """Decode one block of a column, or all for None. Raises CorruptedError."""
-    try:
-        if block is None:
-            return from_arrow(file.read(columns=[name], use_threads=False).column(name))
-        return from_arrow(file.read_row_group(block, columns=[name], use_threads=False).column(name))
-    except (pa.ArrowInvalid, OSError) as error:
-        raise CorruptedError(f"{file_name}: {error}") from error
+@dataclass(frozen=True, slots=True)
+class _Decoder:
+    """Verifies and decodes the columns of an open file. It references no cache, so cached columns may reference it."""
+
+    file: pq.ParquetFile
+    file_name: str
+    names: Mapping[int, str]
+    verifier: BlockVerifier | None
+
+    def chunks(self, field_id: int, blocks: Iterable[int] | None = None) -> Iterator[pq.ColumnChunkMetaData]:
+        """Yield the metadata of these blocks of a column, or of all. Each field is one Parquet column."""
+        metadata, position = self.file.metadata, list(self.names).index(field_id)
+        for block in range(metadata.num_row_groups) if blocks is None else blocks:
+            yield metadata.row_group(block).column(position)
+
+    def decode(self, field_id: int, block: int | range | None) -> Column:
+        """Decode one block of a column, several, or all for None. Raises CorruptedError."""
+        name = self.names[field_id]
+        blocks = range(self.file.num_row_groups) if block is None else [block] if isinstance(block, int) else block
+        if self.verifier is not None:
+            for chunk in self.chunks(field_id, blocks):
+                start = chunk.dictionary_page_offset if chunk.has_dictionary_page else chunk.data_page_offset
+                self.verifier.verify(start, start + chunk.total_compressed_size)
+        try:
+            return from_arrow(self.file.read_row_groups(blocks, columns=[name], use_threads=False).column(name))
+        except (pa.ArrowInvalid, OSError) as error:
+            raise CorruptedError(f"{self.file_name}: {error}") from error
 
 
 def _range_of(chunk: pq.ColumnChunkMetaData) -> ValueRange | None:
@@ -286,14 +324,18 @@ def _range_of(chunk: pq.ColumnChunkMetaData) -> ValueRange | None:
 
 
 class ScalarFile:
-    """The columns of a scalar Parquet file, decoded on first use, whole or by block, and cached until `forget`."""
+    """The columns of a scalar Parquet file, decoded on first use, whole or by block, and cached until `forget`.
 
-    def __init__(self, data: memoryview | bytes, name: str) -> None:
+    With a `verifier`, only the file's footer has been verified, and every method may raise CorruptedError.
+    """
+
+    def __init__(self, data: memoryview | bytes, name: str, verifier: BlockVerifier | None = None) -> None:
         try:
             self._scalars = _scalars_of(data)
         except (pa.ArrowInvalid, OSError) as error:
             raise CorruptedError(f"{name}: not a scalar file: {error}") from error
-        self._name = name
+        self._data = data
+        self._decoder = _Decoder(self._scalars.file, name, self._scalars.names, verifier)
         self._is_small = len(data) <= SMALL_BYTES
         self._whole_bytes = 0
         self._by_block: dict[int, BlockColumn] = {}
@@ -326,11 +368,14 @@ class ScalarFile:
             return column
         if (by_block := self._by_block.get(field_id)) is not None:
             return by_block.whole()
-        column = self._scalars.columns[field_id] = _decode(
-            self._scalars.file, self._name, self._scalars.names[field_id], None
-        )
+        column = self._scalars.columns[field_id] = self._decoder.decode(field_id, None)
         self._whole_bytes += column.nbytes
         return column
+
+    def key_index(self, primary_id: int, *, may_view: bool = True) -> KeyIndex:
+        """Return the index of the key column: the stored one if there is one and the result `may_view` the file."""
+        stored = open_key_index(memoryview(self._data), self._decoder.verifier) if may_view else None
+        return stored or KeyIndex(self._scalars.columns.get(primary_id) or self._decoder.decode(primary_id, None))
 
     def lazy_column(self, field_id: int, size_bytes: int) -> Column:
         """Return the column of about `size_bytes`. If it is large, it decodes only the blocks that are read."""
@@ -341,7 +386,7 @@ class ScalarFile:
         column = self._by_block.get(field_id)
         if column is None:
             file, name = self._scalars.file, self._scalars.names[field_id]
-            decode, may_have_nulls = partial(_decode, file, self._name, name), file.schema_arrow.field(name).nullable
+            decode, may_have_nulls = partial(self._decoder.decode, field_id), file.schema_arrow.field(name).nullable
             column = self._by_block[field_id] = BlockColumn(self.block_bounds, size_bytes, may_have_nulls, decode)
         return column if column.cache.whole is None else column.cache.whole
 
@@ -360,17 +405,14 @@ class ScalarFile:
     def block_ranges(self, field_id: int) -> list[ValueRange | None]:
         """Return the min/max statistics of each block of a flat column. They ignore NaN."""
         if field_id not in self._block_ranges:
-            metadata, name = self._scalars.file.metadata, self._scalars.names[field_id]
-            position = next(one for one in range(metadata.num_columns) if metadata.schema.column(one).path == name)
-            chunks = (metadata.row_group(one).column(position) for one in range(metadata.num_row_groups))
-            self._block_ranges[field_id] = list(map(_range_of, chunks))
+            self._block_ranges[field_id] = list(map(_range_of, self._decoder.chunks(field_id)))
         return self._block_ranges[field_id]
 
     def estimate_bytes(self, field_id: int) -> int:
         """Estimate a column's decoded size from its first block."""
         if field_id in self._scalars.columns or len(self.block_bounds) <= 2:
             return self.column(field_id).nbytes
-        first = _decode(self._scalars.file, self._name, self._scalars.names[field_id], 0)
+        first = self._decoder.decode(field_id, 0)
         return first.nbytes * self.row_count // len(first)
 
     def forget(self) -> None:
@@ -391,4 +433,15 @@ class ScalarFile:
 
     def deleted_at(self) -> Timestamps | None:
         """Return a writable copy of `$deleted_at`, or None if no row is deleted."""
-        return np.array(self.column(2).values, np.uint64) if self.has(2) else None
+        return np.array(self.column(_DELETED_AT_ID).values, np.uint64) if self.has(_DELETED_AT_ID) else None
+
+    def marked_rows(self) -> RowDeletes:
+        """Return the rows that `$deleted_at` marks. Only blocks with a mark are decoded, and none is cached."""
+        if not self.has(_DELETED_AT_ID) or self.is_decoded(_DELETED_AT_ID):
+            return RowDeletes.of_marks(self.deleted_at())
+        parts = [RowDeletes.of_marks(None)]
+        for block, bounds in enumerate(map(_range_of, self._decoder.chunks(_DELETED_AT_ID))):
+            if bounds is None or bounds.lowest != TIMESTAMP_MAX:
+                rows, timestamps = RowDeletes.of_marks(np.asarray(self._decoder.decode(_DELETED_AT_ID, block).values))
+                parts.append(RowDeletes(rows + self.block_bounds[block], timestamps))
+        return RowDeletes(*map(np.concatenate, zip(*parts, strict=True)))

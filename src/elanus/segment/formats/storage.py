@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Awaitable, Container, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
@@ -11,8 +11,8 @@ import msgspec
 import numpy as np
 
 from elanus.base.chunked_numpy import copy_to_heap
-from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import run_or_offload
+from elanus.base.runtime.interfaces import Compute, Runtime
+from elanus.base.runtime.offload import BYTE_US, HIT_US, run_or_offload
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -20,21 +20,31 @@ from elanus.model.segment import FileRef, Manifest, SegmentEntry, TextFile
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.types import DataType
 from elanus.objects import paths
-from elanus.objects.checksums import map_verified, read_verified, write_file
+from elanus.objects.block_checksums import BlockVerifier
+from elanus.objects.checksums import (
+    map_verified,
+    read_verified,
+    write_file,
+    write_mappable,
+    write_with_block_checksums,
+)
 from elanus.objects.store import ObjectStore
-from elanus.segment.cache.file_cache import CachedSegmentFiles
+from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles
 from elanus.segment.cache.remote_rows import RemoteRows
-from elanus.segment.deletes import decode_deletes
+from elanus.segment.deletes import Deletes, decode_deletes
 from elanus.segment.formats.deletion_vectors import read_deletion_vector
 from elanus.segment.formats.files import (
+    TIMESTAMP_ID,
     ScalarFile,
     SegmentData,
     encode_segment,
     encode_texts,
     open_texts,
+    open_unverified_vectors,
     open_vectors,
     scalar_bytes,
 )
+from elanus.segment.formats.key_index import STORED_BYTES_MIN, add_key_index
 from elanus.segment.formats.open_files import ResidentFile, UnopenedFile, VectorFile
 from elanus.segment.formats.text_files import TextLocatorColumn, TextSource, plan_text_layout, texts_of
 from elanus.segment.min_max_stats import value_ranges, vector_regions
@@ -72,9 +82,14 @@ async def write_segment(
     ranges, regions = await runtime.compute.run_background(
         lambda: (value_ranges(data.batch, schema), vector_regions(data.batch, schema))
     )
-    scalars = await write_file(runtime, objects, paths.scalars(directory), memoryview(files.scalars))
+    keys, key = data.batch.columns[schema.primary.field_id], paths.scalars(directory)
+    if keys.nbytes < STORED_BYTES_MIN:
+        scalars = await write_mappable(runtime, objects, key, memoryview(files.scalars))
+    else:
+        indexed = await runtime.compute.run_background(add_key_index, memoryview(files.scalars), keys.values)
+        scalars = await write_with_block_checksums(runtime, objects, key, indexed)
     vectors = {
-        field_id: await write_file(runtime, objects, paths.vector(directory, field_id), parts)
+        field_id: await write_mappable(runtime, objects, paths.vector(directory, field_id), parts)
         for field_id, parts in files.vectors.items()
     }
     marks = data.timestamps[:0] if data.deleted_at is None else data.deleted_at[data.deleted_at != TIMESTAMP_MAX]
@@ -213,15 +228,22 @@ async def load_segment(
             )
         return opened
 
+    def add_vectors(field_id: int, file: FileRef) -> CachedFile[VectorFile]:
+        def open_lazily(data: memoryview, verifier: BlockVerifier) -> VectorFile:
+            return VectorFile(open_unverified_vectors(data, file.key, verifier), data)
+
+        is_copied, open_ = field_id in in_memory, partial(run_io, opened_vectors_of, field_id)
+        return files.add(file, open_, stays=is_copied, open_lazily=None if is_copied else partial(run_io, open_lazily))
+
+    def open_scalars(data: memoryview, verifier: BlockVerifier | None = None) -> Awaitable[ScalarFile]:
+        return run_io(ScalarFile, data, entry.scalars.key, verifier)
+
     def shelved(one: TextFile) -> TextSource:
         return TextSource(files.add(one.file, lambda data: run_io(open_texts, data, one.file.key)), one)
 
-    scalars = files.add(entry.scalars, lambda data: run_io(ScalarFile, data, entry.scalars.key))
+    scalars = files.add(entry.scalars, open_scalars, open_lazily=open_scalars)
     texts = {field_id: tuple(map(shelved, own)) for field_id, own in entry.texts.items()}
-    vectors = {
-        field_id: files.add(file, partial(run_io, opened_vectors_of, field_id), stays=field_id in in_memory)
-        for field_id, file in entry.vectors.items()
-    }
+    vectors = {field_id: add_vectors(field_id, file) for field_id, file in entry.vectors.items()}
     return await files.read(lambda: run_io(SealedSegment, entry, schema, scalars, vectors, remote_rows, texts))
 
 
@@ -231,12 +253,19 @@ def open_vector_file(file: FileRef, data: memoryview, *, is_copied: bool = False
     return VectorFile(open_vectors(data, file.key), data)
 
 
-async def fold_deletes(runtime: Runtime, objects: ObjectStore, segment: SealedSegment, manifest: Manifest) -> None:
-    """Apply the manifest's deletes that the segment lacks. Raises CorruptedError or ObjectNotFoundError."""
+async def fold_deletes(
+    runtime: Runtime, objects: ObjectStore, segment: SealedSegment, manifest: Manifest, *, is_shared: bool = True
+) -> None:
+    """Apply the manifest's deletes that the segment lacks. Raises CorruptedError or ObjectNotFoundError.
+
+    Unless the segment `is_shared` with reads, it is changed on a thread.
+    """
     entry = manifest.segment(segment.entry.segment_id) or segment.entry
     for vector in entry.deletion_vectors:
         if vector.through > segment.deletes_through:
-            segment.delete_rows(await read_deletion_vector(runtime, objects, vector, entry.row_count))
+            rows = await read_deletion_vector(runtime, objects, vector, entry.row_count)
+            cost_us = 0.0 if is_shared else HIT_US * vector.row_count + BYTE_US * entry.row_count
+            await run_or_offload(runtime.compute, cost_us, segment.delete_rows, rows)
     segment.deletes_through = max(segment.deletes_through, entry.deletes_through)
     for file in manifest.deletes:
         if file.through > segment.deletes_through:
@@ -244,5 +273,17 @@ async def fold_deletes(runtime: Runtime, objects: ObjectStore, segment: SealedSe
             deletes = await run_or_offload(
                 runtime.compute, _DELETE_BYTE_US * len(data), decode_deletes, data, file.file.key
             )
-            segment.apply_deletes(deletes, file.through)
+            await apply_deletes(runtime.compute, segment, deletes, file.through)
     segment.deletes_through = max(segment.deletes_through, manifest.flushed_through)
+
+
+async def apply_deletes(compute: Compute, segment: SealedSegment, deletes: Deletes, through: Position) -> None:
+    """Apply a batch of deletes that directly follows `deletes_through`, looking up many keys on a thread.
+
+    Whatever is applied meanwhile includes these deletes or precedes them, so the order of the log is kept.
+    """
+    cost_us = HIT_US * len(deletes) + segment.decode_us((segment.sorted_field_id,), len(deletes))
+    if len(deletes) and deletes.timestamps.min() <= segment.entry.timestamp_max:
+        cost_us += segment.decode_us((TIMESTAMP_ID,), len(deletes))
+    segment.delete_rows(await run_or_offload(compute, cost_us, segment.resolve_deletes, deletes))
+    segment.deletes_through = max(segment.deletes_through, through)

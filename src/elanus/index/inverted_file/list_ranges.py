@@ -1,0 +1,69 @@
+"""Finds the inverted lists in an IVF index file, so that each can be verified when a search first scans it.
+
+faiss writes plain lists last: `ilar`, the list count, the code size, the lists' sizes, and then each list's codes and
+row numbers. The sizes are either all listed (`full`), or those above 0 are paired with their list's number (`sprs`).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from typing import Final
+
+import numpy as np
+
+from elanus.base.limits import MIB
+from elanus.index.contract import Rows
+from elanus.index.file import read_trailer
+
+Verify = Callable[[int, int], None]
+"""Raises CorruptedError unless the file's bytes [start, stop) are intact."""
+
+_HEADER: Final = struct.Struct("<4sQQ4sQ")
+_ID_BYTES: Final = 8
+_CHUNK_BYTES: Final = MIB
+
+
+class UnverifiedLists:
+    """The lists of a mapped index that no search has scanned. List i has the bytes `bounds[i]:bounds[i + 1]`."""
+
+    def __init__(self, bounds: Rows, verify: Verify) -> None:
+        self._bounds = bounds
+        self._verify = verify
+        self._is_pending = np.diff(bounds) > 0
+
+    @classmethod
+    def find(cls, data: memoryview, verify: Verify) -> UnverifiedLists | None:
+        """Verify all of the file but its lists. If it has none in the known layout, verify it all and return None."""
+        trailer = read_trailer(data)
+        list_count = int(trailer.params.get("nlist", 0))
+        marker = struct.pack("<4sQ", b"ilar", list_count)
+        for start in range(0, len(data), _CHUNK_BYTES):
+            verify(start, start + _CHUNK_BYTES + _HEADER.size)
+            position = bytes(data[start : start + _CHUNK_BYTES + len(marker) - 1]).find(marker)
+            if position >= 0 and (bounds := _bounds(data, start + position, trailer.row_count, verify)) is not None:
+                verify(bounds.item(-1), len(data))
+                return cls(bounds, verify)
+        return None
+
+    def verify(self, numbers: Rows) -> bool:
+        """Verify these lists, and return whether none is left. Raises CorruptedError."""
+        for number in np.unique(numbers[self._is_pending[numbers]]).tolist():
+            self._verify(self._bounds.item(number), self._bounds.item(number + 1))
+            self._is_pending[number] = False
+        return not self._is_pending.any()
+
+
+def _bounds(data: memoryview, position: int, row_count: int, verify: Verify) -> Rows | None:
+    """Return the offsets of the lists whose header is at `position`, or None if they do not hold all rows."""
+    _, list_count, code_bytes, kind, count = _HEADER.unpack_from(data, position)
+    start = position + _HEADER.size + 8 * count
+    if ((kind, count) != (b"full", list_count) and kind != b"sprs") or start > len(data):
+        return None
+    verify(position, start)
+    sizes = stored = np.frombuffer(data, "<i8", count, position + _HEADER.size)
+    if kind == b"sprs":
+        sizes = np.zeros(list_count, np.int64)
+        sizes[stored[::2]] = stored[1::2]
+    bounds: Rows = start + np.cumsum([0, *sizes.tolist()]) * (code_bytes + _ID_BYTES)
+    return bounds if sizes.sum() == row_count and bounds[-1] <= len(data) else None

@@ -1,0 +1,129 @@
+"""Block checksums inside a large file, which let a reader verify only the bytes that it uses.
+
+    body | running CRC-32s, u32 each | padding | body length, u64 | magic, 8 bytes | footer
+
+Parquet, Arrow IPC and index files are all read from their footer, so a reader that knows nothing of the table skips it.
+Entry i of the table is the CRC-32 of the body's first i blocks. One call therefore verifies any run of blocks, and the
+last entry, continued over the rest of the file, must give the whole file's checksum in the manifest. That ties the
+table to the manifest.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+
+from elanus.base.crc32 import crc32
+from elanus.base.errors import CorruptedError
+from elanus.base.limits import KIB
+from elanus.model.segment import FileRef
+from elanus.objects.store import Content, buffers
+
+BLOCK_BYTES: Final = 32 * KIB
+VERIFIED_BYTE_US: Final = 0.0004
+"""Cost of verifying one mapped byte that is in the page cache."""
+MAGIC: Final = b"ELNSCRC3"
+_LOCATOR: Final = struct.Struct("<Q8s")
+_LENGTH_OFFSETS: Final = {b"PAR1": 8, b"ARROW1": 10, b"ELNSIDX1": 16}
+"""By a format's final magic: how far from the end it stores the length of the metadata before that point."""
+_ENDING_BYTES: Final = max(_LENGTH_OFFSETS.values())
+
+
+def footer_bytes(ending: bytes | memoryview) -> int:
+    """Return the length of the footer of a file that ends in these bytes; 0 if its format is unknown."""
+    last = bytes(ending[-_ENDING_BYTES:])
+    offset = next((offset for magic, offset in _LENGTH_OFFSETS.items() if last.endswith(magic)), 0)
+    return offset and offset + int.from_bytes(last[-offset:][:4], "little")
+
+
+def split_footer(file: Content) -> tuple[list[memoryview], bytes]:
+    """Return the buffers of a file's body, and its footer."""
+    body, footer = list(buffers(file)), b""
+    while len(footer) < _ENDING_BYTES or len(footer) < footer_bytes(footer):
+        last, missing = body.pop(), max(_ENDING_BYTES, footer_bytes(footer) * (len(footer) >= _ENDING_BYTES))
+        cut = max(0, len(last) - missing + len(footer))
+        body += [last[:cut]] if cut else []
+        footer = bytes(last[cut:]) + footer
+    return body, footer
+
+
+def add_block_checksums(file: Content) -> tuple[list[memoryview], int]:
+    """Return the buffers of the file with a table before its footer, and its CRC-32. Reads each byte once."""
+    body, footer = split_footer(file)
+    states, state, size_bytes = [0], 0, 0
+    for part in body:
+        start = 0
+        while start < len(part):
+            chunk = part[start : start + BLOCK_BYTES - size_bytes % BLOCK_BYTES]
+            state, start, size_bytes = crc32(chunk, state), start + len(chunk), size_bytes + len(chunk)
+            if not size_bytes % BLOCK_BYTES:
+                states.append(state)
+    states += [state] if size_bytes % BLOCK_BYTES else []
+    # Arrow's footer must stay aligned to 8 bytes.
+    tail = np.array(states + [0] * (len(states) % 2), "<u4").tobytes() + _LOCATOR.pack(size_bytes, MAGIC) + footer
+    return [*body, memoryview(tail)], crc32(tail, state)
+
+
+def body_bytes(data: bytes | memoryview) -> int:
+    """Return where the file's table starts; 0 if it has none."""
+    end = len(data) - footer_bytes(data)
+    if end < _LOCATOR.size:
+        return 0
+    size_bytes, magic = _LOCATOR.unpack(data[end - _LOCATOR.size : end])
+    entry_count = -(-size_bytes // BLOCK_BYTES) + 1
+    fits = size_bytes + 4 * (entry_count + entry_count % 2) + _LOCATOR.size == end
+    return size_bytes if magic == MAGIC and fits else 0
+
+
+class BlockVerifier:
+    """Verifies each block of a mapped file once. Threads may share it; at worst a block is verified twice."""
+
+    def __init__(self, key: str, body: memoryview, states: npt.NDArray[np.uint32]) -> None:
+        self._key = key
+        self._body = body
+        self._states = states
+        self._pending = bytearray(b"\x01") * (len(states) - 1)
+        self._is_pending = np.frombuffer(self._pending, np.bool_)
+
+    @classmethod
+    def open(cls, ref: FileRef, data: memoryview) -> BlockVerifier | None:
+        """Verify the file's table and footer. Return None if it has no table, or if those do not match `ref`."""
+        size_bytes = body_bytes(data)
+        if not size_bytes or len(data) != ref.size_bytes:
+            return None
+        states = np.frombuffer(data, "<u4", -(-size_bytes // BLOCK_BYTES) + 1, size_bytes).copy()
+        is_intact = crc32(data[size_bytes:], states.item(-1)) == ref.checksum
+        return cls(ref.key, data[:size_bytes], states) if is_intact else None
+
+    def offset_of(self, array: npt.NDArray[Any]) -> int:
+        """Return where in the file a view of it starts."""
+        return int(array.ctypes.data - np.frombuffer(self._body, np.uint8).ctypes.data)
+
+    def pending_bytes(self, start: int, stop: int) -> int:
+        """Return about how many bytes `verify` would read."""
+        return BLOCK_BYTES * self._pending.count(1, start // BLOCK_BYTES, -(-stop // BLOCK_BYTES))
+
+    def verify(self, start: int, stop: int) -> None:
+        """Raise CorruptedError unless the blocks that hold the bytes [start, stop) are intact."""
+        pending, first, end = self._pending, start // BLOCK_BYTES, -(-stop // BLOCK_BYTES)
+        while (first := pending.find(1, first, end)) >= 0:
+            last = pending.find(0, first + 1, end)
+            last = min(end, len(pending)) if last < 0 else last
+            start, stop = first * BLOCK_BYTES, min(last * BLOCK_BYTES, len(self._body))
+            if crc32(self._body[start:stop], self._states.item(first)) != self._states.item(last):
+                raise CorruptedError(f"{self._key} is damaged between bytes {start} and {stop}")
+            self._is_pending[first:last] = False
+
+    def verify_ranges(self, starts: npt.NDArray[np.int64], stops: npt.NDArray[np.int64]) -> None:
+        """Like `verify` for many ranges, all within the body."""
+        first, last = starts // BLOCK_BYTES, (stops - 1) // BLOCK_BYTES
+        is_due = self._is_pending.take(first, mode="clip") | self._is_pending[last] | (last - first > 1)
+        for start, stop in zip(starts[is_due].tolist(), stops[is_due].tolist(), strict=True):
+            self.verify(start, stop)
+
+    def mark_verified(self) -> None:
+        """Record that the whole file has been verified in another way."""
+        self._is_pending[:] = False

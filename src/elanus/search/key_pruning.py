@@ -1,0 +1,115 @@
+"""Key pruning: finds the sealed segments that may hold some primary keys, without visiting each.
+
+A key is compared with the key ranges of all segments at once, which is enough if keys arrive in order. Where ranges
+overlap, as those of random UUIDs do, it is also tested against their Bloom filters (`segment.key_filter`). Filters are
+loaded only for segments that a lookup has needed; until then, such a segment may hold every key of its range.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Collection, Sequence
+from typing import Any, Final
+
+import numpy as np
+
+from elanus.base.lru import LruCache
+from elanus.model.columns import Mask, Values
+from elanus.model.segment import RANGE_CHARACTERS_MAX, SegmentEntry
+from elanus.segment.growing_columns import GrowingArray
+from elanus.segment.key_filter import Words, probe_of, probes_of
+
+UNFILTERED_SEGMENTS_MAX: Final = 4
+"""A key in the ranges of more segments than this makes their filters worth loading."""
+KEYS_PER_SEGMENT_MAX: Final = 2
+TESTS_MAX: Final = 1 << 17
+"""More keys for each segment would hit most of them, and more keys times segments would hold the event loop."""
+CACHED_RESULTS_MAX: Final = 4096
+_PASS_ALL: Final = (0, 1)
+"""The span of a segment whose filter is not loaded: one word with all bits set."""
+
+
+class KeyFilters:
+    """The loaded Bloom filters of a shard's segments, back to back in `words`. Use it only on the event loop."""
+
+    def __init__(self) -> None:
+        self.spans: dict[int, tuple[int, int]] = {}
+        """Each filter's offset and length, by segment id."""
+        self.missing: set[int] = set()
+        """The segments whose filters a lookup would have used."""
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget all filters."""
+        self.words: Words = np.array([np.iinfo(np.uint64).max], np.uint64)
+        self._buffer, self.spans = GrowingArray(self.words), {}
+        self._buffer.write(0, self.words)
+
+    def add(self, segment_id: int, words: Words) -> None:
+        """Add a segment's filter. This replaces `words`."""
+        start = len(self.words)
+        self.words = self._buffer.view(self._buffer.write(start, words))
+        self.spans[segment_id] = start, len(words)
+
+    def retain(self, segment_ids: Collection[int]) -> None:
+        """Free all filters once most of their memory belongs to other segments than these. Lookups load them again."""
+        if self.spans and 2 * sum(self.spans[one][1] for one in segment_ids if one in self.spans) < len(self.words):
+            self.clear()
+
+
+class SegmentKeys:
+    """The key ranges and filters of the segments of one view."""
+
+    def __init__(self, entries: Sequence[SegmentEntry], primary_id: int, filters: KeyFilters) -> None:
+        self._entries = entries
+        self._filters = filters
+        ranges = [entry.ranges.get(primary_id) for entry in entries]
+        self._lows, self._low_ranks = _ranked([one and one.lowest for one in ranges], unknown=-1)
+        self._highs, self._high_ranks = _ranked([one and one.highest for one in ranges], unknown=len(entries))
+        self._unknown_count = len(entries) - len(self._lows)
+        self._results: LruCache[bytes, Sequence[SegmentEntry]] = LruCache(CACHED_RESULTS_MAX)
+        """Equal results are the same object, by which their plans are cached."""
+        self._index_filters()
+
+    def _index_filters(self) -> None:
+        spans = [self._filters.spans.get(entry.segment_id, _PASS_ALL) for entry in self._entries]
+        self._words = self._filters.words
+        self._offsets, self._lengths = np.array(spans, np.int64).reshape(-1, 2).T.copy()
+        self._lacks_filter: Mask | None = None if self._offsets.all() else self._offsets == 0
+
+    def needed(self, keys: Values) -> Sequence[SegmentEntry] | None:
+        """Return the segments that may hold one of the keys, or None if the keys are too many to tell."""
+        count = len(self._entries)
+        if not 0 < len(keys) <= KEYS_PER_SEGMENT_MAX * count or len(keys) * count > TESTS_MAX:
+            return None
+        if self._words is not self._filters.words:
+            self._index_filters()
+        listed = keys.tolist()
+        bounds = [key[:RANGE_CHARACTERS_MAX] for key in listed] if isinstance(listed[0], str) else listed
+        begun: Any = [bisect_right(self._lows, bound) for bound in bounds]
+        ended: Any = [bisect_left(self._highs, bound) for bound in bounds]
+        overlap = max(map(int.__sub__, begun, ended)) + self._unknown_count
+        is_single = len(listed) == 1  # Scalars broadcast faster than columns.
+        begun, ended = (begun[0], ended[0]) if is_single else np.array([begun, ended])[:, :, None]
+        may_hold = (self._low_ranks < begun) & (self._high_ranks >= ended)
+        if overlap > UNFILTERED_SEGMENTS_MAX:
+            if self._lacks_filter is not None:
+                lacking = np.flatnonzero(self._lacks_filter & (may_hold if is_single else may_hold.any(0))).tolist()
+                self._filters.missing.update(self._entries[position].segment_id for position in lacking)
+            slot, pattern = probe_of(listed[0]) if is_single else (one[:, None] for one in probes_of(keys))
+            may_hold &= self._words.take(self._offsets + (self._lengths * slot >> 32)) & pattern == pattern
+        (positions,) = (may_hold if is_single else may_hold.any(0)).nonzero()
+        found = self._results.peek(signature := positions.tobytes())
+        if found is None:
+            found = [self._entries[position] for position in positions.tolist()]
+            if len(found) <= UNFILTERED_SEGMENTS_MAX:
+                self._results.put(signature, found)
+        return self._entries if len(found) == count else found
+
+
+def _ranked(bounds: Sequence[Any], unknown: int) -> tuple[list[Any], np.ndarray]:
+    """Return the bounds that are not None in ascending order, and the position of each among them, or `unknown`."""
+    order = sorted((position for position, bound in enumerate(bounds) if bound is not None), key=bounds.__getitem__)
+    ranks = np.full(len(bounds), unknown)
+    ranks[order] = np.arange(len(order))
+    return [bounds[position] for position in order], ranks

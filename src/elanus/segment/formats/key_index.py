@@ -1,0 +1,164 @@
+"""The primary key index of a sealed segment: its sorted keys and their Bloom filter.
+
+A large segment stores both uncompressed in its scalar file, after the last row group, where Parquet readers do not
+look. They are searched in the mapping. A small segment, or one of an earlier release, decodes its key column instead.
+
+A binary search may cross blocks that are not verified. Its result is right all the same if the keys on both sides of
+it are intact, since it has compared those, so only they are verified.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from elanus.base.limits import KIB
+from elanus.index.file import ALIGNMENT, Section, read_array, read_trailer_as, write_arrays
+from elanus.model.columns import STRING, Column, Rows, Values
+from elanus.objects.block_checksums import BlockVerifier, body_bytes, split_footer
+from elanus.objects.store import Content, size_of
+from elanus.segment.formats.mapped_column import MappedColumn, mapped_column
+from elanus.segment.key_filter import Words, build_filter
+from elanus.segment.pk_index import Key, KeyBound, find_rows, has_duplicates, pairs_between
+
+MAGIC: Final = b"ELNSKEY3"
+STORED_BYTES_MIN: Final = 256 * KIB
+"""Smaller key columns are decoded and resident."""
+BISECT_US: Final = 8.0
+"""Cost of one binary search for a string in Python."""
+_BISECTED_KEYS_MAX: Final = 4
+"""Up to this many strings, searching for each is cheaper than calling Arrow."""
+_TRAILER_BYTES_MAX: Final = 4 * KIB
+_NOTHING: Final = (np.empty(0, np.int64), np.empty(0, np.int64))
+
+
+class _Trailer(msgspec.Struct, frozen=True):
+    """Describes the arrays `filter` and either `keys` or `offsets` and `text`. Their offsets count from `start`."""
+
+    start: int
+    has_duplicates: bool
+    sections: dict[str, Section] = {}
+
+
+def add_key_index(scalars: Content, keys: Values) -> list[memoryview]:
+    """Return the buffers of a scalar file with the index of its sorted keys. It still needs its block checksums."""
+    body, footer = split_footer(scalars)
+    if isinstance(keys, np.ndarray):
+        arrays = {"keys": keys}
+    else:
+        offsets, text = _string_buffers(keys)
+        arrays = {"offsets": offsets - offsets[0], "text": np.frombuffer(text, np.uint8)[offsets[0] : offsets[-1]]}
+    padding = -size_of(body) % ALIGNMENT
+    trailer = _Trailer(size_of(body) + padding, has_duplicates(keys))
+    index = write_arrays({**arrays, "filter": build_filter(keys)}, trailer, MAGIC)
+    return [*body, memoryview(bytes(padding)), *index, memoryview(footer)]
+
+
+def open_key_index(data: memoryview, verifier: BlockVerifier | None) -> KeyIndex | None:
+    """Return the index in a scalar file, or None if it has none. Raises CorruptedError."""
+    end = body_bytes(data)
+    if verifier is not None:
+        verifier.verify(max(0, end - _TRAILER_BYTES_MAX), end)
+    if not end or data[end - len(MAGIC) : end] != MAGIC:
+        return None
+    trailer = read_trailer_as(data[:end], _Trailer, MAGIC)
+    arrays = {name: read_array(data[trailer.start : end], trailer, name) for name in trailer.sections}
+    keys = arrays.get("keys")
+    if keys is None:
+        offsets = arrays["offsets"]
+        if verifier is not None:  # Arrow validates the first and the last offset.
+            ends = verifier.offset_of(offsets) + np.array([0, offsets.nbytes - offsets.itemsize])
+            verifier.verify_ranges(ends, ends + offsets.itemsize)
+        keys = pa.Array.from_buffers(STRING, len(offsets) - 1, [None, *map(pa.py_buffer, (offsets, arrays["text"]))])
+    words = Column(arrays["filter"]) if verifier is None else MappedColumn(arrays["filter"], verifier)
+    return KeyIndex(mapped_column(keys, verifier), trailer.has_duplicates, words)
+
+
+class KeyIndex:
+    """A segment's ascending keys. Threads may share it. Every method raises CorruptedError if it meets damage."""
+
+    def __init__(self, column: Column, repeats: bool | None = None, words: Column | None = None) -> None:
+        self.column = column
+        self.has_duplicates = has_duplicates(column.values) if repeats is None else repeats
+        self._words = words
+        self._mapped = column if isinstance(column, MappedColumn) else None
+        self._keys = column.values if self._mapped is None else self._mapped.unverified.values
+        self._positions = range(len(column))
+        self._text_at = None if isinstance(self._keys, np.ndarray) else _text_reader(self._keys)
+
+    def filter(self) -> Words:
+        """Return the Bloom filter, which is built now unless it is stored."""
+        return build_filter(self.column.values) if self._words is None else np.asarray(self._words.values)
+
+    def verify_us(self, key_count: int) -> float:
+        """Estimate what finding or taking this many keys costs until all are verified."""
+        mapped = self._mapped
+        if mapped is None or mapped.is_verified:
+            return 0.0
+        bisect_us = 0.0 if self._text_at is None else BISECT_US * key_count
+        return min(mapped.verify_us(key_count) + bisect_us, mapped.verify_us(len(mapped)))
+
+    def find(self, probes: Values) -> tuple[Rows, Rows]:
+        """Return all pairs (index in `probes`, row) with equal keys."""
+        keys, mapped = self._keys, self._mapped
+        if len(probes) == 1:
+            start, stop = self.span_of(probes.item() if self._text_at is None else probes[0].as_py())
+            return _NOTHING if start == stop else (np.zeros(stop - start, np.int64), np.arange(start, stop))
+        if self._text_at is not None:
+            is_few = len(probes) <= _BISECTED_KEYS_MAX
+            if is_few or (mapped is not None and BISECT_US * len(probes) < mapped.verify_us(len(mapped))):
+                spans = np.array([self.span_of(key) for key in probes.to_pylist()], np.int64).reshape(-1, 2)
+                return pairs_between(spans[:, 0], spans[:, 1])
+        elif mapped is not None and not mapped.is_verified:
+            left, right = keys.searchsorted(probes), keys.searchsorted(probes, "right")
+            mapped.verify_rows(np.concatenate([left - 1, left, right - 1, right]).clip(0, len(keys) - 1))
+            return pairs_between(left, right)
+        return find_rows(self.column.values, probes)
+
+    def span_of(self, key: Key) -> tuple[int, int]:
+        """Return the rows [start, stop) that have this key."""
+        start = self._position(key, after_equal=False)
+        if start == len(self._positions) or self._key_at(start) != key:
+            return start, start
+        return start, self._position(key, after_equal=True) if self.has_duplicates else start + 1
+
+    def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
+        """See `SegmentReader.rows_by_key`."""
+        first = 0 if start is None else self._position(start.key, after_equal=not start.is_inclusive)
+        if first + count >= len(self._positions):
+            return np.arange(first, len(self._positions)), None
+        if self._mapped is not None:
+            self._mapped.verify_span(first + count - 1, first + count)
+        last = self._key_at(first + count - 1)
+        return np.arange(first, self._position(last, after_equal=True)), last
+
+    def _position(self, key: Key, *, after_equal: bool) -> int:
+        """Return where the key would be inserted, and verify the keys on both sides."""
+        if isinstance(key, str):
+            position = (bisect_right if after_equal else bisect_left)(self._positions, key.encode(), key=self._text_at)
+        else:
+            position = int(self._keys.searchsorted(key, "right" if after_equal else "left"))
+        if self._mapped is not None:
+            self._mapped.verify_span(max(position - 1, 0), min(position + 1, len(self._positions)))
+        return position
+
+    def _key_at(self, position: int) -> Key:
+        """Return a key that has been verified."""
+        return int(self._keys.item(position)) if self._text_at is None else self._text_at(position).decode()
+
+
+def _string_buffers(keys: pa.Array) -> tuple[Rows, memoryview]:
+    _, offsets, text = keys.buffers()
+    return np.frombuffer(offsets, np.int64, len(keys) + 1, 8 * keys.offset), memoryview(text or b"")
+
+
+def _text_reader(keys: pa.Array) -> Callable[[int], bytes]:
+    """Return a function that reads a string without Arrow, and stays within the buffer whatever the offsets are."""
+    offset_array, text = _string_buffers(keys)
+    offsets = offset_array.data.cast("B").cast("q")
+    return lambda position: text[offsets[position] : offsets[position + 1]].tobytes()

@@ -1,0 +1,154 @@
+"""Columns that view a mapped file whose blocks are verified on first use.
+
+Taking rows verifies only their blocks. Code that does not know these classes reads `values`, which verifies them all.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+
+from elanus.base.limits import MIB
+from elanus.index.contract import Floats
+from elanus.index.vectors import WIDENING_NS, Stored, Vectors, as_float32
+from elanus.model.columns import Column, Mask, Rows, Values
+from elanus.objects.block_checksums import BLOCK_BYTES, VERIFIED_BYTE_US, BlockVerifier
+
+EAGER_BYTES_MAX: Final = MIB
+"""A column up to this size is verified when it is opened, which spares every read the test."""
+_FEW_ROWS: Final = 24
+"""Up to this many rows, a loop is cheaper than array operations."""
+_ROWS_PER_BLOCK_MAX: Final = 4
+"""Taking more rows than this for each of a column's blocks verifies them all."""
+_OFFSET_BYTES: Final = 8
+
+
+def mapped_column(values: Values, verifier: BlockVerifier | None) -> Column:
+    """Return the column of `values`, which view the verifier's file (None: it is verified). Raises CorruptedError."""
+    if verifier is None:
+        return Column(values)
+    column = MappedColumn(values, verifier)
+    return Column(column.values) if column.nbytes <= EAGER_BYTES_MAX else column
+
+
+class MappedColumn(Column):
+    """Numbers, dense vectors or strings, without nulls. Every method raises CorruptedError if it meets damage.
+
+    Row i of `unverified` has `row_bytes` bytes at `start + i * row_bytes`. For strings, these are their `offsets` into
+    the text at `text_start`, which ends at `stop`.
+    """
+
+    unverified: Column
+    verifier: BlockVerifier
+    offsets: Rows | None
+    row_bytes: int
+    start: int
+    text_start: int
+    stop: int
+    valid: Mask | None = None
+
+    def __init__(self, values: Values, verifier: BlockVerifier) -> None:
+        if isinstance(values, np.ndarray):
+            start, offsets, row_bytes = verifier.offset_of(values), None, values.nbytes // len(values)
+            text_start = stop = start + values.nbytes
+        else:
+            _, offset_buffer, text = values.buffers()
+            offsets, row_bytes = np.frombuffer(offset_buffer, np.int64), _OFFSET_BYTES
+            start, text_start = verifier.offset_of(offsets), verifier.offset_of(np.frombuffer(text, np.uint8))
+            stop = text_start + text.size
+        self.__dict__.update(  # Column is frozen
+            unverified=Column(values),
+            verifier=verifier,
+            offsets=offsets,
+            row_bytes=row_bytes,
+            start=start,
+            text_start=text_start,
+            stop=stop,
+        )
+
+    def __len__(self) -> int:
+        return len(self.unverified)
+
+    @cached_property
+    def values(self) -> Values:
+        self.verifier.verify(self.start, self.stop)
+        return self.unverified.values
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether `values` has been read."""
+        return "values" in self.__dict__
+
+    @property
+    def nbytes(self) -> int:
+        return self.stop - self.start
+
+    def verify_us(self, row_count: int) -> float:
+        """Estimate the cost of verification that taking this many scattered rows would cause now."""
+        pending_bytes = 0 if self.is_verified else self.verifier.pending_bytes(self.start, self.stop)
+        return VERIFIED_BYTE_US * pending_bytes * min(1.0, row_count * BLOCK_BYTES / self.nbytes)
+
+    def verify_span(self, start: int, stop: int) -> None:
+        """Verify the rows [start, stop)."""
+        offsets, verify = self.offsets, self.verifier.verify
+        verify(self.start + start * self.row_bytes, self.start + (stop + (offsets is not None)) * self.row_bytes)
+        if offsets is not None:
+            verify(self.text_start + offsets.item(start), self.text_start + offsets.item(stop))
+
+    def verify_rows(self, rows: Rows) -> None:
+        """Verify these rows."""
+        if len(rows) <= _FEW_ROWS:
+            for row in rows.tolist():
+                self.verify_span(row % len(self), row % len(self) + 1)
+        elif len(rows) * BLOCK_BYTES >= _ROWS_PER_BLOCK_MAX * self.nbytes:
+            _ = self.values
+        else:
+            rows, offsets = rows.astype(np.int64) % len(self), self.offsets
+            starts = self.start + rows * self.row_bytes
+            self.verifier.verify_ranges(starts, starts + self.row_bytes * (1 if offsets is None else 2))
+            if offsets is not None:
+                self.verifier.verify_ranges(self.text_start + offsets[rows], self.text_start + offsets[rows + 1])
+
+    def take(self, rows: Rows) -> Column:
+        if "values" not in self.__dict__:
+            self.verify_rows(rows)
+        return self.unverified.take(rows)
+
+    def slice(self, start: int, stop: int) -> Column:
+        self.verify_span(min(start, len(self)), min(stop, len(self)))
+        return self.unverified.slice(start, stop)
+
+
+class MappedVectors(Vectors):
+    """A dense `MappedColumn`, prepared for search."""
+
+    column: MappedColumn
+
+    def __init__(self, column: MappedColumn) -> None:
+        self.__dict__.update(column=column)  # Vectors is frozen
+
+    def __len__(self) -> int:
+        return len(self.column)
+
+    @cached_property
+    def values(self) -> Stored:
+        return np.asarray(self.column.values)
+
+    @cached_property
+    def dimension(self) -> int:
+        return int(self.column.unverified.values.shape[1])
+
+    @property
+    def is_wide(self) -> bool:
+        """Whether kernels may read `values` in place of the rows that `take` would copy."""
+        return self.column.is_verified and self.values.dtype == np.float32
+
+    @cached_property
+    def widening_ns(self) -> float:
+        dtype = self.column.unverified.values.dtype
+        return WIDENING_NS[dtype.kind][dtype.itemsize]
+
+    def take(self, rows: Rows) -> Floats:
+        return as_float32(np.asarray(self.column.take(rows).values))

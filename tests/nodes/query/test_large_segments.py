@@ -1,0 +1,122 @@
+"""A whole server on segments that count as large: lazy verification, deferred indexes, key filters and slow loads."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from elanus.base.errors import QuarantinedError
+from elanus.model.errors import ReadTimeoutError
+from elanus.nodes.query import node
+from elanus.nodes.query.node import QueryNode
+from elanus.nodes.streaming.delegator import READ_WAIT_S
+from elanus.objects import block_checksums, checksums
+from elanus.segment.formats import files, mapped_column, storage
+from elanus.segment.formats.key_index import KeyIndex
+from elanus.testing.harness.standalone import Options, World, play
+from tests.containment.stores import DAMAGES, ROW_COUNT, disk_of, fill, keys_of, path_of
+from tests.nodes.node_calls import FIELDS, TEXT_ID, Client, refused, row, rows, run
+
+pytestmark = pytest.mark.slow
+
+NEAREST = [(900, 0.0), (899, 1.0)]
+
+
+@pytest.fixture(autouse=True)
+def all_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module, name, value in (
+        (block_checksums, "BLOCK_BYTES", 256),
+        (mapped_column, "BLOCK_BYTES", 256),
+        (mapped_column, "EAGER_BYTES_MAX", 0),
+        (checksums, "WHOLE_BYTES_MAX", 0),
+        (storage, "STORED_BYTES_MIN", 0),
+        (files, "SMALL_BYTES", 0),
+        (files, "_ARROW_HEAD_BYTES", 1024),
+        (node, "DEFERRED_BYTES_MIN", 0),
+    ):
+        monkeypatch.setattr(module, name, value)
+
+
+def test_damage_is_found_by_the_first_read_that_meets_it() -> None:
+    async def scenario(world: World) -> None:
+        client, other = await fill(world)
+        key = (await keys_of(world))["vectors"]
+        DAMAGES["flipped"](disk_of(world), path_of(world, key))
+        await world.restart()
+        assert await client.rows("id == 1000") == [row(1000)]
+        assert await client.search([900, 0], 2, filter="id in [899, 900, 1000]") == NEAREST
+        await refused(client.rows(), QuarantinedError, key)
+        assert await other.ids() == [1]
+
+    play(scenario, Options(codec=True))
+
+
+def test_an_index_is_opened_by_the_first_search_and_replaced_if_damaged() -> None:
+    async def scenario(world: World) -> None:
+        client, _ = await fill(world)
+        await world.restart()
+        assert await client.search([900, 0], 2) == NEAREST
+        key = (await keys_of(world))["index"]
+        disk_of(world).damage(path_of(world, key), 100, 1)
+        await world.restart()
+        assert await client.count() == ROW_COUNT - 1
+        assert key in (await keys_of(world)).values()
+        assert await client.search([900, 0], 2) == NEAREST
+        await world.settle()
+        assert key not in (await keys_of(world)).values()
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("codec", [False, True])
+def test_gets_and_deletes_of_scattered_keys_visit_few_segments(codec: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    visits: list[KeyIndex] = []
+    position = KeyIndex._position
+
+    def counted(index: KeyIndex, *arguments: Any, **named: Any) -> int:
+        visits.append(index)
+        return position(index, *arguments, **named)
+
+    monkeypatch.setattr(KeyIndex, "_position", counted)
+
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(TEXT_ID, *FIELDS[1:]))
+        await client.create()
+        for first in range(12):
+            await client.insert([row(one, id=f"k{one:03d}") for one in range(first, 240, 12)])
+            await client.flush()
+        assert await client.ids('id in ["k100"]') == ["k100"] and len(set(visits)) == 12
+        await world.sleep(1)
+        visits.clear()
+        await client.delete_ids(["k101"])
+        await client.upsert([row(0, id="k102")])
+        assert await client.ids('id in ["k100", "k101", "k102", "k1035"]') == ["k100", "k102"]
+        assert len(set(visits)) == 3
+        assert await client.count() == 239
+
+    run(scenario, Options(codec=codec, compacts=False, query_nodes=1 + codec))
+
+
+@pytest.mark.parametrize("is_progressing", [True, False])
+def test_a_read_waits_as_long_as_the_load_progresses(is_progressing: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows([1]))
+        await client.flush()
+        name = "_fold_deletes" if is_progressing else "load"
+        step = getattr(QueryNode, name)
+
+        async def slowly(*arguments: Any, **named: Any) -> None:
+            await world.sleep(5 * READ_WAIT_S)
+            await step(*arguments, **named)
+
+        monkeypatch.setattr(QueryNode, name, slowly)
+        await world.restart()
+        if is_progressing:
+            assert await client.ids() == [1]
+        else:
+            await refused(client.ids(), ReadTimeoutError, "not serviceable")
+
+    play(scenario, Options(codec=True))

@@ -64,7 +64,7 @@ def open_key_index(data: memoryview, verifier: BlockVerifier | None) -> KeyIndex
     end = body_bytes(data)
     if verifier is not None:
         verifier.verify(max(0, end - _TRAILER_BYTES_MAX), end)
-    if not end or data[end - len(MAGIC) : end] != MAGIC:
+    if not end or bytes(data[end - len(MAGIC) : end]) != MAGIC:
         return None
     trailer = read_trailer_as(data[:end], _Trailer, MAGIC)
     arrays = {name: read_array(data[trailer.start : end], trailer, name) for name in trailer.sections}
@@ -112,7 +112,7 @@ class KeyIndex:
         if self._text_at is not None:
             is_few = len(probes) <= _BISECTED_KEYS_MAX
             if is_few or (mapped is not None and BISECT_US * len(probes) < mapped.verify_us(len(mapped))):
-                spans = np.array([self.span_of(key) for key in probes.to_pylist()], np.int64).reshape(-1, 2)
+                spans = np.array([self.span_of(key) for key in probes.tolist()], np.int64).reshape(-1, 2)
                 return pairs_between(spans[:, 0], spans[:, 1])
         elif mapped is not None and not mapped.is_verified:
             left, right = keys.searchsorted(probes), keys.searchsorted(probes, "right")

@@ -8,7 +8,7 @@ collection had just deleted. The coordinator therefore reads the file from the o
 - A damaged data file or manifest quarantines the collection. Placement unloads it and reads fail with the reason;
   compaction and garbage collection leave it alone. It can still be written to, released and dropped.
 
-Quarantine is not stored. Every load verifies the files it opens, so the next coordinator finds the damage again. The
+Quarantine is not stored. Loads and reads verify what they use, so the next coordinator finds the damage again. The
 damaged files are verified periodically, and the quarantine ends once all of them are intact.
 """
 

@@ -1,8 +1,8 @@
 """The scrubber: a slow background pass that finds damage in files that are already loaded.
 
-Files are verified when they are opened, but a mapped file can change on disk afterwards. In each pass, every query node
+Bytes are verified on first use, but may never be read, or change on disk afterwards. In each pass, every query node
 reads its own copies of the loaded segments again, one segment at a time and at a limited rate. The coordinator verifies
-the manifests of all collections. Data files of released collections are verified when they are next loaded.
+the manifests of all collections. Data files of released collections are verified when they are next read.
 """
 
 from __future__ import annotations

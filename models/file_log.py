@@ -28,6 +28,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from itertools import product
 from typing import NamedTuple
 
 from exploring import Found, report, search
@@ -297,8 +298,8 @@ def describe(file: File | None) -> str:
 
 
 def after_cut(file: File) -> Iterator[File | None]:
-    """Yield what a power cut may leave of a file: the synced frames plus any prefix of the rest, whose last frame may
-    be torn.
+    """Yield what a power cut may leave of a file: the synced frames plus any prefix of the rest, of which any may be
+    torn, since frames overwrite filler and their sectors reach the disk in any order.
     """
     if not file.name_synced:
         yield None
@@ -310,9 +311,8 @@ def after_cut(file: File) -> Iterator[File | None]:
     for kept in range(file.synced, most + 1):
         frames = file.frames[:kept]
         settled = file._replace(frames=frames, synced=kept, header_synced=True, name_synced=True, poisoned=False)
-        yield settled
-        if kept > file.synced and frames[-1].good:
-            yield settled._replace(frames=(*frames[:-1], frames[-1]._replace(good=False)))
+        for unsynced in product(*((frame, frame._replace(good=False)) for frame in frames[file.synced :])):
+            yield settled._replace(frames=(*frames[: file.synced], *unsynced))
 
 
 def rottable(state: State) -> Iterator[tuple[int, int]]:

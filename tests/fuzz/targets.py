@@ -24,12 +24,13 @@ from elanus.index import file as index_file
 from elanus.meta import records
 from elanus.meta.backup_manifest import BackupManifest, decode_backup_manifest, encode_backup_manifest
 from elanus.model.channel import ORIGIN
-from elanus.model.columns import Batch, Column
+from elanus.model.columns import STRING, Batch, Column, FewStrings
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.model.types import DataType, Metric
 from elanus.model.wal_records import WriteRecord
 from elanus.text.patterns import compiled_pattern
+from elanus.wal.compact_records import encode_compact
 from elanus.wal.records import decode_record, encode_record, peek_record
 from elanus.wire.rest.parse_body import body_of
 from elanus.wire.rest.paths import PATHS
@@ -160,6 +161,8 @@ def _wal_records() -> Iterable[bytes]:
         102: Column(pa.array(["a", "b"], pa.large_string())),
     }
     yield encode_record(WriteRecord("v0", 7, 1, Batch(2, columns), np.zeros(2, np.int64), keys)).to_pybytes()
+    columns[102] = FewStrings([b"a", b"b"], STRING, np.array([True, False]))
+    yield encode_compact(WriteRecord("v0", 7, 1, Batch(2, columns), np.zeros(2, np.int64), keys)) or b""
 
 
 def _manifests() -> Iterable[bytes]:

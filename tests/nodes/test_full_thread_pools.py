@@ -23,6 +23,7 @@ from elanus.testing.fakes import virtual_time
 from elanus.testing.fakes.virtual_time import InlineCompute
 from elanus.testing.harness.standalone import World
 from elanus.wal.local.log import FileLog
+from elanus.wal.log import BY_REFERENCE_BYTES_MIN
 from elanus.wal.object_store.log import ObjectLog
 from elanus.wal.records import encode_record
 from tests.nodes.node_calls import Client, refused, rows, run
@@ -91,7 +92,7 @@ def test_wal_can_be_reopened_after_pool_rejects_batch() -> None:
         await writer.append([b"first"])
         busy = BusyCompute()
         writer._compute = busy  # type: ignore
-        await refused(writer.append([b"second"]), StorageError)
+        await refused(writer.append([bytes(BY_REFERENCE_BYTES_MIN)]), StorageError)
         await refused(writer.append([b"third"]), StorageError)
         again = FileLog(runtime, "/wal")
         await again.open(PCHANNEL, 2, ORIGIN, confirmed)

@@ -211,6 +211,7 @@ def test_outcomes_when_disk_fills_up_within_a_group_commit() -> None:
     async def work(log: FileLog) -> None:
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         await writer.append([b"warm"])
+        writer._pace.observe(1.0)  # Only appends on the thread form a run.
         disk.hook = fill_up
         flying = [writer.append([bytes([number]) * 8]) for number in range(6)]
         responses = await asyncio.gather(*flying, return_exceptions=True)

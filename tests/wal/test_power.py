@@ -18,8 +18,9 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.testing.conformance.cases import raises
 from elanus.testing.conformance.wal import PCHANNEL, Flight, Reference, confirmed, everything
-from elanus.testing.fakes.disk import ForgettingDisk, Point, PowerCut
+from elanus.testing.fakes.disk import ForgettingDisk, Point, PowerCut, erratic_timer
 from elanus.testing.fakes.virtual_time import run
+from elanus.wal.local import writer as chain_writer
 from elanus.wal.local.log import FileLog
 
 FOLDER = "/store/wal"
@@ -46,6 +47,7 @@ class World:
     reference: Reference = field(default_factory=Reference)
     term: int = 0
     struck: bool = False
+    file_bytes_max: int = FILE_BYTES_MAX
 
     def live(self, incarnation: Life) -> None:
         """Run one incarnation on the disk, from open to end."""
@@ -72,7 +74,7 @@ class World:
 
     async def _serve(self, runtime: Runtime, incarnation: Life) -> None:
         self.term += 1
-        log = FileLog(runtime, FOLDER, file_bytes_max=FILE_BYTES_MAX)
+        log = FileLog(runtime, FOLDER, file_bytes_max=self.file_bytes_max, timer=erratic_timer(incarnation.seed))
         try:
             writer = await log.open(PCHANNEL, self.term, self.reference.floor, confirmed)
         except StorageError:
@@ -136,6 +138,26 @@ def test_crash_at_every_point(ending: str, crash_seed: int) -> None:
         if done:
             break
     assert points > 30
+
+
+SINGLES: tuple[Append, ...] = ((4,), (1,), (7,), (2, 6), (5,), (9,), (3,), (8,))
+
+
+@pytest.mark.parametrize("crash_seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 6))])
+@pytest.mark.parametrize("ending", ["cut", "kill", "fault"])
+def test_crash_at_every_point_of_appends_on_the_loop_and_over_filler(
+    ending: str, crash_seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(chain_writer, "FILL_AFTER_BATCHES", 1)
+    for points in range(200):
+        world = World(file_bytes_max=6000)
+        world.live(Life(SINGLES, ending, points, crash_seed + 31 * points))
+        done = not world.struck
+        world.live(Life(SINGLES[:3], "cut", 1000, crash_seed))
+        world.live(Life((), "close"))
+        if done:
+            break
+    assert points > 40
 
 
 def test_full_disk_rejects_appends_early_and_recovers() -> None:

@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from elanus.base.errors import CorruptedError
 from elanus.model.columns import BINARY, NUMPY_DTYPES, STRING, Batch, Column, FewStrings, to_arrow
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
@@ -23,6 +24,7 @@ from elanus.model.wal_records import (
     WriteRecord,
 )
 from elanus.wal import records
+from elanus.wal.compact_records import encode_compact
 from elanus.wal.records import RECORD_VERSION, decode_record, encode_record, peek_record
 
 STORED = Path(__file__).parent / "records"
@@ -79,36 +81,41 @@ def test_older_reader_sees_ddl_record_as_empty_write() -> None:
 
 
 def random_column(rng: np.random.Generator, count: int) -> Column:
-    """Return a column of any type that `short_stream` writes."""
+    """Return a column of any type that a compact record holds."""
     valid = rng.random(count) < 0.7 if rng.random() < 0.4 else None
     if rng.random() < 0.3:
         items = [("é" * int(size)).encode() for size in rng.integers(0, 6, count)]
-        return FewStrings(items, STRING if rng.random() < 0.5 else BINARY, valid)
+        few = FewStrings(items, STRING if rng.random() < 0.5 else BINARY, valid)
+        return few if rng.random() < 0.5 else Column(few.values, valid)
     dtype = str(rng.choice(sorted(set(NUMPY_DTYPES.values()))))
     shape = (count, int(rng.integers(1, 5))) if dtype != "?" and rng.random() < 0.4 else (count,)
     return Column(rng.integers(0, 3, shape).astype(dtype), valid)
 
 
+def comparable(record: Record) -> object:
+    assert isinstance(record, WriteRecord)
+    columns = {"keys": record.delete_keys, **({} if record.batch is None else record.batch.columns)}
+    arrays = {name: to_arrow(column) for name, column in columns.items() if column is not None}
+    partitions = None if record.partition_ids is None else record.partition_ids.tolist()
+    return arrays, partitions, replace(record, batch=None, partition_ids=None, delete_keys=None)
+
+
 @pytest.mark.parametrize("seed", range(20))
-def test_short_record_reads_like_one_written_by_arrow(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compact_record_reads_like_one_written_by_arrow(seed: int) -> None:
     rng = np.random.default_rng(seed)
     count = int(rng.integers(1, 20))
     batch = Batch(count, {100 + position: random_column(rng, count) for position in range(rng.integers(1, 9))})
     keys = (None, Column(np.arange(3)), FewStrings([b"a", b""], STRING))[seed % 3]
     rows = (batch, np.arange(count)) if seed % 5 else (None, None)
     record = WriteRecord(SHARD, 1 << 60, 2, *rows, keys, 7)
-    with monkeypatch.context() as patched:
-        patched.setattr(pa.ipc, "new_stream", None)
-        short = encode_record(record)
-    monkeypatch.setattr(records, "short_stream", lambda *_: None)
-    usual = encode_record(record)
-    table = pa.ipc.open_stream(short).read_all()
-    table.validate(full=True)
-    assert table.equals(pa.ipc.open_stream(usual).read_all())
-    assert peek_record(memoryview(short)) == peek_record(memoryview(usual)) == WriteRecord(SHARD, 1 << 60, 2)
-    ours = decode_record(short)
-    assert isinstance(ours, WriteRecord)
-    assert replace(ours, batch=None, partition_ids=None, delete_keys=None) == WriteRecord(
-        SHARD, 1 << 60, 2, None, None, None, 7
-    )
-    assert keys is None or (ours.delete_keys is not None and to_arrow(ours.delete_keys) == to_arrow(keys))
+    compact = encode_compact(record)
+    assert compact is not None
+    assert comparable(decode_record(compact)) == comparable(decode_record(encode_record(record))) == comparable(record)
+    assert peek_record(memoryview(compact)) == WriteRecord(SHARD, 1 << 60, 2)
+
+
+def test_a_stored_compact_record_is_read_and_names_its_version_to_earlier_releases() -> None:
+    data = (STORED / "3" / "write.bin").read_bytes()
+    assert repr(decode_record(data)) == repr(EXAMPLES["write"])
+    with pytest.raises(CorruptedError, match="log record of version 3"):
+        records._decode(data)

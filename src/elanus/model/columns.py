@@ -11,7 +11,7 @@ Columns are immutable: an array must not be modified once it is passed to a `Col
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from operator import attrgetter
 from typing import Any, Final, TypeAlias
@@ -242,6 +242,7 @@ class Batch:
 
     row_count: int
     columns: Mapping[int, Column]
+    _nbytes: int = field(default=-1, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         for field_id, column in self.columns.items():
@@ -259,7 +260,9 @@ class Batch:
     @property
     def nbytes(self) -> int:
         """Approximate size in memory."""
-        return sum(map(_NBYTES, self.columns.values()))
+        if self._nbytes < 0:
+            object.__setattr__(self, "_nbytes", sum(map(_NBYTES, self.columns.values())))
+        return self._nbytes
 
 
 def concatenate_batches(batches: Sequence[Batch]) -> Batch:

@@ -331,7 +331,11 @@ class InsertRequest(CollectionRequest, frozen=True, kw_only=True):
     @property
     def is_partial(self) -> bool:
         """Whether omitted fields keep their values: set by `partial_update`, implied by `updates` or `condition`."""
-        return self.partial_update or self.condition is not None or any(one.operation for one in self.updates)
+        return (
+            self.partial_update
+            or self.condition is not None
+            or bool(self.updates and any(one.operation for one in self.updates))
+        )
 
 
 class DeleteRequest(CollectionRequest, frozen=True, kw_only=True):

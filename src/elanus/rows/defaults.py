@@ -26,10 +26,13 @@ def complete(schema: CollectionSchema, columns: Mapping[str, Column], row_count:
     Omitted fields get their default or null. Raises BadParameterError if a required field is missing.
     """
     result: dict[int, Column] = {}
-    structs = {name.partition("[")[0] for name in columns if "[" in name}
     for field in schema.fields:
         column = columns.get(field.name)
-        if column is None and field.struct_name in structs:
+        if (
+            column is None
+            and field.struct_name
+            and any(one.name in columns for one in schema.fields_of(field.struct_name))
+        ):
             column = missing_subfield(schema, field, columns)
         if column is None:
             if (field.is_primary and field.auto_id) or field.is_function_output:

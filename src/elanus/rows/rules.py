@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, TypeAlias
 
 from elanus.base.lru import LruCache
+from elanus.model.columns import Column
 from elanus.model.properties import SUPPLIED_OUTPUTS_PROPERTY, is_enabled
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY
@@ -14,6 +15,8 @@ ALLOW_INSERT_AUTO_ID_PROPERTY: Final = "allow_insert_auto_id"
 
 LAYOUTS_MAX: Final = 64
 """Sets of column names cached for one schema."""
+Layout: TypeAlias = Sequence[tuple[FieldSchema, Callable[[Column, int], bool]]]
+"""For each column of a request, its field and that field's `validate_column.storable_check`."""
 
 
 class RowRules:
@@ -43,8 +46,8 @@ class RowRules:
         self.timezone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
         self.allows_provided_ids = properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false").lower() == "true"
         self.computed_names = computed_names(schema, properties)
-        self.layouts: LruCache[object, Sequence[FieldSchema]] = LruCache(LAYOUTS_MAX)
-        """Cache of `validate_request`: the fields of the column names that writes have sent."""
+        self.layouts: LruCache[object, Layout] = LruCache(LAYOUTS_MAX)
+        """Cache of `validate_request`: a layout for each set of column names that writes have sent."""
 
 
 def computed_names(schema: CollectionSchema, properties: Mapping[str, str]) -> frozenset[str]:

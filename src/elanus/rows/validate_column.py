@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from math import isfinite
 from operator import methodcaller
 from typing import Any, Final, NoReturn
@@ -72,7 +73,7 @@ def validate_column_values(field: FieldSchema, column: Column, zone: str = DEFAU
     The placeholders of null rows are not checked. `zone` applies to timestamps without an offset.
     """
     kind = field.data_type
-    if len(column) <= FEW_ROWS and _is_storable(field, column):
+    if len(column) <= FEW_ROWS and storable_check(field)(column, len(column)):
         return column
     if kind in (DataType.TIMESTAMPTZ, DataType.GEOMETRY):
         return Column(_convert(field, column, zone), column.valid)
@@ -91,21 +92,30 @@ def validate_column_values(field: FieldSchema, column: Column, zone: str = DEFAU
     return Column(_numbers(field, column), column.valid)
 
 
-def _is_storable(field: FieldSchema, column: Column) -> bool:
-    """Return whether a short column is plainly valid and in its storage form, without the cost of Arrow's kernels.
+def storable_check(field: FieldSchema) -> Callable[[Column, int], bool]:
+    """Return a test of whether a short column has so many rows, all plainly valid and in the field's storage form.
 
-    False says nothing: the full validation decides, and words the error.
+    It spares the cost of Arrow's kernels. False says nothing: the full validation decides, and words the error.
     """
     kind = field.data_type
-    if isinstance(column, FewStrings):
-        longest = max(map(len, column.items), default=0)
-        if kind.is_string:
-            return column.kind is STRING and longest <= field.max_length
-        return kind is DataType.JSON and column.kind is BINARY and longest <= JSON_BYTES_MAX and _are_json(column.items)
-    values, dtype = column.values, _PLAIN_DTYPES.get(kind)
-    if dtype is None or not isinstance(values, np.ndarray) or values.dtype != dtype:
+    if kind.is_string:
+        return partial(_are_storable_strings, STRING, field.max_length)
+    if kind is DataType.JSON:
+        return partial(_are_storable_strings, BINARY, JSON_BYTES_MAX)
+    if kind in _PLAIN_DTYPES:
+        return partial(_are_storable_numbers, _PLAIN_DTYPES[kind], (field.dimension,) if kind.is_vector else ())
+    return lambda column, row_count: False
+
+
+def _are_storable_strings(kind: pa.DataType, length_max: int, column: Column, row_count: int) -> bool:
+    if not isinstance(column, FewStrings) or column.kind is not kind or len(column.items) != row_count:
         return False
-    if values.shape[1:] != ((field.dimension,) if kind.is_vector else ()):
+    return max(map(len, column.items), default=0) <= length_max and (kind is STRING or _are_json(column.items))
+
+
+def _are_storable_numbers(dtype: np.dtype[Any], row_shape: tuple[int, ...], column: Column, row_count: int) -> bool:
+    values = column.values
+    if not isinstance(values, np.ndarray) or values.dtype != dtype or values.shape != (row_count, *row_shape):
         return False
     return dtype.kind != "f" or (values.size <= _DOT_VALUES_MAX and isfinite(np.vdot(values, values)))
 

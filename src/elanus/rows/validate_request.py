@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from operator import attrgetter
 from typing import Final
 
-from elanus.model.columns import Column, FewStrings
+from elanus.model.columns import FEW_ROWS, Column, FewStrings
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.requests import IncomingField, InsertRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.defaults import EMPTY_OBJECT, fill_nulls
-from elanus.rows.rules import RowRules
+from elanus.rows.rules import Layout, RowRules
 from elanus.rows.structs import check_lengths
-from elanus.rows.validate_column import check_dynamic_keys, type_mismatch, validate_column_values
+from elanus.rows.validate_column import check_dynamic_keys, storable_check, type_mismatch, validate_column_values
 
 _IDENTITY: Final = attrgetter("name", "is_dynamic")
 
@@ -27,8 +27,13 @@ def validate_request_columns(rules: RowRules, request: InsertRequest, *, is_upse
     if request.row_count <= 0:
         raise BadParameterError("num_rows should be greater than 0", expected="> 0", actual=request.row_count)
     columns: dict[str, Column] = {}
-    for field, incoming in zip(_fields_of(rules, request, is_upsert), request.fields, strict=True):
-        columns[field.name] = _validate(field, incoming, request.row_count, rules.timezone)
+    row_count = request.row_count
+    for (field, is_storable), incoming in zip(_layout_of(rules, request, is_upsert), request.fields, strict=True):
+        column = incoming.column
+        is_plain = row_count <= FEW_ROWS and column.valid is None and incoming.data_type is field.data_type
+        if not is_plain or not is_storable(column, row_count):
+            column = _validate(field, incoming, row_count, rules.timezone)
+        columns[field.name] = column
     if rules.schema.structs:
         check_lengths(rules.fields, columns, [struct.name for struct in rules.schema.structs])
     if rules.dynamic is not None and (dynamic := columns.get(rules.dynamic.name)) is not None:
@@ -36,13 +41,13 @@ def validate_request_columns(rules: RowRules, request: InsertRequest, *, is_upse
     return columns
 
 
-def _fields_of(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Sequence[FieldSchema]:
+def _layout_of(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Layout:
     """Return the field of each column, checking once for each set of names that a write may send them."""
     key = (is_upsert, *map(_IDENTITY, request.fields))
     return rules.layouts.peek(key) or rules.layouts.put(key, _validate_fields(rules, request, is_upsert))
 
 
-def _validate_fields(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Sequence[FieldSchema]:
+def _validate_fields(rules: RowRules, request: InsertRequest, is_upsert: bool) -> Layout:
     sent = _by_name(rules, request)
     if not is_upsert:
         _check_surplus(rules, sent)
@@ -55,7 +60,7 @@ def _validate_fields(rules: RowRules, request: InsertRequest, is_upsert: bool) -
             raise RequestError(f"fieldName {name} not exist in collection schema")
         if name in rules.computed_names:
             raise BadParameterError(f"field {name} is filled by a function: leave it out")
-    return [rules.fields[name] for name in sent]
+    return [(rules.fields[name], storable_check(rules.fields[name])) for name in sent]
 
 
 def _by_name(rules: RowRules, request: InsertRequest) -> dict[str, IncomingField]:

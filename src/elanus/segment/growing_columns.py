@@ -70,6 +70,15 @@ class GrowingArray(_Buffer[npt.NDArray[Any]]):
         data[start:end] = values
         return end
 
+    def extend(self, values: npt.NDArray[Any]) -> None:
+        start = self._count
+        end = start + len(values)
+        if self._staged is None and end <= len(self._data):
+            self._data[start:end] = values
+            self._count = end
+        else:
+            super().extend(values)
+
     def view(self, count: int) -> npt.NDArray[Any]:
         return self._data[:count]
 
@@ -123,9 +132,14 @@ class GrowingArrowArray(_Buffer[pa.Array]):
         """Append these values to an array of strings or binaries."""
         assert self._offsets is not None
         start, self._staged = self._count, None
-        end = self._offsets.view(start + 1).item(start)
-        self._data.write(end, np.frombuffer(b"".join(items), np.uint8))
-        self._offsets.write(start, np.array([*accumulate(map(len, items), initial=end)]))
+        offsets, data, content = self._offsets._data, self._data._data, b"".join(items)
+        end = offsets.item(start)
+        if len(items) == 1 and start + 1 < len(offsets) and end + len(content) <= len(data):
+            offsets[start + 1] = stop = end + len(content)
+            data.data[end:stop] = content
+        else:
+            self._data.write(end, np.frombuffer(content, np.uint8))
+            self._offsets.write(start, np.array([*accumulate(map(len, items), initial=end)]))
         self._count = start + len(items)
 
     def _write_validity(self, start: int, values: pa.Array) -> None:

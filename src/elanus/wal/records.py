@@ -3,6 +3,8 @@
 The rows of a write are the stream's only batch, with columns named by field id plus `partition`. Everything else is a
 versioned MessagePack map in the schema metadata.
 
+From protocol version 2, a write of a few rows has a format of its own (`compact_records`).
+
 A release that does not know DDL records reads them as empty writes to a missing shard and skips them.
 """
 
@@ -18,15 +20,13 @@ import pyarrow as pa
 from elanus.base.errors import CorruptedError, InvariantError
 from elanus.model.columns import IPC_OPTIONS, Batch, Column, decode_batch, encode_batch, from_arrow, to_arrow
 from elanus.model.wal_records import ChangeRecord, DdlOperation, DdlRecord, Record, ShardChange, WriteRecord
-from elanus.wal.short_stream import short_stream
+from elanus.wal.compact_records import decode_compact, is_compact, peek_compact
 
 RECORD_VERSION: Final = 1
 _HEAD_KEY: Final = b"elanus.record"
 _HEAD_START: Final = re.compile(rb"[\x80-\x8f]\xa7version")
 """A MessagePack map and its first key. No user data precedes it in a record."""
 _PARTITION: Final = "partition"
-_SHORT_HEAD_BYTES_MAX: Final = 1024
-"""Longer heads differ too much in length for `short_stream` to cache their schema messages."""
 
 
 class _Head(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -57,7 +57,7 @@ def encode_record(record: Record) -> pa.Buffer:
         columns[_PARTITION] = Column(record.partition_ids)
     deletes = b""
     if (keys := record.delete_keys) is not None:
-        deletes = short_stream({"0": keys}, len(keys)) or encode_batch(Batch(len(keys), {0: keys})).to_pybytes()
+        deletes = encode_batch(Batch(len(keys), {0: keys})).to_pybytes()
     head = _Head(
         RECORD_VERSION,
         record.vchannel,
@@ -72,11 +72,8 @@ def encode_record(record: Record) -> pa.Buffer:
 
 
 def _stream(head: _Head, columns: dict[str, Column]) -> pa.Buffer:
-    encoded = _ENCODER.encode(head)
-    if len(encoded) <= _SHORT_HEAD_BYTES_MAX and (short := short_stream(columns, head.row_count, _HEAD_KEY, encoded)):
-        return pa.py_buffer(short)
     batch = pa.RecordBatch.from_arrays(list(map(to_arrow, columns.values())), names=list(columns))
-    batch = batch.replace_schema_metadata({_HEAD_KEY: encoded})
+    batch = batch.replace_schema_metadata({_HEAD_KEY: _ENCODER.encode(head)})
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, batch.schema, options=IPC_OPTIONS) as writer:
         if columns:
@@ -87,7 +84,7 @@ def _stream(head: _Head, columns: dict[str, Column]) -> pa.Buffer:
 def decode_record(data: bytes | memoryview) -> Record:
     """Decode a record, with columns that view `data`. Raises CorruptedError if it is malformed."""
     try:
-        return _decode(data)
+        return decode_compact(data) if is_compact(data) else _decode(data)
     except MemoryError:  # Says nothing about the record.
         raise
     except (
@@ -95,6 +92,7 @@ def decode_record(data: bytes | memoryview) -> Record:
         msgspec.DecodeError,
         InvariantError,
         OSError,
+        OverflowError,
         LookupError,
         TypeError,
         ValueError,
@@ -126,6 +124,8 @@ def peek_record(data: memoryview) -> Record:
     start = found.start()
     size_bytes = int.from_bytes(data[start - 4 : start], "little")  # A FlatBuffers string follows its length.
     try:
+        if is_compact(data):
+            return peek_compact(data)
         head = _DECODER.decode(data[start : start + size_bytes])
     except (msgspec.DecodeError, InvariantError, ValueError) as error:
         raise CorruptedError(f"log record does not decode: {error}") from error

@@ -9,12 +9,14 @@ import os
 import stat
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from elanus.base.errors import DiskFullError, StorageError
 from elanus.base.platform import SYSTEM
+from elanus.base.runtime import system_files
 from elanus.base.runtime import system_files as module
 from elanus.base.runtime.interfaces import UNKNOWN_FREE_BYTES
 from elanus.base.runtime.overlay_files import OverlayFiles
@@ -146,6 +148,16 @@ def test_unsupported_lock_error_suggests_remedy(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(fcntl, "flock", failing(errno.ENOLCK))
     with pytest.raises(StorageError, match="local disk"), SystemFiles().locked(str(tmp_path / "lock")):
         pass
+
+
+def test_only_ample_free_space_is_remembered_and_only_briefly(monkeypatch: pytest.MonkeyPatch) -> None:
+    now_s, files = 1.0, SystemFiles()
+    measured = [system_files.AMPLE_FREE_BYTES, 2, 1]
+    monkeypatch.setattr(SYSTEM, "free_bytes", lambda _: measured.pop(0))
+    monkeypatch.setattr(system_files, "time", SimpleNamespace(monotonic=lambda: now_s))
+    assert files.free_bytes("/") == files.free_bytes("/") == system_files.AMPLE_FREE_BYTES
+    now_s += system_files.AMPLE_FREE_S
+    assert [files.free_bytes("/"), files.free_bytes("/")] == [2, 1]
 
 
 def test_a_volume_without_a_size_is_not_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

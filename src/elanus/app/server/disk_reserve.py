@@ -13,8 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from elanus.base.errors import StorageError
 from elanus.base.limits import KIB
 from elanus.base.platform import SYSTEM
+from elanus.base.runtime.interfaces import UNKNOWN_FREE_BYTES
+from elanus.base.runtime.system_files import SystemFiles
 
 DIRECTORY: Final = "reserve"
 SLICE_BYTES: Final = 256 * KIB
@@ -29,8 +32,9 @@ class DiskReserve:
     """The reserve of one data directory. Any thread may call it."""
 
     def __init__(self, directory: str) -> None:
-        self._directory = SYSTEM.native_path(directory)
-        self._slices = [Path(self._directory, DIRECTORY, str(number)) for number in range(SLICE_COUNT)]
+        self._directory = directory
+        self._files = SystemFiles()
+        self._slices = [Path(SYSTEM.native_path(directory), DIRECTORY, str(number)) for number in range(SLICE_COUNT)]
         self.held_bytes = sum(SLICE_BYTES for path in self._slices if path.exists())
 
     def free_space(self) -> bool:
@@ -55,9 +59,9 @@ class DiskReserve:
                     path.write_bytes(os.urandom(SLICE_BYTES))  # Some file systems compress zeros away.
                     self.held_bytes += SLICE_BYTES
 
-    def _free_bytes(self) -> float:
-        """Return the free space, or infinity if the directory is missing or its volume reports no size."""
-        with suppress(OSError):
-            if (free_bytes := SYSTEM.free_bytes(self._directory)) is not None:
-                return free_bytes
-        return float("inf")
+    def _free_bytes(self) -> int:
+        """Return the free space, which is unlimited if it cannot be measured."""
+        try:
+            return self._files.free_bytes(self._directory)
+        except (FileNotFoundError, StorageError):
+            return UNKNOWN_FREE_BYTES

@@ -167,6 +167,7 @@ class Roles:
             context.free_bytes,
             self._crash_journal("streaming"),
             context.storage_conditions,
+            context.protocol,
         )
         limits = StreamingLimits(
             growing_bytes_max=settings.segment.flush_bytes_max,

@@ -18,6 +18,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from enum import Enum
+from operator import call
 from typing import Final, NamedTuple, Protocol
 
 from elanus.base.errors import Action, ElanusError
@@ -33,6 +34,8 @@ SMALL_REQUEST_BYTES: Final = MIB
 QUEUE_TIMEOUT_S: Final = 10.0
 QUEUED_REQUESTS_MAX: Final = 256
 MEASURE_INTERVAL_S: Final = 0.05
+AMPLE_BYTES: Final = 256 * MIB
+"""More than writes add within `MEASURE_INTERVAL_S`."""
 
 
 class MemoryFullError(ElanusError):
@@ -86,9 +89,11 @@ class MemoryBudget:
         self._clock = clock
         self._measure = measure
         self._measured_s = float("-inf")
+        self._measured_bytes = 0
         self.unexplained_bytes = 0
         """Memory that no consumer accounted for at the last measurement."""
         self._accounts: dict[Consumer, list[_Holder]] = {consumer: [] for consumer in Consumer}
+        self._sizes: list[Callable[[], int]] = []
         self._reserved = dict.fromkeys(Consumer, 0)
         self._reads = AdmissionQueue(self)
 
@@ -97,6 +102,7 @@ class MemoryBudget:
         """Register a holder for the life of the process. `size` must take constant time. `reclaim(n)` starts to free
         about n bytes and returns how many it has freed or soon will."""
         self._accounts[consumer].append(_Holder(size, reclaim))
+        self._sizes.append(size)
 
     @contextmanager
     def charge(self, consumer: Consumer, size_bytes: int) -> Iterator[None]:
@@ -113,13 +119,13 @@ class MemoryBudget:
 
     def used_bytes(self) -> int:
         """Return the memory in use, including what is reserved and not yet allocated."""
-        tracked = sum(holder.size() for accounts in self._accounts.values() for holder in accounts)
+        tracked = sum(map(call, self._sizes))
         reserved = sum(self._reserved.values())
         if self._measure is not None and (now_s := self.clock.monotonic_s()) >= self._measured_s + MEASURE_INTERVAL_S:
             # Growth is attributed to the reservations as far as they go, so that it is not counted twice.
             untracked = self._measure() - tracked
             self.unexplained_bytes = max(min(self.unexplained_bytes, untracked), untracked - reserved, 0)
-            self._measured_s = now_s
+            self._measured_s, self._measured_bytes = now_s, self.unexplained_bytes + tracked + reserved
         return self.unexplained_bytes + tracked + reserved
 
     def consumers(self) -> dict[str, int]:
@@ -131,6 +137,13 @@ class MemoryBudget:
     def used_share(self) -> float:
         """Return the memory in use as a share of the limit; 0 without a limit."""
         return self.used_bytes() / self.limit_bytes if self.limit_bytes else 0.0
+
+    def recent_share(self) -> float:
+        """Like `used_share`, but as of the last measurement if that is recent and left ample room. Much cheaper."""
+        is_ample = self._measured_bytes + AMPLE_BYTES <= RECLAIM_SHARE * self.limit_bytes
+        if is_ample and self._clock is not None and self._clock.monotonic_s() < self._measured_s + MEASURE_INTERVAL_S:
+            return self._measured_bytes / self.limit_bytes
+        return self.used_share()
 
     def buffer_bytes(self, needed_bytes: int) -> int:
         """Return the size for an optional buffer that is not accounted: `needed_bytes`, or less on a small budget."""

@@ -14,7 +14,10 @@ from elanus.base.runtime.interfaces import Tasks
 
 
 def isolate_errors(tasks: Tasks, name: str) -> AbstractContextManager[None, None]:
-    """Report untyped exceptions and InvariantError raised in the block, and re-raise them as UnforeseenError."""
+    """Report untyped exceptions and InvariantError raised in the block, and re-raise them as UnforeseenError.
+
+    The result has no state, so it may be entered again.
+    """
     return _Isolation(tasks, name)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar, runtime_checkable
 
 from elanus.base.process.memory_budget import MemoryBudget
 
@@ -124,6 +124,18 @@ class AppendFile(Protocol):
 
     def close(self) -> None:
         """Release the handle without syncing. Idempotent."""
+        ...
+
+
+@runtime_checkable
+class PreallocatingFile(AppendFile, Protocol):
+    """An `AppendFile` whose space can be written ahead, so that syncing an append need not change its metadata."""
+
+    def preallocate(self, filler: bytes) -> None:
+        """Add `filler` at the end of the file, for later appends to overwrite. Readers see what is left of it.
+
+        A power loss before the sync of such an append leaves each of its sectors either old or new.
+        """
         ...
 
 

@@ -2,7 +2,7 @@
 
 Invariants:
 
-- Bytes are never overwritten: files are append-only, and names are created with O_EXCL or link, except in `rename`.
+- Appended bytes are never overwritten, and names are created with O_EXCL or link, except in `rename`.
 - A handle is unusable after an error. A failed sync marks dirty pages clean, so a second sync would falsely succeed.
 - No plain OSError leaves this module.
 
@@ -19,13 +19,14 @@ import errno
 import os
 import re
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import filterfalse
 from typing import Final, ParamSpec, TypeVar
 
 from elanus.base.errors import DiskFullError, FileBusyError, NoHardLinksError, StorageError
-from elanus.base.limits import KIB, MIB
+from elanus.base.limits import GIB, KIB, MIB
 from elanus.base.platform import SYSTEM
 from elanus.base.platform.contract import UNSUPPORTED
 from elanus.base.process.directory_lock import locks_unsupported_error
@@ -43,6 +44,9 @@ _JOIN_BYTES_MAX: Final = 64 * KIB
 """Up to this size, concatenating the parts is cheaper than a vectored write."""
 _PORTION_BYTES: Final = 32 * MIB
 """Chunk size of a long write. The disk writes earlier chunks while the next is copied, so the final sync is short."""
+AMPLE_FREE_BYTES: Final = 4 * GIB
+AMPLE_FREE_S: Final = 0.05
+"""Ample free space is remembered for this long, since every write asks for it three times and no disk fills so fast."""
 _STRAY: Final = re.compile(
     r"\.DS_Store|\._.*|\.AppleDouble|\.directory|desktop\.ini|(?:eh)?thumbs\.db|@eaDir|\.@__thumb", re.IGNORECASE
 )
@@ -83,11 +87,13 @@ class SystemAppendFile:
         self._guard(self._write, memoryview(data).cast("B"))
 
     def gather(self, parts: Sequence[bytes | memoryview]) -> None:
-        views = [memoryview(part).cast("B") for part in parts]
-        if sum(map(len, views)) <= _JOIN_BYTES_MAX:
-            self._guard(self._write, memoryview(b"".join(views)))
+        if sum([memoryview(part).nbytes for part in parts]) <= _JOIN_BYTES_MAX:
+            self._guard(self._write, memoryview(b"".join(parts)))
         else:
-            self._guard(self._write_vector, views)
+            self._guard(self._write_vector, [memoryview(part).cast("B") for part in parts])
+
+    def preallocate(self, filler: bytes) -> None:
+        self._guard(self._write_ahead, memoryview(filler))
 
     def sync(self) -> None:
         self._guard(SYSTEM.sync, self._descriptor)
@@ -112,6 +118,12 @@ class SystemAppendFile:
     def _write(self, view: memoryview) -> None:
         while view:
             view = view[os.write(self._descriptor, view) :]
+
+    def _write_ahead(self, view: memoryview) -> None:
+        position = os.lseek(self._descriptor, 0, os.SEEK_CUR)
+        os.lseek(self._descriptor, 0, os.SEEK_END)
+        self._write(view)
+        os.lseek(self._descriptor, position, os.SEEK_SET)
 
     def _write_vector(self, views: list[memoryview]) -> None:
         for number, portion in enumerate(_portions(views)):
@@ -184,9 +196,12 @@ class SystemReadFile:
 class SystemFiles:
     """The file system as it is. Where it cannot remove open files, `system.local_files` makes up for that."""
 
+    _ample: tuple[float, dict[str, int]] = (0.0, {})
+    """Until when the free bytes of these paths are remembered."""
+
     @_translate_errors
     def create(self, path: str) -> AppendFile:
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
         return SystemAppendFile(SYSTEM.open(path, flags), path)
 
     @_translate_errors
@@ -280,7 +295,14 @@ class SystemFiles:
 
     @_translate_errors
     def free_bytes(self, path: str) -> int:
+        now_s, (until_s, known) = time.monotonic(), self._ample
+        if now_s >= until_s:
+            _, known = self._ample = now_s + AMPLE_FREE_S, {}
+        if path in known:
+            return known[path]
         free = SYSTEM.free_bytes(path)
+        if free is not None and free >= AMPLE_FREE_BYTES:
+            known[path] = free
         return UNKNOWN_FREE_BYTES if free is None else free
 
 

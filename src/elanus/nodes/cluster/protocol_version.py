@@ -47,6 +47,8 @@ WARM_HANDOVERS: Final = 2
 """From this version, a channel's next owner follows it first, and then opens the WAL from its own position."""
 SUSPENDS_BALANCING: Final = 2
 """From this version, every coordinator obeys a stored suspension of balancing."""
+COMPACT_RECORDS: Final = 2
+"""From this version, a write of a few rows is logged in the format of `wal.compact_records`."""
 STAGES_OUTPUTS: Final = 2
 """From this version, a backfill stores its embeddings before it rewrites a segment."""
 

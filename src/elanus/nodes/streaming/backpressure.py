@@ -36,7 +36,7 @@ class Backpressure:
 
     def _free_space(self) -> bool:
         # The growing rows are part of the memory in use, so below all these shares there is nothing to check.
-        if self._budget.used_share() <= min(RECLAIM_SHARE, GROWING_SHARE_STALL, self._limits.memory_share_max):
+        if self._budget.recent_share() <= min(RECLAIM_SHARE, GROWING_SHARE_STALL, self._limits.memory_share_max):
             return True
         self._budget.start_reclaim()
         is_stalled = sum(self._channels.owned_bytes()) > GROWING_SHARE_STALL * self._budget.limit_bytes
@@ -65,7 +65,7 @@ class Backpressure:
     def pause_s(self, size_bytes: int) -> float:
         """Return how long to delay a batch of this size: the longer, the closer memory is to being full."""
         slow, full = self._limits.memory_share_slow, self._limits.memory_share_max
-        above = self._budget.used_share() - slow
+        above = self._budget.recent_share() - slow
         if above <= 0.0 or slow >= 1.0:
             return 0.0
         return above / max(full - slow, above) * size_bytes / SLOWEST_BYTES_S

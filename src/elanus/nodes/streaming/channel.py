@@ -6,6 +6,9 @@ record to its shard and replies. No timestamped record is ever skipped: if the a
 (`_fail`), and the batch's writers learn either that nothing was written or that the outcome is unknown. The term
 continues only if a thread pool or queue rejected the whole batch before anything was started.
 
+With the WAL in files on a fast disk, the append of a small batch does not suspend (`wal.local.pace`), so all of this is
+one step of the event loop. The writes that arrived during the previous step form the batch.
+
 States: opening (replaying; reads and writes wait), owning, failed (writes get a retriable error; a new term reopens the
 WAL and replays what this owner had not applied), closed.
 
@@ -34,6 +37,7 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, Protocol
 
 from elanus.base.chunked_numpy import distinct
@@ -57,7 +61,7 @@ from elanus.base.limits import (
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX, run_or_offload
-from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.base.runtime.tasks import settle
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import FEW_ROWS
 from elanus.model.errors import (
@@ -75,6 +79,7 @@ from elanus.model.wal_records import (
     ShardChange,
     WriteRecord,
 )
+from elanus.nodes.cluster.protocol_version import COMPACT_RECORDS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, ShardWrite, WriteReply
 from elanus.nodes.streaming.deferred_shard import DeferredShard
 from elanus.nodes.streaming.shard import Shard
@@ -84,6 +89,7 @@ from elanus.nodes.streaming.wal_tail import WalTail
 from elanus.nodes.streaming.write_conflicts import TouchedKeys
 from elanus.objects import paths
 from elanus.segment.growing import APPEND_BYTE_US
+from elanus.wal.compact_records import encode_compact
 from elanus.wal.log import LogWriter, ProvingWriter
 from elanus.wal.records import encode_record
 
@@ -92,6 +98,7 @@ if TYPE_CHECKING:
 
 REPORT_RETRY_S: Final = 1.0
 RETAINED_DDL_RECORDS_MAX: Final = 256
+_SIZE_BYTES: Final = attrgetter("size_bytes")
 
 
 @dataclass(slots=True)
@@ -162,7 +169,9 @@ class Channel:
         node: ChannelNode,
         *,
         log_is_shared: bool,
+        protocol: ClusterProtocol | None = None,
     ) -> None:
+        self._protocol = protocol or ClusterProtocol()
         self.pchannel = pchannel
         self.log_is_shared = log_is_shared
         self.term = 0
@@ -179,6 +188,8 @@ class Channel:
         self._runtime = runtime
         self._coordinator = coordinator
         self._node = node
+        self._admitting = isolate_errors(runtime.tasks, "admission of a write")
+        self._encoding = isolate_errors(runtime.tasks, f"encoding of a batch for {pchannel}")
         self._writer: LogWriter | None = None
         self._closed_by: ElanusError = UnavailableError(f"{pchannel} is not open for writes")
         self._queue: deque[_Pending] = deque()
@@ -330,7 +341,7 @@ class Channel:
             self._queue and self._queued_bytes + size_bytes > PENDING_WRITE_BYTES_MAX
         ):
             raise OverloadedError("too many writes are waiting for the log")
-        reply: asyncio.Future[WriteReply] = create_detached_future()
+        reply: asyncio.Future[WriteReply] = asyncio.get_running_loop().create_future()
         self._queue.append(_Pending(write, change, size_bytes, reply))
         self._queued_bytes += size_bytes
         self._wake.set()
@@ -354,6 +365,8 @@ class Channel:
                     if pause_s := self._node.backpressure.pause_s(min(self._queued_bytes, LOG_BATCH_BYTES_MAX)):
                         await self._runtime.clock.sleep(pause_s)
                     await self._append_some()
+                    if self._queue and not self.log_is_shared:  # The append may not have suspended.
+                        await self._runtime.clock.sleep(0)
             finally:
                 self._idle.set()
 
@@ -384,11 +397,13 @@ class Channel:
             self._in_flight = None
 
     async def _append_batch(self, writer: LogWriter, batch: list[_Pending]) -> None:
-        records = [self._stamp(pending) for pending in batch]
+        records = list(map(self._stamp, batch))
+        size_bytes, is_compact = sum(map(_SIZE_BYTES, batch)), self._protocol.active >= COMPACT_RECORDS
         try:
-            size_bytes = sum(pending.size_bytes for pending in batch)
-            with isolate_errors(self._runtime.tasks, f"encoding of a batch for {self.pchannel}"):
-                payloads = await run_or_offload(self._runtime.compute, BYTE_US * size_bytes, _encode, records)
+            with self._encoding:
+                payloads = await run_or_offload(
+                    self._runtime.compute, BYTE_US * size_bytes, _encode, records, is_compact
+                )
             first = await writer.append(payloads)
         except ElanusError as error:
             for pending in batch:
@@ -398,16 +413,14 @@ class Channel:
             if not isinstance(error, OverloadedError | UnforeseenError):  # After these, nothing was written.
                 self._fail(writer, error)
             return
-        await self._stage(records, size_bytes)
+        if len(records) == 1 and APPEND_BYTE_US * size_bytes > INLINE_US_MAX:
+            await self._stage(records[0])
         before, sizes = self.applied, [memoryview(payload).nbytes for payload in payloads]
         self._apply_batch(batch, records, sizes, first)
         self.tail.add(before, first, payloads, sum(sizes))
 
-    async def _stage(self, records: Sequence[Record], size_bytes: int) -> None:
+    async def _stage(self, record: Record) -> None:
         """Copy a large insert on a thread, so that applying it does not block the event loop."""
-        if len(records) != 1 or APPEND_BYTE_US * size_bytes <= INLINE_US_MAX:
-            return
-        (record,) = records
         shard = self.shards.get(record.vchannel)
         if shard is not None and isinstance(record, WriteRecord) and record.batch is not None:
             # If the thread pool is full, the rows are copied when they are applied.
@@ -418,6 +431,9 @@ class Channel:
                 await self._runtime.compute.run(shard.active.stage, record.batch)
 
     def _take_batch(self) -> list[_Pending]:
+        if len(self._queue) == 1:
+            self._queued_bytes = 0
+            return [self._queue.pop()]
         batch: list[_Pending] = []
         size = 0
         touched = TouchedKeys(self.shards)
@@ -439,7 +455,7 @@ class Channel:
             settle(pending.reply, UnavailableError("no timestamps: the coordinator does not respond"))
             return False
         try:
-            with isolate_errors(self._runtime.tasks, "admission of a write"):
+            with self._admitting:
                 if pending.write is not None:
                     self._check_write(pending.write)
                 elif isinstance(pending.change, DdlOperation):
@@ -461,8 +477,8 @@ class Channel:
             raise SchemaChangedError(shard.schema.name)
         if write.partition_ids is not None:
             named = write.partition_ids if len(write.partition_ids) <= FEW_ROWS else distinct(write.partition_ids)
-            if unknown := set(named.tolist()) - shard.partition_ids:
-                raise PartitionNotFoundError(min(unknown))
+            if not shard.partition_ids.issuperset(named.tolist()):
+                raise PartitionNotFoundError(min(set(named.tolist()) - shard.partition_ids))
         guard, victims = write.guard_timestamp, write.delete_keys
         if guard is not None and victims is not None and shard.written_since(victims, guard):
             raise WriteConflictError("a row of a partial upsert was written since it was read")
@@ -506,18 +522,18 @@ class Channel:
         )
 
     def _apply_batch(self, batch: list[_Pending], records: list[Record], sizes: list[int], first: Position) -> None:
-        touched = set()
+        touched: dict[str, Shard] = {}
         for offset, (pending, record) in enumerate(zip(batch, records, strict=True)):
-            position = Position(first.term, first.sequence, offset)
+            position = Position(first.term, first.sequence, offset) if offset else first
             self.apply(record, position, sizes[offset])
-            touched.add(record.vchannel)
-            shard = self.shards.get(record.vchannel)
+            if (shard := self.shards.get(record.vchannel)) is not None:
+                touched[record.vchannel] = shard
             if shard is not None and shard.quarantine and isinstance(record, WriteRecord):
                 message = f"the write is in the WAL, but its shard is quarantined: {shard.quarantine}"
                 settle(pending.reply, OutcomeUnknownError(message))
             else:
                 settle(pending.reply, WriteReply(record.timestamp, position))
-        self._node.batch_applied([self.shards[vchannel] for vchannel in sorted(touched) if vchannel in self.shards])
+        self._node.batch_applied(list(map(touched.__getitem__, sorted(touched))))
 
     def apply(self, record: Record, position: Position, size_bytes: int) -> None:
         """Apply one durable record, whether freshly appended or replayed."""
@@ -631,5 +647,8 @@ def record_name(record: Record) -> str:
     return f"{record.vchannel}@{record.timestamp}"
 
 
-def _encode(records: Sequence[Record]) -> list[Payload]:
-    return [encode_record(record) for record in records]
+def _encode(records: Sequence[Record], is_compact: bool) -> list[Payload]:
+    return [
+        (is_compact and isinstance(record, WriteRecord) and encode_compact(record)) or encode_record(record)
+        for record in records
+    ]

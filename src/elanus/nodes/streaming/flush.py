@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import product
 
 import msgspec
@@ -36,6 +36,7 @@ from elanus.model.health import Condition
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import DeleteFile, Manifest, SegmentEntry
 from elanus.model.timestamp import compose
+from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.streaming.shard import Shard
@@ -60,6 +61,8 @@ class Storage:
     crashes: CrashJournal | None = None
     conditions: Callable[[], Iterable[Condition]] = tuple
     """What the process knows about the node's local storage; reported with the node's own conditions."""
+    protocol: ClusterProtocol = field(default_factory=ClusterProtocol)
+    """Which formats the node may write."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -139,7 +139,8 @@ class StreamingNode:
 
     def _new_channel(self, pchannel: str) -> OpenChannel:
         runtime = self._storage.runtime
-        channel = Channel(runtime, pchannel, self._coordinator, self, log_is_shared=isinstance(self._log, SharedLog))
+        is_shared, protocol = isinstance(self._log, SharedLog), self._storage.protocol
+        channel = Channel(runtime, pchannel, self._coordinator, self, log_is_shared=is_shared, protocol=protocol)
         channel.skipped_records = self._limits.skipped_records
         term_check = TermCheck(runtime.clock, lambda: self._ownership.current_term(channel))
         delegator = Delegator(runtime, channel, term_check, self._nodes, self._execution, self._interims)
@@ -194,9 +195,13 @@ class StreamingNode:
 
     async def write(self, write: ShardWrite) -> WriteReply:
         await self.backpressure.wait_for_memory()
-        await self._prepare_shard(write.vchannel, write.schema_version)
+        channel = self._channels.of_shard(write.vchannel).channel
+        shard = channel.shards.get(write.vchannel)
+        if shard is None or write.schema_version > shard.schema.version:
+            await self._prepare_shard(write.vchannel, write.schema_version)
+            channel = self._channels.of_shard(write.vchannel).channel
         try:
-            return await self._channels.of_shard(write.vchannel).channel.write(write)
+            return await channel.write(write)
         except PartitionNotFoundError:
             await self._adopt_partitions(write.vchannel)
         return await self._channels.of_shard(write.vchannel).channel.write(write)

@@ -18,9 +18,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, Final
 
 import numpy as np
@@ -49,6 +50,8 @@ INLINE_PLANS_MAX: Final = 256
 INLINE_PLAN_BYTES_MAX: Final = 4 * MIB
 SCHEMA_STEPS_MAX: Final = 8
 """Schema changes to remember. A proxy with an even older schema must refetch it from the coordinator."""
+_MEMORY_BYTES: Final[Callable[[GrowingSegment], int]] = attrgetter("memory_bytes")
+_SIZE_BYTES: Final[Callable[[GrowingSegment], int]] = attrgetter("size_bytes")
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +173,8 @@ class Shard:
     # --- applying the WAL -------------------------------------------------------------------------------------------
     def apply(self, record: WriteRecord, position: Position) -> None:
         """Apply a durable write. All validation happened before it was timestamped."""
-        check(record.timestamp > self.last_timestamp, f"{self.vchannel}: timestamp {record.timestamp} does not rise")
+        if record.timestamp <= self.last_timestamp:
+            raise InvariantError(f"{self.vchannel}: timestamp {record.timestamp} does not rise")
         if record.delete_keys is not None:
             self._apply_deletes(record.delete_keys, record, position)
         if record.batch is not None and record.partition_ids is not None:
@@ -356,7 +360,7 @@ class Shard:
 
     def _account(self) -> None:
         """Update the shard's and the channel's memory counters."""
-        frozen = sum(segment.memory_bytes for segment in self.sealing)
+        frozen = sum(map(_MEMORY_BYTES, self.sealing))
         total = frozen + self.active.memory_bytes + self.deletes.memory_bytes
         self.channel_usage.total_bytes += total - self.usage.total_bytes
         self.channel_usage.frozen_bytes += frozen - self.usage.frozen_bytes
@@ -375,7 +379,7 @@ class Shard:
     @property
     def growing_bytes(self) -> int:
         """The total size of the growing rows."""
-        return sum(segment.size_bytes for segment in self.growing())
+        return sum(map(_SIZE_BYTES, self.sealing), self.active.size_bytes)
 
     @property
     def has_unflushed(self) -> bool:

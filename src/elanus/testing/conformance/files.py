@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from elanus.base.errors import NoHardLinksError, StorageError
-from elanus.base.runtime.interfaces import Files
+from elanus.base.runtime.interfaces import Files, PreallocatingFile
 
 Case = Callable[[Files, str], None]
 
@@ -64,6 +64,19 @@ def a_vectored_write_of_many_buffers_is_complete(files: Files, directory: str) -
     file.gather(parts)
     file.close()
     assert files.read(f"{directory}/a") == b"".join(parts)
+
+
+def appends_overwrite_only_what_was_preallocated(files: Files, directory: str) -> None:
+    file = files.create(f"{directory}/a")
+    if isinstance(file, PreallocatingFile):
+        file.append(b"one")
+        file.preallocate(b"....")
+        file.append(b"two")
+        file.preallocate(b"--")
+        assert files.read(f"{directory}/a") == b"onetwo.--"
+        file.gather([b"three", b"4" * 100_000])
+        assert files.read(f"{directory}/a") == b"onetwothree" + b"4" * 100_000
+    file.close()
 
 
 def reads_stop_at_the_end(files: Files, directory: str) -> None:
@@ -182,6 +195,7 @@ def a_closed_handle_rejects_calls(files: Files, directory: str) -> None:
 CASES: Final[list[Case]] = [
     appends_are_read_back_in_order,
     a_vectored_write_of_many_buffers_is_complete,
+    appends_overwrite_only_what_was_preallocated,
     reads_stop_at_the_end,
     an_empty_file_maps_to_nothing,
     a_taken_name_is_refused,

@@ -4,6 +4,7 @@ It passes the same suite as the real disk (`conformance.files`), and models the 
 
 - Appended bytes are durable only after `sync`. A power cut keeps an arbitrary prefix of the rest, and may zero any
   512-byte sector of that.
+- An append may overwrite preallocated bytes. Before its `sync`, a power cut leaves each sector of it old or new.
 - Directory changes (create, link, rename, remove) are durable only after `sync_directory`. A power cut keeps or loses
   each unsynced change independently.
 - A failed sync loses its bytes permanently: readers see them until the power cut, and later syncs succeed.
@@ -21,6 +22,7 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError
@@ -28,6 +30,8 @@ from elanus.base.runtime.interfaces import ReadFile
 
 SECTOR_BYTES: Final = 512
 UNBOUNDED: Final = 1 << 60
+SLOW_SYNC_S: Final = 0.0011
+SLOW_SYNC_SHARE: Final = 0.1
 
 
 class PowerCut(BaseException):
@@ -47,6 +51,12 @@ class Point(NamedTuple):
 Hook = Callable[[Point], None]
 
 
+def erratic_timer(seed: int) -> Callable[[], float]:
+    """Return a timer by which some syncs are slow, so that a file WAL alternates between the loop and its thread."""
+    rng = random.Random(seed)
+    return accumulate(iter(lambda: SLOW_SYNC_S * (rng.random() < SLOW_SYNC_SHARE), None)).__next__
+
+
 @dataclass(slots=True, eq=False)
 class _Content:
     """A file's visible bytes, its synced length, and the ranges lost by failed syncs."""
@@ -54,15 +64,29 @@ class _Content:
     data: bytearray = field(default_factory=bytearray)
     synced: int = 0
     lost: list[tuple[int, int]] = field(default_factory=list)
+    ahead: int = 0
+    """How many bytes at the end of `data` are preallocated, and not appended."""
+    synced_ahead: bytes = b""
+    """The durable bytes after the first `synced`, which appends may have overwritten since."""
+
+    @property
+    def end(self) -> int:
+        """Where the next append starts."""
+        return len(self.data) - self.ahead
 
     def after_power_loss(self, rng: random.Random) -> _Content:
-        retained = self.synced + rng.randint(0, len(self.data) - self.synced)
+        durable = self.synced + len(self.synced_ahead)
+        retained = durable + rng.randint(0, len(self.data) - durable)
         data = bytearray(self.data[:retained])
         if rng.random() < 0.5:
-            for sector in range(self.synced, retained, SECTOR_BYTES):
+            for sector in range(durable, retained, SECTOR_BYTES):
                 if rng.random() < 0.3:
                     stop = min(retained, sector + SECTOR_BYTES)
                     data[sector:stop] = bytes(stop - sector)
+        for sector in range(self.synced - self.synced % SECTOR_BYTES, min(self.end, durable), SECTOR_BYTES):
+            start, stop = max(sector, self.synced), min(sector + SECTOR_BYTES, durable)
+            if start < stop and rng.random() < 0.5:
+                data[start:stop] = self.synced_ahead[start - self.synced : stop - self.synced]
         for start, stop in self.lost:
             data[start:stop] = bytes(max(0, min(stop, retained) - start))
         return _Content(data, len(data))
@@ -101,16 +125,23 @@ class _AppendFile:
         with self._alive(), self._disk.call("append", self._path):
             self._disk.take(self._content, b"".join(parts))
 
+    def preallocate(self, filler: bytes) -> None:
+        with self._alive(), self._disk.call("preallocate", self._path):
+            end, self._content.ahead = self._content.end, 0
+            try:
+                self._disk.take(self._content, filler)
+            finally:
+                self._content.ahead = len(self._content.data) - end
+
     def sync(self) -> None:
-        start = self._content.synced
+        content, start = self._content, self._content.synced
         try:
             with self._alive(), self._disk.call("sync", self._path):
-                self._content.synced = len(self._content.data)
+                content.synced, content.synced_ahead = content.end, bytes(content.data[content.end :])
         except (StorageError, DiskFullError):
-            stop = len(self._content.data)
-            if self._content.synced < stop:
-                self._content.lost.append((start, stop))
-                self._content.synced = stop
+            if start < content.end != content.synced:
+                content.lost.append((start, content.end))
+                content.synced, content.synced_ahead = content.end, content.synced_ahead[content.end - start :]
             raise
 
     def close(self) -> None:
@@ -192,7 +223,7 @@ class ForgettingDisk:
         """Simulate corruption by truncating a file."""
         content = self.content(path)
         del content.data[size:]
-        content.synced = min(content.synced, size)
+        content.synced, content.ahead, content.synced_ahead = min(content.synced, size), 0, b""
 
     def create(self, path: str) -> _AppendFile:
         with self.call("create", path):
@@ -295,8 +326,10 @@ class ForgettingDisk:
 
     def take(self, content: _Content, data: bytes) -> None:
         """Append as much as fits. Raises DiskFullError if that is not everything."""
-        free = self._free_bytes()
-        content.data += data[:free]
+        free, start = self._free_bytes() + content.ahead, content.end
+        taken = data[:free]
+        content.data[start : start + len(taken)] = taken
+        content.ahead = len(content.data) - start - len(taken)
         if free < len(data):
             raise DiskFullError(f"no room on the disk: {free} of {len(data)} bytes written")
 

@@ -23,6 +23,7 @@ from elanus.nodes.streaming.node import StreamingNode
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectStore
 from elanus.search.execute import SegmentExecutor
+from elanus.testing.fakes.disk import erratic_timer
 from elanus.wal.local.log import FileLog
 from elanus.wal.log import Log
 
@@ -78,7 +79,8 @@ class Parts:
 
     def log(self, runtime: Runtime, directory: str, options: Options) -> Log:
         """Create the log."""
-        return FileLog(runtime, f"{directory}/wal", file_bytes_max=options.log_file_bytes_max)
+        timer = erratic_timer(runtime.random.below(1 << 32))
+        return FileLog(runtime, f"{directory}/wal", file_bytes_max=options.log_file_bytes_max, timer=timer)
 
     def streaming(self, *arguments: Any) -> StreamingNode:
         """Create the streaming node."""

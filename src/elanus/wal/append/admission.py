@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from elanus.base.errors import ElanusError, OverloadedError, check
+from elanus.base.errors import ElanusError, InvariantError, OverloadedError
 from elanus.base.limits import LOG_FRAME_BYTES_MAX, PENDING_WRITE_BYTES_MAX, PENDING_WRITES_MAX
 from elanus.base.runtime.tasks import settle
 from elanus.wal.local.format import batch_bytes
@@ -63,19 +63,23 @@ class Admission:
 
     def admit(self, records: Sequence[Payload]) -> PendingBatch:
         """Number a batch and queue it. Raises OverloadedError if the queue is full, or the reason given to `end`."""
-        if self.ended is not None:
-            raise self.ended.copy()
-        size = batch_bytes(records)
-        check(len(records) > 0 and size <= LOG_FRAME_BYTES_MAX, f"a log batch of {len(records)} records, {size} bytes")
         if len(self._waiting) >= PENDING_WRITES_MAX or self.waiting_bytes > PENDING_WRITE_BYTES_MAX:
             raise OverloadedError(
                 f"too many pending WAL writes: {len(self._waiting)} batches, {self.waiting_bytes} bytes"
             )
-        waiting = PendingBatch(LogBatch(self._next_sequence, records, size), asyncio.get_running_loop().create_future())
-        self._next_sequence += 1
+        waiting = PendingBatch(self.number(records, batch_bytes(records)), asyncio.get_running_loop().create_future())
         self._waiting.append(waiting)
-        self.waiting_bytes += size
+        self.waiting_bytes += waiting.batch.size
         return waiting
+
+    def number(self, records: Sequence[Payload], size: int) -> LogBatch:
+        """Give a batch the next sequence number without queueing it. Raises the reason given to `end`."""
+        if self.ended is not None:
+            raise self.ended.copy()
+        if not records or size > LOG_FRAME_BYTES_MAX:
+            raise InvariantError(f"a log batch of {len(records)} records, {size} bytes")
+        self._next_sequence += 1
+        return LogBatch(self._next_sequence - 1, records, size)
 
     def take(self) -> PendingBatch:
         """Remove and return the first queued batch."""

@@ -6,6 +6,7 @@ Invariants:
 - All batches that are queued when the writer becomes free form one run (up to `RUN_BYTES_MAX`) and share one sync.
 - The first error ends the queue. Each batch in flight gets an error that says whether it may be stored.
 - The batch of a cancelled caller stays in flight.
+- A batch that finds the writer free may be written in its caller's step of the event loop (`put_inline`).
 """
 
 from __future__ import annotations
@@ -47,6 +48,24 @@ class AppendQueue:
     def ended(self) -> bool:
         """Whether the queue rejects further batches."""
         return self._waiting.ended is not None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no run is being written or queued."""
+        return self._job is None
+
+    def put_inline(self, records: Sequence[Payload], size: int, write: Callable[[Sequence[LogBatch]], Outcome]) -> int:
+        """Like `put` on an idle queue, but block in `write`. `size` is the batch's encoded size."""
+        batch = self._waiting.number(records, size)
+        try:
+            outcome = write((batch,))
+        except BaseException:
+            self.end(StorageError(f"{self._name} was interrupted"))
+            raise
+        if outcome.error is None:
+            return batch.sequence
+        self.end(outcome.error)
+        raise _unknown_outcome(outcome.error) if outcome.unknown else outcome.error.copy()
 
     async def put(self, records: Sequence[Payload]) -> int:
         """Append a batch and return its sequence number once it is durable. Raises like `LogWriter.append`."""
@@ -95,7 +114,11 @@ class AppendQueue:
             return
         doubtful = outcome.durable + outcome.unknown
         for one in run[outcome.durable : doubtful]:
-            one.settle(OutcomeUnknownError(f"a log write failed half-way: {error.message}"))
+            one.settle(_unknown_outcome(error))
         for one in run[doubtful:]:
             one.settle(error.copy())
         self.end(error)
+
+
+def _unknown_outcome(error: ElanusError) -> OutcomeUnknownError:
+    return OutcomeUnknownError(f"a log write failed half-way: {error.message}")

@@ -15,6 +15,9 @@ batch was first written.
 `synced_through` is the sync mark: the offset up to which the file was known to be synced when the frame was written. A
 frame without records carries only a sync mark.
 
+A file may end in `FILLER` bytes, which were written ahead for frames to overwrite. They are not zeros, so that space
+that was never used differs from frames that a faulty disk has zeroed.
+
 The checksum is CRC-32 (zlib), the fastest in the standard library: 4 GB/s where zlib uses carry-less multiplication.
 """
 
@@ -26,7 +29,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from elanus.base.crc32 import crc32
-from elanus.base.limits import LOG_FRAME_BYTES_MAX
+from elanus.base.limits import KIB, LOG_FRAME_BYTES_MAX
 from elanus.model.channel import Position
 from elanus.wal.log import FormatError
 
@@ -38,6 +41,8 @@ FILE_MAGIC: Final = b"ELANUSWL"
 FRAME_MAGIC: Final = b"ELFR"
 _FRAME_START: Final = re.compile(re.escape(FRAME_MAGIC))
 FILE_HEADER_BYTES: Final = 96
+FILLER: Final = b"\xc1"
+FILLER_BYTES_MAX: Final = 256 * KIB
 _FILE: Final = struct.Struct("<8sII9Q")
 _FRAME: Final = struct.Struct("<4sIIIQQQQQ")
 FRAME_HEADER_BYTES: Final = _FRAME.size
@@ -153,13 +158,9 @@ def _frame_header(frame: Frame, seed: int) -> bytes:
     return FRAME_MAGIC + struct.pack("<I", crc32(checked, seed)) + checked
 
 
-def _padding(frame: Frame) -> bytes:
-    return bytes(frame.end - frame.body_from - frame.body_bytes)
-
-
 def batch_bytes(records: Sequence[Payload]) -> int:
     """Return the encoded size of a batch's frame."""
-    body = table_bytes(len(records)) + sum(memoryview(record).nbytes for record in records)
+    body = table_bytes(len(records)) + sum([memoryview(record).nbytes for record in records])
     return _aligned(FRAME_HEADER_BYTES + body)
 
 
@@ -176,7 +177,7 @@ def encode_batch(
     Without records, the frame is only a sync mark.
     """
     views = [memoryview(record).cast("B") for record in records]
-    lengths = [len(view) for view in views]
+    lengths = list(map(len, views))
     table = struct.pack(f"<{len(lengths)}I", *lengths)
     crc = crc32(table)
     for view in views:
@@ -184,14 +185,14 @@ def encode_batch(
     body_bytes = len(table) + sum(lengths)
     end = offset + _aligned(FRAME_HEADER_BYTES + body_bytes)
     frame = Frame(crc, len(lengths), *batch, offset, synced_through, body_bytes, end)
-    return frame, [_frame_header(frame, seed) + table, *views, _padding(frame)]
+    return frame, [_frame_header(frame, seed) + table, *views, bytes(-body_bytes % _ALIGNMENT)]
 
 
 def encode_copy(frame: Frame, data: memoryview, offset: int, seed: int) -> tuple[Frame, list[bytes | memoryview]]:
     """Re-encode a verified frame for offset `offset` of another file, keeping its position and clearing its mark."""
     moved = frame._replace(offset=offset, synced_through=0, end=offset + frame.end - frame.offset)
     body = data[frame.body_from : frame.body_from + frame.body_bytes]
-    return moved, [_frame_header(moved, seed), body, _padding(moved)]
+    return moved, [_frame_header(moved, seed), body, bytes(-len(body) % _ALIGNMENT)]
 
 
 def decode_frame_header(data: bytes | memoryview, offset: int, seed: int) -> Frame | None:
@@ -231,6 +232,12 @@ def frame_headers_after(data: bytes | memoryview, offset: int, seed: int) -> Ite
         frame = decode_frame_header(data, found.start(), seed)
         if frame is not None:
             yield frame
+
+
+def written_bytes(data: bytes | memoryview, sound_bytes: int) -> int:
+    """Return the size of a file without the filler after its first `sound_bytes`."""
+    start = max(sound_bytes, len(data) - FILLER_BYTES_MAX)
+    return start + len(bytes(data[start:]).rstrip(FILLER))
 
 
 def records_of(frame: Frame, data: memoryview) -> list[tuple[Position, memoryview]]:

@@ -6,7 +6,8 @@ bytes. This module coordinates the calls: which writer may write, what is in fli
 Invariants:
 
 - At most one writer per pchannel may write. Opening a higher term fences it and waits for its disk I/O to finish.
-- `append.serial` numbers the batches and acknowledges them in order. A run costs one thread hop and one sync.
+- `append.serial` numbers the batches and acknowledges them in order. A run costs one sync. It is written on a
+  thread, except a small batch on a fast disk (`pace`).
 
 Races that are handled:
 
@@ -36,7 +37,8 @@ from elanus.base.telemetry.events import QUIET, Events
 from elanus.model.channel import ORIGIN, Position
 from elanus.wal.append.admission import LogBatch
 from elanus.wal.append.serial import AppendQueue, Outcome
-from elanus.wal.local.format import FILE_HEADER_BYTES, FileName, frames, records_of
+from elanus.wal.local.format import FILE_HEADER_BYTES, FileName, batch_bytes, frames, records_of
+from elanus.wal.local.pace import SyncPace
 from elanus.wal.local.recovery import ChainFile, ChainReader
 from elanus.wal.local.writer import ChainWriter
 from elanus.wal.log import Confirm, OpenReport, StoredAt, TruncatedError
@@ -56,21 +58,34 @@ class FileWriter:
     """A `LogWriter` for one chain of files."""
 
     def __init__(
-        self, runtime: Runtime, tail: ChainWriter, term: int, report: OpenReport, guard: Callable[[], None]
+        self,
+        runtime: Runtime,
+        tail: ChainWriter,
+        term: int,
+        report: OpenReport,
+        guard: Callable[[], None],
+        timer: Callable[[], float] | None = None,
     ) -> None:
+        self._timer = timer or runtime.clock.monotonic_s
+        self._pace = SyncPace()
         self._compute = runtime.compute
         self._tail = tail
         self._term = term
         self._report = report
         self._guard = guard
         self._closed: list[ChainFile] = []
-        self._active = tail.active
+        self._durable: ChainFile | None = None
+        """The durable part of the active file, while a thread changes `_tail`."""
         self._locations: dict[int, StoredAt] = {}
         self._queue = AppendQueue(runtime.tasks, f"log-append-{term}", self._write)
 
     @property
     def term(self) -> int:
         return self._term
+
+    @property
+    def _active(self) -> ChainFile:
+        return self._durable or self._tail.active
 
     @property
     def end(self) -> Position:
@@ -90,7 +105,12 @@ class FileWriter:
         self._closed = [file for file in self._closed if file.name not in names]
 
     async def append(self, records: Sequence[Payload]) -> Position:
-        return Position(self._term, await self._queue.put(records), 0)
+        queue = self._queue
+        if self._pace.is_fast and queue.is_idle and self._tail.is_quick(size := batch_bytes(records)):
+            sequence = queue.put_inline(records, size, self._write_timed)
+        else:
+            sequence = await queue.put(records)
+        return Position(self._term, sequence, 0)
 
     def stored_at(self, position: Position) -> StoredAt | None:
         return self._locations.get(position.sequence)
@@ -110,15 +130,25 @@ class FileWriter:
         await self._queue.wait_idle()
         await self._compute.run_io(partial(self._tail.close, mark=mark))
 
+    def _write_timed(self, batches: Sequence[LogBatch]) -> Outcome:
+        began_s = self._timer()
+        outcome = self._tail.write(batches, self._guard)
+        self._pace.observe(self._timer() - began_s)
+        return outcome
+
     async def _write(self, batches: Sequence[LogBatch]) -> Outcome:
+        is_quick = self._tail.is_quick(sum(batch.size for batch in batches))  # Others say little about the disk.
+        write = self._write_timed if is_quick else partial(self._tail.write, guard=self._guard)
+        self._durable = self._tail.active
         try:
-            outcome = await self._compute.run_io(self._tail.write, batches, self._guard)
+            outcome = await self._compute.run_io(write, batches)
         except OverloadedError as error:  # passing it on would imply that the writer survives
             return Outcome(0, error=StorageError(error.message))
         self._closed += self._tail.take_closed()
-        self._active = self._tail.active
+        self._durable = None
         # Retain the previous run's locations for callers that have not read them yet.
-        self._locations = dict([*self._locations.items(), *self._tail.take_locations()][-LOCATIONS_MAX:])
+        if located := self._tail.take_locations():
+            self._locations = dict([*self._locations.items(), *located][-LOCATIONS_MAX:])
         return outcome
 
 
@@ -144,8 +174,9 @@ class _Channel:
 class FileLog:
     """A `Log` in a local directory.
 
-    `folder` is absolute and has one subdirectory per pchannel. `guard` runs on an I/O thread before each write and
-    raises if this process no longer holds the data directory (`DirectoryLock.check`).
+    `folder` is absolute and has one subdirectory per pchannel. `guard` runs on any thread before each write and
+    raises if this process no longer holds the data directory (`DirectoryLock.check`). `timer` times the syncs, in
+    seconds; by default it is the runtime's clock.
     """
 
     def __init__(
@@ -156,7 +187,9 @@ class FileLog:
         guard: Callable[[], None] = _always,
         events: Events = QUIET,
         file_bytes_max: int = LOG_FILE_BYTES_MAX,
+        timer: Callable[[], float] | None = None,
     ) -> None:
+        self._timer = timer
         self._runtime = runtime
         self._directory = directory
         self._guard = guard
@@ -188,7 +221,7 @@ class FileLog:
             raise
         channel.files, channel.surplus = recovery.files, recovery.surplus
         channel.surplus_last = recovery.files[0].before if recovery.files else recovery.last
-        channel.writer = FileWriter(self._runtime, tail, term, recovery.report, self._guard)
+        channel.writer = FileWriter(self._runtime, tail, term, recovery.report, self._guard, self._timer)
         return channel.writer
 
     async def read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:

@@ -7,7 +7,8 @@ So the new owner copies these frames, with their original positions, into its ow
 The new file's header links to its predecessor and says how many of its bytes belong to the chain.
 
 Bytes before a sync mark, or within the length that a successor's link records, were synced: damage there is corruption,
-and the open fails. Later damage is a torn tail, which was never acknowledged: it is left behind and reported.
+and the open fails. Later damage is a torn tail, which was never acknowledged: it is left behind and reported. Filler
+after the last frame is no damage.
 
 Cases that are handled:
 
@@ -42,6 +43,7 @@ from elanus.wal.local.format import (
     follows,
     frame_headers_after,
     frames,
+    written_bytes,
 )
 from elanus.wal.log import OpenReport
 
@@ -160,7 +162,7 @@ class ChainReader:
         older, older_bytes = self._verify_chain(head.header, replay_from)
         files = (*older, ChainFile(name, mark, head.header.last, last)) if mark else older
         used = {file.name for file in files}
-        cut = len(head.data) - head.sound_bytes
+        cut = written_bytes(head.data, head.sound_bytes) - head.sound_bytes
         report = OpenReport(
             files=len(files),
             bytes_read=older_bytes + len(head.data),

@@ -6,12 +6,15 @@ Nothing here trusts the links between files. All functions block.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final
 
 from elanus.base.runtime.interfaces import Files
 from elanus.model.channel import ORIGIN, Position, control_channel
 from elanus.model.wal_records import WriteRecord
 from elanus.wal.local.format import (
     FILE_HEADER_BYTES,
+    FILLER,
     FRAME_HEADER_BYTES,
     FileHeader,
     FileName,
@@ -27,6 +30,8 @@ from elanus.wal.local.format import (
 from elanus.wal.log import Extent
 from elanus.wal.records import encode_record
 
+SECTOR_BYTES: Final = 512
+"""The least that a disk writes whole or not at all."""
 _Batch = tuple[int, int]
 """Term and sequence number."""
 
@@ -46,6 +51,14 @@ class Salvage:
 
     batches: dict[_Batch, list[memoryview]]
     gaps: tuple[_Batch, ...]
+
+
+def _is_interrupted(data: bytes, start: int, stop: int) -> bool:
+    """Return whether a write to data[start:stop] was cut short: its end is missing, or a sector is still filler."""
+    if stop > len(data):
+        return True
+    edges = [start, *range(start - start % SECTOR_BYTES + SECTOR_BYTES, stop, SECTOR_BYTES), stop]
+    return any(data.count(FILLER, first, last) == last - first for first, last in pairwise(edges))
 
 
 class ChannelFiles:
@@ -79,7 +92,7 @@ class ChannelFiles:
         if header is None or end < header.own_from or len(data) <= end + FRAME_HEADER_BYTES or not any(data[end:]):
             return None
         frame = decode_frame_header(data, end, seed)
-        is_short = frame is not None and frame.end > len(data)
+        is_short = _is_interrupted(data, end, end + FRAME_HEADER_BYTES if frame is None else frame.end)
         was_synced = any(later.synced_through > end for later in frame_headers_after(data, end, seed))
         return None if is_short or was_synced else TornBatch(name, end, data[end:])  # Recovery refuses the latter.
 

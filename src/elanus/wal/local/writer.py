@@ -1,24 +1,29 @@
-"""The only code that writes WAL files. Blocking: it runs on an I/O thread, one call at a time.
+"""The only code that writes WAL files. Blocking, and for one call at a time.
 
 Invariants:
 
 - A file's header, copied frames and name are synced before it gets the first frame of its own term.
 - A file is rolled over only when it is fully synced, so that its successor may link to all of it.
+- Only filler is overwritten. It is written ahead of a series of small batches, whose syncs then take half as long.
 - After any error nothing more is written. The next owner recovers what is there.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Final
 
 from elanus.base.errors import DiskFullError, ElanusError, StorageError
-from elanus.base.runtime.interfaces import AppendFile, Files
+from elanus.base.limits import MIB
+from elanus.base.runtime.interfaces import AppendFile, Files, PreallocatingFile
 from elanus.model.channel import ORIGIN, Position
 from elanus.wal.append.admission import LogBatch
 from elanus.wal.append.serial import Outcome
 from elanus.wal.local.format import (
     FILE_HEADER_BYTES,
+    FILLER,
+    FILLER_BYTES_MAX,
     FileHeader,
     FileName,
     Frame,
@@ -31,7 +36,11 @@ from elanus.wal.local.format import (
 from elanus.wal.local.recovery import ChainFile, Recovery
 from elanus.wal.log import BY_REFERENCE_BYTES_MIN, StoredAt
 
+FILL_AFTER_BATCHES: Final = 32
+"""The small batches in a row after which filler is worth its space and its extra write."""
+FILL_FREE_BYTES_MIN: Final = 256 * MIB
 _COPY_PARTS_MAX: Final = 1020
+_SIZE: Final = attrgetter("size")
 
 
 class ChainWriter:
@@ -48,6 +57,9 @@ class ChainWriter:
         self._seed = 0
         self._offset = 0
         self._synced = 0
+        self._filled = 0
+        """Where the active file's filler ends."""
+        self._small_batches = 0
         self._last = ORIGIN
         self._writing = False
         """Whether a batch is being written, or was when an error occurred."""
@@ -58,6 +70,12 @@ class ChainWriter:
     def active(self) -> ChainFile:
         """The durable part of the active file."""
         return ChainFile(self._header.name, self._synced, self._header.last, self._last)
+
+    def is_quick(self, size: int) -> bool:
+        """Return whether writing batches of this encoded size takes only one small write and one sync."""
+        end = self._offset + size
+        needs_filler = end > self._filled and self._small_batches >= FILL_AFTER_BATCHES
+        return size < BY_REFERENCE_BYTES_MIN and end <= self._file_bytes_max and not needs_filler
 
     def take_closed(self) -> list[ChainFile]:
         """Return the files rolled over since the last call, oldest first."""
@@ -93,6 +111,9 @@ class ChainWriter:
                     self._sync(batches[synced:written])
                     synced = written
                     self._roll(batch.sequence)
+                self._small_batches = self._small_batches + 1 if batch.size < BY_REFERENCE_BYTES_MIN else 0
+                if self._small_batches > FILL_AFTER_BATCHES and self._offset + batch.size > self._filled:
+                    self._fill()
                 self._write_one(batch)
                 written += 1
         except DiskFullError as error:
@@ -136,7 +157,7 @@ class ChainWriter:
         if self._synced:
             self._closed.append(self.active)
         self._header = header
-        self._offset = self._synced = 0  # until the file is complete; it is not read if that fails
+        self._offset = self._synced = self._filled = 0  # until the file is complete; it is not read if that fails
         file.append(encode_file_header(header, self._pchannel))
         for start in range(0, len(parts), _COPY_PARTS_MAX):
             file.gather(parts[start : start + _COPY_PARTS_MAX])
@@ -147,19 +168,30 @@ class ChainWriter:
 
     def _check_free_space(self, batches: Sequence[LogBatch]) -> None:
         """Raise DiskFullError before writing if the batches do not fit, so that the outcome is usually certain."""
-        needed = sum(batch.size for batch in batches) + FILE_HEADER_BYTES
+        needed = sum(map(_SIZE, batches)) + FILE_HEADER_BYTES
         free = self._files.free_bytes(self._directory)
         if free < needed:
             raise DiskFullError(f"{self._directory}: {free} bytes free, {needed} needed")
 
     def _is_full(self, batch: LogBatch) -> bool:
-        return self._offset > self._header.own_from and self._offset + batch.size > self._file_bytes_max
+        return self._offset + batch.size > self._file_bytes_max and self._offset > self._header.own_from
 
     def _roll(self, first_sequence: int) -> None:
         link = Predecessor(*self._header.name, self._offset)
         self._open_file().close()
         self._file = None
         self._start(FileHeader(FileName(self._term, first_sequence), link, self._last, 0), [])
+
+    def _fill(self) -> None:
+        """Write filler ahead, unless the file cannot take any or the disk is nearly full."""
+        file, start = self._open_file(), max(self._offset, self._filled)
+        end = min(self._offset + FILLER_BYTES_MAX, self._file_bytes_max)
+        has_room = end > start and self._files.free_bytes(self._directory) >= FILL_FREE_BYTES_MIN
+        if has_room and isinstance(file, PreallocatingFile):
+            file.preallocate(FILLER * (end - start))
+            self._filled = end
+        else:
+            self._small_batches = 0
 
     def _write_one(self, batch: LogBatch) -> None:
         numbered = (self._term, batch.sequence)

@@ -12,6 +12,7 @@ from elanus.model.requests import FieldHighlights, MutationReply, QueryReply, Se
 from elanus.wire.convert.encode_buckets import encode_buckets
 from elanus.wire.convert.encode_fields import encode_element_indices, encode_field, encode_fields, encode_keys
 from elanus.wire.proto import writer
+from elanus.wire.proto.messages import messages
 
 _SUCCESS: Final = writer.chunk(1, b"")
 _CACHED_ROW_NUMBERS: Final = 1 << 14
@@ -35,7 +36,8 @@ def mutation(reply: MutationReply) -> bytes:
     parts.append(writer.integer(6, reply.insert_count))
     parts.append(writer.integer(7, reply.delete_count))
     parts.append(writer.integer(8, reply.upsert_count))
-    parts.append(writer.integer(9, reply.timestamp))
+    if reply.timestamp:
+        parts.append(messages().MutationResult(timestamp=reply.timestamp).SerializeToString())
     return b"".join(parts)
 
 

@@ -5,7 +5,8 @@ Validation comes first, then id allocation, then sending. `ShardRouter.write_all
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Final
 
 import numpy as np
@@ -24,7 +25,7 @@ from elanus.model.errors import (
     UnsupportedError,
 )
 from elanus.model.reads import QueryResult, ShardRead
-from elanus.model.requests import Consistency, DeleteRequest, InsertRequest, MutationReply
+from elanus.model.requests import Consistency, DeleteRequest, IncomingField, InsertRequest, MutationReply
 from elanus.model.schema import DEFAULT_PARTITION
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, CollectionEntry
@@ -43,6 +44,8 @@ WRITE_COPIES: Final = 3
 """Copies of written rows that exist at once: the request, the WAL record and the growing segment."""
 DELETE_KEYS_MAX: Final = 65_536
 """Maximum keys per delete record."""
+_COLUMN_BYTES: Final[Callable[[IncomingField], int]] = attrgetter("column.nbytes")
+_TIMESTAMP: Final[Callable[[WriteReply], int]] = attrgetter("timestamp")
 
 
 class Writer:
@@ -129,7 +132,7 @@ class Writer:
 
 def checking_us(request: InsertRequest) -> float:
     """Estimate the microseconds needed to validate the request's values."""
-    return BYTE_US * sum(field.column.nbytes for field in request.fields)
+    return BYTE_US * sum(map(_COLUMN_BYTES, request.fields))
 
 
 def _whole_columns(entry: CollectionEntry, request: InsertRequest) -> dict[int, Column]:
@@ -261,7 +264,7 @@ def upsert_records(entry: CollectionEntry, batch: Batch, victims: Column, partit
 
 def newest(replies: Sequence[WriteReply]) -> int:
     """Return the highest timestamp of the records, for Session reads."""
-    return max(reply.timestamp for reply in replies)
+    return max(map(_TIMESTAMP, replies))
 
 
 def found_keys(parts: Sequence[QueryResult]) -> Column:

@@ -1,0 +1,130 @@
+"""The WAL record of a write of a few rows, without Arrow, whose fixed cost is several times that of such rows.
+
+After `PREFIX`, the record is one MessagePack array (`_Write`). A column is an array of its type, its vector width or 0,
+its values and its validity flags, one byte each. Values are raw little-endian numbers, or an array of byte strings.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+import msgspec
+import numpy as np
+
+from elanus.model.columns import BINARY, FEW_ROWS, NUMPY_DTYPES, STRING, Batch, Column, FewStrings
+from elanus.model.wal_records import WriteRecord
+
+PREFIX: Final = bytes.fromhex(
+    "ffffffff900000001000000000000a000e000600050008000a000000000104001000000000000a000c000000040008000a0000005c000000"
+    "04000000010000000c00000008000c0004000800080000002c000000040000001f00000083a776657273696f6e03a8766368616e6e656ca0"
+    "a974696d657374616d7000000d000000656c616e75732e7265636f72640000000000000000000000ffffffff00000000"
+)
+"""An empty Arrow record that names version 3, so that an earlier release reports the version instead of damage."""
+COMPACT_BYTES_MAX: Final = 256 * 1024
+"""Larger writes are better off in Arrow's format, which is decoded without a copy."""
+
+_DTYPES: Final = {np.dtype(dtype).str: np.dtype(dtype) for dtype in NUMPY_DTYPES.values()}
+_DTYPE_NAMES: Final = {dtype: name for name, dtype in _DTYPES.items()}
+_STRING_KINDS: Final = {"string": STRING, "binary": BINARY}
+_Column: TypeAlias = tuple[str, int, bytes | list[bytes], bytes | None]
+
+
+class _Write(msgspec.Struct, array_like=True, gc=False):
+    vchannel: str
+    timestamp: int
+    schema_version: int
+    columns: dict[int, _Column] | None
+    partition_ids: bytes
+    delete_keys: _Column | None
+    delete_partition_id: int
+
+
+class _Head(msgspec.Struct, array_like=True, gc=False):
+    """The first fields of a `_Write`."""
+
+    vchannel: str
+    timestamp: int
+    schema_version: int
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(_Write).decode
+_decode_head: Final = msgspec.msgpack.Decoder(_Head).decode
+
+
+def encode_compact(record: WriteRecord) -> bytes | None:
+    """Encode a write, or return None if it is large or has a column that only Arrow holds."""
+    batch, keys = record.batch, record.delete_keys
+    columns: dict[int, _Column] | None = None
+    partition_ids, packed_keys = b"", None
+    if batch is not None and record.partition_ids is not None:
+        if batch.row_count > FEW_ROWS or batch.nbytes > COMPACT_BYTES_MAX:
+            return None
+        columns, partition_ids = {}, record.partition_ids.astype("<i8", copy=False).tobytes()
+        for field_id, column in batch.columns.items():
+            if (packed := _pack(column)) is None:
+                return None
+            columns[field_id] = packed
+    if keys is not None and (len(keys) > FEW_ROWS or (packed_keys := _pack(keys)) is None):
+        return None
+    return PREFIX + _encode(
+        _Write(
+            record.vchannel,
+            record.timestamp,
+            record.schema_version,
+            columns,
+            partition_ids,
+            packed_keys,
+            record.delete_partition_id,
+        )
+    )
+
+
+def _pack(column: Column) -> _Column | None:
+    valid = None if column.valid is None else column.valid.tobytes()
+    if isinstance(column, FewStrings):
+        return "string" if column.kind == STRING else "binary", 0, column.items, valid
+    values = column.values
+    if not isinstance(values, np.ndarray):
+        listed = column.take(np.arange(len(values))) if values.type in (STRING, BINARY) else None
+        return _pack(listed) if isinstance(listed, FewStrings) else None
+    if not values.size or (name := _DTYPE_NAMES.get(values.dtype)) is None:
+        return None
+    return name, values.shape[1] if values.ndim == 2 else 0, values.tobytes(), valid
+
+
+def is_compact(data: bytes | memoryview) -> bool:
+    """Return whether a record has this module's format."""
+    return bytes(memoryview(data)[: len(PREFIX)]) == PREFIX
+
+
+def decode_compact(data: bytes | memoryview) -> WriteRecord:
+    """Decode a record. Raises what `records.decode_record` reports as damage if it is malformed."""
+    write = _decode(memoryview(data)[len(PREFIX) :])
+    batch = partition_ids = None
+    if write.columns is not None:
+        partition_ids = np.frombuffer(write.partition_ids, "<i8")
+        batch = Batch(len(partition_ids), {field_id: _unpack(*column) for field_id, column in write.columns.items()})
+    keys = None if write.delete_keys is None else _unpack(*write.delete_keys)
+    return WriteRecord(
+        write.vchannel, write.timestamp, write.schema_version, batch, partition_ids, keys, write.delete_partition_id
+    )
+
+
+def peek_compact(data: memoryview) -> WriteRecord:
+    """Like `decode_compact`, without the rows and deletes."""
+    head = _decode_head(data[len(PREFIX) :])
+    return WriteRecord(head.vchannel, head.timestamp, head.schema_version)
+
+
+def _unpack(kind: str, width: int, values: bytes | list[bytes], flags: bytes | None) -> Column:
+    valid = None if flags is None else np.frombuffer(flags, np.bool_)
+    column: Column
+    if isinstance(values, list):
+        column = FewStrings(values, _STRING_KINDS[kind], valid)
+    else:
+        flat = np.frombuffer(values, _DTYPES[kind])
+        column = Column(flat.reshape(-1, width) if width else flat, valid)
+    if valid is not None and len(valid) != len(column):
+        raise ValueError(f"{len(valid)} validity flags for {len(column)} values")
+    return column

@@ -1,0 +1,56 @@
+"""Writes of a few rows: group commit when the sync blocks the event loop, and the format of their records."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from elanus.base.runtime.interfaces import Runtime
+from elanus.model.channel import ORIGIN
+from elanus.nodes.cluster.protocol_version import COMPACT_RECORDS
+from elanus.testing.harness.standalone import Options, World
+from elanus.wal.compact_records import is_compact
+from tests.nodes.node_calls import Client, row, run
+
+ONE_CHANNEL = Options(pchannel_count=1)
+
+
+def test_concurrent_writers_share_a_sync_on_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("elanus.testing.fakes.disk.SLOW_SYNC_SHARE", 0.0)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert([row(0)])
+        await world.settle()
+        await client.insert([row(1)])
+        runtime: Runtime = world.process.runtime
+        disk: Any = runtime.files
+        before = disk.synced_points
+        with monkeypatch.context() as patch:
+            patch.setattr(runtime.compute, "run_io", None)
+            await asyncio.gather(*[client.insert([row(key)]) for key in range(2, 10)])
+        assert disk.synced_points - before == 2  # Before and after one sync.
+        await world.crash(power_seed=0)
+        assert await client.ids() == list(range(10))
+
+    run(scenario, ONE_CHANNEL)
+
+
+def test_compact_records_wait_for_the_protocol_version() -> None:
+    async def scenario(world: World) -> None:
+        client, process = Client(world), world.process
+        await client.create()
+        found = []
+        for key, version in enumerate((COMPACT_RECORDS - 1, COMPACT_RECORDS)):
+            process.streaming._storage.protocol.active = version
+            await client.insert([row(key)])
+            (pchannel,) = process.streaming.owned
+            found.append([is_compact(data) async for _, data in process.log.read(pchannel, ORIGIN)][-1])
+        assert found == [False, True]
+        await world.crash(power_seed=0)
+        assert await client.ids() == [0, 1]
+
+    run(scenario, ONE_CHANNEL)

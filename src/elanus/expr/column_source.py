@@ -1,7 +1,8 @@
-"""The input of filter evaluation: a `Source` of columns, and two optional capabilities that speed it up."""
+"""The input of filter evaluation: a `Source` of columns, and optional capabilities that speed it up."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol, TypeVar, runtime_checkable
 
 import numpy as np
@@ -85,6 +86,12 @@ class SortedSource(Protocol):
     def sorted_field_id(self) -> int:
         """The id of the sort field, or -1 if there is none."""
         ...
+
+
+def chunks_of(source: Source, field_id: int) -> Sequence[Source]:
+    """Return the consecutive parts in which a source wants a JSON field to be scanned; none to scan it whole."""
+    chunks: Callable[[int], Sequence[Source]] | None = getattr(source, "chunks", None)
+    return () if chunks is None else chunks(field_id)
 
 
 class Scope:

@@ -20,6 +20,7 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 
 _NEVER: Final = np.iinfo(np.int64).max
+_ROW_US: Final = 0.005
 CACHE_BYTES_MAX: Final = 64 * 1024 * 1024
 CACHE_ENTRIES_MAX: Final = 65536
 
@@ -47,13 +48,28 @@ class LiveRowCache:
 
     def of_sealed(self, segment: SealedSegment, visibility: Visibility) -> dict[tuple[int, int], Mask]:
         """Return the masks of both kinds of TTL that hide a row, each under a key that changes when the mask does."""
-        times = {}
-        if visibility.expire_before > segment.entry.timestamp_min:
-            times[TIMESTAMP_ID] = visibility.expire_before
-        if visibility.expiry is not None:
-            times[visibility.expiry.field_id] = visibility.expiry.now_us
+        times = _times(segment, visibility)
         found = {field_id: self._cached(segment, field_id, time) for field_id, time in times.items()}
         return {(field_id, one.since): one.mask for field_id, one in found.items() if one.mask is not None}
+
+    def pending_us(self, reader: SegmentReader, visibility: Visibility) -> float:
+        """Estimate what `prepare` would cost; 0 if a mask of all visible rows needs nothing that is not cached."""
+        if not isinstance(reader, SealedSegment):
+            return 0.0
+        is_earlier = visibility.timestamp < reader.entry.timestamp_max
+        cost_us = reader.decode_us((TIMESTAMP_ID,), reader.row_count) if is_earlier else 0.0
+        if visibility.expire_before or visibility.expiry is not None:
+            for field_id, time in _times(reader, visibility).items():
+                known = self.masks.get((reader.entry.segment_id, field_id))
+                if known is None or not known.since <= time < known.until:
+                    cost_us += _ROW_US * reader.row_count + reader.decode_us((field_id,), reader.row_count)
+        return cost_us
+
+    def prepare(self, segment: SealedSegment, visibility: Visibility) -> None:
+        """Cache the TTL masks and timestamps that the read needs. Runs on any thread."""
+        self.of_sealed(segment, visibility)
+        if visibility.timestamp < segment.entry.timestamp_max:
+            _ = segment.timestamps
 
     def _cached(self, segment: SealedSegment, field_id: int, time: int) -> LiveMask:
         key = (segment.entry.segment_id, field_id)
@@ -71,6 +87,16 @@ class LiveRowCache:
         for key, _ in self.masks.items():  # noqa: PERF102 (not a dictionary)
             if key[0] == segment_id:
                 self.masks.pop(key)
+
+
+def _times(segment: SealedSegment, visibility: Visibility) -> dict[int, int]:
+    """Return the time that each field is compared with, for the kinds of TTL that may hide a row."""
+    times = {}
+    if visibility.expire_before > segment.entry.timestamp_min:
+        times[TIMESTAMP_ID] = visibility.expire_before
+    if visibility.expiry is not None:
+        times[visibility.expiry.field_id] = visibility.expiry.now_us
+    return times
 
 
 def _written_from(timestamps: Timestamps, expire_before: int) -> LiveMask:

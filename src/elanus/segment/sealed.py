@@ -31,6 +31,7 @@ from elanus.segment.cache.lazy_vectors import LazyVectorColumn, LazyVectors
 from elanus.segment.cache.remote_rows import RemoteRows
 from elanus.segment.deleted_rows import DeletedRows, DeleteTracker
 from elanus.segment.deletes import Deletes, RowDeletes, Timestamps, never_deleted, rows_hit
+from elanus.segment.formats.column_chunks import ColumnChunk, chunk_blocks
 from elanus.segment.formats.files import TIMESTAMP_ID, ScalarFile
 from elanus.segment.formats.mapped_column import MappedColumn, MappedVectors
 from elanus.segment.formats.open_files import FileHandle, VectorFile
@@ -79,6 +80,8 @@ class SealedSegment:
         self.interim = InterimHeads()
         self.scalar_indexes: tuple[BuiltScalar, ...] = ()
         self.shreds = ShredCache(entry.row_count)
+        self._chunk_shreds: dict[tuple[int, int], ShredCache] = {}
+        """The paths of large JSON fields, by field id and the chunk's first block."""
         self.sorted_field_id = schema.primary.field_id
         self.index_ids: tuple[int, ...] = ()
         self.plans: dict[object, Any] | None = None
@@ -167,11 +170,13 @@ class SealedSegment:
     def decoded_bytes(self) -> int:
         """Size of the decoded columns and JSON paths; see `cache.column_cache`."""
         scalars = self._scalars.value
-        return self.shreds.nbytes + (0 if scalars is None else scalars.decoded_bytes)
+        by_chunk = sum([one.nbytes for one in list(self._chunk_shreds.values())]) if self._chunk_shreds else 0
+        return self.shreds.nbytes + by_chunk + (0 if scalars is None else scalars.decoded_bytes)
 
     def forget_decoded(self) -> None:
         """Drop the decoded columns and JSON paths, except for the keys."""
         self.shreds, self._decoded_ids = ShredCache(self.row_count), self._constant_ids()
+        self._chunk_shreds = {}
         if self._scalars.value is not None:
             self._scalars.value.forget()
 
@@ -197,6 +202,15 @@ class SealedSegment:
                 else file.get().column
             )
         return self._cached.setdefault(field_id, column)
+
+    def chunks(self, field_id: int) -> Sequence[ColumnChunk]:
+        """Return the parts in which a large JSON field is scanned, or none; see `column_source.chunks_of`."""
+        scalars = self._scalars.get() if len(self.block_bounds) > 2 and self._is_encoded(field_id) else None
+        column = None if scalars is None else scalars.block_column(field_id, self._column_bytes(field_id))
+        if column is None or len(runs := chunk_blocks(column)) < 2:
+            return ()
+        caches = self._chunk_shreds
+        return [ColumnChunk(column, run, caches.setdefault((field_id, run.start), ShredCache())) for run in runs]
 
     def value_bytes(self, field_id: int) -> float:
         """Return the mean value size, cached because every search needs it and Arrow's `nbytes` is slow."""

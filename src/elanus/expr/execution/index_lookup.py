@@ -6,7 +6,7 @@ a lookup reads only as much of the index as the cost estimate needs. The mask is
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cache
 from typing import Final, NamedTuple, Protocol, TypeGuard, runtime_checkable
@@ -14,8 +14,19 @@ from typing import Final, NamedTuple, Protocol, TypeGuard, runtime_checkable
 import numpy as np
 
 from elanus.base.telemetry.metrics import METRICS
-from elanus.expr.binding.bound_tree import Compare, IsNull, Leaf, MatchElements, Not, OperandKind, RowLeaf, Tree, cost
-from elanus.expr.column_source import Scope, Source
+from elanus.expr.binding.bound_tree import (
+    Compare,
+    IsNull,
+    Leaf,
+    MatchElements,
+    Not,
+    OperandKind,
+    RowLeaf,
+    Tree,
+    cost,
+    operands,
+)
+from elanus.expr.column_source import Scope, Source, chunks_of
 from elanus.expr.execution.predicates import Truth, truth
 from elanus.model.columns import Mask, Rows
 
@@ -110,7 +121,27 @@ def scan_leaf(leaf: RowLeaf, scope: Scope) -> Truth:
     """Evaluate a leaf by scanning the column."""
     scope.note("scan")
     SCANNED.inc()
-    return truth(leaf, scope)
+    first, *others = operands(leaf)
+    is_json = first.kind is OperandKind.JSON and not others and scope.count
+    chunks = chunks_of(scope.source, first.field_id) if is_json else ()
+    return _scan_chunks(leaf, scope, chunks) if chunks else truth(leaf, scope)
+
+
+def _scan_chunks(leaf: RowLeaf, scope: Scope, chunks: Sequence[Source]) -> Truth:
+    """Evaluate a leaf on each chunk that has rows of the scope."""
+    value, known, rows = scope.full(False), None, scope.rows
+    bounds = np.cumsum([0, *(chunk.row_count for chunk in chunks)])
+    order = np.empty(0, np.int64) if rows is None else np.argsort(rows, kind="stable")
+    cuts = bounds if rows is None else rows[order].searchsorted(bounds)
+    for number in np.flatnonzero(np.diff(cuts)).tolist():
+        span = slice(cuts[number], cuts[number + 1])
+        positions = span if rows is None else order[span]
+        found = truth(leaf, Scope(chunks[number], None if rows is None else rows[positions] - bounds[number]))
+        value[positions] = found.value
+        if found.known is not None:
+            known = scope.full(True) if known is None else known
+            known[positions] = found.known
+    return Truth(value, known)
 
 
 def _recheck(leaf: Leaf, candidates: Mask, scope: Scope) -> Mask:

@@ -19,6 +19,7 @@ from elanus.search.profiling import note_mask
 from elanus.search.sizing import CHUNK_BYTES, check_response_size
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader, Visibility
+from elanus.segment.sealed import SealedSegment
 
 P = TypeVar("P", Hits, QueryResult)
 
@@ -72,6 +73,8 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
             if filter_.root is not None and (uncached := uncached_mask(reader, filter_, cache)) is not None:
                 cost_us = SEGMENT_US + uncached.cost_us(filter_)
                 cache_mask(uncached, (yield cost_us, partial(uncached.compute, filter_)), cache)
+            if isinstance(reader, SealedSegment) and (cost_us := cache.living.pending_us(reader, self.visibility)):
+                yield cost_us, partial(cache.living.prepare, reader, self.visibility)
             mask = row_mask(reader, filter_, self.visibility, self.masking)
             if span is not None:
                 note_mask(span, filter_, reader.row_count, reader.row_count if mask is None else mask.count)

@@ -23,6 +23,7 @@ from elanus.search.merging.reduce import key_ranks, merging_us, newest_rows
 from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, take_fields, take_keys, without_nulls
 from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
+from elanus.segment.formats.files import TIMESTAMP_ID
 from elanus.segment.growing import GrowingReader
 from elanus.segment.pk_index import Key
 from elanus.segment.reader import SegmentReader
@@ -34,7 +35,12 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         reader, keys = self.readers[position], self.filter.keys
-        if keys is None or self.read.with_deleted or not budget.covers(SEGMENT_US + HIT_US * len(keys)):
+        if (
+            keys is None
+            or self.read.with_deleted
+            or len(keys) > SMALL_ROWS
+            or not budget.covers(SEGMENT_US + HIT_US * len(keys))
+        ):
             return self._query(position, None)
         rows = matching_rows(reader, self.filter, self.visibility, self.schema, self.masking)
         if not len(rows):
@@ -90,8 +96,9 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             self.hold_columns(reader)
         rows: Rows | None = None
         if filter_.keys is not None:
+            key_count, key_id = len(filter_.keys), self.schema.primary.field_id
             looked_up: Rows = yield (
-                SEGMENT_US + HIT_US * len(filter_.keys),
+                SEGMENT_US + HIT_US * key_count + reader.decode_us((key_id,), key_count),
                 partial(self._look_up, reader, filter_.keys),
             )
             return looked_up
@@ -194,7 +201,7 @@ def result_cost_us(reader: SegmentReader, row_count: int, read: ShardRead) -> fl
     returned = row_count if read.limit < 0 or read.aggregation is not None else min(row_count, read.limit)
     field_ids = _result_fields(read)
     fetch_us = BYTE_US * returned * row_bytes(reader, field_ids) + reader.decode_us(
-        field_ids, row_count if is_sorted else returned
+        (*field_ids, TIMESTAMP_ID), row_count if is_sorted else returned
     )
     return HIT_US * row_count * bool(is_sorted) + fetch_us
 

@@ -131,6 +131,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if isinstance(reader, GrowingReader):
             self.hold_columns(reader, self._boosts)
         is_known = filter_.root is None or uncached_mask(reader, filter_, self.masking.cache) is None
+        is_known = is_known and not self.masking.cache.living.pending_us(reader, self.visibility)
         if is_known and self.vector.grouping is None and self._profile is None:
             return self._search_mask(position, row_mask(reader, filter_, self.visibility, self.masking), budget)
         return self._filter_and_search(position)
@@ -272,7 +273,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             if k == target.first_k and k * len(queries) > SMALL_ROWS and field_ids:
                 found = nearest.rows[nearest.rows >= 0]
                 rows = found if target.lists is None else target.lists.rows_of(found)
-                check_response_size(self.read, taken_bytes(reader, field_ids, rows))
+                size_bytes = yield reader.decode_us(field_ids, len(rows)), partial(taken_bytes, reader, field_ids, rows)
+                check_response_size(self.read, size_bytes)
             with stage("fetch", fields=len(field_ids)):
                 cost_us = k * len(queries) * (HIT_US + BYTE_US * target.row_bytes)
                 if field_ids:

@@ -35,17 +35,17 @@ def decode_us(bounds: Rows, size_bytes: int, row_count: int, cached_count: int =
 class BlockColumn(Column):
     """A lazily decoded column. Threads may share it; at worst a block is decoded twice.
 
-    Block i has the rows `bounds[i]:bounds[i + 1]`. `decode` returns one block, or the whole column for None.
+    Block i has the rows `bounds[i]:bounds[i + 1]`. `decode` returns one block, several, or all for None.
     """
 
     bounds: Rows
     size_bytes: int
     may_have_nulls: bool
-    decode: Callable[[int | None], Column]
+    decode: Callable[[int | range | None], Column]
     cache: _Cache
 
     def __init__(
-        self, bounds: Rows, size_bytes: int, may_have_nulls: bool, decode: Callable[[int | None], Column]
+        self, bounds: Rows, size_bytes: int, may_have_nulls: bool, decode: Callable[[int | range | None], Column]
     ) -> None:
         self.__dict__.update(  # Column is frozen
             bounds=bounds, size_bytes=size_bytes, may_have_nulls=may_have_nulls, decode=decode, cache=_Cache()

@@ -381,14 +381,19 @@ class ScalarFile:
         """Return the column of about `size_bytes`. If it is large, it decodes only the blocks that are read."""
         if (whole := self._scalars.columns.get(field_id)) is not None:
             return whole
-        if size_bytes <= WHOLE_BYTES_MAX or len(self.block_bounds) <= 2:
-            return self.column(field_id)
+        column = self.block_column(field_id, size_bytes)
+        return self.column(field_id) if column is None else column if column.cache.whole is None else column.cache.whole
+
+    def block_column(self, field_id: int, size_bytes: int) -> BlockColumn | None:
+        """Return the column of about `size_bytes` as blocks, or None if it is only decoded as a whole."""
+        if size_bytes <= WHOLE_BYTES_MAX or len(self.block_bounds) <= 2 or field_id in self._scalars.columns:
+            return None
         column = self._by_block.get(field_id)
         if column is None:
             file, name = self._scalars.file, self._scalars.names[field_id]
             decode, may_have_nulls = partial(self._decoder.decode, field_id), file.schema_arrow.field(name).nullable
             column = self._by_block[field_id] = BlockColumn(self.block_bounds, size_bytes, may_have_nulls, decode)
-        return column if column.cache.whole is None else column.cache.whole
+        return column
 
     def is_decoded(self, field_id: int) -> bool:
         """Return whether the whole column is cached."""

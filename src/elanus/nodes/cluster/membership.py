@@ -83,6 +83,11 @@ class Peers:
         """Return the sorted ids of the nodes that are not draining."""
         return sorted(node_id for node_id in nodes if node_id not in self.draining)
 
+    @property
+    def is_cluster(self) -> bool:
+        """Whether the roles are separate processes. Only then are coordinators registered."""
+        return any(one.role == "coordinator" for one in self.records.values())
+
     def zones(self) -> dict[int, str]:
         """Return the zone of each node that has one."""
         return {node_id: record.zone for node_id, record in self.records.items() if record.zone}

@@ -45,6 +45,8 @@ CONFIRMING_FOLLOWERS: Final = 2
 """From this version, no follower of a WAL in an object store shows a Strong read what the owner has not applied."""
 WARM_HANDOVERS: Final = 2
 """From this version, a channel's next owner follows it first, and then opens the WAL from its own position."""
+SENDS_CHANGES: Final = 2
+"""From this version, delegators and query nodes are sent only the segments that have changed."""
 SUSPENDS_BALANCING: Final = 2
 """From this version, every coordinator obeys a stored suspension of balancing."""
 COMPACT_RECORDS: Final = 2

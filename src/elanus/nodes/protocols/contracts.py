@@ -404,6 +404,19 @@ class ShardTarget(msgspec.Struct, frozen=True, kw_only=True):
     """Why a collection that should be loaded is not; reads fail with this reason."""
 
 
+class TargetChange(msgspec.Struct, frozen=True, kw_only=True):
+    """A `ShardTarget` as its difference from an earlier one, which `base` identifies (`target_changes`).
+
+    `target` has only the new and changed segments and locations. `segment_ids`: int64, all segments in their order.
+    `unloaded_ids`: those of them that have lost their location.
+    """
+
+    base: tuple[int, str, int]
+    target: ShardTarget
+    segment_ids: np.ndarray
+    unloaded_ids: tuple[int, ...] = ()
+
+
 class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A shard's state on a node that serves it.
 
@@ -480,6 +493,11 @@ class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSou
         """Swap the shard's view to this manifest, all of whose segments are loaded where `locations` says."""
         ...
 
+    @idempotent
+    async def change_target(self, change: TargetChange) -> bool:
+        """Like `set_target`, unless the shard's last target is not the change's base. Return whether it was."""
+        ...
+
     @reads
     async def status(self, vchannel: str) -> ShardStatus: ...
 
@@ -554,6 +572,14 @@ class Query(SegmentReading, Protocol):
     @call(Effect.SAME, lasts=True)
     async def load(self, load: SegmentLoad) -> None:
         """Load all the segments. Idempotent; after an error some of them may be loaded."""
+        ...
+
+    @call(Effect.SAME, lasts=True)
+    async def advance(self, load: SegmentLoad, segment_ids: tuple[int, ...], since_version: int) -> tuple[int, ...]:
+        """Like `load`, for segments whose entries are omitted because they are as in manifest `since_version`.
+
+        Return those that were not last loaded from that manifest. They need a `load`.
+        """
         ...
 
     @idempotent

@@ -35,6 +35,7 @@ from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import run_or_offload
+from elanus.base.runtime.tasks import run_concurrently
 from elanus.base.telemetry.profile import Span, record_apart
 from elanus.expr import Filter
 from elanus.index.contract import VectorIndex
@@ -123,6 +124,8 @@ class QueryNode:
         self._execution = execution
         self._segments: dict[int, SealedSegment] = {}
         self._files: dict[int, CachedSegmentFiles] = {}
+        self._manifest_versions: dict[int, int] = {}
+        """The manifest from which each segment was last loaded."""
         self._loading: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         """Per-segment locks, which exist only while a load holds or awaits them."""
         self._loaded_s = LruCache[int, float](LOADING_COLLECTIONS_MAX)
@@ -160,6 +163,7 @@ class QueryNode:
         segment_id = entry.segment_id
         async with self._loading.setdefault(segment_id, asyncio.Lock()), self._journaled(entry, load):
             known = self._segments.get(segment_id)
+            self._manifest_versions.pop(segment_id, None)
             files = self._files.setdefault(
                 segment_id, CachedSegmentFiles(self._file_cache, load.manifest.collection_id)
             )
@@ -171,7 +175,7 @@ class QueryNode:
                 await self._bring_up_to_date(segment, files, entry, load)
                 if self._files.get(segment_id) is not files:
                     raise UnavailableError(f"segment {segment_id} was released while it was being loaded")
-                self._segments[segment_id] = segment
+                self._segments[segment_id], self._manifest_versions[segment_id] = segment, load.manifest.version
                 if known is None:
                     self._loaded_s.put(files.collection_id, self._runtime.clock.monotonic_s())
                 if segment.plans is None and not self._file_cache.is_limited:  # A plan would keep evicted files mapped.
@@ -181,6 +185,22 @@ class QueryNode:
                     self._files.pop(segment_id, None)
                     self._interims.forget(segment_id)
                     files.drop(files.all)
+
+    async def advance(self, load: SegmentLoad, segment_ids: tuple[int, ...], since_version: int) -> tuple[int, ...]:
+        self._terms.accept(load.coordinator_term)
+        missed = set(segment_ids)
+
+        async def advance_one(segment_id: int) -> None:
+            async with self._loading.setdefault(segment_id, asyncio.Lock()):
+                if self._manifest_versions.get(segment_id) == since_version:
+                    segment, files = self._segments[segment_id], self._files[segment_id]
+                    await self._bring_up_to_date(segment, files, segment.entry, load)
+                    if self._files.get(segment_id) is files:
+                        self._manifest_versions[segment_id] = load.manifest.version
+                        missed.discard(segment_id)
+
+        await run_concurrently([partial(advance_one, segment_id) for segment_id in segment_ids], LOADS_AT_ONCE)
+        return tuple(sorted(missed))
 
     def _journaled(self, entry: SegmentEntry, load: SegmentLoad) -> AbstractAsyncContextManager[None]:
         """Return the crash journal's record of a load that opens files; one that only adds deletes needs none."""
@@ -401,6 +421,7 @@ class QueryNode:
 
     def _unload(self, segment_id: int) -> None:
         segment, files = self._segments.pop(segment_id, None), self._files.pop(segment_id, None)
+        self._manifest_versions.pop(segment_id, None)
         self._interims.forget(segment_id)
         if segment is not None:
             self._forget_plans(segment)

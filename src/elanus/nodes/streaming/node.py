@@ -36,11 +36,13 @@ from elanus.nodes.protocols.contracts import (
     ShardStatus,
     ShardTarget,
     ShardWrite,
+    TargetChange,
     WriteReply,
 )
 from elanus.nodes.protocols.monitoring import WalUsage
 from elanus.nodes.protocols.profiling import shard_read, with_profile
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, gather_outcomes
+from elanus.nodes.protocols.target_changes import apply_target_change
 from elanus.nodes.streaming.backpressure import Backpressure
 from elanus.nodes.streaming.channel import RETAINED_DDL_RECORDS_MAX, Channel
 from elanus.nodes.streaming.delegator import Delegator
@@ -294,6 +296,15 @@ class StreamingNode:
         shard.expect(target.loaded)
         if not target.loaded or target.ready:
             shard.serve(target)
+        shard.last_target = target if target.loaded else None
+
+    async def change_target(self, change: TargetChange) -> bool:
+        vchannel = change.target.manifest.vchannel
+        shard = self._channels.of_shard(vchannel).channel.shards.get(vchannel)
+        target = None if shard is None else apply_target_change(shard.last_target, change)
+        if target is not None:
+            await self.set_target(target)
+        return target is not None
 
     async def status(self, vchannel: str) -> ShardStatus:
         await self._ownership.recover(vchannel)

@@ -158,6 +158,8 @@ class Shard:
         """The plans of recent reads (`inline_plan`). Every change of what a read sees clears them."""
         self.key_filters = KeyFilters()
         self._segment_keys: tuple[object, SegmentKeys] | None = None
+        self.last_target: ShardTarget | None = None
+        """What the coordinator's next `TargetChange` builds on."""
         self.awaited = False
         self.quarantine = ""
         """Why the state in memory may be wrong. If set, the shard is not read, written or flushed."""

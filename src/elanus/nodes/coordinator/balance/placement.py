@@ -6,7 +6,8 @@
 2. Tell the delegators to serve that manifest, and which nodes hold its segments.
 3. Release the segments that no read can still use.
 
-Shards go through these steps concurrently, as many as a replica has nodes.
+Shards go through these steps concurrently, as many as a replica has nodes. In a cluster, only new and changed segments
+are sent whole. A node that lacks what such a message builds on says so, and is then sent everything.
 
 It runs after every change to a manifest, a load record, cluster membership or a channel's owner. If it is interrupted,
 the next run completes the work. A shard that has settled is skipped until something that its plan depends on changes.
@@ -41,6 +42,7 @@ from elanus.model.index import MMAP, IndexDefinition, Warmup, is_mapped, warmup_
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import Manifest, SegmentEntry
 from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.cluster.protocol_version import SENDS_CHANGES
 from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
 from elanus.nodes.coordinator.balance.segment_balancer import (
     SEGMENT_WEIGHT,
@@ -62,6 +64,7 @@ from elanus.nodes.protocols.contracts import (
     Streaming,
     WriteReply,
 )
+from elanus.nodes.protocols.target_changes import diff_targets
 from elanus.objects.store import ObjectNotFoundError
 from elanus.segment.memory_estimate import footprint
 
@@ -139,6 +142,7 @@ class LoadedSegment:
     size_bytes: int
     entry: SegmentEntry | None = None
     deletes_through: Position = ORIGIN
+    manifest_version: int = -1
 
     @property
     def weight(self) -> int:
@@ -174,6 +178,7 @@ class Placement:
     ) -> None:
         self._tasks = context.runtime.tasks
         self._events = context.events
+        self._protocol = context.protocol
         self._catalog = catalog
         self._owners = owners
         self._peers = peers
@@ -532,33 +537,61 @@ class Placement:
         by_node: dict[int, list[SegmentEntry]] = {}
         for entry in target:
             for node_id in locations[entry.segment_id]:
-                if self._held_by(node_id).get(entry.segment_id) != _held(entry, manifest):
+                held = self._held_by(node_id).get(entry.segment_id)
+                if held is None or held.deletes_through != manifest.flushed_through or held.entry != entry:
                     by_node.setdefault(node_id, []).append(entry)
-        total = max(1, sum(len(nodes) for nodes in locations.values()))
+        total = max(1, sum(map(len, locations.values())))
         progress = self._progress.setdefault(collection.collection_id, {})
         progress[manifest.vchannel] = 1 - sum(map(len, by_node.values())) / total
+        if not by_node:
+            return
+        order = SegmentLoad(
+            schema=collection.schema,
+            manifest=msgspec.structs.replace(manifest, segments=()),
+            in_memory=tuple(index.index_id for index in collection.indexes if not index.is_mapped),
+            in_memory_fields=fields_in_memory(collection),
+            metrics=searched_metrics(collection),
+            field_warmup=field_warmup(collection),
+            index_warmup=index_warmup(collection),
+            load_id=self._catalog.load_id(collection.collection_id),
+            coordinator_term=self.term,
+        )
+
+        def record(node_id: int, entries: Sequence[SegmentEntry]) -> None:
+            held = self.held.setdefault(node_id, NodeSegments())
+            for entry in entries:
+                held[entry.segment_id] = _held(entry, manifest)
+            progress[manifest.vchannel] += len(entries) / total
 
         async def load(node_id: int, entries: Sequence[SegmentEntry]) -> None:
+            if self._sends_changes and (advanced := await self._advance(node_id, order, entries)):
+                record(node_id, [entry for entry in entries if entry.segment_id in advanced])
+                entries = [entry for entry in entries if entry.segment_id not in advanced]
             for start in range(0, len(entries), LOAD_BATCH_MAX):
                 batch = tuple(entries[start : start + LOAD_BATCH_MAX])
-                order = SegmentLoad(
-                    schema=collection.schema,
-                    manifest=msgspec.structs.replace(manifest, segments=batch),
-                    in_memory=tuple(index.index_id for index in collection.indexes if not index.is_mapped),
-                    in_memory_fields=fields_in_memory(collection),
-                    metrics=searched_metrics(collection),
-                    field_warmup=field_warmup(collection),
-                    index_warmup=index_warmup(collection),
-                    load_id=self._catalog.load_id(collection.collection_id),
-                    coordinator_term=self.term,
-                )
-                await self._peers.call_while_member(self._tasks, node_id, self._node(node_id).load(order))
-                held = self.held.setdefault(node_id, NodeSegments())
-                held.update({entry.segment_id: _held(entry, manifest) for entry in batch})
-                progress[manifest.vchannel] += len(batch) / total
+                whole = msgspec.structs.replace(order, manifest=msgspec.structs.replace(manifest, segments=batch))
+                await self._peers.call_while_member(self._tasks, node_id, self._node(node_id).load(whole))
+                record(node_id, batch)
 
         with self._counted(by_node):
             await gather_all([load(node_id, entries) for node_id, entries in by_node.items()])
+
+    @property
+    def _sends_changes(self) -> bool:
+        return self._protocol.active >= SENDS_CHANGES and self._peers.is_cluster
+
+    async def _advance(self, node_id: int, order: SegmentLoad, entries: Sequence[SegmentEntry]) -> set[int]:
+        """Bring the node's segments whose entries have not changed up to date by their ids. Return those ids."""
+        by_version: dict[int, list[int]] = {}
+        for entry in entries:
+            held = self._held_by(node_id).get(entry.segment_id)
+            if held is not None and held.entry == entry:
+                by_version.setdefault(held.manifest_version, []).append(entry.segment_id)
+        advanced: set[int] = set()
+        for version, segment_ids in by_version.items():
+            call = self._node(node_id).advance(order, tuple(segment_ids), version)
+            advanced |= set(segment_ids).difference(await self._peers.call_while_member(self._tasks, node_id, call))
+        return advanced
 
     @contextmanager
     def _counted(self, by_node: Mapping[int, Sequence[SegmentEntry]]) -> Iterator[None]:
@@ -588,8 +621,15 @@ class Placement:
     async def _set_target(self, state: ShardState, node_id: int, target: ShardTarget) -> None:
         vchannel = target.manifest.vchannel
         ordered = msgspec.structs.replace(target, coordinator_term=self.term)
+        base = state.targets.get(node_id)
+        change = diff_targets(base, ordered) if base and base.locations and self._sends_changes else None
+
+        async def send(node: Streaming) -> None:
+            if change is None or not await node.change_target(change):
+                await node.set_target(ordered)
+
         try:
-            await self._owners.call_node(node_id, lambda node: node.set_target(ordered))
+            await self._owners.call_node(node_id, send)
         except ChannelNotAvailableError:
             self._owners.lost_follower(pchannel_of(vchannel), node_id)
             raise
@@ -665,7 +705,7 @@ def _unplaced(state: ShardState, load: LoadRecord, groups: Groups) -> list[Segme
 
 def _held(entry: SegmentEntry, manifest: Manifest) -> LoadedSegment:
     """Describe a segment as loaded from this manifest."""
-    return LoadedSegment(entry.size_bytes, entry, manifest.flushed_through)
+    return LoadedSegment(entry.size_bytes, entry, manifest.flushed_through, manifest.version)
 
 
 def fields_in_memory(collection: Collection) -> tuple[int, ...]:

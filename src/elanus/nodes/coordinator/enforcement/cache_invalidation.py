@@ -39,7 +39,7 @@ class CacheInvalidator:
 
     async def announce(self, *collection_ids: int) -> None:
         """Like `invalidate`, but wait at most `ANNOUNCE_S_MAX`. Slower calls continue in the background."""
-        if all(one.role != "coordinator" for one in self._peers.records.values()):
+        if not self._peers.is_cluster:
             # In a standalone server, a client's next call may reach any of the read workers.
             for collection_id in collection_ids:
                 await self.invalidate(collection_id)

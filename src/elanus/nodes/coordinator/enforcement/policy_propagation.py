@@ -93,8 +93,7 @@ class PolicyPropagator:
 
         If coordinators are not registered as cluster members, the proxies end with their coordinator's process.
         """
-        has_successors = any(one.role == "coordinator" for one in self._peers.records.values())
-        return has_successors and self._now_s() <= self._began_s + self._lasts_s
+        return self._peers.is_cluster and self._now_s() <= self._began_s + self._lasts_s
 
     def _now_s(self) -> float:
         return self._runtime.clock.monotonic_s()

@@ -214,7 +214,7 @@ RULES = {
 @pytest.mark.parametrize("name", RULES)
 def test_rule_holds_and_its_mutant_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     scenario, mutation, failure = RULES[name]
-    monkeypatch.setattr(wal_tail, "TAIL_BYTES_MAX", 8192)
+    monkeypatch.setattr(wal_tail, "TAIL_BYTES_MAX", 4096)
     simulate(scenario)
     monkeypatch.setattr(*mutation)
     with pytest.raises(AssertionError, match=failure):

@@ -25,6 +25,7 @@ from __future__ import annotations
 import gc
 import os
 import re
+import threading
 import time
 import weakref
 from collections.abc import Awaitable, Callable
@@ -33,6 +34,7 @@ from typing import TYPE_CHECKING, Any
 
 from elanus.app.embedded_endpoint import reader_token, stop_helper
 from elanus.app.embedded_link import HelperLink, keep_serving, leave_helper, link_to, store_directory
+from elanus.base.deferred_imports import defer_imports
 from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, UnavailableError
 from elanus.client.idempotence import is_idempotent, unknown_outcome_text
 
@@ -47,6 +49,12 @@ RETRY_PAUSE_S = 0.05
 NEVER_SENT = "failed to connect to all addresses"
 
 _FACTORY = "elanus.client.factory"
+_UNUSED_BY_CLIENT = {
+    "pandas": ("DataFrame",),
+    "pandas.api.types": ("infer_dtype", "is_array_like", "is_float", "is_list_like", "is_scalar"),
+    "requests": (),
+}
+"""These take half of the time that importing pymilvus does."""
 _SERVER_URL = re.compile(r"(?:https?|tcp)://|unix:/")
 
 
@@ -130,12 +138,13 @@ def _embedded_options(link: HelperLink, options: dict[str, Any]) -> dict[str, An
 
 
 def _import_client() -> Callable[..., ElanusClient]:
-    """Import the client with the garbage collector paused, which saves an eighth of the time."""
+    """Import the client with the garbage collector paused, and without what pymilvus imports for its other uses."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
-        factory = import_module(_FACTORY)
-        factory.load_client("sync_client")
+        with defer_imports(_UNUSED_BY_CLIENT if threading.active_count() == 1 else {}):
+            factory = import_module(_FACTORY)
+            factory.load_client("sync_client")
     finally:
         if was_enabled:
             gc.enable()

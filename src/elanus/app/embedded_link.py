@@ -40,12 +40,7 @@ VERDICT_BYTES_MAX = 64 * 1024
 REVIVAL_PAUSE_S = 0.05
 REVIVAL_PAUSE_S_MAX = 60.0  # between attempts while the directory cannot be served
 
-# Garbage collections during the imports would take a tenth of the helper's start.
-LAUNCH = (
-    "import gc, sys; gc.disable(); from elanus.base import compat; compat.set_call_aliases(enabled=False); "
-    "from elanus.app.server.embedded_server import main; "
-    "gc.freeze(); gc.enable(); main(*sys.argv[1:])"
-)
+LAUNCH = "import sys; from elanus.app.embedded_launch import import_server; import_server().main(*sys.argv[1:])"
 
 # A URL, also after `Path` has collapsed its double slash.
 _SERVER_ADDRESS = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://|(?:https?|tcp|grpc|unix|s3):/")

@@ -10,7 +10,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-_HAS_KERNEL: Final = hasattr(pc, "search_sorted")
+_HAS_KERNEL: Final = int(pa.__version__.partition(".")[0]) >= 26
 _FEW_NEEDLES: Final = 16
 """Up to this many needles, a search for each is faster than the vectorized fallback."""
 

@@ -615,13 +615,24 @@ def markdown() -> str:
 
 
 @cache
+def _names() -> tuple[str, ...]:
+    """Return the name of every setting, in a hundredth of the time of `describe`."""
+    defaults = Settings()
+    return tuple(
+        f"{section}.{leaf}"
+        for section in defaults.__struct_fields__
+        for leaf in getattr(defaults, section).__struct_fields__
+    )
+
+
+@cache
 def _synonyms() -> dict[str, str]:
     """Return `SYNONYMS` with each section expanded into its settings."""
     return {
-        synonym + setting.name.removeprefix(name): setting.name
+        synonym + known.removeprefix(name): known
         for synonym, name in SYNONYMS.items()
-        for setting in describe()
-        if setting.name == name or (name.endswith(".") and setting.name.startswith(name))
+        for known in _names()
+        if known == name or (name.endswith(".") and known.startswith(name))
     }
 
 
@@ -646,7 +657,7 @@ def _from_file(path: str) -> dict[str, Any]:
 
 
 def _from_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    spellings = (*(setting.name for setting in describe()), *_synonyms())
+    spellings = (*_names(), *_synonyms())
     names = {_variable_of(name): name for name in spellings}
     values: dict[str, str] = {}
     for variable in sorted(environment):
@@ -662,7 +673,7 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def _convert(tree: dict[str, dict[str, Any]], origin: Mapping[str, str]) -> Settings:
-    known = {setting.name for setting in describe()}
+    known = set(_names())
     for name in origin:
         if name not in known:
             raise SettingsError(f"there is no setting {name!r} (from {origin[name]}){_nearest(name)}")
@@ -755,7 +766,7 @@ def _bounds(schema: Mapping[str, Any]) -> str:
 
 def _nearest(name: str) -> str:
     """Return a "did you mean" hint for an unknown setting name."""
-    names = [setting.name for setting in describe()]
+    names = _names()
     leaves = [known for known in names if known.rpartition(".")[2] == name.rpartition(".")[2]]
     near = leaves or difflib.get_close_matches(name, names, n=1)
     return f"; did you mean {near[0]!r}?" if near else "; `elanus settings` lists them all"

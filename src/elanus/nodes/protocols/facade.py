@@ -23,5 +23,5 @@ def bind_calls(
 
 
 def _defines(service: type, name: str) -> bool:
-    member = inspect.getattr_static(service, name, None)
+    member = next((cls.__dict__[name] for cls in service.__mro__ if name in cls.__dict__), None)
     return member is not None and not isinstance(member, MemberAlias)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -109,11 +109,18 @@ class HttpServer:
         if self._is_grpc_only:
             return Site(methods, has_direct_protocol=False)
         methods |= dict.fromkeys(reflection.PATHS, Method(handle_each=reflection.respond))
-        rest = RestDispatcher(runtime, calls, version=__version__, allowed=allowed, has_console=self.has_console)
         if self.backups is None:
-            return Site(methods, rest.respond)
+            return Site(methods, lambda request: self._rest.respond(request))
         backups = BackupDispatcher(runtime, calls, self.backups, allowed)
-        return Site(methods, lambda request: (backups if request.target in BACKUP_TARGETS else rest).respond(request))
+        return Site(
+            methods, lambda request: (backups if request.target in BACKUP_TARGETS else self._rest).respond(request)
+        )
+
+    @cached_property
+    def _rest(self) -> RestDispatcher:
+        """Created on first use, since an embedded store's helper imports the REST API only then."""
+        allowed, has_console = self._web_origins, self.has_console
+        return RestDispatcher(self._runtime, self.calls, version=__version__, allowed=allowed, has_console=has_console)
 
     async def start(self, addresses: Sequence[str], *, shares_port: bool = False) -> tuple[int, ...]:
         """Listen on `host:port` and `unix:/path` addresses and return the bound ports (1 for a path).

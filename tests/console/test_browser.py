@@ -445,11 +445,36 @@ def test_a_collection_is_created_changed_and_dropped(uri: str, open_tab: OpenTab
     tab.page.keyboard.press("Enter")
     tab.button("More actions").click()
     tab.button("Drop…").click()
+    tab.shows("It cannot be undone")
     tab.page.keyboard.type("mad\n")
     tab.shows("Nothing was changed")
     tab.page.keyboard.type("e\n")
     tab.shows("Dropped made")
     assert "made" not in rest(uri, "collections/list")
+
+
+def test_a_dropped_collection_with_a_history_is_restored(uri: str, open_tab: OpenTab) -> None:
+    rest(uri, "collections/create", {"collectionName": "undone", "dimension": 2})
+    rest(uri, "collections/alter_properties", {"collectionName": "undone", "properties": {"history.seconds": "7200"}})
+    rest(uri, "entities/insert", {"collectionName": "undone", "data": [{"id": 4711, "vector": [1, 2]}]})
+    tab = open_tab(uri)
+    tab.open("/collections/default/undone/data")
+    tab.button("More actions").click()
+    expect(tab.button("Restore…")).to_be_visible()
+    tab.button("Drop…").click()
+    tab.shows("can be restored for 2 h")
+    tab.page.keyboard.type("undone\n")
+    tab.shows("Dropped collections")
+    tab.button("Restore…").click()
+    tab.shows("before the drop of the collection")
+    tab.check_accessible()
+    tab.page.get_by_role("dialog").get_by_role("button", name="Restore").click()
+    tab.shows("Restored as undone_restored")
+    tab.shows("4711")
+    rest(uri, "collections/drop_properties", {"collectionName": "undone_restored", "propertyKeys": ["history.seconds"]})
+    rest(uri, "collections/drop", {"collectionName": "undone_restored"})
+    (snapshot,) = rest(uri, "snapshots/list", {"collectionName": "undone"})
+    rest(uri, "snapshots/drop", {"collectionName": "undone", "snapshotName": snapshot})
 
 
 def test_a_user_with_few_privileges_sees_and_is_offered_only_those(guarded: str, open_tab: OpenTab) -> None:

@@ -21,6 +21,7 @@ from elanus.app.commands import (
     explain_args,
     flags,
     fork_args,
+    history_args,
     migrate_args,
     table_args,
     tune_args,
@@ -114,6 +115,7 @@ def parser() -> argparse.ArgumentParser:
     migrate_args.add(commands)
     backup_args.add(commands)
     fork_args.add(commands)
+    history_args.add(commands)
     check_args.add(commands)
     table_args.add(commands)
     explain_args.add(commands)

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import json
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -19,7 +20,8 @@ from elanus.base.errors import InvariantError
 from elanus.base.limits import MIB
 from elanus.exchange.client import MilvusServer, key_values, refuse
 from elanus.exchange.columns import arrow_schema, record_batch
-from elanus.model.errors import RequestError
+from elanus.model.errors import RequestError, UnsupportedError
+from elanus.model.history import AS_OF_PARAMETER, TIME_PREFIX, format_time, parse_time, timestamp_as_of
 from elanus.model.requests import IncomingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel
@@ -59,6 +61,7 @@ def read(
     filter: str = "",
     columns: Sequence[str] | None = None,
     partitions: Sequence[str] = (),
+    as_of: datetime | str | float | None = None,
 ) -> pa.RecordBatchReader:
     """Return an Arrow reader over the rows that match the filter, in ascending primary key order.
 
@@ -66,8 +69,9 @@ def read(
     collection must be loaded. `columns` are field names; the default is all readable fields. Dynamic fields are
     returned as JSON in `$meta`.
 
-    The result is a snapshot as of this call: later inserts are not included, and rows deleted later still are. Raises
-    MilvusException, also while batches are read.
+    The result is a snapshot as of this call: later inserts are not included, and rows deleted later still are. With
+    `as_of`, it is the snapshot of that earlier time within the collection's history: a `datetime`, an ISO 8601 string
+    (both local time if they have no offset), or Unix seconds. Raises MilvusException, also while batches are read.
     """
     server = MilvusServer(client)
     schema, collection_id = server.describe(collection)
@@ -77,8 +81,21 @@ def read(
         refuse(error.code, error.message)
     selection = _Selection(filter, tuple(partitions), tuple(columns or [field.name for field in chosen]))
     pages = _Pages(server, collection, collection_id, schema.primary, selection)
-    pages.pin_timestamp()
+    if as_of is None:
+        pages.pin_timestamp()
+    else:
+        pages.pin_time(_time_ms(as_of))
     return pa.RecordBatchReader.from_batches(arrow_schema(chosen), _batches(pages, chosen))
+
+
+def _time_ms(time: datetime | str | float) -> int:
+    try:
+        if isinstance(time, str):
+            time = datetime.fromisoformat(time.removeprefix(TIME_PREFIX))
+        instant = time if isinstance(time, datetime) else datetime.fromtimestamp(time, UTC)
+        return parse_time(instant.astimezone(UTC).isoformat())
+    except (ValueError, TypeError, OverflowError, OSError):
+        refuse(RequestError.code, f"as_of is {time!r}, which is not a time such as 2026-01-31T10:00:00Z")
 
 
 def chosen_fields(schema: CollectionSchema, columns: Sequence[str] | None) -> tuple[FieldSchema, ...]:
@@ -132,6 +149,12 @@ class _Pages:
         if not self._timestamp:
             warnings.warn("this server returned no read timestamp, so concurrent writes may be included", stacklevel=3)
 
+    def pin_time(self, time_ms: int) -> None:
+        """Have the server check that it retains the state as of this time, and use its timestamp for all pages."""
+        self._timestamp = self._fetch_page(1, (), {AS_OF_PARAMETER: format_time(time_ms)}).session_timestamp
+        if self._timestamp != timestamp_as_of(time_ms):
+            refuse(UnsupportedError.code, "this server cannot read a collection as of an earlier time")
+
     def next(self) -> _Page:
         """Return the next page, which is empty at the end."""
         while True:
@@ -153,13 +176,13 @@ class _Pages:
             self._rows = max(1, min(PAGE_ROWS_MAX, PAGE_BYTES * page.row_count // page.byte_count))
         return page
 
-    def _fetch_page(self, limit: int, names: Sequence[str]) -> _Page:
+    def _fetch_page(self, limit: int, names: Sequence[str], params: Mapping[str, str] | None = None) -> _Page:
         request = messages().QueryRequest(
             collection_name=self._collection,
             expr=self._selection.filter,
             output_fields=names,
             partition_names=self._selection.partitions,
-            query_params=key_values({**self._params, "limit": limit}),
+            query_params=key_values({**self._params, **(params or {}), "limit": limit}),
             guarantee_timestamp=self._timestamp,
             use_default_consistency=bool(self._timestamp),
             consistency_level=int(ConsistencyLevel.STRONG),

@@ -232,7 +232,7 @@ class Database(CatalogRecord, frozen=True, kw_only=True):
 
     @property
     def key(self) -> str:
-        return f"{DATABASES}{self.database_id:020d}"
+        return database_key(self.database_id)
 
 
 class CollectionState(StrEnum):
@@ -260,6 +260,8 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     properties: dict[str, str] = {}
     indexes: tuple[IndexDefinition, ...] = ()
     state: CollectionState = CollectionState.CREATED
+    history_from: int = 0
+    """When it was last truncated, or lost a partition or field. Its files no longer hold the states before that."""
 
     @property
     def key(self) -> str:
@@ -529,6 +531,10 @@ class ShardPointer(CatalogRecord, frozen=True, kw_only=True):
 # --- keys -----------------------------------------------------------------------------------------------------------
 def node_key(role: str, node_id: int) -> str:
     return f"{NODES}{role}/{node_id:020d}"
+
+
+def database_key(database_id: int) -> str:
+    return f"{DATABASES}{database_id:020d}"
 
 
 def collection_key(collection_id: int) -> str:

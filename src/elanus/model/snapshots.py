@@ -142,7 +142,8 @@ class SnapshotExport(msgspec.Struct, frozen=True, kw_only=True):
 class SnapshotMetadata(msgspec.Struct, frozen=True, kw_only=True):
     """The metadata that makes a retained backup point a snapshot. Names are as of its creation.
 
-    `pins` maps a pin id to its expiry in Unix milliseconds. `exports` maps a job id to its export.
+    `pins` maps a pin id to its expiry in Unix milliseconds. `exports` maps a job id to its export. An automatic
+    snapshot is dropped at `expires_ms`, and holds the collection's states from `earliest_ms` to `latest_ms`.
     """
 
     name: str
@@ -154,6 +155,13 @@ class SnapshotMetadata(msgspec.Struct, frozen=True, kw_only=True):
     created_ms: int
     pins: dict[int, int] = {}
     exports: dict[int, SnapshotExport] = {}
+    expires_ms: int = 0
+    earliest_ms: int = 0
+    latest_ms: int = 0
+
+    def has_expired(self, now_ms: int) -> bool:
+        """Return whether this is an automatic snapshot whose time is over."""
+        return 0 < self.expires_ms <= now_ms and not self.is_pinned(now_ms)
 
     def is_pinned(self, now_ms: int) -> bool:
         """Return whether an unexpired pin or a running export prevents dropping the snapshot."""
@@ -179,3 +187,5 @@ class SnapshotRestore(msgspec.Struct, frozen=True, kw_only=True):
     file: str = ""
     ended_ms: int = 0
     reason: str = ""
+    timestamp: int = 0
+    """The timestamp to restore, if it is not that of the backup point."""

@@ -20,6 +20,7 @@ from elanus.meta.etcd_wire import TXN, decode_transaction, transaction
 from elanus.meta.store import TransactionResult, absent
 from elanus.model.channel import ORIGIN
 from elanus.model.errors import ChannelNotAvailableError
+from elanus.nodes.coordinator.api.snapshots import Snapshots
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
 from elanus.nodes.coordinator.jobs.merges import Merges
 from elanus.nodes.coordinator.leader import Leader
@@ -407,6 +408,20 @@ class UnguardedRoles(Roles):
         return leader  # type: ignore[no-any-return]
 
 
+class Timeless(Snapshots):
+    """Restores everything that the backup point's files hold, whatever time was requested."""
+
+    async def _source(self, job: Any) -> Any:
+        return await super()._source(msgspec.structs.replace(job, timestamp=0))
+
+
+class TimelessRoles(Roles):
+    def coordinator(self, *arguments: Any, **named: Any) -> Any:
+        coordinator = super().coordinator(*arguments, **named)
+        coordinator._snapshots.__class__ = Timeless
+        return coordinator
+
+
 class Resending(ShardRouter):
     """Treats a lost reply as a failed write and resends it until it gets a reply."""
 
@@ -483,6 +498,7 @@ MUTANTS: dict[str, Mutant] = {
     "unguarded-partial-upsert": many(broken.nodes(Careless), 8, with_more("patch", "delay", roles=("streaming",))),
     "unguarded-conditional-upsert": Mutant("rivals", make_cluster(broken.nodes(Careless)), 4),
     "unique-within-a-partition": Mutant("unique", make_cluster(broken.nodes(Parochial)), 2),
+    "restore-without-its-time": Mutant("history", make_cluster(TimelessRoles), 2),
     "guarded-in-one-batch-with-its-rival": Mutant("rivals", make_cluster(broken.nodes(Joining)), 16),
     "collected-while-still-named": alone(broken.Sweeping, 4),
     "one-timestamp-per-batch": alone(broken.nodes(broken.Stamping), 4),

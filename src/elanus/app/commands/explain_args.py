@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+from datetime import UTC, datetime
 from importlib import import_module
 from typing import Any, Final
 
@@ -33,6 +34,11 @@ def add(commands: Any) -> None:
 def add_collection(command: argparse.ArgumentParser, *, prints_json: bool = True) -> None:
     """Add the arguments that name a collection and its server, and `--json` if the command `prints_json`."""
     command.add_argument("collection", metavar="NAME", help="the collection")
+    add_store(command, prints_json=prints_json)
+
+
+def add_store(command: argparse.ArgumentParser, *, prints_json: bool = True) -> None:
+    """Add the arguments that name a server and a database, and `--json` if the command `prints_json`."""
     target_help = "a data directory, or the address of a server (http://HOST:PORT)"
     command.add_argument("--from", dest="place", metavar="STORE", required=True, help=target_help)
     command.add_argument("--database", metavar="NAME", default="", help="the collection's database")
@@ -63,6 +69,19 @@ def _add_read(command: argparse.ArgumentParser) -> None:
         metavar="FILE",
         help="the JSON body of a REST search, hybrid search or query (- for standard input); other flags override it",
     )
+
+
+def add_as_of(command: argparse.ArgumentParser, what: str) -> None:
+    """Add `--as-of`, whose help starts with `what`."""
+    text = f"{what} as of this time, such as 2026-01-31T10:00:00Z (local time if it has no offset)"
+    command.add_argument("--as-of", metavar="TIME", type=_time, help=text)
+
+
+def _time(text: str) -> datetime:
+    try:
+        return datetime.fromisoformat(text.removeprefix("@")).astimezone(UTC)
+    except (ValueError, OverflowError, OSError):
+        raise argparse.ArgumentTypeError("not a time such as 2026-01-31T10:00:00Z") from None
 
 
 def json_value(text: str) -> Any:

@@ -1,4 +1,4 @@
-"""The implementation of `elanus fork`: takes a snapshot, restores it under another name, and drops it."""
+"""The implementation of `elanus fork`: restores a temporary snapshot, or an earlier time, under another name."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import argparse
 import secrets
 import sys
 import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
 from pymilvus import MilvusException
@@ -13,6 +15,7 @@ from pymilvus import MilvusException
 from elanus.app.commands.explain import connected
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.backoff import Backoff
+from elanus.model.history import TIME_PREFIX, format_time, parse_time
 from elanus.model.snapshots import SnapshotRestoreState
 
 POLL_S: Final = 0.02
@@ -21,25 +24,32 @@ POLL_S_MAX: Final = 1.0
 
 def run(args: argparse.Namespace) -> None:
     """Run `elanus fork`. It uses the REST routes, since pymilvus 2.6 has no calls for snapshots."""
-    name = f"fork_{secrets.token_hex(8)}"
-    snapshot = {"collectionName": args.collection, "snapshotName": name}
     with connected(args) as client:
 
         def post(route: str, body: dict[str, Any]) -> Any:
             return client._post(f"/v2/vectordb/{route}", body)
 
-        post("snapshots/create", snapshot | {"description": f"temporary, for the fork {args.target}"})
-        try:
+        time_text = "" if args.as_of is None else format_time(parse_time(args.as_of.isoformat()))
+        with nullcontext(TIME_PREFIX + time_text) if time_text else _temporary_snapshot(post, args) as name:
             names = {"snapshotName": name, "sourceCollectionName": args.collection, "targetCollectionName": args.target}
             job_id = post("snapshots/restore", names | {"targetDbName": args.database})["jobId"]
             pauses = Backoff(None, POLL_S, POLL_S_MAX)
             while (job := post("jobs/snapshot/describe", {"jobId": job_id}))["state"] == SnapshotRestoreState.EXECUTING:
                 time.sleep(pauses.next_s())
-        finally:
-            try:
-                post("snapshots/drop", snapshot)
-            except MilvusException as error:
-                sys.stderr.write(f"Drop the snapshot {name} of {args.collection} later: {error.message}\n")
     if job["state"] == SnapshotRestoreState.FAILED:
         raise ElanusError(f"the fork failed: {job['reason']}")
-    sys.stdout.write(f"{args.target} is a fork of {args.collection}.\n")
+    sys.stdout.write(f"{args.target} is a fork of {args.collection}{time_text and f' as of {time_text}'}.\n")
+
+
+@contextmanager
+def _temporary_snapshot(post: Callable[[str, dict[str, Any]], Any], args: argparse.Namespace) -> Iterator[str]:
+    name = f"fork_{secrets.token_hex(8)}"
+    snapshot = {"collectionName": args.collection, "snapshotName": name}
+    post("snapshots/create", snapshot | {"description": f"temporary, for the fork {args.target}"})
+    try:
+        yield name
+    finally:
+        try:
+            post("snapshots/drop", snapshot)
+        except MilvusException as error:
+            sys.stderr.write(f"Drop the snapshot {name} of {args.collection} later: {error.message}\n")

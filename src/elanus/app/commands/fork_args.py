@@ -5,11 +5,11 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any, Final
 
-from elanus.app.commands.explain_args import add_collection
+from elanus.app.commands.explain_args import add_as_of, add_collection
 
 FORK: Final = (
-    "Create a collection with the rows, schema and indexes that another has now. On a local disk the two share their "
-    "files, and an object store copies them itself."
+    "Create a collection with the rows, schema and indexes that another has now, or had at an earlier time. On a local "
+    "disk the two share their files, and an object store copies them itself."
 )
 
 
@@ -17,4 +17,5 @@ def add(commands: Any) -> None:
     command = commands.add_parser("fork", help="copy a collection within its store", description=FORK)
     add_collection(command, prints_json=False)
     command.add_argument("target", metavar="NEW", help="the name of the new collection")
+    add_as_of(command, "restore the collection, even a dropped one,")
     command.set_defaults(action=lambda args: import_module("elanus.app.commands.fork").run(args))

@@ -7,6 +7,7 @@ import os
 from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands.explain_args import add_as_of
 from elanus.app.config.settings import TOKEN_VARIABLE
 
 IMPORT: Final = (
@@ -15,9 +16,7 @@ IMPORT: Final = (
     "are inferred from all rows, and nothing is written until you confirm. Whole collections can be copied "
     "from a Milvus server or a store of milvus-lite."
 )
-EXPORT: Final = (
-    "Export a collection's current rows to a Parquet, JSON Lines or CSV file, chosen by the file's extension."
-)
+EXPORT: Final = "Export a collection's rows to a Parquet, JSON Lines or CSV file, chosen by the file's extension."
 TARGET_HELP: Final = "a data directory, or the address of any Milvus server (http://HOST:PORT)"
 BUCKET: Final = "s3://BUCKET/PATH, az://… or gs://…"
 _WORK: Final = "elanus.app.commands.tables"
@@ -69,6 +68,7 @@ def add(commands: Any) -> None:
     command.add_argument("--database", metavar="NAME", help="the collection's database")
     command.add_argument("--filter", default="", help="export only matching rows, such as 'year > 1990'")
     command.add_argument("--columns", metavar="NAME,…", help="export only these fields")
+    add_as_of(command, "export the rows")
     _add_token(command)
     command.set_defaults(action=lambda args: import_module(_WORK).run_export(args))
 

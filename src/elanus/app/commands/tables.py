@@ -350,9 +350,9 @@ def run_export(args: argparse.Namespace) -> None:
         raise ElanusError(f"{args.place}: there is no such folder")
     with _client(args.place, args.token, args.database) as client:
         schema, _ = MilvusServer(client).describe(args.collection)
-        columns = args.columns.split(",") if args.columns else None
-        reader = read(client, args.collection, filter=args.filter, columns=columns)
-        total = None if args.filter else int(client.get_collection_stats(args.collection)["row_count"])
+        columns, as_of = args.columns.split(",") if args.columns else None, args.as_of
+        reader = read(client, args.collection, filter=args.filter, columns=columns, as_of=as_of)
+        total = None if args.filter or as_of else int(client.get_collection_stats(args.collection)["row_count"])
         with uploaded(args.file) as path, _progress("Writing", total) as progress:
             count = export(reader, schema, path, progress)
     _print_progress(f"{count:,} rows are in {shlex.quote(args.file)}.")

@@ -18,6 +18,8 @@ from elanus.model.timestamp import compose, physical_ms
 from elanus.nodes.protocols.contracts import Range
 
 ID_BLOCK: Final = 1 << 16
+CLOCK_WAIT_MS_MAX: Final = 5 * TIMESTAMP_WINDOW_MS
+"""Timestamps that are further ahead are not waited for: the clock has stepped back."""
 
 
 class TimestampOracle:
@@ -53,6 +55,12 @@ class TimestampOracle:
         window = await self.window()
         self._floor = max(window.first, self._floor) + 1
         return self._floor
+
+    async def wait_for_clock(self) -> None:
+        """Wait until timestamps tell the time again. A new leader starts at the bound, which is seconds ahead."""
+        ahead_ms = physical_ms(self._floor) - self._clock.now_ms()
+        if 0 < ahead_ms <= CLOCK_WAIT_MS_MAX:
+            await self._clock.sleep(ahead_ms / 1000)
 
     async def advance_past(self, timestamp: int) -> int:
         """Advance the oracle past `timestamp` and return the next timestamp."""

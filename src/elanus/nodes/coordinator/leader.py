@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakValueDictionary
@@ -38,6 +38,7 @@ from elanus.meta.records import (
 )
 from elanus.meta.store import Item, Snapshot
 from elanus.model.channel import pchannel_name, pchannel_of
+from elanus.model.history import history_ms
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
 from elanus.nodes.cluster.membership import Peers
@@ -189,6 +190,9 @@ class Leader:
         """Assign the channels, complete open intents and start all loops."""
         self.node_groups.start()
         await self.pins.start()
+        if self._limits.runs_jobs:
+            records = (*self.catalog.databases.values(), *self.catalog.collections.values())
+            await self.prepare_history(*(one.record.properties for one in records))
         self._scans_shards |= len(self.catalog.collections) > LISTED_COLLECTIONS_MAX
         if self._adopts:
             await self.placement.start()
@@ -224,6 +228,11 @@ class Leader:
         self.node_groups.stop()
         if self._leave is not None:
             self._leave()
+
+    async def prepare_history(self, *properties: Mapping[str, str]) -> None:
+        """If any of these properties ask for a history, make sure that later writes carry the time of day."""
+        if any(history_ms(one, {}) for one in properties):
+            await self.oracle.wait_for_clock()
 
     async def confirm(self) -> None:
         """Verify leadership with the meta store, proving that the cached catalog is current.

@@ -289,6 +289,7 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     denied: tuple[str, ...] = ()
     """Which of `DENIABLE` the database denies."""
     replica_count: int = 0
+    has_history: bool = False
 
 
 class Range(msgspec.Struct, frozen=True):
@@ -359,7 +360,7 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     Insert: `batch` with `partition_ids`, int64 of shape (rows,). Delete: `delete_keys`, in `delete_partition_id` or in
     all partitions (0). Upsert: both, with the deletes taking effect just before the inserts. `guard_timestamp` is a
     partial upsert's read timestamp: the write fails with `WriteConflictError` if one of its keys was written since.
-    `may_lag`: no TTL counts from the record's timestamp, so it may be behind the clock while no coordinator responds.
+    `may_lag`: no TTL or history needs the record's time, so it may be behind the clock while no coordinator responds.
     """
 
     vchannel: str

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from elanus.model.history import HistoryReply
 from elanus.model.imports import (
     ImportedSegment,
     ImportJobReply,
@@ -82,6 +83,11 @@ class Snapshots(Protocol):
     @reads
     async def list_snapshots(self, request: CollectionRequest) -> tuple[SnapshotReply, ...]:
         """List a collection's snapshots, or the database's if no collection is named, oldest first."""
+        ...
+
+    @reads
+    async def list_history(self, request: CollectionRequest) -> HistoryReply:
+        """List the times as of which a collection can be restored, or the database's collections if none is named."""
         ...
 
     @call(Effect.MORE)

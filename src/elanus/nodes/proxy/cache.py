@@ -13,6 +13,7 @@ from elanus.base.errors import OutcomeUnknownError, UnavailableError
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Tasks
 from elanus.functions.contract import Services
+from elanus.model.history import HistoryRange
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.protocols.contracts import Coordinator
@@ -61,6 +62,11 @@ class CollectionCache:
             return await self._tasks.timeout(TRY_FETCH_S_MAX, self.fetch(request))
         except (TimeoutError, UnavailableError, OutcomeUnknownError):
             return None
+
+    async def fetch_history(self, entry: CollectionEntry) -> tuple[HistoryRange, ...]:
+        """Fetch the collection's restorable ranges, which change all the time and are not cached."""
+        request = CollectionRequest(collection=entry.name, authorized_id=entry.collection_id)
+        return (await self._coordinator.list_history(request)).ranges
 
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection (0: all collections)."""

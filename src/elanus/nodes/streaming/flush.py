@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import product
 
 import msgspec
@@ -29,10 +29,13 @@ from elanus.base.errors import FencedError
 from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import HIT_US, run_or_offload
+from elanus.meta.catalog import fetch
 from elanus.meta.manifests import CommitResult, Edit, EditRefusal, Manifests, RecentHeads, ShardEdit
+from elanus.meta.records import Collection, Database, collection_key, database_key
 from elanus.meta.store import Compare, MetaStore
 from elanus.model.channel import Position
 from elanus.model.health import Condition
+from elanus.model.history import history_ms
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import DeleteFile, Manifest, SegmentEntry
 from elanus.model.timestamp import compose
@@ -102,6 +105,8 @@ class Flusher:
             work = self._begin(shard)
             if work is None:
                 return None
+            if work.last_purged:
+                work = await self._with_history(work, shard.manifest.collection_id)
             fencing_token = paths.owner_of_term(term)
             with self._storage.runtime.memory.charge(
                 Consumer.GROWING, sum(one.segment.size_bytes for one in work.readers)
@@ -112,6 +117,17 @@ class Flusher:
             manifest = await self._commit(shard, guard, edit, fencing_token, work.after)
             await self._delete_unnamed(entries, delete_file, manifest)
             return manifest
+
+    async def _with_history(self, work: _Work, collection_id: int) -> _Work:
+        """Return the work without purging what the collection's history retains."""
+        meta = self._storage.meta
+        collection = await fetch(meta, Collection, collection_key(collection_id))
+        if collection is None:
+            return work
+        database = await fetch(meta, Database, database_key(collection.record.database_id))
+        period_ms = history_ms(collection.record.properties, {} if database is None else database.record.properties)
+        retained_from = compose(max(0, self._storage.runtime.clock.now_ms() - period_ms))
+        return replace(work, purge_before=min(work.purge_before, retained_from)) if period_ms else work
 
     async def _delete_unnamed(
         self, entries: Sequence[SegmentEntry], delete_file: DeleteFile | None, manifest: Manifest | None

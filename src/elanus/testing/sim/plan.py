@@ -207,6 +207,13 @@ def plan_unique(seed: int) -> Plan:
     return msgspec.structs.replace(plan, load=load)
 
 
+def plan_history(seed: int) -> Plan:
+    """Plan a cluster run in which a client restores a collection as of earlier times, also after its drop."""
+    plan = plan_cluster(seed)
+    load = msgspec.structs.replace(plan.load, clients=1, operations=5, collections=0, restores=3)
+    return msgspec.structs.replace(plan, load=load)
+
+
 class Shape(msgspec.Struct, frozen=True):
     """A kind of deployment that can be simulated.
 
@@ -246,6 +253,7 @@ SHAPES: Final[Mapping[str, Shape]] = {
     "windows": msgspec.structs.replace(_SHAPES["standalone"], draw=plan_on_windows),
     "rivals": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_rivals),
     "unique": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_unique),
+    "history": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_history),
     "damaged": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_damaged),
     "upgraded": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_upgraded),
 }

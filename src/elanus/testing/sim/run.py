@@ -36,6 +36,7 @@ from elanus.testing.history import GuaranteeViolation
 from elanus.testing.sim.cluster import Cluster
 from elanus.testing.sim.conflict_workload import ConflictWorker
 from elanus.testing.sim.faults import Injector, Machines
+from elanus.testing.sim.history_workload import HistoryWorker, create_history_collection
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.linearizability import ClientHistory, check
 from elanus.testing.sim.loop import Crashed, SimLoop, nap
@@ -184,6 +185,10 @@ class Run:
             site = ClientSite(self, f"writer-{number}")
             writer = UniqueKeysWorker(site, plan.load, self.record, random.Random(f"{plan.seed} {site.name}"), inserted)
             working.append(site.incarnation.start(writer.run(), site.name))
+        if plan.load.restores:
+            site = ClientSite(self, "restorer")
+            restorer = HistoryWorker(site, plan.load, self.record, random.Random(f"{plan.seed} restorer"))
+            working.append(site.incarnation.start(restorer.run(), site.name))
         await asyncio.wait(working, timeout=LASTS_S)
         self.injector.heal()
         await self.until(working)
@@ -202,6 +207,8 @@ class Run:
                     await client.create_partition(partition)
                 if load.unique_writers:
                     await create_unique_collection(site, self.plan.shard_count)
+                if load.restores:
+                    await create_history_collection(site, self.plan.shard_count)
                 return
             except ElanusError as error:
                 self.trace.note(site.name, "refused", f"create: {type(error).__name__}: {error.message}")

@@ -82,7 +82,8 @@ class Load(msgspec.Struct, frozen=True):
     clients share `hot_keys` keys. `emphasis` names an operation that runs more often. `replicas` applies to the shared
     collection; with two, nodes follow channels that others own. An `index_type` other than FLAT indexes segments of any
     size. `rivals` is the number of extra clients that write a few rows conditionally, and
-    `unique_writers` of those that insert into a collection with unique keys.
+    `unique_writers` of those that insert into a collection with unique keys. `restores` is how often a further client
+    restores a collection of its own as of an earlier time.
     """
 
     clients: int = 4
@@ -94,6 +95,7 @@ class Load(msgspec.Struct, frozen=True):
     index_type: str = "FLAT"
     rivals: int = 0
     unique_writers: int = 0
+    restores: int = 0
 
 
 @dataclass

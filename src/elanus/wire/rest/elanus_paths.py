@@ -7,8 +7,9 @@ from typing import Final
 
 from elanus.wire.console.paths import CONSOLE_PATHS
 from elanus.wire.rest.explain import EXPLAIN_PATHS
+from elanus.wire.rest.history import HISTORY_PATHS
 from elanus.wire.rest.monitoring import MONITORING
 from elanus.wire.rest.route import Route
 
 ELANUS_PREFIX: Final = "/elanus/"
-ELANUS_PATHS: Final[Mapping[str, Route]] = {**MONITORING, **EXPLAIN_PATHS, **CONSOLE_PATHS}
+ELANUS_PATHS: Final[Mapping[str, Route]] = {**MONITORING, **EXPLAIN_PATHS, **HISTORY_PATHS, **CONSOLE_PATHS}

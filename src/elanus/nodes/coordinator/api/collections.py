@@ -45,6 +45,7 @@ from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uni
 from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
 from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.rbac import AccessControl
+from elanus.nodes.coordinator.backup.history import snapshot_before
 from elanus.nodes.coordinator.backup.restores import new_vchannels
 from elanus.nodes.coordinator.metadata.alter import (
     alter_properties,
@@ -52,7 +53,7 @@ from elanus.nodes.coordinator.metadata.alter import (
     with_dynamic_field,
     without_dynamic_field,
 )
-from elanus.nodes.coordinator.metadata.ddl import check_size, with_schema
+from elanus.nodes.coordinator.metadata.ddl import check_size, drops_field, with_schema
 from elanus.nodes.coordinator.metadata.ddl_intents import (
     AlterSchema,
     CreateCollection,
@@ -114,6 +115,7 @@ class CollectionDdl(Service):
             if count > (limit := int(database.properties.get(MAX_COLLECTIONS, count))):
                 raise CollectionLimitError(limit, prefix=f"raise the database property {MAX_COLLECTIONS} to allow more")
             leader.counts.check_collections(count)
+            await leader.prepare_history(request.properties)
             collection = await self._new_collection(request, database.database_id)
             check_size(collection)
             intent_id = (await leader.ids.allocate(1)).first
@@ -160,6 +162,7 @@ class CollectionDdl(Service):
                     f"unable to drop the collection [{collection.name}] because it has associated aliases "
                     f"[{' '.join(aliases)}], please remove all aliases before dropping the collection"
                 )
+            await snapshot_before(leader, collection, "the drop of the collection")
             intent_id = (await leader.ids.allocate(1)).first
             await leader.ddl.begin(intent_id, DropCollection(collection.collection_id))
             await self.ddl.announce(collection.collection_id)
@@ -227,6 +230,7 @@ class CollectionDdl(Service):
         properties.pop(CONSISTENCY_PROPERTY, None)
         new = msgspec.structs.replace(record, properties=properties, **changes)
         check_size(new)  # before anything else is changed
+        await self.leader.prepare_history(request.properties)
         load = self._views.preset_load(new, self.leader.catalog.database_properties(record.database_id))
         if load is not None:
             await self._views.serve(load)
@@ -262,8 +266,9 @@ class CollectionDdl(Service):
     ) -> None:
         """Change the schema's fields. Every shard must apply the change before rows use the new schema."""
         leader = self.leader
-        if {one.field_id for one in record.schema.fields} - {one.field_id for one in schema.fields}:
+        if drops_field(record.schema, schema):
             check_unprotected(record, "drop a field")
+            await snapshot_before(leader, record, "the drop of a field")
         newer = msgspec.structs.replace(schema, version=record.schema.version + 1)
         intent_id = (await leader.ids.allocate(1)).first
         change = AlterSchema(record.collection_id, newer, await leader.oracle.next(), index)
@@ -277,12 +282,14 @@ class CollectionDdl(Service):
             leader = self.leader
             record = leader.catalog.collection(request).record
             check_unprotected(record, "truncate it")
+            await snapshot_before(leader, record, "the truncation")
             ids = await leader.ids.allocate(1 + len(record.partitions))
             partitions = tuple(
                 msgspec.structs.replace(partition, partition_id=ids.first + 1 + number)
                 for number, partition in enumerate(record.partitions)
             )
-            await leader.ddl.begin(ids.first, TruncateCollection(record.collection_id, partitions))
+            change = TruncateCollection(record.collection_id, partitions, await leader.oracle.next())
+            await leader.ddl.begin(ids.first, change)
             await self.ddl.changed(record.collection_id)
         await leader.reconcile(record.collection_id)
 

@@ -38,6 +38,7 @@ class DatabaseDdl(Service):
             if request.database in leader.catalog.databases:
                 raise RequestError(f"database already exist: {request.database}")
             leader.counts.check_databases(len(leader.catalog.databases) + 1)
+            await leader.prepare_history(request.properties)
             database = Database(
                 database_id=(await leader.ids.allocate(1)).first,
                 name=request.database,
@@ -88,6 +89,8 @@ class DatabaseDdl(Service):
             inside = catalog.in_database(stored.record.database_id)
             loads = [self._views.preset_load(record, properties) for record in inside]
             await self._views.serve(*(load for load in loads if load is not None))
+            await self.leader.prepare_history(request.properties)
             await self.ddl.commit(changed)
             for record in inside:
+                self.leader.background.replan(record.collection_id)
                 await self.ddl.changed(record.collection_id)

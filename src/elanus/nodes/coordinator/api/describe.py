@@ -47,6 +47,7 @@ def view(leader: Leader, record: Collection) -> CollectionView:
         loaded_field_ids=() if load is None else load.record.field_ids,
         denied=denials(leader.catalog.database_properties(record.database_id)),
         replica_count=0 if load is None else load.record.replica_count,
+        has_history=bool(leader.catalog.history_ms(record)),
     )
 
 

@@ -14,6 +14,7 @@ from elanus.model.requests import (
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import Service, uninterrupted
 from elanus.nodes.coordinator.api.collections import check_unprotected
+from elanus.nodes.coordinator.backup.history import snapshot_before
 from elanus.nodes.coordinator.metadata.ddl import check_size
 from elanus.nodes.coordinator.metadata.ddl_intents import (
     CreatePartition,
@@ -53,6 +54,8 @@ class PartitionDdl(Service):
             loaded = describe.loaded_partition_ids(leader, record)
             if loaded is not None and partition_id in loaded:
                 raise RequestError("partition cannot be dropped, partition is loaded, please release it first")
+            await snapshot_before(leader, record, f"the drop of the partition {request.partition}")
             intent_id = (await leader.ids.allocate(1)).first
-            await leader.ddl.begin(intent_id, DropPartition(record.collection_id, partition_id))
+            change = DropPartition(record.collection_id, partition_id, await leader.oracle.next())
+            await leader.ddl.begin(intent_id, change)
             await self.ddl.changed(record.collection_id)

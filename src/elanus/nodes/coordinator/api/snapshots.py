@@ -3,6 +3,9 @@
 A snapshot is a retained backup point of one collection. Restoring it is a coordinator job that copies the files within
 the store, or from their export location, and then commits like any other restore. After a failover the new leader
 restarts unfinished jobs, which write to the same file names.
+
+A name of the form `@TIME` restores the state as of that time: from the automatic snapshot that holds it, or else from a
+backup point that lasts as long as the job (`backup.history`).
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError
+from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError, suppress_transient
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.meta.backup_manifest import (
     BackupManifest,
@@ -22,9 +25,18 @@ from elanus.meta.backup_manifest import (
     decode_backup_manifest,
     parse_backup_key,
 )
-from elanus.meta.catalog import StoredRecord
-from elanus.meta.records import BackupPointRecord, RestoreRecord, RestoreState
-from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError
+from elanus.meta.catalog import StoredRecord, fetch
+from elanus.meta.records import BackupPointRecord, Collection, RestoreRecord, RestoreState, backup_point_key
+from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError, UnsupportedError
+from elanus.model.history import (
+    TIME_PREFIX,
+    HistoryRange,
+    HistoryReply,
+    history_ms,
+    parse_time,
+    timestamp_as_of,
+    unavailable_time,
+)
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import (
@@ -42,15 +54,16 @@ from elanus.model.snapshots import (
 )
 from elanus.nodes.backup.restore_plan import CollectionRelocator, ExternalFileCopier, count_needed_ids, renamed
 from elanus.nodes.backup.snapshot_export import as_bad_parameter, read_description, split_address
+from elanus.nodes.cluster.protocol_version import RECORDS_HISTORY
 from elanus.nodes.coordinator.api.backups import Backups
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, run_shielded, uninterrupted
-from elanus.nodes.coordinator.backup import capture, restores
+from elanus.nodes.coordinator.backup import capture, history, restores
 from elanus.nodes.protocols.backup import NewCollection, Restoration, RestoreDestination, RestoreDraft, RestoreRequest
 from elanus.objects.checksums import read_verified
 from elanus.objects.export_locations import ExportLocation
 
 SNAPSHOTS_MAX: Final = 1024
-"""Total across all collections."""
+"""Total across all collections, without the automatic ones."""
 PIN_S: Final = 3600
 """Default lifetime of a pin."""
 RETRY_S: Final = 1.0
@@ -80,6 +93,13 @@ class Snapshots(Service):
                 self._spawn(record.restore_id)
 
     # --- snapshots --------------------------------------------------------------------------------------------------
+    def _collection_id(self, request: CollectionRequest) -> int:
+        """Return the id of the collection that the request names now, or 0 if there is none."""
+        catalog = self.leader.catalog
+        home = catalog.databases.get(request.database or DEFAULT_DATABASE)
+        known = None if home is None else catalog.find(home.record.database_id, request.collection)
+        return request.authorized_id or (0 if known is None else known.record.collection_id)
+
     async def _found(
         self, request: CollectionRequest
     ) -> list[tuple[StoredRecord[BackupPointRecord], SnapshotMetadata]]:
@@ -89,13 +109,13 @@ class Snapshots(Service):
         whose grant covers the database: any user could give that name to a collection of their own.
         """
         catalog, database = self.leader.catalog, request.database or DEFAULT_DATABASE
-        home = catalog.databases.get(database)
-        known = None if home is None else catalog.find(home.record.database_id, request.collection)
-        collection_id = request.authorized_id or (0 if known is None else known.record.collection_id)
+        collection_id = self._collection_id(request)
+        now_ms = self.leader.context.runtime.clock.now_ms()
         return [
             (stored, snapshot)
             for stored in await self.leader.pins.snapshots()
             if (snapshot := stored.record.snapshot) is not None
+            and not snapshot.has_expired(now_ms)
             and (
                 snapshot.collection_id == collection_id
                 or (
@@ -121,17 +141,10 @@ class Snapshots(Service):
             record = leader.catalog.collection(request).record
             if any(snapshot.name == request.name for _, snapshot in await self._found(request)):
                 raise BadParameterError(f"snapshot {request.name} of {record.name} already exists")
-            if len(await leader.pins.snapshots()) >= SNAPSHOTS_MAX:
+            snapshots = [stored.record.snapshot for stored in await leader.pins.snapshots()]
+            if sum(one is not None and not one.expires_ms for one in snapshots) >= SNAPSHOTS_MAX:
                 raise BadParameterError(f"there are {SNAPSHOTS_MAX} snapshots: drop one first")
-            snapshot = SnapshotMetadata(
-                name=request.name,
-                description=request.description,
-                database=leader.catalog.database_name(record.database_id),
-                collection=record.name,
-                collection_id=record.collection_id,
-                partitions=tuple(partition.name for partition in record.partitions),
-                created_ms=leader.context.runtime.clock.now_ms(),
-            )
+            snapshot = capture.describe_snapshot(leader, record, request.name, request.description)
             await capture.take(leader, [record], snapshot)
 
     @uninterrupted
@@ -140,12 +153,7 @@ class Snapshots(Service):
             keeping, now_ms = self.leader.pins, self.leader.context.runtime.clock.now_ms()
             stored, snapshot = await self.find(request)
             number = stored.record.moment_id
-            restored = {
-                record.job.snapshot_id
-                for record in await keeping.jobs()
-                if record.job is not None and record.state is RestoreState.EXPECTED
-            }
-            if snapshot.is_pinned(now_ms) or number in restored:
+            if snapshot.is_pinned(now_ms) or number in await keeping.being_restored():
                 raise SnapshotPinnedError(request.name)
             await keeping.end_moment(number)
 
@@ -182,27 +190,83 @@ class Snapshots(Service):
                     pins = {number: until_ms for number, until_ms in snapshot.pins.items() if number != pin_id}
                     await self.leader.pins.change_snapshot(stored, msgspec.structs.replace(snapshot, pins=pins))
 
+    # --- history ----------------------------------------------------------------------------------------------------
+    @confirmed
+    async def list_history(self, request: CollectionRequest) -> HistoryReply:
+        catalog, records = self.leader.catalog, self._with_history(request)
+        if records and request.collection:
+            period_ms = catalog.history_ms(records[0])
+        else:
+            home = catalog.databases.get(request.database or DEFAULT_DATABASE)
+            period_ms = history_ms({}, {} if home is None else home.record.properties)
+        return HistoryReply(ranges=tuple(one for _, one in await self._ranges(request)), history_s=period_ms // 1000)
+
+    def _with_history(self, request: CollectionRequest) -> list[Collection]:
+        """Return the collection that the request names, or if it names none, those whose history is on."""
+        catalog = self.leader.catalog
+        if request.collection:
+            collection_id = self._collection_id(request)
+            return [catalog.collections[collection_id].record] if catalog.database_of(collection_id) else []
+        home = catalog.databases.get(request.database or DEFAULT_DATABASE)
+        inside = [] if home is None else catalog.in_database(home.record.database_id)
+        return [record for record in inside if catalog.history_ms(record)]
+
+    async def _ranges(self, request: CollectionRequest) -> list[tuple[int, HistoryRange]]:
+        """Return the restorable ranges, oldest first, each with the id of its snapshot or 0.
+
+        Raises UnsupportedError during a rolling upgrade.
+        """
+        leader = self.leader
+        if leader.context.protocol.active < RECORDS_HISTORY:
+            raise UnsupportedError("a collection's history before the upgrade of the cluster is complete")
+        ranges = [
+            (stored.record.moment_id, history.snapshot_range(leader, snapshot))
+            for stored, snapshot in await self._found(request)
+        ]
+        ranges += [(0, await history.live_range(leader, record)) for record in self._with_history(request)]
+        return [(number, one) for number, one in ranges if one is not None]
+
+    async def _locate(self, request: RestoreSnapshotRequest, database: str) -> tuple[int, int]:
+        """Return the id of the backup point to restore, and the timestamp if it is an earlier one than the point's.
+
+        Raises SnapshotNotFoundError, or BadParameterError for a time that is not available.
+        """
+        try:
+            return (await self.find(request))[0].record.moment_id, 0
+        except SnapshotNotFoundError:
+            if not request.name.startswith(TIME_PREFIX):
+                raise
+        time = request.name.removeprefix(TIME_PREFIX)
+        time_ms, ranges = parse_time(time), await self._ranges(request)
+        moment_id = next((number for number, one in ranges if one.covers(time_ms)), None)
+        if moment_id is None:
+            raise unavailable_time(request.collection, time, [one for _, one in ranges])
+        timestamp = timestamp_as_of(time_ms)
+        if not moment_id:
+            restores.check_names(self.leader, [(database, request.new_name)])  # before anything is pinned
+            moment_id = (await capture.take_as_of(self.leader, self._with_history(request), timestamp)).moment_id
+        return moment_id, timestamp
+
     # --- restores ---------------------------------------------------------------------------------------------------
     async def restore_snapshot(self, request: RestoreSnapshotRequest) -> int:
-        begun: list[int] = []
+        database = request.new_database or request.database or DEFAULT_DATABASE
 
-        async def begin() -> None:
+        async def begin() -> int:
             async with self.ddl.exclusive():
-                stored, snapshot = await self.find(request)
+                moment_id, timestamp = await self._locate(request, database)
+                (one,) = (await self._backup_point(moment_id, request.name)).collections
                 job = SnapshotRestore(
-                    snapshot_id=stored.record.moment_id,
-                    snapshot=snapshot.name,
-                    source_id=snapshot.collection_id,
-                    database=request.new_database or request.database or DEFAULT_DATABASE,
+                    snapshot_id=moment_id,
+                    snapshot=request.name,
+                    source_id=one.collection.collection_id,
+                    database=database,
                     collection=request.new_name,
                     started_ms=self.leader.context.runtime.clock.now_ms(),
+                    timestamp=timestamp,
                 )
-                begun.append(
-                    await self._begin_restore((await self.read_backup_point(stored.record)).collections[0], job)
-                )
+                return await self._begin_restore(one, job)
 
-        await run_shielded(self.leader, begin(), "restore_snapshot")
-        return begun[0]
+        return await run_shielded(self.leader, begin(), "restore_snapshot")
 
     async def restore_external_snapshot(self, request: RestoreExternalRequest) -> int:
         begun: list[int] = []
@@ -275,10 +339,15 @@ class Snapshots(Service):
             address, key = split_address(job.file)
             location = await context.export_locations.open(address, writes=False)
             return await read_description(location, key), location
-        snapshots = {one.record.moment_id: one.record for one in await self.leader.pins.snapshots()}
-        if job.snapshot_id not in snapshots:
-            raise SnapshotNotFoundError(job.snapshot)
-        return await self.read_backup_point(snapshots[job.snapshot_id]), ExportLocation(context.objects)
+        point = await self._backup_point(job.snapshot_id, job.snapshot)
+        point = msgspec.structs.replace(point, timestamp=job.timestamp or point.timestamp)
+        return point, ExportLocation(context.objects)
+
+    async def _backup_point(self, moment_id: int, name: str) -> BackupManifest:
+        stored = await fetch(self.leader.context.meta, BackupPointRecord, backup_point_key(moment_id))
+        if stored is None:
+            raise SnapshotNotFoundError(name)
+        return await self.read_backup_point(stored.record)
 
     async def _restore(self, restore_id: int) -> None:
         stored = await self.leader.pins.restore(restore_id)
@@ -305,6 +374,8 @@ class Snapshots(Service):
             await self._backups.finish_restore(Restoration(restore_id=restore_id, moment=moved))
         finally:
             self._moving.pop(restore_id, None)
+        with suppress_transient():  # Otherwise it expires.
+            await self.leader.pins.end_unless_snapshot(job.snapshot_id)
 
     @confirmed
     async def snapshot_restores(self, request: RestoreJobsRequest) -> tuple[SnapshotRestoreReply, ...]:

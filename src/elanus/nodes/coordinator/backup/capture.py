@@ -11,7 +11,8 @@ a compaction may purge rows that the backup point still sees, and the capture mu
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -33,7 +34,7 @@ from elanus.meta.records import (
 )
 from elanus.model.channel import pchannel_of
 from elanus.model.snapshots import SnapshotMetadata
-from elanus.model.timestamp import compose, physical_ms
+from elanus.model.timestamp import TIMESTAMP_MAX, compose, physical_ms
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.backup import PinnedBackupPoint
 from elanus.nodes.protocols.contracts import ShardStatus
@@ -64,10 +65,42 @@ async def take(
     leader: Leader, collections: Sequence[Collection], snapshot: SnapshotMetadata | None = None
 ) -> PinnedBackupPoint:
     """Capture a backup point and pin its files. The caller must hold the DDL lock."""
+    return await take_as_of(leader, collections, 0, lambda _: snapshot)
+
+
+async def take_as_of(
+    leader: Leader,
+    collections: Sequence[Collection],
+    timestamp: int,
+    describe: Callable[[BackupManifest], SnapshotMetadata | None] = lambda _: None,
+) -> PinnedBackupPoint:
+    """Like `take`, at a timestamp that has passed (0: now). `describe` returns what makes the point a snapshot."""
     moment_id = (await leader.ids.allocate(1)).first
     with leader.collector.suspended():
-        point = await _with_timeout(leader, TAKE_S_MAX, _capture(leader, collections))
-        return await leader.pins.keep(moment_id, point, snapshot)
+        point = await _with_timeout(leader, TAKE_S_MAX, _capture(leader, collections, timestamp))
+        return await leader.pins.keep(moment_id, point, describe(point))
+
+
+def describe_snapshot(leader: Leader, record: Collection, name: str, description: str) -> SnapshotMetadata:
+    """Return the metadata of a new snapshot."""
+    return SnapshotMetadata(
+        name=name,
+        description=description,
+        database=leader.catalog.database_name(record.database_id),
+        collection=record.name,
+        collection_id=record.collection_id,
+        partitions=tuple(partition.name for partition in record.partitions),
+        created_ms=leader.context.runtime.clock.now_ms(),
+    )
+
+
+async def flush_briefly(leader: Leader, collection: Collection, seconds: float) -> int:
+    """Try to flush for at most `seconds`. Return the timestamp that all shards' files cover; 0 if that is all."""
+    with suppress(UnavailableError):
+        await _with_timeout(leader, seconds, _flush(leader, [collection], TIMESTAMP_MAX))
+    statuses = [await leader.placement.owner_status(vchannel) for vchannel in collection.vchannels]
+    behind = (one.flushed_timestamp for one in statuses if one.flushed_timestamp < one.last_timestamp)
+    return min((max(1, timestamp) for timestamp in behind), default=0)
 
 
 async def _with_timeout(leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]) -> T:
@@ -79,8 +112,9 @@ async def _with_timeout(leader: Leader, seconds: float, steps: Coroutine[Any, An
         ) from None
 
 
-async def _capture(leader: Leader, collections: Sequence[Collection]) -> BackupManifest:
-    timestamp = await _advance_channels(leader)
+async def _capture(leader: Leader, collections: Sequence[Collection], as_of: int) -> BackupManifest:
+    now = await _advance_channels(leader, as_of)
+    timestamp = as_of or now
     await _flush(leader, collections, timestamp)
     pointers = {one.record.vchannel: one for one in await fetch_all(leader.context.meta, ShardPointer, SHARDS)}
     cluster = await fetch(leader.context.meta, Cluster, CLUSTER)
@@ -94,8 +128,8 @@ async def _capture(leader: Leader, collections: Sequence[Collection]) -> BackupM
     )
 
 
-async def _advance_channels(leader: Leader) -> int:
-    """Return a timestamp above every past write and below every future write.
+async def _advance_channels(leader: Leader, at_least: int) -> int:
+    """Return a timestamp of `at_least` or more, above every past write and below every future write.
 
     It is the last timestamp of its millisecond, because channels count independently within a millisecond.
     """
@@ -106,7 +140,7 @@ async def _advance_channels(leader: Leader) -> int:
 
         return list(await asyncio.gather(*map(passed, leader.pchannels)))
 
-    highest = max(await leader.oracle.next(), *await call_owner(0))
+    highest = max(at_least, await leader.oracle.next(), *await call_owner(0))
     timestamp = compose(physical_ms(highest) + 1) - 1
     await call_owner(timestamp)
     return timestamp

@@ -74,6 +74,7 @@ class FilePins:
         """Reload the pins of earlier leaders and start expiring old ones. Must run before any garbage collection."""
         for stored in await fetch_all(self._meta, BackupPointRecord, BACKUP_POINTS):
             file = stored.record.file
+            self._schedule_expiry(stored.record.snapshot)
             try:
                 data = await read_verified(self._context.runtime, self._context.objects, file)
             except ObjectNotFoundError:  # Its writer crashed before storing the file.
@@ -114,7 +115,21 @@ class FilePins:
             with suppress_transient():  # Otherwise the next leader removes the incomplete record.
                 await self.end_moment(moment_id)
             raise
+        self._schedule_expiry(snapshot)
         return PinnedBackupPoint(moment_id, file)
+
+    def _schedule_expiry(self, snapshot: SnapshotMetadata | None) -> None:
+        """Wake the loop when an automatic snapshot expires, if that may be before its next turn."""
+        runtime = self._context.runtime
+
+        async def wake(wait_s: float) -> None:
+            await runtime.clock.sleep(wait_s)
+            self._loop.wake()
+
+        if snapshot is not None and snapshot.expires_ms:
+            wait_s = max(0, snapshot.expires_ms + 1 - runtime.clock.now_ms()) / 1000
+            if wait_s < EXPIRY_CHECK_S:
+                runtime.tasks.spawn(wake(wait_s), name="expiry of a snapshot")
 
     async def renew_backup_point(self, moment_id: int) -> None:
         """Extend a backup point's pin. Raises LetGoError if it has expired."""
@@ -139,6 +154,12 @@ class FilePins:
         """Delete a backup point and unpin its files."""
         stored = await fetch(self._meta, BackupPointRecord, backup_point_key(moment_id))
         if stored is not None:
+            await self._release_backup_point(stored)
+
+    async def end_unless_snapshot(self, moment_id: int) -> None:
+        """Delete a backup point that was captured for one restore."""
+        stored = await fetch(self._meta, BackupPointRecord, backup_point_key(moment_id))
+        if stored is not None and stored.record.snapshot is None:
             await self._release_backup_point(stored)
 
     async def _release_backup_point(self, stored: StoredRecord[BackupPointRecord]) -> None:
@@ -194,6 +215,11 @@ class FilePins:
         found = await fetch_all(self._meta, RestoreRecord, RESTORES)
         return [stored.record for stored in found if stored.record.job is not None]
 
+    async def being_restored(self) -> set[int]:
+        """Return the ids of the backup points that running jobs restore."""
+        running = (record for record in await self.jobs() if record.state is RestoreState.EXPECTED)
+        return {record.job.snapshot_id for record in running if record.job is not None}
+
     async def end_restore(self, restore_id: int, reason: str = "") -> None:
         """Abort a restore that has not begun to commit."""
         stored = await fetch(self._meta, RestoreRecord, restore_key(restore_id))
@@ -221,10 +247,12 @@ class FilePins:
 
     # --- expiry -----------------------------------------------------------------------------------------------------
     async def expire_pins(self) -> None:
-        """End the backups and restores whose pins have expired."""
+        """End the backups and restores whose pins have expired, and drop the expired automatic snapshots."""
         now_ms = self._context.runtime.clock.now_ms()
         for point in await fetch_all(self._meta, BackupPointRecord, BACKUP_POINTS):
-            if point.record.snapshot is None and point.record.kept_until_ms < now_ms:
+            snapshot = point.record.snapshot
+            has_expired = point.record.kept_until_ms < now_ms if snapshot is None else snapshot.has_expired(now_ms)
+            if has_expired and point.record.moment_id not in await self.being_restored():
                 await self._release_backup_point(point)
         restores = await fetch_all(self._meta, RestoreRecord, RESTORES)
         for restore in restores:

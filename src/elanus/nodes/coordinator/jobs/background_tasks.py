@@ -162,6 +162,7 @@ class BackgroundTasks:
         """Return whether the collection is compacted automatically."""
         return self.limits.compacts and is_enabled(collection.properties, AUTO_COMPACTION_PROPERTY, default=True)
 
-    def purge_ms(self) -> int:
+    def purge_ms(self, collection: Collection) -> int:
         """Return the time before which deleted and expired rows may be purged; pinned reads cannot see them."""
-        return max(0, self.context.runtime.clock.now_ms() - self.limits.retention_ms)
+        retention_ms = self._catalog.history_ms(collection) or self.limits.retention_ms
+        return max(0, self.context.runtime.clock.now_ms() - retention_ms)

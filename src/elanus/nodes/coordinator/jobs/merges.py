@@ -89,7 +89,7 @@ class Merges:
         self.manual = ManualCompactions(tasks.limits.segment_bytes_max)
 
     def policy(self, collection: Collection, manifest: Manifest) -> CompactionPolicy:
-        limits, purge_ms = self._limits, self._tasks.purge_ms()
+        limits, purge_ms = self._limits, self._tasks.purge_ms(collection)
         return CompactionPolicy(
             self._tasks.merged_bytes_max,
             limits.merge_count_min,
@@ -184,7 +184,7 @@ class Merges:
     async def _merge_at(
         self, node: Data, token: str, collection: Collection, manifest: Manifest, merge: Merge
     ) -> _MergeResult:
-        purge_ms = self._tasks.purge_ms()
+        purge_ms = self._tasks.purge_ms(collection)
         ids = await self._ids.allocate(merge.output_count(merge.inputs))
         task = CompactTask(
             collection_id=collection.collection_id,

@@ -111,6 +111,15 @@ class BackgroundScheduler:
         tasks = (task for task in self._tasks.of(collection_id) if not task.is_backfill)
         return [(task.kind is TaskKind.BUILD, task.is_running) for task in tasks]
 
+    def purge_ms(self, collection: Collection) -> int:
+        """See `BackgroundTasks.purge_ms`."""
+        return self._tasks.purge_ms(collection)
+
+    def replan(self, collection_id: int) -> None:
+        """Check all of a collection's segments again, because a property of its database has changed."""
+        self._settled.forget(collection_id)
+        self.mark(collection_id)
+
     def mark(self, collection_id: int) -> None:
         """Schedule a changed collection for a check."""
         self._dirty[collection_id] = self._runtime.clock.monotonic_s()
@@ -204,7 +213,7 @@ class BackgroundScheduler:
 
     async def _merge_delete_files(self, collection: Collection, manifest: Manifest) -> None:
         """Keep the delete files few until they can be resolved."""
-        files = plan_delete_merge(manifest, compose(self._tasks.purge_ms()))
+        files = plan_delete_merge(manifest, compose(self._tasks.purge_ms(collection)))
         if files and not self._tasks.of(collection.collection_id):  # A running merge may still have to read them.
             await merge_delete_files(self._context, self._tasks.guard, manifest, files)
         if manifest.deletes:
@@ -227,7 +236,7 @@ class BackgroundScheduler:
             times_ms += (physical_ms(expiry_of(one)) + lifetime_ms for one in segments)
         elif (expiry := expiry_of_rows(collection.properties, collection.schema, 0)) is not None:
             times_ms += (row_expiry_of(one, expiry.field_id) / 1000 for one in segments)
-        wait_s = (min(times_ms, default=math.inf) - self._tasks.purge_ms()) / 1000 + 1
+        wait_s = (min(times_ms, default=math.inf) - self._tasks.purge_ms(collection)) / 1000 + 1
         self._check_in(collection.collection_id, max(1.0, wait_s))
 
     def _check_in(self, collection_id: int, wait_s: float) -> None:
@@ -241,8 +250,7 @@ class BackgroundScheduler:
     async def _mark_at(self, collection_id: int, due_s: float) -> None:
         await self._runtime.clock.sleep(max(0.0, due_s - self._runtime.clock.monotonic_s()))
         del self._timers[collection_id]
-        self._settled.forget(collection_id)
-        self.mark(collection_id)
+        self.replan(collection_id)
 
     def _cancel_timer(self, collection_id: int) -> None:
         if collection_id in self._timers:

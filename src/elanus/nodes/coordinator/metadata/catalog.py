@@ -33,6 +33,7 @@ from elanus.meta.records import (
 from elanus.meta.store import Item, MetaStore
 from elanus.model.channel import pchannel_of
 from elanus.model.errors import AliasNotFoundError, CollectionNotFoundError, DatabaseNotFoundError
+from elanus.model.history import history_ms
 from elanus.model.requests import CollectionRequest
 from elanus.model.resource_groups import DEFAULT_GROUP_CONFIG, DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.model.schema import DEFAULT_DATABASE
@@ -222,6 +223,10 @@ class Catalog:
     def database_properties(self, database_id: int) -> Mapping[str, str]:
         database = self._databases_by_id.get(database_id)
         return {} if database is None else database.properties
+
+    def history_ms(self, collection: Collection) -> int:
+        """Return how long the collection's history is retained; 0 if it is off."""
+        return history_ms(collection.properties, self.database_properties(collection.database_id))
 
     def database_of(self, collection_id: int) -> str:
         """Return the name of the database that a collection is in now; empty if it was dropped."""

@@ -419,7 +419,7 @@ class ShardDdl:
         )
         await self._log(intent, collection.vchannels, change)
         retained = tuple(one for one in collection.partitions if one.partition_id != body.partition_id)
-        changed = replace(stored, msgspec.structs.replace(collection, partitions=retained))
+        changed = replace(stored, msgspec.structs.replace(collection, partitions=retained, history_from=body.timestamp))
         await self._commit_without(intent, collection, {body.partition_id}, changed)
 
     async def _alter_schema(self, intent: Intent, body: AlterSchema) -> None:
@@ -460,7 +460,8 @@ class ShardDdl:
             dropped_partition_ids=tuple(new_ids),
         )
         await self._log(intent, collection.vchannels, change)
-        changed = replace(stored, msgspec.structs.replace(collection, partitions=body.partitions))
+        emptied = msgspec.structs.replace(collection, partitions=body.partitions, history_from=body.timestamp)
+        changed = replace(stored, emptied)
         load = self._catalog.loads.get(collection.collection_id)
         if load is not None and load.record.partition_ids is not None:
             loaded = tuple(new_ids.get(one, one) for one in load.record.partition_ids)
@@ -505,7 +506,13 @@ def with_schema(collection: Collection, change: AlterSchema) -> Collection:
         schema=change.schema,
         indexes=indexes if change.index is None else (*indexes, change.index),
         updated_timestamp=change.timestamp,
+        history_from=change.timestamp if drops_field(collection.schema, change.schema) else collection.history_from,
     )
+
+
+def drops_field(old: CollectionSchema, new: CollectionSchema) -> bool:
+    """Return whether a schema change removes a field."""
+    return any(new.field_by_id(field.field_id) is None for field in old.fields)
 
 
 def _creation(collection: Collection) -> ShardChange:

@@ -35,10 +35,11 @@ class CreatePartition(msgspec.Struct, frozen=True, tag="create_partition"):
 
 
 class DropPartition(msgspec.Struct, frozen=True, tag="drop_partition"):
-    """Drop a partition from all shards, then its segments and its entry."""
+    """Drop a partition from all shards, then its segments and its entry. The history restarts at `timestamp`."""
 
     collection_id: int
     partition_id: int
+    timestamp: int = 0
 
 
 class AlterSchema(msgspec.Struct, frozen=True, tag="alter_schema"):
@@ -57,10 +58,11 @@ class AlterSchema(msgspec.Struct, frozen=True, tag="alter_schema"):
 class TruncateCollection(msgspec.Struct, frozen=True, tag="truncate_collection"):
     """Replace every partition by an empty one of the same name, in all shards, then in the record.
 
-    `partitions` are the new ones, in the order of those they replace."""
+    `partitions` are the new ones, in the order of those they replace. The history restarts at `timestamp`."""
 
     collection_id: int
     partitions: tuple[PartitionInfo, ...]
+    timestamp: int = 0
 
 
 class RestoreCollections(msgspec.Struct, frozen=True, tag="restore_collections"):

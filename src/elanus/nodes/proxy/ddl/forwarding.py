@@ -69,6 +69,7 @@ FORWARDED: Final[Mapping[str, tuple[Step, ...]]] = {
     "create_snapshot": (check_snapshot, check_new_snapshot),
     "drop_snapshot": (check_snapshot,),
     "list_snapshots": (),
+    "list_history": (),
     "pin_snapshot": (check_snapshot, check_pin),
     "unpin_snapshot": (),
     "restore_snapshot": (check_snapshot, _check_new_name),

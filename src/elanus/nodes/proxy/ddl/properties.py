@@ -8,6 +8,7 @@ from typing import Final
 from elanus.base.limits import ARRAY_CAPACITY_MAX, VARCHAR_BYTES_MAX
 from elanus.base.parse_int import parse_int64
 from elanus.model.errors import BadParameterError, CollectionLoadedError, UnsupportedError
+from elanus.model.history import check_history
 from elanus.model.index import WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
 from elanus.model.properties import (
     AUTO_COMPACTION_PROPERTY,
@@ -76,6 +77,7 @@ def check_any_properties(properties: Mapping[str, str]) -> None:
     for key, accepted in REJECTED.items():
         if properties.get(key, "").lower() not in accepted:
             raise UnsupportedError(f"property {key}={properties[key]}")
+    check_history(properties)
     if TIMEZONE_PROPERTY in properties:
         check_timezone(properties[TIMEZONE_PROPERTY])
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from elanus.model.errors import BadParameterError
+from elanus.model.history import TIME_PREFIX
 from elanus.model.snapshots import (
     CreateSnapshotRequest,
     PinSnapshotRequest,
@@ -19,7 +20,9 @@ PIN_S_MAX: Final = 30 * 86_400
 
 
 def check_new_snapshot(request: CreateSnapshotRequest) -> None:
-    """Validate a snapshot's protection period and description."""
+    """Validate a snapshot's name, protection period and description."""
+    if request.name.startswith(TIME_PREFIX):
+        raise BadParameterError(f"the name of a snapshot cannot start with {TIME_PREFIX}, which stands for a time")
     _check_between("compaction_protection_seconds", request.protection_s, PROTECTION_S_MAX)
     if len(request.description) > DESCRIPTION_LENGTH_MAX:
         raise BadParameterError(f"a description has at most {DESCRIPTION_LENGTH_MAX} characters")

@@ -8,6 +8,7 @@ from typing import Any, Final
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.profile import is_recording
+from elanus.model.history import AS_OF_PARAMETER
 from elanus.model.requests import (
     HybridSearchRequest,
     QueryReply,
@@ -20,6 +21,7 @@ from elanus.nodes.proxy.ddl.names import (
     check_collection,
     check_known_name,
 )
+from elanus.nodes.proxy.reads.as_of import pin_to_time
 from elanus.nodes.proxy.reads.facets import FacetReader
 from elanus.nodes.proxy.reads.highlights import AnySearch, highlighted, search_highlighted
 from elanus.nodes.proxy.reads.hybrid import HybridReader
@@ -70,6 +72,9 @@ class ReadDispatcher:
         return await self._search_and_highlight(request, self._hybrid.search)
 
     async def query(self, request: QueryRequest) -> QueryReply:
+        if AS_OF_PARAMETER in request.params:
+            check_collection(request)
+            request = await pin_to_time(self._cache, request)
         reply: QueryReply | None = None if is_recording() else self.read_inline(request)
         if reply is not None:
             return reply

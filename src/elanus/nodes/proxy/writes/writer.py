@@ -204,7 +204,7 @@ def row_partitions(entry: CollectionEntry, batch: Batch, partition_id: int) -> S
 
 def insert_records(entry: CollectionEntry, batch: Batch, partitions: Shards, shards: Shards) -> list[ShardWrite]:
     """Build one record per shard that gets rows. With a single shard, the batch is not copied."""
-    version, may_lag = entry.schema.version, not entry.ttl_ms
+    version, may_lag = entry.schema.version, not (entry.ttl_ms or entry.view.has_history)
     if len(entry.shards) == 1:
         whole = entry.shards[0].vchannel
         return [
@@ -230,7 +230,7 @@ def delete_records(entry: CollectionEntry, keys: Column, scope: int) -> list[Sha
             schema_version=entry.schema.version,
             delete_keys=keys.take(rows[start : start + DELETE_KEYS_MAX]),
             delete_partition_id=scope,
-            may_lag=True,
+            may_lag=not entry.view.has_history,
         )
         for shard, rows in rows_by_shard(shards_of(keys, len(entry.shards)), len(entry.shards))
         for start in range(0, len(rows), DELETE_KEYS_MAX)
@@ -248,7 +248,7 @@ def upsert_record(
         partition_ids=row_partitions(entry, batch, partition_id),
         delete_keys=victims,
         delete_partition_id=entry.upsert_scope(partition_id),
-        may_lag=not entry.ttl_ms,
+        may_lag=not (entry.ttl_ms or entry.view.has_history),
     )
 
 

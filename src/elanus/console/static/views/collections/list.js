@@ -11,6 +11,7 @@ import { bytes, count, counted, percent, sentenceCase } from "../../lib/format.j
 import { collectionHref, navigate, remember } from "../../lib/router.js";
 import { fetchStatus } from "../../lib/status.js";
 import { openCreateCollection } from "./create.js";
+import { droppedCard } from "./history.js";
 import { loadDemo, welcome } from "./welcome.js";
 
 const PAGE_ROWS = 100;
@@ -33,8 +34,11 @@ const linkTo = (one) => collectionHref({ dbName: one.database, collectionName: o
 
 /** @param {Context} context */
 export async function render(context) {
-  const { collections, totals } = await fetchStatus(true, context.signal);
-  if (!collections.length) return h("div", "page", pageHeader("Collections", null), welcome(context));
+  const [{ collections, totals }, dropped] = await Promise.all([
+    fetchStatus(true, context.signal),
+    droppedCard(context),
+  ]);
+  if (!collections.length) return h("div", "page", pageHeader("Collections", null), dropped, welcome(context));
   const { query, can } = context;
   const state = {
     sort: Object.hasOwn(KEYS, query.get("sort") ?? "") ? `${query.get("sort")}` : "name",
@@ -91,5 +95,5 @@ export async function render(context) {
   ];
   const summary = `${counted(collections.length, "collection")} · ${counted(totals.rows, "row")} · ${bytes(totals.diskBytes)}`;
   const finder = h("div", "with-icon finder", icon("search"), box);
-  return h("div", "page", pageHeader("Collections", summary, actions), finder, h("div", "card", list));
+  return h("div", "page", pageHeader("Collections", summary, actions), finder, h("div", "card", list), dropped);
 }

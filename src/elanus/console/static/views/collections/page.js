@@ -16,6 +16,7 @@ import { collectionHref, current, href, navigate, refresh } from "../../lib/rout
 import { describe, isVector } from "../../lib/schema.js";
 import { poll } from "../../lib/tasks.js";
 import { openExport } from "./export.js";
+import { openRestore, undoNote } from "./history.js";
 
 /**
  * A tab. `reads` means that it needs the collection to be loaded.
@@ -115,10 +116,10 @@ async function act({ target }, route, done) {
 function header({ can }, collection) {
   const { target, described, fields } = collection;
   const isReleased = described.load === "LoadStateNotLoad";
-  const drop = () =>
+  const drop = async () =>
     confirmDestroy({
       title: `Drop ${target.collectionName}`,
-      warning: "This deletes the collection with all its rows and indexes. It cannot be undone.",
+      warning: `This deletes the collection with all its rows and indexes. ${await undoNote(can, target)}`,
       typed: target.collectionName,
       submit: "Drop collection",
       action: () => call("collections/drop", target).then(() => `Dropped ${target.collectionName}`),
@@ -135,6 +136,7 @@ function header({ can }, collection) {
       can("Release") && !isReleased && button("Release", () => act(collection, "release", "Released")),
       can("Flush") && button("Flush", () => act(collection, "flush", "Flushed")),
       can("Compaction") && button("Compact", () => act(collection, "compact", "Started to compact")),
+      can("ListSnapshots") && can("RestoreSnapshot") && button("Restore…", () => openRestore(target)),
       can("DropCollection") && button("Drop…", drop, { kind: "destructive" }),
     ]),
   ];

@@ -11,6 +11,7 @@ import { h } from "../../lib/dom.js";
 import { count } from "../../lib/format.js";
 import { fromPairs, typeLabel } from "../../lib/schema.js";
 import { fieldEditor } from "./field_editor.js";
+import { undoNote } from "./history.js";
 import { indexCard } from "./indexes.js";
 
 const NAMES_SHOWN = 200;
@@ -20,7 +21,7 @@ const NAMED = [
     title: "Partitions",
     noun: "partition",
     privileges: ["ShowPartitions", "CreatePartition", "DropPartition"],
-    warning: "This deletes all rows of the partition. It cannot be undone.",
+    warning: "This deletes all rows of the partition.",
   },
   {
     title: "Aliases",
@@ -139,7 +140,10 @@ function namesCard({ can, signal }, { target }, { title, noun, privileges, warni
       return `Dropped ${name}`;
     };
     const typed = noun === "alias" ? "" : name;
-    const drop = () => confirmDestroy({ title: `Drop ${name}`, warning, typed, submit: `Drop ${noun}`, action });
+    const drop = async () => {
+      const text = noun === "partition" ? `${warning} ${await undoNote(can, target)}` : warning;
+      confirmDestroy({ title: `Drop ${name}`, warning: text, typed, submit: `Drop ${noun}`, action });
+    };
     const canDrop = can(privileges[2]) && !name.startsWith("_default");
     return h("li", "", h("span", "", name), canDrop && iconButton("trash", `Drop ${noun} ${name}`, drop));
   };

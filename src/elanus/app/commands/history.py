@@ -1,0 +1,30 @@
+"""The implementation of `elanus history`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from typing import Any
+
+from elanus.app.commands.explain import connected
+from elanus.model.history import HISTORY_PROPERTY
+
+
+def run(args: argparse.Namespace) -> None:
+    """Run `elanus history`."""
+    with connected(args) as client:
+        history = client._post("/elanus/history", {"collectionName": args.collection})
+    sys.stdout.write((json.dumps(history, indent=2) if args.json else _text(history["ranges"])) + "\n")
+
+
+def _text(ranges: list[dict[str, Any]]) -> str:
+    if not ranges:
+        return f"There is nothing to restore. The property {HISTORY_PROPERTY} keeps a collection's history."
+    rows = [("COLLECTION", "FROM", "TO", "NOTE")]
+    for one in sorted(ranges, key=lambda one: one["collectionName"]):
+        note = f"{one['description']}; expires {one['expires']}" if one["snapshotName"] else ""
+        rows.append((one["collectionName"], one["earliest"], one["latest"] if note else "now", note))
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    return "\n".join([*lines, "", "To restore a time: elanus fork NAME NEW --as-of TIME --from STORE"])

@@ -191,8 +191,10 @@ class Leader:
         self.node_groups.start()
         await self.pins.start()
         if self._limits.runs_jobs:
-            records = (*self.catalog.databases.values(), *self.catalog.collections.values())
-            await self.prepare_history(*(one.record.properties for one in records))
+            await self.prepare_history(
+                *(one.record.properties for one in self.catalog.databases.values()),
+                *(one.record.properties for one in self.catalog.collections.values()),
+            )
         self._scans_shards |= len(self.catalog.collections) > LISTED_COLLECTIONS_MAX
         if self._adopts:
             await self.placement.start()

@@ -49,7 +49,7 @@ class HistoryWorker(Worker):
     def __init__(self, site: Site, load: Load, record: Record, rng: random.Random) -> None:
         super().__init__(site, load, record, rng, 0)
         self._client = Client(site, COLLECTION)
-        self._keys = list(range(KEY_COUNT))
+        self._live = list(range(KEY_COUNT))
         self._numbers = itertools.count(KEY_COUNT)
         self._writes: list[_Write] = []
 
@@ -70,12 +70,12 @@ class HistoryWorker(Worker):
     async def do_write(self) -> None:
         """Upsert or delete one key."""
         slot, value = self._rng.randrange(KEY_COUNT), next(self._numbers) if self._rng.random() < 0.7 else None
-        key = self._keys[slot]
+        key = self._live[slot]
         call = self._client.delete_ids([key]) if value is None else self._client.upsert(rows([key], value))
         try:
             reply = await self._call("write history", call, f"{key}={value}")
         except UnknownOutcome:
-            self._keys[slot] = next(self._numbers)
+            self._live[slot] = next(self._numbers)
             raise
         self._writes.append(_Write(reply.timestamp, key, value))
 
@@ -87,9 +87,9 @@ class HistoryWorker(Worker):
             return
         time_ms = self._rng.choice(times)
         copy = await self._insist("restore", partial(self._restore, time_ms))
-        found = {key: value for key, value in (await self._insist("read", copy.values)).items() if key in self._keys}
+        found = {key: value for key, value in (await self._insist("read", copy.values)).items() if key in self._live}
         state = {one.key: one.value for one in self._writes if one.timestamp <= timestamp_as_of(time_ms)}
-        expected = {key: value for key, value in state.items() if value is not None and key in self._keys}
+        expected = {key: value for key, value in state.items() if value is not None and key in self._live}
         if found != expected:
             raise WrongResult(f"T12: as of {format_time(time_ms)} the rows were {expected}, but {found} were restored")
 

@@ -6,6 +6,7 @@ returns None for a response that it leaves to pymilvus.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from functools import lru_cache, partial
 from itertools import accumulate, pairwise, repeat
 from typing import Any, Final
@@ -119,15 +120,15 @@ def _values(field: Any) -> list[Any]:
     return values
 
 
-def _dicts(names: list[str], columns: list[Any]) -> list[dict[str, Any]]:
-    return list(map(dict, map(zip, repeat(names), zip(*columns, strict=False))))
+def _dicts(names: list[str], rows: Iterable[Any]) -> Iterator[dict[str, Any]]:
+    return map(dict, map(zip, repeat(names), rows))
 
 
 def search_result(reply: bytes) -> Any:
     """Decode `SearchResults` or `PlainRows`."""
     if reply[0] != _STATUS_TAG:
         plain = _decode_plain(reply)
-        result = _SearchResult((_hits(plain.key_name, plain.keys, plain.scores, plain.names, plain.columns),))
+        result = _SearchResult((_hits(plain.key_name, plain.keys, plain.scores, plain.names, plain.rows),))
         result.extra, result._session_ts = {}, plain.session_timestamp
         return result
     if not reply.startswith(_SUCCESS):
@@ -140,19 +141,20 @@ def search_result(reply: bytes) -> Any:
     if has_more or len(names) < len(fields) or not HITS_ARE_DICTS:
         return SearchResult(found, -1, status=response.status, session_ts=response.session_ts)
     ids, key = found.ids, found.primary_field_name or "id"
-    keys, scores, columns = ids.int_id.data[:] or ids.str_id.data[:], found.scores[:], list(map(_values, fields))
+    keys, scores = ids.int_id.data[:] or ids.str_id.data[:], found.scores[:]
+    rows = list(zip(*map(_values, fields), strict=False))
     result = _SearchResult()
     result.extra, result._session_ts = {}, response.session_ts
     for start, end in pairwise(accumulate(found.topks[:], initial=0)):
-        result.append(_hits(key, keys[start:end], scores[start:end], names, [one[start:end] for one in columns]))
+        result.append(_hits(key, keys[start:end], scores[start:end], names, rows[start:end]))
     return result
 
 
-def _hits(key: str, keys: list[Any], scores: list[float], names: list[str], columns: list[Any]) -> Any:
+def _hits(key: str, keys: list[Any], scores: list[float], names: list[str], rows: Any) -> Any:
     hit = _hit_class(key)
-    if names:
-        rows = zip(keys, scores, _dicts(names, columns), strict=False)
-        hits = _Hits([hit({key: one, "distance": score, "entity": entity}) for one, score, entity in rows])
+    if rows:
+        found = zip(keys, scores, _dicts(names, rows), strict=False)
+        hits = _Hits([hit({key: one, "distance": score, "entity": entity}) for one, score, entity in found])
     else:
         hits = _Hits(
             [hit({key: one, "distance": score, "entity": {}}) for one, score in zip(keys, scores, strict=False)]
@@ -166,7 +168,7 @@ def query_result(reply: bytes) -> Any:
     if reply[0] != _STATUS_TAG:
         plain = _decode_plain(reply)
         extra = _NO_EXTRA | {"iterator_session_ts": plain.session_timestamp}
-        return _Rows([], _dicts(plain.names, plain.columns), extra=extra)
+        return _Rows([], _dicts(plain.names, plain.rows or ()), extra=extra)
     if not reply.startswith(_SUCCESS):
         return None
     response = _parse_query(reply)
@@ -187,10 +189,11 @@ def query_result(reply: bytes) -> Any:
     if not names or getattr(response, "element_indices", None):
         return None
     extra = _NO_EXTRA | {"iterator_session_ts": response.session_ts}
+    rows = _dicts(names, zip(*columns, strict=False))
     if not lazy:
-        return _Rows(lazy, _dicts(names, columns), extra=extra)
+        return _Rows(lazy, rows, extra=extra)
     dynamic = extract_dynamic_field_from_result(response)[1]
-    return HybridExtraList(lazy, _dicts(names, columns), extra=extra, dynamic_fields=dynamic)
+    return HybridExtraList(lazy, rows, extra=extra, dynamic_fields=dynamic)
 
 
 def write_result(method: str, reply: bytes) -> tuple[Any, int] | None:

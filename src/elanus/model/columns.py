@@ -109,11 +109,6 @@ class Column:
         values = self.values[start:stop]
         return Column(values, None if self.valid is None else self.valid[start:stop])
 
-    def to_list(self) -> list[Any]:
-        """Return the Python values of a short column, with None for nulls."""
-        values: list[Any] = self.values.tolist()
-        return values if self.valid is None else _or_none(values, self.valid)
-
     @property
     def nbytes(self) -> int:
         """Approximate size in memory."""
@@ -156,18 +151,24 @@ class FewStrings(Column):
     def slice(self, start: int, stop: int) -> Column:
         return FewStrings(self.items[start:stop], self.kind, None if self.valid is None else self.valid[start:stop])
 
-    def to_list(self) -> list[Any]:
-        values: list[Any] = list(map(bytes.decode, self.items)) if self.kind is STRING else self.items
-        return values if self.valid is None else _or_none(values, self.valid)
-
     @property
     def nbytes(self) -> int:
         """The size of the Arrow array, with its offsets."""
         return sum(map(len, self.items)) + (8 if self.valid is None else 9) * len(self.items)
 
 
-def _or_none(values: list[Any], valid: Mask) -> list[Any]:
-    return [value if is_valid else None for value, is_valid in zip(values, valid.tolist(), strict=True)]
+def values_at(column: Column, rows: list[int]) -> list[Any]:
+    """Return the Python values of a few rows of numbers or strings, with None for nulls."""
+    if type(column) is not Column:  # It may decode or verify what is taken.
+        column, rows = column.take(np.array(rows, np.int64)), list(range(len(rows)))
+    if isinstance(column, FewStrings):
+        found: list[Any] = list(map(bytes.decode, column.items))
+    elif isinstance(values := column.values, np.ndarray):
+        found = list(map(values.item, rows))
+    else:
+        found = [values[rows[0]].as_py()] if len(rows) == 1 else list(map(bytes.decode, _strings_at(values, rows)))
+    valid = column.valid
+    return found if valid is None else [one if valid[row] else None for one, row in zip(found, rows, strict=True)]
 
 
 def _strings_at(values: pa.Array, rows: list[int]) -> list[bytes]:

@@ -36,12 +36,15 @@ class Arguments(msgspec.Struct, array_like=True, frozen=True, gc=False):
     texts: tuple[str, ...] = ()
 
 
-class PlainRows(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The rows of a query, or the hits of one query vector: a column of values or None for each of `names`."""
+class PlainRows(msgspec.Struct, array_like=True, frozen=True):
+    """The rows of a query, or the hits of one query vector. A row has a value or None for each of `names`.
+
+    `rows` is None if there are no rows or no names.
+    """
 
     session_timestamp: int
-    names: list[str]
-    columns: list[list[Any]]
+    names: Any
+    rows: Any
     key_name: str = ""
-    keys: list[Any] = []
-    scores: list[float] = []
+    keys: Any = ()
+    scores: Any = ()

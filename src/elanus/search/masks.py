@@ -345,9 +345,14 @@ def matching_rows(
     if keys is None:
         mask = row_mask(reader, filter_, visibility, masking)
         return np.arange(reader.row_count) if mask is None else mask.rows
-    if filter_.sample is None and not isinstance(filter_.root, And):  # The filter is nothing but the list.
+    if lists_keys_only(filter_):
         return rows_with_keys(reader, keys, visibility, masking.cache)
     return matching_among(reader, distinct(reader.find(keys)[1]), filter_, visibility, masking)
+
+
+def lists_keys_only(filter_: Filter) -> bool:
+    """Return whether the filter is nothing but a list of primary keys."""
+    return filter_.keys is not None and filter_.sample is None and not isinstance(filter_.root, And)
 
 
 def rows_with_keys(reader: SegmentReader, keys: Values, visibility: Visibility, cache: MaskCache) -> Rows:

@@ -196,8 +196,11 @@ class Frontend(DdlCalls, Monitoring, Explaining, Protocol):
         """Charge a call against its quotas before running it. Raises RateLimitError or DeniedError."""
         ...
 
-    def read_inline(self, quota: Quota, request: SearchRequest | QueryRequest) -> SearchReply | QueryReply | None:
-        """Return what `admit` and then `search` or `query` would, if they succeed without awaiting. Else None."""
+    def read_inline(self, quota: Quota, request: SearchRequest | QueryRequest) -> Any:
+        """Return what `admit` and then `search` or `query` would, if they succeed without awaiting; otherwise None.
+
+        A result of numbers and strings may be returned as `model.statements.PlainRows`.
+        """
         ...
 
     @reads

@@ -33,7 +33,6 @@ class CollectionEntry(RowRules):
 
     __slots__ = (
         "_ignored",
-        "awaited_turns",
         "casts",
         "collection_id",
         "denied",
@@ -86,8 +85,6 @@ class CollectionEntry(RowRules):
         has_rates = not RATE_LIMIT_PROPERTIES.isdisjoint(description.properties)
         self.has_limits = bool(view.denied or description.full_partition_ids or has_rates)
         self.plans: LruCache[Any, Any] = LruCache(PLAN_COUNT_MAX)
-        self.awaited_turns = 0
-        """See `reads.shards`."""
         self._ignored: set[tuple[str, str]] = set()
 
     def warn_of_ignored(self, call: str, index_type: str, keys: Iterable[str]) -> None:

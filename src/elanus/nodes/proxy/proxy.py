@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 from elanus.access.authorize import Authorizer
 from elanus.access.policy import Policy
@@ -15,9 +16,7 @@ from elanus.model.errors import (
 from elanus.model.requests import (
     NO_COLLECTION,
     CollectionRequest,
-    QueryReply,
     QueryRequest,
-    SearchReply,
     SearchRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE
@@ -111,11 +110,8 @@ class Proxy(Frontend, ProxyCache):
         )
         bind_calls(self, Frontend, parts, {name: forward(coordinator, name) for name in FORWARDED})
 
-    def read_inline(self, quota: Quota, request: SearchRequest | QueryRequest) -> SearchReply | QueryReply | None:
-        reply: SearchReply | QueryReply | None = None
-        if self._admission.is_free(quota, request):
-            reply = self._reads.read_inline(request)
-        return reply
+    def read_inline(self, quota: Quota, request: SearchRequest | QueryRequest) -> Any:
+        return self._reads.read_inline(request, True) if self._admission.is_free(quota, request) else None
 
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection from the cache (0: all collections)."""

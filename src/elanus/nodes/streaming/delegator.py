@@ -5,8 +5,8 @@ therefore see the same MVCC snapshot, and can run concurrently however long each
 
 *One plan, two drivers.* `shard_plan` says which segments a read needs and where they are, and `search.plan` what to do
 on each. If nothing must be awaited, `Delegator.read_inline` runs the plan at once, on the growing segments and on those
-of query nodes in this process, and caches it (`inline_plan`). Otherwise `Delegator.read` pins the view and calls the
-query nodes, which run the same plan.
+of query nodes in this process. Otherwise `Delegator.read` pins the view and calls the query nodes, which run the same
+plan.
 
 *Term check.* A newer owner could have acknowledged writes that this node lacks. So a Strong read first reads the
 channel's record, and proceeds only if it still has this node's term (like Raft's read index). Reads that arrive during
@@ -44,7 +44,7 @@ from elanus.base.errors import (
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import HIT_US, INLINE_US_MAX, LoopBudget, run_or_offload
 from elanus.base.telemetry.metrics import METRICS
-from elanus.base.telemetry.profile import bind_to_profile, discard_stages_after, is_recording, new_stage, note, stage
+from elanus.base.telemetry.profile import bind_to_profile, discard_stages_after, new_stage, note, stage
 from elanus.expr import Filter, parse_filter, parse_filter_offloaded
 from elanus.expr.binding.bound_tree import MATCH_ALL
 from elanus.expr.filters import parsing_us
@@ -62,10 +62,10 @@ from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.cluster.replica_choice import Parts, ReplicaChooser
-from elanus.nodes.protocols.contracts import DeleteRange, Query, SegmentLoad, SegmentRead
+from elanus.nodes.protocols.bound_reads import BoundRead
+from elanus.nodes.protocols.contracts import DeleteRange, Query, SegmentLoad, SegmentRead, ShardRoute
 from elanus.nodes.protocols.profiling import segment_read
 from elanus.nodes.streaming.channel import Channel
-from elanus.nodes.streaming.inline_plan import InlinePlan, plan_key
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.key_filters import KeyFilterLoader
 from elanus.nodes.streaming.query_batching import UNBATCHED, QueryNodeCaller
@@ -78,6 +78,7 @@ from elanus.search.fulltext.bm25_stats import apply_local_idf, pin_read_timestam
 from elanus.search.grouping.reduce import merge_searched
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
+from elanus.search.plan.bound import BoundPlan, bind_plan
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.vector_pruning import ByNode
 from elanus.segment.cache.file_cache import FileNotResidentError
@@ -89,9 +90,10 @@ BOUNDED_STALENESS_S: Final = 5.0
 READ_ATTEMPTS_MAX: Final = 5
 READ_WAIT_S: Final = 10.0
 STATUS_WAIT_S: Final = 1.0
-AWAITED_TURNS: Final = 48
-"""After a read ran out of its budget and was run again, this many attempts to read the same segments inline are
-declined. A read makes up to three."""
+AWAITED_TURNS: Final = 16
+"""After a read ran out of its budget and was run again, this many reads of the same segments are not tried inline."""
+DECLINED_TURNS: Final = 8
+"""After a read could not be bound, or met a repeated key, this many of its shape are not tried as bound plans."""
 _POLL_S: Final = 0.02
 _STRONG: Final = ConsistencyLevel.STRONG
 _BOUNDED: Final = ConsistencyLevel.BOUNDED
@@ -147,11 +149,12 @@ class Delegator:
     def must_wait(self, read: ShardRead) -> bool:
         """Return whether the read has to `wait` before it may see the shard as it is now."""
         shard = self._channel.shards.get(read.vchannel)
-        if shard is None or shard.view is None or read.level is _STRONG:
+        return shard is None or self._is_behind(shard, read.level, max(read.guarantee_timestamp, read.at_timestamp))
+
+    def _is_behind(self, shard: Shard, level: ConsistencyLevel, timestamp: int) -> bool:
+        if shard.view is None or level is _STRONG or timestamp > shard.last_timestamp:
             return True
-        if read.guarantee_timestamp > shard.last_timestamp or read.at_timestamp > shard.last_timestamp:
-            return True
-        return read.level is _BOUNDED and self._term_check.is_older(BOUNDED_STALENESS_S)
+        return level is _BOUNDED and self._term_check.is_older(BOUNDED_STALENESS_S)
 
     def read_inline(self, read: ShardRead, budget: LoopBudget) -> Any:
         """Return what `read` would, or None if that takes a call, a thread or more than the budget.
@@ -159,29 +162,11 @@ class Delegator:
         The caller has just finished `wait`, or found that it need not.
         """
         shard = self._channel.shards.get(read.vchannel)
-        view = None if shard is None else shard.view
-        if shard is None or view is None or read.schema_version != shard.schema.version or read.corpus is not None:
-            return None
-        filter_ = MATCH_ALL
-        if read.filter:
-            if parsing_us(read.filter, read.templates) > INLINE_US_MAX:
-                return None
-            filter_ = parse_filter(read.filter, shard.schema, read.templates, read.timezone, read.casts)
-        if read.level is _STRONG:
-            self._channel.check_confirmed()
-        is_profiled = is_recording()
-        key = None if is_profiled else plan_key(read, filter_)
-        plan: InlinePlan | None = shard.inline_plans.peek(key)
-        if plan is None or not plan.rebind(read, filter_):
-            if (plan := self._plan_inline(shard, view, read, filter_)) is None:
-                return None
-            if key is not None and (read.vector is not None or not prunes(view, filter_)):
-                shard.inline_plans.put(key, plan, sum([reader.row_count for reader in plan.growing]))  # their masks
-        if plan.growing and read.vector is not None and self._interims.are_due(plan.growing, read.vector):
+        if shard is None or (plan := self._plan_inline(shard, read)) is None:
             return None
         parts = []
         for name, one in plan.parts:
-            if is_profiled and (span := new_stage(name, segments=len(one.readers))) is not None:
+            if (span := new_stage(name, segments=len(one.readers))) is not None:
                 one.record(span)
             try:
                 parts.append(one.run_inline(budget))
@@ -189,35 +174,81 @@ class Delegator:
                 return None  # The other driver reports the damage, or opens the file.
             if parts[-1] is None:
                 plan.shard_plan.awaited_turns = AWAITED_TURNS
-                shard.inline_plans.pop(key)
                 return None
-        _INLINE.value += 1
-        SEARCHED_SEGMENTS.value += len(plan.sealed)
-        PRUNED_SEGMENTS.value += plan.shard_plan.pruned_count
+        _count_inline(plan.sealed_count, plan.shard_plan.pruned_count)
         return parts[0] if len(parts) == 1 and read.vector is not None else _merge(parts, read, shard.last_position)
 
-    def _plan_inline(self, shard: Shard, view: View, read: ShardRead, filter_: Filter) -> InlinePlan | None:
-        """Plan a read for `read_inline`, or return None if it has to be awaited."""
+    def bind(self, route: ShardRoute, request: BoundRead) -> BoundShard | None:
+        """Return the read's bound plan if it need not `wait`, and binding it fits the event loop's budget."""
+        shard = self._channel.shards.get(route.vchannel)
+        if shard is None or self._is_behind(shard, request.level, request.guarantee_timestamp):
+            return None
+        bound: BoundShard | None = shard.bound_plans.peek(request.key)
+        if bound is None:
+            read = request.plan_read(route)
+            bound = self._bind_shard(shard, read) or BoundShard(read, declined_turns=DECLINED_TURNS)
+            if request.key is not None:
+                shard.bound_plans.put(request.key, bound, bound.growing_row_count)  # for their masks
+        if not bound.declined_turns:
+            return bound
+        bound.declined_turns -= 1
+        if not bound.declined_turns:
+            shard.bound_plans.pop(request.key)
+        return None
+
+    def _bind_shard(self, shard: Shard, read: ShardRead) -> BoundShard | None:
+        plan = self._plan_inline(shard, read)
+        if plan is None or (read.vector is None and plan.is_pruned):
+            return None
+        budget, parts = LoopBudget(self._execution.inline_us_max), [part for _, part in plan.parts]
+        plans: list[Any] = [bind_plan(part, budget) for part in parts]
+        bound = BoundShard(read, on_done=[part.on_done for part in parts if part.on_done is not None])
+        bound.note_decoded()  # by the filters
+        if None in plans:
+            return None
+        bound.plans, bound.timestamp = plans, parts[0].visibility.timestamp
+        bound.cost_us = sum([one.cost_us for one in plans])
+        bound.searched_row_count = sum([one.searched_row_count for one in plans])
+        bound.is_merged = len(plans) == 1 and plans[0].is_merged
+        bound.larger_is_better = read.vector is not None and read.vector.larger_is_better
+        bound.sealed_count, bound.pruned_count = plan.sealed_count, plan.shard_plan.pruned_count
+        bound.growing_row_count = plan.growing_row_count
+        return bound
+
+    def _plan_inline(self, shard: Shard, read: ShardRead) -> _InlinePlan | None:
+        """Plan a read of the shard as it is now, or return None if it has to be awaited."""
+        view, vector, schema, filter_ = shard.view, read.vector, shard.schema, MATCH_ALL
+        if view is None or read.schema_version != schema.version or read.corpus is not None:
+            return None
+        if read.filter:
+            if parsing_us(read.filter, read.templates) > INLINE_US_MAX:
+                return None
+            filter_ = parse_filter(read.filter, schema, read.templates, read.timezone, read.casts)
+        if read.level is _STRONG:
+            self._channel.check_confirmed()
         plan, visibility, routes, through = _bind(shard, view, read, filter_)
         if shard.key_filters.missing:
             self._key_filters.load_soon(shard, view)
-        if plan.awaited_turns or (read.vector is not None and plan.has_regions):
+        if plan.awaited_turns or (vector is not None and plan.has_regions):
             plan.awaited_turns = max(0, plan.awaited_turns - 1)
             return None
-        parts = []
+        parts, sealed_count, growing_row_count = [], 0, 0
         for node_ids, segment_ids in routes:
             request = SegmentRead(
-                segment_ids=segment_ids, deletes_through=through, read=read, schema_version=read.schema_version
+                segment_ids=segment_ids, deletes_through=through, read=read, schema_version=schema.version
             )
             plan_read: LocalPlanner | None = getattr(self._nodes.get(node_ids[0]), "plan_read", None)
-            if plan_read is None or (part := plan_read(request, filter_, visibility)) is None:
+            if plan_read is None or (sealed := plan_read(request, filter_, visibility)) is None:
                 return None
-            parts.append(("sealed", part))
-        sealed = [reader for _, part in parts for reader in part.readers]
+            parts.append(("sealed", sealed))
+            sealed_count += len(segment_ids)
         growing = () if read.ignore_growing else view.growing_readers()
         if growing or not parts:
-            parts.append(("growing", self._execution.plan(growing, read, shard.schema, filter_, visibility)))
-        return InlinePlan(read, plan, parts, sealed, growing)
+            if vector is not None and self._interims.are_due(growing, vector):
+                return None
+            parts.append(("growing", self._execution.plan(growing, read, schema, filter_, visibility)))
+            growing_row_count = sum([reader.row_count for reader in growing])
+        return _InlinePlan(plan, parts, sealed_count, growing_row_count, prunes(view, filter_))
 
     async def read(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> Any:
         """Return the shard's best `Hits`, or a `QueryResult`."""
@@ -483,6 +514,53 @@ class Delegator:
             await self._catch_up(shard, view, node_id, alone)
         except (StorageError, ObjectNotFoundError) as error:
             raise SegmentNotFoundError(f"at node {node_id}", prefix=error.message) from error
+
+
+class _InlinePlan(msgspec.Struct, frozen=True):
+    """The plans of each query node's sealed segments and of the growing ones, by the name of their stage."""
+
+    shard_plan: ShardPlan
+    parts: list[tuple[str, FilteredPlan[Any]]]
+    sealed_count: int
+    growing_row_count: int
+    is_pruned: bool
+
+
+class BoundShard(msgspec.Struct):
+    """The bound `plans` of `read` on one shard, at `timestamp`.
+
+    While `declined_turns` counts down, reads run their whole plan instead. Then the read is bound anew.
+    """
+
+    read: ShardRead
+    plans: Sequence[BoundPlan] = ()
+    declined_turns: int = 0
+    on_done: Sequence[Callable[[], None]] = ()
+    timestamp: int = 0
+    cost_us: float = 0.0
+    is_merged: bool = False
+    larger_is_better: bool = False
+    searched_row_count: int = 0
+    growing_row_count: int = 0
+    sealed_count: int = 0
+    pruned_count: int = 0
+
+    def count(self, *, has_decoded: bool) -> None:
+        """Count a read that these plans have answered."""
+        _count_inline(self.sealed_count, self.pruned_count)
+        if has_decoded:
+            self.note_decoded()
+
+    def note_decoded(self) -> None:
+        """Have the query nodes account for what was decoded."""
+        for on_done in self.on_done:
+            on_done()
+
+
+def _count_inline(searched_count: int, pruned_count: int) -> None:
+    _INLINE.value += 1
+    SEARCHED_SEGMENTS.value += searched_count
+    PRUNED_SEGMENTS.value += pruned_count
 
 
 class _Snapshot(msgspec.Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -32,7 +32,6 @@ from elanus.nodes.protocols.contracts import (
     Coordinator,
     FlushReply,
     Query,
-    ShardRoute,
     ShardStatus,
     ShardTarget,
     ShardWrite,
@@ -44,6 +43,7 @@ from elanus.nodes.protocols.profiling import shard_read, with_profile
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, gather_outcomes
 from elanus.nodes.protocols.target_changes import apply_target_change
 from elanus.nodes.streaming.backpressure import Backpressure
+from elanus.nodes.streaming.bound_reads import BoundReader
 from elanus.nodes.streaming.channel import RETAINED_DDL_RECORDS_MAX, Channel
 from elanus.nodes.streaming.delegator import Delegator
 from elanus.nodes.streaming.dropped_shards import DroppedShards
@@ -86,6 +86,7 @@ class StreamingNode:
         self._limits = limits
         self._events = events
         self._channels = OpenChannels()
+        self.read_bound = BoundReader(self._channels, execution).read
         self.backpressure = Backpressure(storage, limits, self._channels)
         self.recovery = self.recovery_kind(storage, log, events)
         self._truncator = WalTruncator(storage, log, events)
@@ -233,13 +234,11 @@ class StreamingNode:
                 shard.adopt_schema(stored.record.schema)
 
     async def search(self, read: ShardRead) -> Hits:
-        hits: Hits = self._read_inline(read, LoopBudget(self._execution.inline_us_max)) or await self._read(read)
+        hits: Hits = self.read_inline(read) or await self._read(read)
         return hits
 
     async def query(self, read: ShardRead) -> QueryResult:
-        result: QueryResult = self._read_inline(read, LoopBudget(self._execution.inline_us_max)) or await self._read(
-            read
-        )
+        result: QueryResult = self.read_inline(read) or await self._read(read)
         return result
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
@@ -254,15 +253,9 @@ class StreamingNode:
             outcomes += await gather_outcomes(self._read(one, caller) for one in left)
         return tuple(outcomes)
 
-    def read_inline(self, read: ShardRead, shards: Sequence[ShardRoute]) -> list[Any]:
-        """For a proxy in this process: return the shards' results, up to the first that has to be awaited."""
-        results, budget = [], LoopBudget(self._execution.inline_us_max)
-        for shard in shards:
-            read = read if read.vchannel == shard.vchannel else msgspec.structs.replace(read, vchannel=shard.vchannel)
-            if (result := self._read_inline(read, budget)) is None:
-                break
-            results.append(result)
-        return results
+    def read_inline(self, read: ShardRead) -> Any:
+        """For a proxy in this process, like `read_bound`: return the result unless something must be awaited."""
+        return self._read_inline(read, LoopBudget(self._execution.inline_us_max))
 
     def _read_inline(self, read: ShardRead, budget: LoopBudget) -> Any:
         """Return the read's result if nothing must be awaited for it, and otherwise None."""

@@ -46,8 +46,8 @@ from elanus.segment.growing import GrowingReader, GrowingSegment
 from elanus.segment.reader import backfill_column
 
 PLANS_PER_VIEW_MAX: Final = 64
-INLINE_PLANS_MAX: Final = 256
-INLINE_PLAN_BYTES_MAX: Final = 4 * MIB
+BOUND_PLANS_MAX: Final = 256
+BOUND_PLAN_BYTES_MAX: Final = 4 * MIB
 SCHEMA_STEPS_MAX: Final = 8
 """Schema changes to remember. A proxy with an even older schema must refetch it from the coordinator."""
 _MEMORY_BYTES: Final[Callable[[GrowingSegment], int]] = attrgetter("memory_bytes")
@@ -154,12 +154,12 @@ class Shard:
         self._orphaned_rows = 0
         """Rows of the active segment whose partition was dropped."""
         self.view: View | None = None
-        self.inline_plans: LruCache[object, Any] = LruCache(INLINE_PLANS_MAX, bytes_max=INLINE_PLAN_BYTES_MAX)
-        """The plans of recent reads (`inline_plan`). Every change of what a read sees clears them."""
         self.key_filters = KeyFilters()
         self._segment_keys: tuple[object, SegmentKeys] | None = None
         self.last_target: ShardTarget | None = None
         """What the coordinator's next `TargetChange` builds on."""
+        self.bound_plans: LruCache[object, Any] = LruCache(BOUND_PLANS_MAX, bytes_max=BOUND_PLAN_BYTES_MAX)
+        """The plans of recent reads (`bound_reads`). Every change of what a read sees clears them."""
         self.awaited = False
         self.quarantine = ""
         """Why the state in memory may be wrong. If set, the shard is not read, written or flushed."""
@@ -272,7 +272,7 @@ class Shard:
             case ChangeKind.ALTER_SCHEMA if change.schema is not None:
                 self._alter_schema(change.schema)
         self.partition_ids -= self.dropped_partitions
-        self.inline_plans.clear()
+        self.bound_plans.clear()
 
     def check_schema(self, schema: CollectionSchema) -> None:
         """Raise BadParameterError if a new field cannot be filled in for existing rows.
@@ -332,8 +332,8 @@ class Shard:
     def advance_to(self, timestamp: int) -> None:
         """Note that every record up to `timestamp` is applied."""
         self.last_timestamp = max(self.last_timestamp, timestamp)
-        if self.inline_plans:
-            self.inline_plans.clear()
+        if self.bound_plans:
+            self.bound_plans.clear()
 
     # --- growing segments -------------------------------------------------------------------------------------------
     def growing(self) -> tuple[GrowingSegment, ...]:
@@ -499,7 +499,7 @@ class Shard:
             await self._turned.wait()
 
     def _retire(self) -> None:
-        self.inline_plans.clear()
+        self.bound_plans.clear()
         self._old_views = [view for view in self._old_views if view.is_pinned]
         if self.view is not None and self.view.is_pinned:
             self._old_views.append(self.view)

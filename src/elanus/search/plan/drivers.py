@@ -38,7 +38,7 @@ BATCH_SEGMENTS_MAX: Final = 32
 
 
 class ReadPlan(msgspec.Struct, Generic[T], eq=False):
-    """One read of some segments.
+    """One read of some segments. It runs once.
 
     Subclasses define the steps that read one segment and those that merge the results. `parts` holds the results so
     far, by the position of their segment. `on_done` is called after the last step.
@@ -83,7 +83,8 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
             span, context = self._profile
             span.note(driver=driver)
             context.run(span.__exit__, None, None, None)
-        return self.parts.popitem()[1]
+        (result,) = self.parts.values()
+        return result
 
     @property
     def unfinished_count(self) -> int:

@@ -39,11 +39,6 @@ class FilteredPlan(ReadPlan[P], kw_only=True):
     masking: MaskContext
     _free_bytes: int = CHUNK_BYTES
 
-    def rebind(self, read: ShardRead, filter_: Filter) -> None:
-        """Start over, for a read that differs only in its query vectors, or in the filter of a query by keys."""
-        self.read, self.filter, self._started, self._free_bytes = read, filter_, 0, CHUNK_BYTES
-        self.parts.clear()
-
     def combine(self, parts: Sequence[P]) -> P:
         """Merge some segments' results into one that can be merged with the others'. Runs on any thread."""
         raise NotImplementedError

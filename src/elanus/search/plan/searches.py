@@ -24,13 +24,13 @@ from elanus.index.inverted_index.sparse_index import PostingsIndex
 from elanus.index.planner import VectorSearch, VectorSearchPlan
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Rows
-from elanus.model.reads import Hits, ShardRead, VectorQuery
+from elanus.model.reads import Hits, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
 from elanus.search.grouping.keys import row_groups_us, rows_among
 from elanus.search.grouping.reduce import group_positions, merge_searched
 from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HIT, GroupedSearch
-from elanus.search.masks import among_elements, row_mask, uncached_mask
+from elanus.search.masks import among_elements, cache_mask, row_mask, uncached_mask
 from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
 from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, take_fields, take_keys, without_nulls
@@ -91,43 +91,29 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     vector: VectorQuery
     threads: int
-    _params: dict[str, Any] = {}
-    _shape: tuple[object, ...] = ()
+    params: dict[str, Any] = {}
+    shape: tuple[object, ...] = ()
     """All that `_new_target` reads of the request."""
     _is_rescored: bool = False
     _boosts: Sequence[Filter] = ()
     _floor: float = -np.inf
     """A sparse query's rows that score at most this cannot be among the top k."""
 
-    _targets: dict[int, dict[object, Any]] = {}
-    """By a segment's position, the cache that had its target in the last run."""
-
     def __post_init__(self) -> None:
         vector, read = self.vector, self.read
         queries, params = vector.queries, vector.params if vector.radius is None else with_range(vector)
-        self.vector = _as_searched(vector, self.schema)
+        if queries.dtype is not _FLOAT32 or not queries.flags.c_contiguous:
+            self.vector = _as_searched(vector, self.schema)
         if vector.boosting is not None:
             bind = partial(parse_filter, schema=self.schema, timezone=read.timezone, casts=read.casts)
             self._boosts = [bind(boost.filter) for boost in vector.boosting.boosts]
-        self._params, self.is_background = params, BACKGROUND in params
+        self.params, self.is_background = params, BACKGROUND in params
         self._is_rescored = rescored = vector.boosting is not None or vector.segment_chain is not None
         shape = vector.field_id, vector.metric, vector.k, len(queries), rescored, read.output_field_ids
-        self._shape = shape, *params.items()
-
-    def rebind(self, read: ShardRead, filter_: Filter) -> None:
-        super().rebind(read, filter_)
-        assert read.vector is not None
-        self.vector, self._floor = _as_searched(read.vector, self.schema), -np.inf
+        self.shape = shape, *params.items()
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         reader, filter_ = self.readers[position], self.filter
-        targets = self._targets.get(position)
-        if (
-            targets
-            and (target := targets.get(self._shape))
-            and target.vector_index is reader.index(self.vector.field_id)
-        ):
-            return self._search_target(position, target, budget)
         if isinstance(reader, GrowingReader):
             self.hold_columns(reader, self._boosts)
         is_known = filter_.root is None or uncached_mask(reader, filter_, self.masking.cache) is None
@@ -148,13 +134,47 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if mask is not None and not mask.count:
             return None
         reader = self.readers[position]
-        # A target references its mask, so it is cached where it is evicted with the mask.
-        targets: dict[object, Any] | None = None
-        if isinstance(reader, GrowingReader):
-            targets = {}  # It ends with this plan.
-        elif reader.plans is not None:
-            targets = reader.plans if mask is None else self.masking.cache.plans_of(mask)
-        index, target = reader.index(self.vector.field_id), None if targets is None else targets.get(self._shape)
+        if (target := self._find_target(reader, mask, self._targets_of(reader, mask))) is None:
+            return None
+        if target.kernel is not None and not target.may_repeat_keys and budget.covers(target.cost_us):
+            nearest = target.kernel.run(VectorSearch(self.vector.queries, target.first_k, target.metric, self.params))
+            self.parts[position] = self._fetch_hits(reader, target, nearest)
+            return None
+        return self._search(position, target) if target.passing else None
+
+    def cache_targets(self, budget: LoopBudget) -> list[tuple[SegmentReader, dict[object, Any]]] | None:
+        """Return the segments that have rows to search, each with a cache that holds its target under `shape`.
+
+        Return None unless the budget covers their filters, and then all of their first rounds.
+        """
+        caches, filter_, masking = [], self.filter, self.masking
+        if filter_.cache_key is None:
+            return None
+        for reader in self.readers:
+            if filter_.root is not None and (uncached := uncached_mask(reader, filter_, masking.cache)) is not None:
+                if not budget.covers(SEGMENT_US + uncached.cost_us(filter_)):
+                    return None
+                cache_mask(uncached, uncached.compute(filter_), masking.cache)
+            mask = row_mask(reader, filter_, self.visibility, masking)
+            if mask is not None and not mask.count:
+                continue
+            targets = {} if isinstance(reader, GrowingReader) else self._targets_of(reader, mask)
+            target = None if targets is None else self._find_target(reader, mask, targets)
+            if targets is None or target is None or not budget.covers(target.cost_us):
+                return None
+            caches.append((reader, targets))
+        return caches
+
+    def _targets_of(self, reader: SegmentReader, mask: RowMask | None) -> dict[object, Any] | None:
+        """Return the cache of a sealed segment's targets. A target references its mask, and is evicted with it."""
+        return reader.plans if mask is None or reader.plans is None else self.masking.cache.plans_of(mask)
+
+    def _find_target(
+        self, reader: SegmentReader, mask: RowMask | None, targets: dict[object, Any] | None
+    ) -> SearchTarget | None:
+        """Return the segment's target, from `targets` if possible, or None if all its vectors are null."""
+        index = reader.index(self.vector.field_id)
+        target: SearchTarget | None = None if targets is None else targets.get(self.shape)
         if target is None or target.vector_index is not index:
             valid = reader.column(self.vector.field_id).valid
             if valid is not None and not valid.any():
@@ -163,25 +183,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             if targets is not None and target.kernel is not None:
                 if len(targets) >= TARGETS_PER_SEGMENT_MAX:
                     targets.clear()
-                targets[self._shape] = target
-        if targets is not None:
-            self._targets[position] = targets
-        return self._search_target(position, target, budget)
-
-    def _search_target(self, position: int, target: SearchTarget, budget: LoopBudget) -> Steps[None] | None:
-        """Search one segment, like `read_segment`."""
-        if target.kernel is not None and target.cost_us <= budget.left_us:
-            budget.left_us -= target.cost_us
-            reader, k = self.readers[position], target.first_k
-            nearest = target.kernel.run(VectorSearch(self.vector.queries, k, target.metric, self._params))
-            if not target.may_repeat_keys:
-                self.parts[position] = self._fetch_hits(reader, target, nearest)
-                return None
-            hits = self._rank_hits(reader, target, nearest)
-            if k >= target.passing or not _may_miss_hits(target, self.vector.k, nearest, hits):
-                self.parts[position] = hits
-                return None
-        return self._search(position, target) if target.passing else None
+                targets[self.shape] = target
+        return target
 
     def _search(self, position: int, target: SearchTarget) -> Steps[None]:
         reader, vector = self.readers[position], self.vector
@@ -224,7 +227,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         has_nulls = reader.column(vector.field_id).valid is not None
         if not passing or has_nulls or isinstance(column, MultiVectors | SparseVectors):
             return target
-        kernel = _plan_kernel(target, VectorSearch(vector.queries, k, metric, self._params))
+        kernel = _plan_kernel(target, VectorSearch(vector.queries, k, metric, self.params))
         if self._is_rescored or k * len(vector.queries) > SMALL_ROWS:
             return replace(target, kernel=kernel)
         hits_us = k * len(vector.queries) * (2 * HIT_US + BYTE_US * size_bytes)
@@ -339,7 +342,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         self, reader: SegmentReader, target: SearchTarget, queries: np.ndarray, k: int
     ) -> Steps[BestRows]:
         """Return each query's k nearest rows."""
-        params, kernel = self._params, target.kernel
+        params, kernel = self.params, target.kernel
         if self._floor > params.get("radius", -np.inf) and isinstance(target.vector_index, PostingsIndex):
             params = params | {"radius": self._floor}
         with stage("vector_search", k=k) as span:
@@ -464,8 +467,6 @@ def with_range(vector: VectorQuery) -> dict[str, Any]:
 
 def _as_searched(vector: VectorQuery, schema: CollectionSchema) -> VectorQuery:
     """Return the query with its vectors converted to the dtype that the field's search uses."""
-    if vector.queries.dtype is _FLOAT32 and vector.queries.flags.c_contiguous:
-        return vector
     field = schema.field_by_id(vector.field_id)
     check(field is not None, f"no field {vector.field_id}")
     assert field is not None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -12,13 +12,12 @@ from msgspec.structs import replace
 from elanus.model.requests import (
     Consistency,
     DeleteRequest,
-    OutgoingField,
     QueryReply,
     QueryRequest,
     SearchReply,
     SearchRequest,
 )
-from elanus.model.statements import PLAIN_TYPES, Arguments, PlainRows
+from elanus.model.statements import Arguments, PlainRows
 from elanus.model.types import DataType
 from elanus.wire.convert import decode_data, encode_data
 
@@ -70,29 +69,12 @@ def _consistency(prepared: Consistency, timestamp: int) -> Consistency:
     return prepared if timestamp == prepared.guarantee_timestamp else replace(prepared, guarantee_timestamp=timestamp)
 
 
-def _encode_search(reply: SearchReply) -> bytes:
-    """Encode the reply to a plain search (`search_plan.is_plain_search`)."""
-    if reply.elements is not None or (plain := _plain_columns(reply.fields)) is None:
-        return encode_data.search(reply)
-    keys, scores = reply.keys.to_list(), reply.scores.tolist()
-    return _encode(PlainRows(reply.session_timestamp, *plain, reply.primary_field, keys, scores))
+def _encode_search(reply: SearchReply | PlainRows) -> bytes:
+    return _encode(reply) if isinstance(reply, PlainRows) else encode_data.search(reply)
 
 
-def _encode_query(reply: QueryReply) -> bytes:
-    if reply.element_places is not None or (plain := _plain_columns(reply.fields)) is None:
-        return encode_data.query(reply)
-    return _encode(PlainRows(reply.session_timestamp, *plain))
-
-
-def _plain_columns(fields: Sequence[OutgoingField]) -> tuple[list[str], list[list[Any]]] | None:
-    """Return the fields' names and values, or None unless all are of `PLAIN_TYPES`."""
-    names, columns = [], []
-    for one in fields:
-        if one.field.data_type not in PLAIN_TYPES:
-            return None
-        names.append(one.field.name)
-        columns.append(one.column.to_list())
-    return names, columns
+def _encode_query(reply: QueryReply | PlainRows) -> bytes:
+    return _encode(reply) if isinstance(reply, PlainRows) else encode_data.query(reply)
 
 
 CODECS: Final[Mapping[str, StatementCodec]] = {

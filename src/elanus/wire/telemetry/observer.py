@@ -163,9 +163,8 @@ class RequestObserver:
         else:
             known = self._lookups.peek((method, request.database, request.collection))
             tally = known or self._counts.find(method, request, succeeded=True)
-            tally.rows += (
-                len(reply.counts) if method == "Search" and not reply.buckets else _rows(method, request, reply)
-            )
+            if method != "Query":
+                tally.rows += (method == "Search" and request.query_count) or _rows(method, request, reply)
         tally.seconds.observe(seconds)
         if seconds < self._slow_s or method not in READ_STAGES:
             return self._logs_all

@@ -25,6 +25,7 @@ from elanus.nodes.proxy.reads.as_of import pin_to_time
 from elanus.nodes.proxy.reads.facets import FacetReader
 from elanus.nodes.proxy.reads.highlights import AnySearch, highlighted, search_highlighted
 from elanus.nodes.proxy.reads.hybrid import HybridReader
+from elanus.nodes.proxy.reads.inline import InlineReader
 from elanus.nodes.proxy.reads.legacy_iterator import LegacyIteratorReader, is_range_page_request
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.search_iterator import IteratorReader, is_page_request
@@ -40,16 +41,20 @@ class ReadDispatcher:
         self._runtime = runtime
         self._reader = reader
         self._cache = cache
+        self._inline = InlineReader(reader, routes)
         self._hybrid = HybridReader(reader, routes)
         self._facets = FacetReader(reader, routes)
         self._pages = IteratorReader(runtime, reader, routes)
         self._range_pages = LegacyIteratorReader(reader, routes)
 
-    def read_inline(self, request: SearchRequest | QueryRequest) -> Any:
-        """Return the reply to a small, plain read if it succeeds without awaiting anything, and otherwise None."""
-        entry = self._cache.peek(request)
+    def read_inline(self, request: SearchRequest | QueryRequest, as_rows: bool = False) -> Any:
+        """Return the reply to a small read if it succeeds without awaiting anything, and otherwise None."""
+        if (entry := self._cache.peek(request)) is None:
+            return None
         try:
-            return None if entry is None else self._reader.read_inline(request, entry)
+            if isinstance(request, SearchRequest):
+                return self._inline.search(request, entry, as_rows)
+            return self._inline.query(request, entry, as_rows)
         except ElanusError:
             return None  # The awaited read meets the same error, and knows whether to retry.
 

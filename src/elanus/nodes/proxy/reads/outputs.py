@@ -13,6 +13,7 @@ from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type
 from elanus.model.errors import RequestError
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
+from elanus.model.statements import PLAIN_TYPES
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.dynamic_keys import with_keys
 from elanus.rows.time_and_geometry import TimeForm, to_output_field
@@ -30,6 +31,12 @@ class Outputs(NamedTuple):
     fields: tuple[FieldSchema, ...]
     ids: tuple[int, ...]
     keys: tuple[str, ...] = ()
+
+    @property
+    def plain_names(self) -> tuple[str, ...] | None:
+        """The names of `fields` if all are numbers or strings, and otherwise None."""
+        is_plain = all(field.data_type in PLAIN_TYPES for field in self.fields)
+        return tuple(field.name for field in self.fields) if is_plain else None
 
 
 def resolve_outputs(entry: CollectionEntry, requested: Sequence[str], *, with_primary: bool) -> Outputs:

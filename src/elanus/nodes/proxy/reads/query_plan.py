@@ -57,6 +57,12 @@ class QueryPlan(NamedTuple):
     cursor: Cursor | None
     read: ShardRead = ShardRead(vchannel="", level=ConsistencyLevel.STRONG)
     """The shard read, without its partitions, filter and consistency."""
+    is_lookup: bool = False
+    """Whether a filter that lists primary keys yields just those rows in key order, and prunes no partition."""
+    row_names: tuple[str, ...] | None = None
+    """The names of the output fields, if all are numbers or strings."""
+    identity: object = None
+    """Stands for the plan in cache keys."""
 
     @property
     def needs_limit(self) -> bool:
@@ -136,7 +142,8 @@ def _new_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
         output_field_ids=plan.read_ids,
         ignore_growing=plan.ignore_growing,
     )
-    return plan._replace(read=read)
+    is_lookup = plan.needs_limit and not (order or offset or is_iterator) and entry.partition_key is not entry.primary
+    return plan._replace(read=read, is_lookup=is_lookup, row_names=plan.outputs.plain_names, identity=object())
 
 
 def _check_identity(entry: CollectionEntry, params: Mapping[str, str]) -> None:

@@ -22,10 +22,9 @@ from elanus.base.limits import (
     TOP_K_MAX,
 )
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.runtime.offload import INLINE_US_MAX, run_or_offload
+from elanus.base.runtime.offload import run_or_offload
 from elanus.base.telemetry.profile import stage
 from elanus.expr import Filter
-from elanus.expr.filters import parsing_us
 from elanus.functions.chains import Stage
 from elanus.functions.rankers import MAX, MmrRanker
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
@@ -94,44 +93,6 @@ class Reader:
     def query(self, request: QueryRequest) -> Coroutine[Any, Any, QueryReply]:
         """Return the rows that match the filter, in primary key order, or their count."""
         return self._routes.with_entry(request, partial(self._query, request))
-
-    def read_inline(self, request: SearchRequest | QueryRequest, entry: CollectionEntry) -> Any:
-        """Return what `search` or `query` would if the read is plain and small and nothing has to be awaited.
-
-        Otherwise return None, or raise an error that may be due to a stale entry.
-        """
-        if not self._shards.may_read_inline(entry):
-            return None
-        if request.filter and parsing_us(request.filter, request.templates) > INLINE_US_MAX:
-            return None
-        if isinstance(request, QueryRequest):
-            return self._query_inline(request, entry)
-        plan = search_plan(entry, request)
-        if request.query_type is _TEXT or not is_plain_search(plan, request):
-            return None
-        bound = None
-        if request.filter:
-            bound = checked_filter(entry, request.filter, request.templates, zone=plan.read.timezone)
-        partition_ids = _searched_partitions(entry, plan, bound)
-        fresh, queries = freshness(request.consistency, entry), checked_queries(plan, request)
-        read = self._bind_search(entry, request, plan, fresh, partition_ids, queries)
-        if (parts := self._shards.read_inline(entry, entry.shards, read)) is None:
-            return None
-        assert read.vector is not None
-        self.recall.offer(entry, read, queries)
-        return page_reply(entry, plan, parts[0] if len(parts) == 1 else reduce_hits(parts, read.vector))
-
-    def _query_inline(self, request: QueryRequest, entry: CollectionEntry) -> QueryReply | None:
-        plan = query_plan(entry, request)
-        if plan.is_iterator:
-            return None
-        _check_loaded(entry, request)
-        bound = checked_filter(entry, request.filter, request.templates, zone=plan.time_form.zone)
-        read = self._bind_query(entry, request, plan, bound)
-        if read.limit > SMALL_ROWS and (bound.keys is None or len(bound.keys) > SMALL_ROWS):
-            return None
-        parts = self._shards.read_inline(entry, _owners(entry, bound), read)
-        return None if parts is None else query_reply(entry, plan, read, parts)
 
     async def _search(self, request: SearchRequest, entry: CollectionEntry) -> SearchReply:
         plan = search_plan(entry, request)
@@ -229,6 +190,14 @@ class Reader:
             with stage("embed", field=plan.field.name):
                 queries = await function.queries(request.queries.tolist(), request.params)
         return self._bind_search(entry, request, plan, fresh, partition_ids, queries)
+
+    def short_search_read(self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan) -> ShardRead:
+        """Like `search_read`, for a search of vectors whose filter is short."""
+        bound = None
+        if request.filter:
+            bound = checked_filter(entry, request.filter, request.templates, zone=plan.read.timezone)
+        partition_ids, fresh = _searched_partitions(entry, plan, bound), freshness(request.consistency, entry)
+        return self._bind_search(entry, request, plan, fresh, partition_ids, checked_queries(plan, request))
 
     def _bind_search(
         self,
@@ -404,7 +373,7 @@ class Reader:
         read, bound = await self.query_read(entry, request, plan)
         is_few = bound.keys is not None and len(bound.keys) <= SMALL_ROWS
         async with self._runtime.memory.reserve(0 if is_few else working_bytes(entry, read)):
-            parts = await self.query_shards(_owners(entry, bound), read, one_timestamp=plan.is_iterator)
+            parts = await self.query_shards(queried_shards(entry, bound), read, one_timestamp=plan.is_iterator)
             with stage("reply", parts=len(parts)):
                 return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
 
@@ -416,6 +385,14 @@ class Reader:
         zone = plan.time_form.zone or entry.timezone
         with stage("plan"):
             bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
+        return self._bind_query(entry, request, plan, bound), bound
+
+    def short_query_read(
+        self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan
+    ) -> tuple[ShardRead, Filter]:
+        """Like `query_read`, for a short filter."""
+        _check_loaded(entry, request)
+        bound = checked_filter(entry, request.filter, request.templates, zone=plan.time_form.zone)
         return self._bind_query(entry, request, plan, bound), bound
 
     def _bind_query(self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan, bound: Filter) -> ShardRead:
@@ -459,7 +436,8 @@ def _check_loaded(entry: CollectionEntry, request: QueryRequest) -> None:
         entry.require_loaded("query")
 
 
-def _owners(entry: CollectionEntry, bound: Filter) -> Sequence[ShardRoute]:
+def queried_shards(entry: CollectionEntry, bound: Filter) -> Sequence[ShardRoute]:
+    """Return the shards in which a row may match the filter."""
     return entry.shards if bound.keys is None or len(entry.shards) == 1 else owners_of(entry, Column(bound.keys))
 
 

@@ -114,6 +114,10 @@ class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The shape of `queries` in a search for one dense vector."""
     is_plain: bool = False
     """Whether the reply is a few hits, merged from one call to each shard. See `is_plain_search`."""
+    row_names: tuple[str, ...] | None = None
+    """The names of the output fields, if the reply is just the nearest rows with numbers and strings."""
+    identity: object = msgspec.field(default_factory=object)
+    """Stands for the plan in cache keys."""
 
     @property
     def metric(self) -> str:
@@ -164,7 +168,7 @@ _REQUEST_FEATURES, _NO_REQUEST_FEATURES = _other_fields(
     "queries query_type query_count",
 )
 _PLAN_FEATURES, _NO_PLAN_FEATURES = _other_fields(
-    SearchPlan, "field read vector limit offset round_decimal outputs time_form iterator order one_query_shape"
+    SearchPlan, "field read vector limit offset round_decimal outputs time_form iterator order one_query_shape identity"
 )
 _VECTOR_FEATURES, _NO_VECTOR_FEATURES = _other_fields(
     VectorQuery, "field_id metric k queries params radius range_filter refusal"
@@ -240,7 +244,8 @@ def _new_plan(entry: CollectionEntry, request: SearchRequest) -> SearchPlan:
     )
     has_features = _PLAN_FEATURES(plan) != _NO_PLAN_FEATURES or _VECTOR_FEATURES(vector) != _NO_VECTOR_FEATURES
     needs_more = has_features or vector.metric == Metric.BM25 or iterates(params) or vector.k > SMALL_ROWS
-    return msgspec.structs.replace(plan, is_plain=not needs_more)
+    row_names = None if offset or keys or round_decimal >= 0 else outputs.plain_names
+    return msgspec.structs.replace(plan, is_plain=not needs_more, row_names=row_names)
 
 
 def _vector_query(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -15,13 +15,9 @@ from elanus.nodes.protocols.contracts import ShardRoute, Streaming
 from elanus.nodes.protocols.profiling import shard_read
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
-from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.shard_router import ShardRouter
 
 P = TypeVar("P", Hits, QueryResult)
-
-AWAITED_TURNS: Final = 32
-"""After only some shards could be read inline, which was in vain, this many reads of the collection do not try."""
 
 
 class ShardFanOut:
@@ -30,28 +26,11 @@ class ShardFanOut:
     def __init__(self, routes: ShardRouter) -> None:
         self._routes = routes
 
-    def read_inline(self, entry: CollectionEntry, shards: Sequence[ShardRoute], read: ShardRead) -> list[Any] | None:
-        """Return what `read_once` would if nothing must be awaited, and otherwise None. See `may_read_inline`."""
-        node: Any = self._routes.node(shards[0])
-        parts: list[Any] = node.read_inline(read, shards)
-        if len(parts) == len(shards):
-            return parts
-        if parts:
-            entry.awaited_turns = AWAITED_TURNS
-        return None
-
-    def may_read_inline(self, entry: CollectionEntry) -> bool:
-        """Return whether the collection's streaming node is in this process, and a read of it is worth an attempt."""
-        if entry.awaited_turns:
-            entry.awaited_turns -= 1
-            return False
-        return hasattr(self._routes.node(entry.shards[0]), "read_inline")
-
     async def read_once(self, shards: Sequence[ShardRoute], read: ShardRead, kind: type[P]) -> Sequence[P]:
         """Return each shard's result of one read."""
         first = shards[0]
         if len(shards) == 1 and not first.followers and not is_recording():
-            read = read if read.vchannel == first.vchannel else msgspec.structs.replace(read, vchannel=first.vchannel)
+            read = read_of_shard(read, first)
             node: Any = self._routes.node(first)
             return (await (node.query(read) if read.vector is None else node.search(read)),)
 
@@ -105,6 +84,11 @@ class ShardFanOut:
             return list(zip(first, *further, strict=True))
 
         return await self._routes.read(shards, read_at)
+
+
+def read_of_shard(read: ShardRead, shard: ShardRoute) -> ShardRead:
+    """Return the read as it is sent to one shard."""
+    return read if read.vchannel == shard.vchannel else msgspec.structs.replace(read, vchannel=shard.vchannel)
 
 
 async def _read_all(

@@ -19,7 +19,7 @@ from typing import Any
 
 import numpy as np
 
-from bench.systems.stores import STORES, Rows
+from bench.systems.stores import STORES, Rows, Sizes
 
 BATCH_ROWS = 1000
 TURN_S = 0.15
@@ -30,6 +30,8 @@ RECALL_S_MAX = 2.0
 """A slow store's recall is estimated from the queries that it answers in this time, but from at least 100."""
 RECALL_QUERIES_MIN = 100
 FIRST_EF = 64
+UNFLUSHED_ROWS = 500
+DELETED_ROWS = 50
 
 
 class Worker:
@@ -93,21 +95,55 @@ class Worker:
             self._store.set_ef(ef)
             self._ef = ef
 
-    def answers(self, ef: int, below: int | None, query_count: int) -> list[list[int]]:
+    def answers(self, ef: int, sizes: Sizes, query_count: int) -> list[list[int]]:
         """Return the keys that the first queries find."""
         self._use(ef)
         found, end_s = [], self._now()[1] + RECALL_S_MAX
         for query in self._queries[:query_count]:
-            found.append(self._store.search(query, ef, below, False))
+            found.append(self._store.search(query, ef, sizes, False))
             if len(found) >= RECALL_QUERIES_MIN and self._now()[1] > end_s:
                 break
         return found
 
-    def search(self, ef: int, below: int | None, with_fields: bool) -> list[float]:
+    def search(self, ef: int, sizes: Sizes, with_fields: bool) -> list[float]:
         """Time searches."""
         self._use(ef)
         queries, search = self._queries, self._store.search
-        return self._turn(lambda number: queries[-1 - number % len(queries)], search, ef, below, with_fields)
+        return self._turn(lambda number: queries[-1 - number % len(queries)], search, ef, sizes, with_fields)
+
+    def search_windows(self, ef: int) -> list[float]:
+        """Time searches whose filter has other literals each time: a random range of sizes that about 1 % pass."""
+        self._use(ef)
+        sizes, queries = np.sort([fields[-1] for fields in self._fields]), self._queries
+        width = len(sizes) // 100
+
+        def arguments(number: int) -> Any:
+            start = len(sizes) // 2 + number * 7919 % (len(sizes) // 2 - width)  # The larger sizes repeat less.
+            return queries[-1 - number % len(queries)], ef, [int(sizes[start]), int(sizes[start + width]) + 1], False
+
+        return self._turn(arguments, lambda values: self._store.search(*values))
+
+    def change(self) -> None:
+        """Insert rows that stay unflushed and unindexed, and delete some others."""
+        row_count = len(self._vectors)
+        vectors = self._queries[:UNFLUSHED_ROWS]
+        self._store.insert(Rows(range(row_count, row_count + len(vectors)), self._fields[: len(vectors)], vectors))
+        self._store.delete(list(range(7, row_count + len(vectors), row_count // DELETED_ROWS)))
+
+    def join(self, first_key: int) -> None:
+        """Connect as one of several writers."""
+        self._store.load()
+        self._store.connect()
+        self._next_key = first_key
+
+    def write_until(self, end_s: float) -> list[float]:
+        """Insert single rows until this time of day. Return their number, the server's pid and both CPU times."""
+        start, own_s, row_count = self._now(), time.process_time(), 0
+        while time.time() < end_s:
+            self._store.insert(self._rows(1))
+            row_count += 1
+        own_s = time.process_time() - own_s
+        return [row_count, self._store.server_pid, own_s, (self._now() - start)[1] - own_s]
 
     def get(self) -> list[float]:
         """Time reads by key."""

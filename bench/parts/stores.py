@@ -3,6 +3,7 @@
 Every store runs in its own process. Builds run one after the other; all other cases run in rounds, in which the stores
 take turns in a rotating order. A ratio is the median of the rounds' ratios. Searches use the smallest `ef` that reaches
 a recall@10 of 0.95, chosen again for each filter. Writes go to a second, empty collection without an index.
+Only servers are written by several processes at once.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import time
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
@@ -41,6 +43,8 @@ RECALL_QUERIES = 1000
 EFS = (10, 12, 14, 16, 20, 24, 28, 32, 36, 40, 48, 56, 64, 72, 80, 96, 128, 192, 256, 384, 512)
 START_S_MAX = 60.0
 OPEN_ROUNDS_MAX = 5
+WRITERS = 8
+WRITING_S = 0.5
 LARGE_STORES = "elanus,zvec,faiss"
 LATENT_DIMENSIONS = 48
 CLUSTERS = 2000
@@ -48,10 +52,13 @@ CASES = {
     "plain": ("search", "µs"),
     "third": ("search, a third passes", "µs"),
     "percent": ("search, 1 % passes", "µs"),
+    "changing": ("search, 1 % passes, a changing literal", "µs"),
     "fields": ("search, three fields", "µs"),
+    "unflushed": ("search, unflushed rows and deletes", "µs"),
     "get": ("get by key", "µs"),
     "insert": ("insert one row", "µs"),
     "durable": ("insert one row, durably", "µs"),
+    "writers": ("a row of eight single-row writers", "µs"),
     "batch": ("insert 1,000 rows", "ms"),
     "build": ("first insert to indexed", "s"),
     "open": ("import, open, first search", "s"),
@@ -59,8 +66,12 @@ CASES = {
 SCALES = {"µs": 1e6, "ms": 1e3, "s": 1.0}
 PEERS = ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite")
 RATIOS = (
-    ("elanus", ("zvec", "qdrant-edge"), ("plain", "third", "percent", "fields", "get", "durable")),
-    ("elanus-tcp", ("pgvector",), ("plain", "fields", "get", "durable", "batch")),
+    (
+        "elanus",
+        ("zvec", "qdrant-edge"),
+        ("plain", "third", "percent", "changing", "fields", "unflushed", "get", "durable"),
+    ),
+    ("elanus-tcp", ("pgvector",), ("plain", "fields", "get", "durable", "writers", "batch")),
     ("elanus-tcp", ("pymilvus-tcp",), ("plain", "fields", "get", "durable", "batch")),
     ("elanus", PEERS, ("build",)),
     ("elanus", ("chroma",), ("open",)),
@@ -193,12 +204,23 @@ def choose_ef(call: Callable[..., Any], data: Dataset, below: int | None, efs: S
 
     @cache
     def recall(ef: int) -> float:
-        found = call("answers", ef, below, len(data.queries))
+        found = call("answers", ef, below and [below], len(data.queries))
         responses = np.array([(keys + [-1] * K)[:K] for keys in found])
         return data.recall(responses) if below is None else data.filtered_recall(responses, 0)
 
     ef = efs[bisect_left(efs, RECALL_MIN, hi=len(efs) - 1, key=recall)]
     return ef, recall(ef)
+
+
+def write_concurrently(calls: Sequence[Callable[..., Any]]) -> list[float]:
+    """Let the writers insert at once for a while, and return the wall and CPU time per row."""
+    end_s = time.time() + WRITING_S
+    with ThreadPoolExecutor(len(calls)) as threads:
+        row_counts, pids, own_s, server_s = zip(
+            *threads.map(lambda call: call("write_until", end_s), calls), strict=True
+        )
+    cpu_s = sum(own_s) + sum(dict(zip(pids, server_s, strict=True)).values())  # They may share their server's process.
+    return [WRITING_S / sum(row_counts), cpu_s / sum(row_counts)]
 
 
 def measure(contenders: Sequence[Contender], data: Dataset, rounds: int) -> None:
@@ -229,7 +251,21 @@ def measure(contenders: Sequence[Contender], data: Dataset, rounds: int) -> None
             if tuned not in one.efs:
                 is_fixed = STORES[one.name].has_one_ef and case != "plain"
                 one.efs[tuned] = choose_ef(call, judge, below, one.efs["plain"][:1] if is_fixed else EFS)
-            return call("search", one.efs[tuned][0], below, case == "fields")
+            return call("search", one.efs[tuned][0], below and [below], case == "fields")
+
+        def search_changed(one: Contender) -> Any:
+            call = worker(one.name, "reads")
+            if not one.times["unflushed"]:
+                call("change")
+            return call("search", one.efs["plain"][0], None, False)
+
+        @cache
+        def writers(name: str) -> list[Callable[..., Any]]:
+            one = next(one for one in contenders if one.name == name)
+            calls = [stack.enter_context(one.worker("writes")) for _ in range(WRITERS)]
+            for number, call in enumerate(calls, 1):
+                call("join", number << 32)
+            return calls
 
         def insert(row_count: int, syncs: bool, one: Contender) -> Any:
             return worker(one.name, "writes")("insert", row_count, syncs)
@@ -237,9 +273,18 @@ def measure(contenders: Sequence[Contender], data: Dataset, rounds: int) -> None
         for case, judge in (("plain", data), ("third", data), ("percent", few), ("fields", data)):
             below = judge.size_bound if case in ("third", "percent") else None
             in_turns(contenders, rounds, case, partial(search, case, judge, below))
+        in_turns(
+            contenders,
+            rounds,
+            "changing",
+            lambda one: worker(one.name, "reads")("search_windows", one.efs["percent"][0]),
+        )
         in_turns(contenders, rounds, "get", lambda one: worker(one.name, "reads")("get"))
+        in_turns(contenders, rounds, "unflushed", search_changed)
         for case, row_count in (("insert", 1), ("durable", 1), ("batch", 1000)):
             in_turns(contenders, rounds, case, partial(insert, row_count, case == "durable"))
+        served = [one for one in contenders if one.port]
+        in_turns(served, rounds, "writers", lambda one: write_concurrently(writers(one.name)))
     print(f"{len(data.vectors):,} rows of {data.vectors.shape[1]} dimensions from {data.source}; ", end="")
     print(f"the filters pass {data.mask.mean():.1%} and {few.mask.mean():.1%}; load {os.getloadavg()[0]:.1f}")
 

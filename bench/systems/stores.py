@@ -11,7 +11,7 @@ import time
 from collections.abc import Sequence
 from importlib import import_module
 from pathlib import Path
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple, TypeAlias
 
 import numpy as np
 
@@ -20,6 +20,16 @@ M = 16
 EF_CONSTRUCTION = 200
 SIZE = "installed_size_kb"
 FIELDS = ["section", "priority", SIZE]
+
+
+Sizes: TypeAlias = Sequence[int] | None
+"""A filter on SIZE: `[below]`, or `[at least, below]`."""
+
+
+def condition_of(sizes: Sequence[object]) -> str:
+    """Return the filter in the syntax that SQL and Milvus share."""
+    *lowest, below = sizes
+    return " and ".join([*(f"{SIZE} >= {one}" for one in lowest), f"{SIZE} < {below}"])
 
 
 class Rows(NamedTuple):
@@ -62,7 +72,14 @@ class Store:
     def open(self) -> None:
         raise NotImplementedError
 
+    def connect(self) -> None:
+        """Prepare to write to a collection that another process has created."""
+        self.open()
+
     def insert(self, rows: Rows) -> None:
+        raise NotImplementedError
+
+    def delete(self, keys: list[int]) -> None:
         raise NotImplementedError
 
     def sync(self) -> None:
@@ -74,7 +91,7 @@ class Store:
     def set_ef(self, ef: int) -> None:
         """Set `ef`, for stores whose searches do not take it."""
 
-    def search(self, query: np.ndarray, ef: int, below: int | None, with_fields: bool) -> list[Any]:
+    def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
         """Return the keys of the nearest rows, or with `with_fields` their FIELDS."""
         raise NotImplementedError
 
@@ -118,6 +135,9 @@ class Elanus(Store):
         ]
         self.client.insert(self.name, data)
 
+    def delete(self, keys: list[int]) -> None:
+        self.client.delete(self.name, keys)
+
     def index(self) -> None:
         self.client.flush(self.name)
         indexes = self.client.prepare_index_params()
@@ -132,8 +152,8 @@ class Elanus(Store):
         found = self.client.describe_index(self.name, index)
         return bool(found.get("pending_index_rows")) or found.get("state", "Finished") != "Finished"
 
-    def search(self, query: np.ndarray, ef: int, below: int | None, with_fields: bool) -> list[Any]:
-        condition, fields = "" if below is None else f"{SIZE} < {below}", FIELDS if with_fields else None
+    def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
+        condition, fields = "" if sizes is None else condition_of(sizes), FIELDS if with_fields else None
         hits = self.client.search(self.name, [query], condition, K, fields, {"params": {"ef": ef}})[0]
         return [hit["entity"] for hit in hits] if with_fields else [hit["id"] for hit in hits]
 
@@ -209,6 +229,9 @@ class Zvec(Store):
         if not all(status.ok() for status in self.collection.insert(documents)):
             raise RuntimeError("zvec refused a row")
 
+    def delete(self, keys: list[int]) -> None:
+        self.collection.delete(list(map(str, keys)))
+
     def sync(self) -> None:
         self.collection.flush()
 
@@ -216,11 +239,11 @@ class Zvec(Store):
         self.collection.flush()
         self.collection.optimize()
 
-    def search(self, query: np.ndarray, ef: int, below: int | None, with_fields: bool) -> list[Any]:
+    def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
         hits = self.collection.query(
             self.library.Query(field_name="vector", vector=query, param=self.library.HnswQueryParam(ef=ef)),
             topk=K,
-            filter=None if below is None else f"{SIZE} < {below}",
+            filter=None if sizes is None else condition_of(sizes),
             output_fields=FIELDS if with_fields else [],
         )
         return [hit.fields for hit in hits] if with_fields else [int(hit.id) for hit in hits]
@@ -255,6 +278,9 @@ class QdrantEdge(Store):
         points = list(map(self.library.Point, rows.keys, rows.vectors.tolist(), rows.documents()))
         self.shard.update(self.library.UpdateOperation.upsert_points(points))
 
+    def delete(self, keys: list[int]) -> None:
+        self.shard.update(self.library.UpdateOperation.delete_points(keys))
+
     def sync(self) -> None:
         self.shard.flush()
 
@@ -263,10 +289,11 @@ class QdrantEdge(Store):
         while self.shard.optimize():
             pass
 
-    def search(self, query: np.ndarray, ef: int, below: int | None, with_fields: bool) -> list[Any]:
+    def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
         qdrant, condition = self.library, None
-        if below is not None:
-            condition = qdrant.Filter(must=[qdrant.FieldCondition(SIZE, range=qdrant.RangeFloat(lt=below))])
+        if sizes is not None:
+            bounds = qdrant.RangeFloat(gte=sizes[0] if len(sizes) > 1 else None, lt=sizes[-1])
+            condition = qdrant.Filter(must=[qdrant.FieldCondition(SIZE, range=bounds)])
         nearest, params = qdrant.Query.Nearest(query.tolist()), qdrant.SearchParams(hnsw_ef=ef)
         request = qdrant.SearchRequest(nearest, K, filter=condition, params=params, with_payload=with_fields)
         hits = self.shard.search(request)
@@ -300,16 +327,20 @@ class Chroma(Store):
     def insert(self, rows: Rows) -> None:
         self.collection.add(ids=list(map(str, rows.keys)), embeddings=rows.vectors, metadatas=rows.documents())
 
+    def delete(self, keys: list[int]) -> None:
+        self.collection.delete(ids=list(map(str, keys)))
+
     def set_ef(self, ef: int) -> None:
         self.collection.modify(configuration={"hnsw": {"ef_search": ef}})
         self.client.clear_system_cache()  # a loaded graph keeps its ef
         self.open()
 
-    def search(self, query: np.ndarray, ef: int, below: int | None, with_fields: bool) -> list[Any]:
+    def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
+        where: Any = sizes and {SIZE: {"$lt": sizes[-1]}}
         found = self.collection.query(
             query_embeddings=[query],
             n_results=K,
-            where=None if below is None else {SIZE: {"$lt": below}},
+            where={"$and": [{SIZE: {"$gte": sizes[0]}}, where]} if sizes and len(sizes) > 1 else where,
             include=["distances", "metadatas"] if with_fields else ["distances"],
         )
         return list(found["metadatas"][0]) if with_fields else list(map(int, found["ids"][0]))
@@ -342,6 +373,9 @@ class LanceDb(Store):
         columns = [list(rows.keys), *map(list, zip(*rows.fields, strict=True)), vectors]
         self.table.add(self.arrow.table(columns, names=["id", *FIELDS, "vector"]))
 
+    def delete(self, keys: list[int]) -> None:
+        self.table.delete(f"id in {tuple(keys)}")
+
     def index(self) -> None:
         self.table.optimize()
         graph = {"m": M, "ef_construction": EF_CONSTRUCTION}
@@ -349,10 +383,10 @@ class LanceDb(Store):
         self.table.create_scalar_index(SIZE)
         self.table.create_scalar_index("id")
 
-    def search(self, query: np.ndarray, ef: int, below: int | None, with_fields: bool) -> list[Any]:
+    def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
         request = self.table.search(query).distance_type("cosine").ef(ef).limit(K)
         request = request.select(["id", "_distance", *(FIELDS if with_fields else ())])
-        found = (request if below is None else request.where(f"{SIZE} < {below}", prefilter=True)).to_arrow()
+        found = (request if sizes is None else request.where(condition_of(sizes), prefilter=True)).to_arrow()
         return list((found if with_fields else found["id"]).to_pylist())
 
     def get(self, key: int) -> Any:
@@ -364,7 +398,7 @@ class Faiss(Store):
 
     module = "faiss"
     durability = "in memory only"
-    lacks = ("third", "percent", "fields", "get", "insert", "durable", "batch")
+    lacks = ("third", "percent", "changing", "fields", "unflushed", "get", "insert", "durable", "batch")
 
     def open(self) -> None:
         self.graph = self.library.read_index(self.folder)
@@ -383,7 +417,7 @@ class Faiss(Store):
         self.library.omp_set_num_threads(1)
         self.graph.hnsw.efSearch = ef
 
-    def search(self, query: np.ndarray, ef: int, below: int | None, with_fields: bool) -> list[Any]:
+    def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
         return list(self.graph.search(query[None], K)[1][0].tolist())
 
 
@@ -419,6 +453,9 @@ class Pgvector(Store):
             for key, fields, vector in zip(*rows, strict=True):
                 copy.write_row((key, *fields, vector))
 
+    def delete(self, keys: list[int]) -> None:
+        self.connection.execute(f"DELETE FROM {self.name} WHERE id = ANY(%s)", (keys,))
+
     def index(self) -> None:
         graph = f"(vector vector_cosine_ops) WITH (m = {M}, ef_construction = {EF_CONSTRUCTION})"
         self.connection.execute(f"CREATE INDEX ON {self.name} USING hnsw {graph}")
@@ -428,11 +465,11 @@ class Pgvector(Store):
     def set_ef(self, ef: int) -> None:
         self.connection.execute(f"SET hnsw.ef_search = {ef}")
 
-    def search(self, query: np.ndarray, ef: int, below: int | None, with_fields: bool) -> list[Any]:
+    def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
         columns = ", ".join(("id", *FIELDS)) if with_fields else "id"
-        condition = "" if below is None else f"WHERE {SIZE} < {below}"
+        condition = "" if sizes is None else "WHERE " + condition_of(["%s"] * len(sizes))
         statement = f"SELECT {columns} FROM {self.name} {condition} ORDER BY vector <=> %b LIMIT {K}"
-        found = self.cursor.execute(statement, (query,), prepare=True).fetchall()
+        found = self.cursor.execute(statement, (*(sizes or ()), query), prepare=True).fetchall()
         return list(found) if with_fields else [row[0] for row in found]
 
     def get(self, key: int) -> Any:

@@ -270,7 +270,7 @@ def _order_children(children: tuple[Tree, ...], scope: Scope) -> list[_Step]:
 
 
 def _step(step: _Step, scope: Scope) -> Mask:
-    if step.lookup is None or not isinstance(step.child, Leaf | Not):
+    if isinstance(step.child, And | Or | Always):
         return _true_rows(step.child, scope)
     return _predicate(step.child, step.lookup, scope)
 

@@ -37,6 +37,7 @@ from elanus.expr.key_lists import parse_key_list
 from elanus.expr.operators.sets import NumberSet, StringSet
 from elanus.expr.operators.timestamps import zone_of
 from elanus.expr.parsing.error_hints import hint
+from elanus.expr.parsing.literals import split_literals
 from elanus.expr.parsing.parse_tree import Node
 from elanus.expr.parsing.parser import parse
 from elanus.model.columns import Values
@@ -82,7 +83,7 @@ def parse_filter(
 
     `templates` maps names to bool, int, float, str, or lists or NumPy arrays of those. `timezone` is the IANA zone of
     ISO literals without an offset. At the paths in `casts`, numeric strings are compared as numbers. Bound filters are
-    cached, and so are parse trees, for reuse with other template values.
+    cached, and so are parse trees, for reuse with other literals and template values.
     """
     if timezone != "UTC":
         zone_of(timezone)
@@ -183,10 +184,8 @@ def _bound(request: _Request) -> Filter:
         identity += f"{text}\0{template_values.decode('latin-1')}"
     try:
         require_unicode(text)
-        node = parsed_tree(text) if len(text) <= MEMO_TEXT_CHARACTERS_MAX else parse(text)
-        if node is None:
+        if (term := _bind_text(text, Context(schema, request.templates, zone, casts))) is None:
             return Filter(text, None, frozenset(), identity)
-        term = bind(node, text, Context(schema, request.templates, zone, casts))
     except UnknownFunctionError as error:
         raise UnknownFunctionError(error.message, hint(text, error.message)) from error
     except FilterError as error:
@@ -198,6 +197,18 @@ def _bound(request: _Request) -> Filter:
     bound = Filter(text, predicate.tree, fields, key, predicate.sample, predicate.elements)
     primary = next((field for field in schema.fields if field.is_primary), None)
     return bound if primary is None else msgspec.structs.replace(bound, keys=named_values(bound, primary.field_id))
+
+
+def _bind_text(text: str, context: Context) -> Term | None:
+    """Parse and bind a filter, or return None if it is blank. The parse tree is cached without the literals."""
+    shape, literals = split_literals(text)
+    if literals:
+        with suppress(FilterError):
+            node = parsed_tree(shape)
+            assert node is not None
+            return bind(node, shape, Context(context.schema, {**context.templates, **literals}, *context[2:]))
+    node = parsed_tree(text) if len(text) <= MEMO_TEXT_CHARACTERS_MAX else parse(text)
+    return None if node is None else bind(node, text, context)
 
 
 class _KeyLists:

@@ -113,7 +113,7 @@ class RowMask:
     @cached_property
     def rows(self) -> Rows:
         """The selected rows in ascending order."""
-        return np.flatnonzero(self.keep)
+        return self.keep.nonzero()[0]
 
 
 class ResolvedIndex(msgspec.Struct, frozen=True):

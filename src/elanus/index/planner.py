@@ -43,6 +43,9 @@ from elanus.index.inverted_index.sparse_index import as_scored
 from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, KernelSearchable, Widths
 from elanus.index.profiling import SCAN, SQ8_SCAN, note_index_search, note_scan
 from elanus.index.scan.brute_force import (
+    SHORT_FLOATS_MAX,
+    SHORT_ROWS_MAX,
+    ShortScan,
     are_apart,
     best_among,
     best_of,
@@ -181,7 +184,26 @@ def _plan_top_k(
 ) -> VectorSearchPlan:
     """Plan a top-k search, ignoring any range: with the index, or with a scan if that is cheaper."""
     found = _plan_index_search(index, vectors, request, mask)
-    return found or VectorSearchPlan(_exact_us(vectors, request, mask), partial(_exact, vectors, mask))
+    return found or _plan_scan(vectors, request, mask)
+
+
+def _plan_scan(vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+    """Plan a search by brute force."""
+    exact_us, passing = _exact_us(vectors, request, mask), len(vectors) if mask is None else mask.count
+    if not (
+        type(vectors) is Vectors  # Its subclasses may have to fetch or verify rows.
+        and len(request.queries) == 1
+        and request.k < passing <= min(SHORT_ROWS_MAX, SHORT_FLOATS_MAX // vectors.dimension)
+        and vectors.is_wide
+    ):
+        return VectorSearchPlan(exact_us, partial(_exact, vectors, mask))
+    scan = ShortScan(vectors, np.arange(passing) if mask is None else mask.rows, request.k, request.metric)
+
+    def run(search: VectorSearch) -> BestRows:
+        note_scan(SCAN, 1, vectors, mask)
+        return scan.run(search.queries)
+
+    return VectorSearchPlan(exact_us, run)
 
 
 def _plan_index_search(

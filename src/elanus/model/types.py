@@ -132,7 +132,7 @@ class Metric(StrEnum):
     @property
     def extension(self) -> MetricExtension | None:
         """The plug-in that implements the metric, or None for a built-in metric."""
-        return find_metric_extension(self.value) if self.value in _PLUGIN_METRICS else None
+        return find_metric_extension(self._value_) if self._value_ in _PLUGIN_METRICS else None
 
     @property
     def larger_is_better(self) -> bool:

@@ -20,7 +20,7 @@ from elanus.base.chunked_numpy import distinct
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Random
 from elanus.expr import Filter, Source, effort, element_mask, evaluate, select_rows
-from elanus.expr.binding.bound_tree import And
+from elanus.expr.binding.bound_tree import And, cost
 from elanus.expr.evaluate import LISTED_ROWS_MIN, LISTED_SHARE
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows, Values
@@ -41,6 +41,8 @@ COMPARISON_US: Final = 0.001
 """Cost per row of one numeric comparison."""
 CANDIDATE_SHARE: Final = 16
 """A filter is evaluated on single blocks if their statistics leave at most one in this many."""
+_UNESTIMATED_US_MAX: Final = 200.0
+"""If a scan costs no more, asking the indexes what they would save is not worth it."""
 _BLOCK_STATISTICS_BYTES: Final = 64
 
 
@@ -296,7 +298,10 @@ class UncachedMask(NamedTuple):
 
     def cost_us(self, filter_: Filter) -> float:
         """Estimate the cost of `compute`, including the columns that it has to decode."""
-        decode_us = self.reader.decode_us
+        decode_us, row_count = self.reader.decode_us, self.source.row_count
+        scan_us = 0.0 if filter_.root is None else COMPARISON_US * cost(filter_.root) * row_count
+        if scan_us <= _UNESTIMATED_US_MAX and not decode_us(tuple(filter_.field_ids), row_count):
+            return scan_us
         return COMPARISON_US * effort(filter_, self.source, lambda one, count: decode_us((one,), count) / COMPARISON_US)
 
 

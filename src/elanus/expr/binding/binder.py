@@ -16,6 +16,7 @@ import numpy as np
 from elanus.expr.binding import type_rules
 from elanus.expr.binding.bound_tree import (
     Always,
+    Between,
     Compare,
     Exists,
     InSet,
@@ -192,7 +193,7 @@ class _Binder:
             _refuse_limiters(part, node.operator)
         trees = [part.tree for part in parts if part.tree is not None]
         if node.operator == "and":
-            return Predicate(conjunction(trees), parts[-1].sample, parts[-1].elements)
+            return Predicate(conjunction(_merge_bounds(trees)), parts[-1].sample, parts[-1].elements)
         return Predicate(disjunction(_merge_equalities(trees)))
 
     def _chain(self, node: parse_tree.Chain) -> Term:
@@ -333,6 +334,29 @@ def _refuse_limiters(part: Predicate, operator: str) -> None:
             raise FilterError(f"{name} expression cannot be used in logical and expression")
         if is_there:
             raise FilterError(f"{name} expression can only be the last expression in the logical and expression")
+
+
+def _merge_bounds(trees: list[Tree]) -> list[Tree]:
+    """Rewrite `f >= 1 and f < 5` on a numeric field as one range, for which an index may list few rows."""
+    merged: list[Tree] = []
+    for upper in trees:
+        lower = merged[-1] if merged else None
+        if (
+            isinstance(lower, Compare)
+            and isinstance(upper, Compare)
+            and lower.operator in (">", ">=")
+            and upper.operator in ("<", "<=")
+            and lower.operand == upper.operand
+            and lower.operand.kind is OperandKind.FIELD
+            and lower.operand.data_type.is_number
+            and lower.value < upper.value
+        ):
+            merged[-1] = Between(
+                lower.operand, lower.value, lower.operator == ">=", upper.value, upper.operator == "<="
+            )
+        else:
+            merged.append(upper)
+    return merged
 
 
 def _merge_equalities(trees: list[Tree]) -> list[Tree]:

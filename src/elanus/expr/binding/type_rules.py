@@ -80,7 +80,7 @@ def compare(left: Term, symbol: str, right: Term, text: str) -> Term:
         case (ShiftedTerm(), _) | (_, ShiftedTerm()):
             raise FilterError("a shifted timestamptz field can only be compared with an ISO literal")
         case (Predicate(), _) | (_, Predicate()):
-            raise FilterError(f"comparisons between {names[0]} and {names[1]} are not supported")
+            raise _incomparable(names)
     raise FilterError("not supported to do arithmetic operations between multiple fields")
 
 
@@ -100,21 +100,24 @@ def _compare_time(left: Term, symbol: str, microseconds: int) -> Tree:
 
 
 def _compare_constant(operand: Operand, symbol: str, value: Any, names: tuple[str, str]) -> Tree:
-    incomparable = FilterError(f"comparisons between {names[0]} and {names[1]} are not supported")
     if operand.is_array:
         if symbol not in _EQUALITIES:
             raise FilterError("can not comparisons array fields directly")
         if not isinstance(value, list) or not value:
-            raise incomparable
+            raise _incomparable(names)
         return Compare(operand, symbol, [cast(item, operand.element_type) for item in value])
     if isinstance(value, bool | list) and symbol not in _EQUALITIES:
-        raise incomparable
+        raise _incomparable(names)
     kind = operand.value_type
     if kind is DataType.JSON:
         return Compare(operand, symbol, value)
     if not _same_class(kind, value):
-        raise incomparable
+        raise _incomparable(names)
     return Compare(operand, symbol, cast(value, kind))
+
+
+def _incomparable(names: tuple[str, str]) -> FilterError:
+    return FilterError(f"comparisons between {names[0]} and {names[1]} are not supported")
 
 
 def _same_class(kind: DataType, value: object) -> bool:
@@ -136,14 +139,14 @@ def _compare_columns(left: Operand, symbol: str, right: Operand, names: tuple[st
     if not (both_bool or both_time or both_strings or both_numbers):
         if symbol not in _EQUALITIES and (left.is_array or right.is_array):
             raise FilterError("can not comparisons array fields directly")
-        raise FilterError(f"comparisons between {names[0]} and {names[1]} are not supported")
+        raise _incomparable(names)
     return ColumnCompare(left, symbol, right)
 
 
 def cast_number(value: object, kind: DataType, names: tuple[str, str]) -> Any:
     """Cast a numeric constant to the type of a numeric or JSON operand."""
     if not is_number(value):
-        raise FilterError(f"comparisons between {names[0]} and {names[1]} are not supported")
+        raise _incomparable(names)
     return cast(value, kind)
 
 

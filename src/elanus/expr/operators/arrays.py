@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, Final, Literal
 
 import numpy as np
@@ -48,12 +49,17 @@ def _first(values: Values, value: Any, *, after: bool) -> int:
     if not isinstance(values, np.ndarray):
         return int(search_sorted(values, pa.array([value], values.type), side)[0])
     if values.dtype.kind in "iu":
-        limits = np.iinfo(values.dtype)
-        if value > limits.max:
+        lowest, highest = _limits(values.dtype)
+        if value > highest:
             return len(values)
-        if value < limits.min:
+        if value < lowest:
             return 0
-    return int(np.searchsorted(values, values.dtype.type(value), side=side))
+    return int(values.searchsorted(values.dtype.type(value), side))
+
+
+@cache
+def _limits(dtype: np.dtype[Any]) -> tuple[int, int]:
+    return int(np.iinfo(dtype).min), int(np.iinfo(dtype).max)
 
 
 def take_values(values: Values, positions: Rows) -> Values:

@@ -76,6 +76,8 @@ SPARSE_SHARE: Final = 0.5
 """Below this passing fraction, only the passing rows are read."""
 MANY_SHARE: Final = 1 / 32
 """Once k exceeds this fraction of the rows, rereading the best rows costs more than pair-scoring all of them."""
+SHORT_ROWS_MAX, SHORT_FLOATS_MAX = 4096, 1 << 19
+"""The most rows and values that a `ShortScan` reads."""
 ROW_BLOCK: Final = 8192
 QUERY_BLOCK_MAX: Final = 256
 CANDIDATES_MAX: Final = 4 << 20
@@ -125,6 +127,33 @@ def search_exact(vectors: Vectors, queries: Floats, k: int, metric: Metric, mask
     if mask.count < SPARSE_SHARE * len(vectors):
         return search_rows(vectors, queries, k, metric, mask.rows)
     return _search(_task(vectors, queries, k, metric, None, mask.keep))
+
+
+class ShortScan:
+    """The exact top k of one query among the `rows` (distinct and ascending) of a short float32 column.
+
+    It pair-scores them all, and has everything ready that does not depend on the query, because at this size each
+    NumPy call costs as much as scoring a hundred rows.
+    """
+
+    def __init__(self, vectors: Vectors, rows: Rows, k: int, metric: Metric) -> None:
+        self._values, self._rows, self._k, self._metric = vectors.values, rows, k, metric
+        self._is_distance = metric is Metric.L2
+        self._inverse_norms = vectors.inverse_norms_of(rows) if metric is Metric.COSINE else None
+
+    def run(self, queries: Floats) -> BestRows:
+        """Return what `search_exact` would. There must be more rows than k."""
+        check(queries.shape == (1, self._values.shape[1]), "queries and vectors differ in dimension")
+        scores = scan_rows(prepare(queries, self._metric), self._values, self._rows, self._is_distance)
+        if self._inverse_norms is not None:
+            scores *= self._inverse_norms
+            np.maximum(np.minimum(scores, 1, out=scores), -1, out=scores)
+        badness = np.fmin(scores if self._is_distance else np.negative(scores, out=scores), -WORST, out=scores)
+        partitioned = badness.copy()
+        partitioned.partition(self._k - 1)
+        best = (badness <= partitioned[self._k - 1]).nonzero()[0]
+        best = best[badness[best].argsort(kind="stable")[None, : self._k]]
+        return BestRows(badness[best] if self._is_distance else -badness[best], self._rows[best])
 
 
 def search_rows(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows) -> BestRows:

@@ -26,6 +26,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
+from elanus.nodes.proxy.reads.inline import InlineReader
 from elanus.nodes.proxy.reads.search_plan import is_plain_search, search_plan
 from elanus.nodes.streaming import delegator, shard_plan
 from elanus.search.plan import searches
@@ -107,7 +108,9 @@ def awaiting(world: World) -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(delegator, "plan_shard", plan_afresh)
-        patch.setattr(delegator.Delegator, "read_inline", lambda *_: None)
+        patch.setattr(delegator.Delegator, "plan_inline", lambda *_: None)
+        patch.setattr(InlineReader, "search", lambda *_: None)
+        patch.setattr(InlineReader, "query", lambda *_: None)
         for node in world.process.query.values():
             patch.setattr(node._execution, "inline_us_max", -1.0)
             patch.setattr(node._execution.masks, "plans_of", lambda mask: None)

@@ -6,24 +6,53 @@ never outlives the rows, deletes and segments that it was bound to. Consistency 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+import msgspec
+
+from elanus.base.runtime.offload import LoopBudget
 from elanus.model.channel import pchannel_of
+from elanus.model.reads import ShardRead
 from elanus.nodes.protocols.bound_reads import BoundRead, BoundResult
-from elanus.nodes.streaming.delegator import DECLINED_TURNS, BoundShard
+from elanus.nodes.protocols.contracts import ShardRoute
+from elanus.nodes.streaming.delegator import InlinePlan, count_inline
 from elanus.nodes.streaming.open_channel import OpenChannels
 from elanus.search.execute import SegmentExecutor
 from elanus.search.plan.bound import (
+    BoundPlan,
     Location,
     StalePlanError,
+    bind_plan,
     fetch_columns,
     fetch_rows,
     merge_locations,
     rows_by_segment,
 )
 
+DECLINED_TURNS: Final = 8
+"""After a read could not be bound, or met a repeated key, this many of its shape are not tried as bound plans."""
 _NO_SOURCES: Final[dict[Any, list[int]]] = {}
+
+
+class _BoundShard(msgspec.Struct):
+    """The bound `plans` of `read` on one shard, at `timestamp`. `on_done` has the query nodes account for decoding.
+
+    While `declined_turns` counts down, reads run their whole plan instead. Then the read is bound anew.
+    """
+
+    read: ShardRead
+    plans: Sequence[BoundPlan] = ()
+    declined_turns: int = 0
+    on_done: Sequence[Callable[[], None]] = ()
+    timestamp: int = 0
+    cost_us: float = 0.0
+    is_merged: bool = False
+    larger_is_better: bool = False
+    searched_row_count: int = 0
+    growing_row_count: int = 0
+    sealed_count: int = 0
+    pruned_count: int = 0
 
 
 class BoundReader:
@@ -37,8 +66,7 @@ class BoundReader:
         """Return the merged result of all shards, or None if the whole plan has to run instead."""
         shards, cost_us = [], 0.0
         for route in request.shards:
-            owned = self._channels.get(pchannel_of(route.vchannel))
-            if owned is None or owned.channel.deferred or (shard := owned.delegator.bind(route, request)) is None:
+            if (shard := self._find_plan(route, request)) is None:
                 return None
             shards.append(shard)
             cost_us += shard.cost_us * len(request.argument)
@@ -54,13 +82,61 @@ class BoundReader:
         fields = (fetch_rows if request.as_rows else fetch_columns)(found, sources, field_ids) if sources else None
         timestamp = searched_row_count = 0
         for shard in shards:
-            shard.count(has_decoded=decode_us > 0)
+            count_inline(shard.sealed_count, shard.pruned_count)
+            for on_done in shard.on_done if decode_us else ():
+                on_done()
             timestamp = max(timestamp, shard.timestamp)
             searched_row_count += shard.searched_row_count
         return BoundResult(read, found, fields, timestamp, searched_row_count)
 
+    def _find_plan(self, route: ShardRoute, request: BoundRead) -> _BoundShard | None:
+        """Return the shard's bound plan, unless the read has to wait or cannot be bound."""
+        owned = self._channels.get(pchannel_of(route.vchannel))
+        if owned is None or owned.channel.deferred or (shard := owned.channel.shards.get(route.vchannel)) is None:
+            return None
+        if owned.delegator.is_behind(shard, request.level, request.guarantee_timestamp):
+            return None
+        bound: _BoundShard | None = shard.bound_plans.peek(request.key)
+        if bound is None:
+            read = request.plan_read(route)
+            bound = _bind_shard(owned.delegator.plan_inline(shard, read), read, self._execution.inline_us_max)
+            if request.key is not None:
+                shard.bound_plans.put(request.key, bound, bound.growing_row_count)  # a byte for each in their mask
+        if not bound.declined_turns:
+            return bound
+        bound.declined_turns -= 1
+        if not bound.declined_turns:
+            shard.bound_plans.pop(request.key)
+        return None
 
-def _locate(shards: Sequence[BoundShard], argument: Any) -> list[Location] | None:
+
+def _bind_shard(plan: InlinePlan | None, read: ShardRead, inline_us_max: float) -> _BoundShard:
+    declined = _BoundShard(read, declined_turns=DECLINED_TURNS)
+    if plan is None or (read.vector is None and plan.is_pruned):  # Other keys would need other segments.
+        return declined
+    budget, parts = LoopBudget(inline_us_max), [part for _, part in plan.parts]
+    plans: list[Any] = [bind_plan(part, budget) for part in parts]
+    on_done = [part.on_done for part in parts if part.on_done is not None]
+    for account in on_done:
+        account()
+    if None in plans:
+        return declined
+    return _BoundShard(
+        read,
+        plans,
+        on_done=on_done,
+        timestamp=parts[0].visibility.timestamp,
+        cost_us=sum([one.cost_us for one in plans]),
+        is_merged=len(plans) == 1 and plans[0].is_merged,
+        larger_is_better=read.vector is not None and read.vector.larger_is_better,
+        searched_row_count=sum([one.searched_row_count for one in plans]),
+        growing_row_count=plan.growing_row_count,
+        sealed_count=plan.sealed_count,
+        pruned_count=plan.shard_plan.pruned_count,
+    )
+
+
+def _locate(shards: Sequence[_BoundShard], argument: Any) -> list[Location] | None:
     """Return the rows of the result in order, or None if a plan declines."""
     found: list[Location] = []
     for shard in shards:

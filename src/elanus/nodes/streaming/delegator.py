@@ -6,7 +6,7 @@ therefore see the same MVCC snapshot, and can run concurrently however long each
 *One plan, two drivers.* `shard_plan` says which segments a read needs and where they are, and `search.plan` what to do
 on each. If nothing must be awaited, `Delegator.read_inline` runs the plan at once, on the growing segments and on those
 of query nodes in this process. Otherwise `Delegator.read` pins the view and calls the query nodes, which run the same
-plan.
+plan. `bound_reads` keeps the plans of small reads.
 
 *Term check.* A newer owner could have acknowledged writes that this node lacks. So a Strong read first reads the
 channel's record, and proceeds only if it still has this node's term (like Raft's read index). Reads that arrive during
@@ -62,8 +62,7 @@ from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.cluster.replica_choice import Parts, ReplicaChooser
-from elanus.nodes.protocols.bound_reads import BoundRead
-from elanus.nodes.protocols.contracts import DeleteRange, Query, SegmentLoad, SegmentRead, ShardRoute
+from elanus.nodes.protocols.contracts import DeleteRange, Query, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.profiling import segment_read
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.interim import InterimBuilds
@@ -78,7 +77,6 @@ from elanus.search.fulltext.bm25_stats import apply_local_idf, pin_read_timestam
 from elanus.search.grouping.reduce import merge_searched
 from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
-from elanus.search.plan.bound import BoundPlan, bind_plan
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.vector_pruning import ByNode
 from elanus.segment.cache.file_cache import FileNotResidentError
@@ -92,8 +90,6 @@ READ_WAIT_S: Final = 10.0
 STATUS_WAIT_S: Final = 1.0
 AWAITED_TURNS: Final = 16
 """After a read ran out of its budget and was run again, this many reads of the same segments are not tried inline."""
-DECLINED_TURNS: Final = 8
-"""After a read could not be bound, or met a repeated key, this many of its shape are not tried as bound plans."""
 _POLL_S: Final = 0.02
 _STRONG: Final = ConsistencyLevel.STRONG
 _BOUNDED: Final = ConsistencyLevel.BOUNDED
@@ -149,9 +145,10 @@ class Delegator:
     def must_wait(self, read: ShardRead) -> bool:
         """Return whether the read has to `wait` before it may see the shard as it is now."""
         shard = self._channel.shards.get(read.vchannel)
-        return shard is None or self._is_behind(shard, read.level, max(read.guarantee_timestamp, read.at_timestamp))
+        return shard is None or self.is_behind(shard, read.level, max(read.guarantee_timestamp, read.at_timestamp))
 
-    def _is_behind(self, shard: Shard, level: ConsistencyLevel, timestamp: int) -> bool:
+    def is_behind(self, shard: Shard, level: ConsistencyLevel, timestamp: int) -> bool:
+        """Like `must_wait`, for a read at this level that has to see `timestamp`."""
         if shard.view is None or level is _STRONG or timestamp > shard.last_timestamp:
             return True
         return level is _BOUNDED and self._term_check.is_older(BOUNDED_STALENESS_S)
@@ -162,7 +159,7 @@ class Delegator:
         The caller has just finished `wait`, or found that it need not.
         """
         shard = self._channel.shards.get(read.vchannel)
-        if shard is None or (plan := self._plan_inline(shard, read)) is None:
+        if shard is None or (plan := self.plan_inline(shard, read)) is None:
             return None
         parts = []
         for name, one in plan.parts:
@@ -175,47 +172,10 @@ class Delegator:
             if parts[-1] is None:
                 plan.shard_plan.awaited_turns = AWAITED_TURNS
                 return None
-        _count_inline(plan.sealed_count, plan.shard_plan.pruned_count)
+        count_inline(plan.sealed_count, plan.shard_plan.pruned_count)
         return parts[0] if len(parts) == 1 and read.vector is not None else _merge(parts, read, shard.last_position)
 
-    def bind(self, route: ShardRoute, request: BoundRead) -> BoundShard | None:
-        """Return the read's bound plan if it need not `wait`, and binding it fits the event loop's budget."""
-        shard = self._channel.shards.get(route.vchannel)
-        if shard is None or self._is_behind(shard, request.level, request.guarantee_timestamp):
-            return None
-        bound: BoundShard | None = shard.bound_plans.peek(request.key)
-        if bound is None:
-            read = request.plan_read(route)
-            bound = self._bind_shard(shard, read) or BoundShard(read, declined_turns=DECLINED_TURNS)
-            if request.key is not None:
-                shard.bound_plans.put(request.key, bound, bound.growing_row_count)  # for their masks
-        if not bound.declined_turns:
-            return bound
-        bound.declined_turns -= 1
-        if not bound.declined_turns:
-            shard.bound_plans.pop(request.key)
-        return None
-
-    def _bind_shard(self, shard: Shard, read: ShardRead) -> BoundShard | None:
-        plan = self._plan_inline(shard, read)
-        if plan is None or (read.vector is None and plan.is_pruned):
-            return None
-        budget, parts = LoopBudget(self._execution.inline_us_max), [part for _, part in plan.parts]
-        plans: list[Any] = [bind_plan(part, budget) for part in parts]
-        bound = BoundShard(read, on_done=[part.on_done for part in parts if part.on_done is not None])
-        bound.note_decoded()  # by the filters
-        if None in plans:
-            return None
-        bound.plans, bound.timestamp = plans, parts[0].visibility.timestamp
-        bound.cost_us = sum([one.cost_us for one in plans])
-        bound.searched_row_count = sum([one.searched_row_count for one in plans])
-        bound.is_merged = len(plans) == 1 and plans[0].is_merged
-        bound.larger_is_better = read.vector is not None and read.vector.larger_is_better
-        bound.sealed_count, bound.pruned_count = plan.sealed_count, plan.shard_plan.pruned_count
-        bound.growing_row_count = plan.growing_row_count
-        return bound
-
-    def _plan_inline(self, shard: Shard, read: ShardRead) -> _InlinePlan | None:
+    def plan_inline(self, shard: Shard, read: ShardRead) -> InlinePlan | None:
         """Plan a read of the shard as it is now, or return None if it has to be awaited."""
         view, vector, schema, filter_ = shard.view, read.vector, shard.schema, MATCH_ALL
         if view is None or read.schema_version != schema.version or read.corpus is not None:
@@ -248,7 +208,7 @@ class Delegator:
                 return None
             parts.append(("growing", self._execution.plan(growing, read, schema, filter_, visibility)))
             growing_row_count = sum([reader.row_count for reader in growing])
-        return _InlinePlan(plan, parts, sealed_count, growing_row_count, prunes(view, filter_))
+        return InlinePlan(plan, parts, sealed_count, growing_row_count, prunes(view, filter_))
 
     async def read(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> Any:
         """Return the shard's best `Hits`, or a `QueryResult`."""
@@ -516,7 +476,7 @@ class Delegator:
             raise SegmentNotFoundError(f"at node {node_id}", prefix=error.message) from error
 
 
-class _InlinePlan(msgspec.Struct, frozen=True):
+class InlinePlan(msgspec.Struct, frozen=True):
     """The plans of each query node's sealed segments and of the growing ones, by the name of their stage."""
 
     shard_plan: ShardPlan
@@ -526,38 +486,8 @@ class _InlinePlan(msgspec.Struct, frozen=True):
     is_pruned: bool
 
 
-class BoundShard(msgspec.Struct):
-    """The bound `plans` of `read` on one shard, at `timestamp`.
-
-    While `declined_turns` counts down, reads run their whole plan instead. Then the read is bound anew.
-    """
-
-    read: ShardRead
-    plans: Sequence[BoundPlan] = ()
-    declined_turns: int = 0
-    on_done: Sequence[Callable[[], None]] = ()
-    timestamp: int = 0
-    cost_us: float = 0.0
-    is_merged: bool = False
-    larger_is_better: bool = False
-    searched_row_count: int = 0
-    growing_row_count: int = 0
-    sealed_count: int = 0
-    pruned_count: int = 0
-
-    def count(self, *, has_decoded: bool) -> None:
-        """Count a read that these plans have answered."""
-        _count_inline(self.sealed_count, self.pruned_count)
-        if has_decoded:
-            self.note_decoded()
-
-    def note_decoded(self) -> None:
-        """Have the query nodes account for what was decoded."""
-        for on_done in self.on_done:
-            on_done()
-
-
-def _count_inline(searched_count: int, pruned_count: int) -> None:
+def count_inline(searched_count: int, pruned_count: int) -> None:
+    """Count a read that ran inline, and the sealed segments that it searched and pruned."""
     _INLINE.value += 1
     SEARCHED_SEGMENTS.value += searched_count
     PRUNED_SEGMENTS.value += pruned_count

@@ -39,7 +39,7 @@ class BoundSearch:
 
     def __init__(self, plan: SegmentSearchPlan, caches: Sequence[tuple[SegmentReader, dict[object, Any]]]) -> None:
         self._field_id, self._shape, self._params = plan.vector.field_id, plan.shape, plan.params
-        self._limit, self._key_id = plan.vector.k, plan.schema.primary.field_id
+        self._limit = plan.vector.k
         self._caches = caches  # Holding the targets themselves would keep evicted masks in memory.
         self.cost_us: float = sum([targets[plan.shape].cost_us for _, targets in caches])
         self.searched_row_count = sum([reader.row_count for reader, _ in caches])
@@ -59,7 +59,7 @@ class BoundSearch:
                 rows = [row for row in rows if row >= 0]
             elif self._limit < len(rows) < target.passing and scores[-1] == scores[-2]:
                 return None
-            found += zip(scores, values_at(reader.column(self._key_id), rows), rows, repeat(reader), strict=False)
+            found += zip(scores, values_at(reader.key_column, rows), rows, repeat(reader), strict=False)
         return found
 
 
@@ -71,7 +71,6 @@ class BoundLookup:
 
     def __init__(self, plan: FilteredPlan[Any]) -> None:
         self._readers, self._visibility, self._masks = plan.readers, plan.visibility, plan.masking.cache
-        self._key_id = plan.schema.primary.field_id
         self._sealed = [reader for reader in plan.readers if reader.plans is not None]
         sizes = [row_bytes(reader, plan.read.output_field_ids) for reader in plan.readers]
         self.cost_us = len(sizes) * HIT_US + BYTE_US * max(sizes, default=0.0)
@@ -84,7 +83,7 @@ class BoundLookup:
         found: list[Location] = []
         for reader in self._readers:
             if rows := rows_with_keys(reader, keys, self._visibility, self._masks).tolist():
-                found += zip(repeat(0.0), values_at(reader.column(self._key_id), rows), rows, repeat(reader))
+                found += zip(repeat(0.0), values_at(reader.key_column, rows), rows, repeat(reader))
         return found
 
 

@@ -48,6 +48,7 @@ from elanus.search.sizing import (
 )
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader
+from elanus.segment.sealed import SealedSegment
 from elanus.segment.vector_columns import query_array
 
 PARALLEL_QUERIES_MIN: Final = 16
@@ -151,6 +152,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if filter_.cache_key is None:
             return None
         for reader in self.readers:
+            if isinstance(reader, SealedSegment) and masking.cache.living.pending_us(reader, self.visibility):
+                return None
             if filter_.root is not None and (uncached := uncached_mask(reader, filter_, masking.cache)) is not None:
                 if not budget.covers(SEGMENT_US + uncached.cost_us(filter_)):
                     return None

@@ -17,6 +17,7 @@ from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.expr.filters import parsing_us, template_key
 from elanus.expr.key_lists import parse_key_list
 from elanus.model.columns import STRING, Column
+from elanus.model.history import AS_OF_PARAMETER
 from elanus.model.reads import Hits, QueryResult, ShardRead
 from elanus.model.recall import TARGET_RECALL
 from elanus.model.requests import QueryReply, QueryRequest, SearchReply, SearchRequest
@@ -93,7 +94,7 @@ class InlineReader:
         """Query by keys, or else for few rows."""
         node: Any = self._routes.node(entry.shards[0])
         level, timestamp, _ = freshness(request.consistency, entry)
-        if not hasattr(node, "read_bound") or level is _STRONG:
+        if not hasattr(node, "read_bound") or level is _STRONG or AS_OF_PARAMETER in request.params:
             return None
         if parsing_us(request.filter, request.templates) > INLINE_US_MAX:
             return None

@@ -127,7 +127,8 @@ PLATFORM_EXEMPT = {
     "testing/sim/": "the simulator forks its runs",
 }
 
-# Modules that import an optional or heavy third-party library lazily. Our own modules are never imported lazily.
+# Modules that import an optional or heavy third-party library lazily.
+# Our own modules are imported at the top; only `base/deferred_imports.py` puts that off, for an embedded store.
 LAZY_IMPORTS = {
     "base/jit.py": {"numba"},
     "app/embedded.py": {"pymilvus", "grpc"},

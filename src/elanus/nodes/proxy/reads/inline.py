@@ -35,6 +35,8 @@ from elanus.nodes.proxy.reads.shards import read_of_shard
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.search.sizing import SMALL_ROWS
 
+TEMPLATE_BYTES_MAX: Final = 4096
+"""A search whose template values are larger is bound anew on each call, since a cached plan holds them."""
 _STRONG: Final = ConsistencyLevel.STRONG
 _FLOAT_VECTOR: Final = DataType.FLOAT_VECTOR
 _SCORE: Final = itemgetter(0)
@@ -63,9 +65,12 @@ class InlineReader:
         plan = search_plan(entry, request)
         if plan.field.data_type is not _FLOAT_VECTOR or not is_plain_search(plan, request):
             return None
-        queries, key = checked_queries(plan, request), None
-        if not (entry.has_ttl or self._recall.has_shortfall or TARGET_RECALL in plan.vector.params):  # They vary.
-            key = entry, plan.identity, request.filter, template_key(request.templates) if request.templates else b""
+        queries = checked_queries(plan, request)
+        templates = template_key(request.templates) if request.templates else b""
+        varies = entry.has_ttl or self._recall.has_shortfall or TARGET_RECALL in plan.vector.params
+        key = (
+            None if varies or len(templates) > TEMPLATE_BYTES_MAX else (entry, plan.identity, request.filter, templates)
+        )
         as_rows = as_rows and plan.row_names is not None
         plan_read = partial(self._plan_search, entry, request, plan)
         result = read_bound(BoundRead(entry.shards, key, queries, level, timestamp, plan_read, as_rows))

@@ -21,14 +21,14 @@ from tests.nodes.node_calls import Client, rows
 
 
 def test_describe_index_and_status_count_a_running_build(composed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    write_file = node.write_file
+    write_mappable = node.write_file
 
     async def scenario(world: World) -> None:
         may_write = asyncio.Event()
 
         async def write_later(*arguments: Any) -> Any:
             await may_write.wait()
-            return await write_file(*arguments)
+            return await write_mappable(*arguments)
 
         async def progress() -> tuple[IndexStatus, int, int, list[float | None]]:
             await world.sleep(5)
@@ -36,7 +36,7 @@ def test_describe_index_and_status_count_a_running_build(composed: Any, monkeypa
             jobs = (await world.proxy.status_report()).jobs
             return index.state, index.indexed_rows, index.pending_rows, [job.progress for job in jobs]
 
-        monkeypatch.setattr(node, "write_file", write_later)
+        monkeypatch.setattr(node, "write_mappable", write_later)
         client = Client(world)
         await client.create(index_type="IVF_FLAT")
         await client.insert(rows(range(2000)))

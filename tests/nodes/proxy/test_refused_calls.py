@@ -435,6 +435,7 @@ def test_bad_calls(name: str) -> None:
 
 # --- names --------------------------------------------------------------------------------------------------------
 NEEDED: dict[str, dict[str, Any]] = {
+    "move_segments": {"source_id": 1},
     "add_field": {"field": ID},
     "change_schema": {"change": DropField("rank")},
     "create_alias": {"alias": "a"},

@@ -153,7 +153,10 @@ class DiskAnnIndex:
         return effort_for(self._efforts, rank, SEARCH_LIST_PER_RANK_FALLBACK) * SEARCH_LIST_MARGIN
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        return CALL_US + self._list_size(k, params) * (READ_US if step.is_ready else PLAIN_READ_US)
+        """Infinite for a list of all rows, which the calibration asks for if no walk finds enough: scan instead."""
+        if (list_size := self._list_size(k, params)) >= self.row_count:
+            return math.inf
+        return CALL_US + list_size * (READ_US if step.is_ready else PLAIN_READ_US)
 
     def _list_size(self, k: int, params: SearchParams) -> int:
         requested = _requested_list_size(params)

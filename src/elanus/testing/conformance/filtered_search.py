@@ -134,13 +134,13 @@ def _passing(kind: str, share: float, ranking: Rows) -> Bools:
 
 
 class FreeIndex:
-    """Wraps a real index and reports zero search cost."""
+    """Wraps a real index and reports zero cost for every search that it does not leave to a scan."""
 
     def __init__(self, index: VectorIndex) -> None:
         self.index_type, self.metric = index.index_type, index.metric
         self.row_count, self.dimension, self.size_bytes = index.row_count, index.dimension, index.size_bytes
         self.search, self.params_for, self.candidates = index.search, index.params_for, index.candidates
-        self.scores_exactly = index.scores_exactly
+        self.scores_exactly, self._cost_us = index.scores_exactly, index.cost_us
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        return 0.0
+        return np.inf if self._cost_us(k, params) == np.inf else 0.0

@@ -29,7 +29,7 @@ from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.query_plan import QueryPlan, query_plan
 from elanus.nodes.proxy.reads.query_reply import query_reply
-from elanus.nodes.proxy.reads.reader import Reader, page_reply, queried_shards
+from elanus.nodes.proxy.reads.reader import Reader, owners_of, page_reply, queried_shards
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, is_plain_search, search_plan
 from elanus.nodes.proxy.reads.shards import read_of_shard
 from elanus.nodes.proxy.shard_router import ShardRouter
@@ -109,7 +109,8 @@ class InlineReader:
             key = None if entry.has_ttl else (entry, plan.identity, request.partitions)
             as_rows = as_rows and plan.row_names is not None
             plan_read = partial(self._plan_query, entry, request, plan)
-            result = node.read_bound(BoundRead(entry.shards, key, keys, level, timestamp, plan_read, as_rows))
+            owners = entry.shards if len(entry.shards) == 1 else owners_of(entry, Column(keys))
+            result = node.read_bound(BoundRead(owners, key, keys, level, timestamp, plan_read, as_rows))
             if result is not None and as_rows:
                 return PlainRows(result.read_timestamp, plan.row_names, result.fields)
             if result is not None:

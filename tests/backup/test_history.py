@@ -81,7 +81,8 @@ def alter(world: World, properties: dict[str, str]) -> Awaitable[None]:
 
 async def change_at_random(world: World, rng: random.Random, model: dict[int, int], value: int) -> None:
     client, keys = Client(world), rng.sample(range(12), 4)
-    match rng.choices(("upsert", "delete", "flush", "compact", "crash", "truncate", "anew"), (8, 4, 3, 3, 2, 1, 1))[0]:
+    actions = ("upsert", "delete", "flush", "compact", "crash", "truncate", "recreate")
+    match rng.choices(actions, (8, 4, 3, 3, 2, 1, 1))[0]:
         case "upsert":
             await client.upsert(rows(keys, value))
             model.update(dict.fromkeys(keys, value))
@@ -98,7 +99,7 @@ async def change_at_random(world: World, rng: random.Random, model: dict[int, in
         case "truncate":
             await world.proxy.truncate_collection(C)
             model.clear()
-        case "anew":
+        case "recreate":
             await client.drop()
             await client.create(shard_count=2)
             model.clear()

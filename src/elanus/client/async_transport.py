@@ -42,9 +42,8 @@ class _Connection:
         """Like `exchange`, for a statement. Return None if the server does not prepare it."""
         slots = self._slots
         if (slot := slots.get(statement)) is None:
-            if not slots.is_supported:
+            if (slot := slots.take_free()) is None:
                 return None
-            slot = slots.take_free()
             with as_not_sent():
                 status, _ = await self.exchange(statement.prepare_frame(slot), is_idempotent=True)
             if not slots.record(statement, slot, status):

@@ -60,10 +60,12 @@ class Statement(Route):
 class StatementSlots(dict[Route, bytes]):
     """The slots of the statements that one connection has prepared, oldest first."""
 
-    is_supported = True
+    _is_supported = True
 
-    def take_free(self) -> bytes:
-        """Return a slot to prepare a statement in, which may be that of the oldest."""
+    def take_free(self) -> bytes | None:
+        """Return a slot to prepare a statement in, which may be that of the oldest; None if the server has none."""
+        if not self._is_supported:
+            return None
         if len(self) == len(SLOTS):
             return self.pop(next(iter(self)))
         used = set(self.values())
@@ -71,7 +73,7 @@ class StatementSlots(dict[Route, bytes]):
 
     def record(self, statement: Statement, slot: bytes, status: int) -> bool:
         """Record the response to a `prepare_frame`, and return whether the statement is prepared."""
-        self.is_supported = status != _UNIMPLEMENTED
+        self._is_supported = status != _UNIMPLEMENTED
         if not status:
             self[statement] = slot
         return not status

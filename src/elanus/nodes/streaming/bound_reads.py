@@ -38,7 +38,7 @@ _NO_SOURCES: Final[dict[Any, list[int]]] = {}
 class _BoundShard(msgspec.Struct):
     """The bound `plans` of `read` on one shard, at `timestamp`. `on_done` has the query nodes account for decoding.
 
-    While `declined_turns` counts down, reads run their whole plan instead. Then the read is bound anew.
+    While `declined_turns` counts down, reads run their whole plan instead. Then the read is bound again.
     """
 
     read: ShardRead

@@ -36,7 +36,7 @@ from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.search.sizing import SMALL_ROWS
 
 TEMPLATE_BYTES_MAX: Final = 4096
-"""A search whose template values are larger is bound anew on each call, since a cached plan holds them."""
+"""A search whose template values are larger is bound again on each call, since a cached plan holds them."""
 _STRONG: Final = ConsistencyLevel.STRONG
 _FLOAT_VECTOR: Final = DataType.FLOAT_VECTOR
 _SCORE: Final = itemgetter(0)

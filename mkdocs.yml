@@ -50,6 +50,7 @@ nav:
       - Data:
           - guides/schemas.md
           - guides/writes.md
+          - guides/unique-keys.md
           - guides/undo.md
           - guides/query.md
           - guides/multitenancy.md

@@ -224,6 +224,35 @@ def test_a_fork_shares_its_files_and_survives_its_source(folder: Path) -> None:
     main(["check", str(folder)])
 
 
+@pytest.mark.extended
+@pytest.mark.soak
+def test_a_fork_of_a_gigabyte_adds_under_a_twentieth_to_the_disk(folder: Path) -> None:
+    def stored_bytes() -> int:
+        return sum({(one := path.stat()).st_ino: one.st_size for path in (folder / "objects").rglob("*")}.values())
+
+    row_count, step, rng = 260_000, 10_000, np.random.default_rng(1)
+    client = elanus.connect(folder)
+    schema = client.create_schema().add_field("id", pymilvus.DataType.INT64, is_primary=True)
+    schema.add_field("vector", pymilvus.DataType.FLOAT_VECTOR, dim=1024)
+    index = client.prepare_index_params("vector", index_type="FLAT", metric_type="L2")
+    no_merges = {"collection.autocompaction.enabled": "false"}  # They would change the disk meanwhile.
+    client.create_collection("source", schema=schema, index_params=index, properties=no_merges)
+    for first in range(0, row_count, step):
+        vectors = rng.random((step, 1024), np.float32)
+        elanus.write(client, "source", {"id": np.arange(first, first + step), "vector": vectors})
+    client.flush("source")
+    before, started_s = stored_bytes(), time.monotonic()
+    main(["fork", "source", "notes", "--from", str(folder)])
+    print(f"{time.monotonic() - started_s:.2f} s; {before:,} bytes, then {stored_bytes():,}")
+    assert before > 10**9 and stored_bytes() < 1.05 * before
+    client.drop_collection("source")
+    assert eventually(lambda: len({path.parents[3] for path in folder.rglob("vector-*")}) == 1)
+    client.load_collection("notes")
+    assert count(client) == row_count
+    assert client.search("notes", vectors[-1:], limit=1)[0].ids == [row_count - 1]
+    client.close()
+
+
 def test_garbage_collected_client_does_not_keep_server_alive(folder: Path) -> None:
     client = elanus.connect(folder)
     pid = helper_pid(folder)

@@ -9,6 +9,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import fetch_all
 from elanus.meta.records import BACKUP_POINTS, RESTORES, SHARDS, ShardPointer, decode
 from elanus.model.segment import Manifest
+from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreState
 from elanus.nodes.cluster.coordinator_client import active_coordinator
 from elanus.nodes.coordinator.backup.file_pins import EXPIRY_CHECK_S
 from elanus.nodes.protocols.backup import PIN_TTL_S, Backups
@@ -16,6 +17,7 @@ from elanus.nodes.proxy.backups import StoredFiles
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified
 from elanus.objects.store import ObjectStore
+from elanus.testing.client import Client, ClientEnvironment
 from elanus.testing.harness.cluster import ClusterWorld
 from elanus.testing.harness.standalone import World
 
@@ -74,3 +76,13 @@ async def check_no_leftovers(world: World, retention_s: float = PIN_TTL_S) -> No
                 named |= {file.key, *(one.key for one in manifest.files)}
     assert set(await process.objects.list(paths.COLLECTIONS_PREFIX)) - named == set()
     assert await process.objects.list(paths.SPILL_PREFIX) == []
+
+
+async def finished(world: ClientEnvironment, job_id: int, name: str) -> Client:
+    """Wait until a snapshot is restored, and return a client of the new collection."""
+    while True:
+        (reply,) = await world.proxy.snapshot_restores(RestoreJobsRequest(job_id=job_id))
+        if reply.state is not SnapshotRestoreState.EXECUTING:
+            assert (reply.state, reply.reason) == (SnapshotRestoreState.COMPLETED, "")
+            return Client(world, name)
+        await world.sleep(0.01)

@@ -24,9 +24,7 @@ from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.snapshots import (
     CreateSnapshotRequest,
     PinSnapshotRequest,
-    RestoreJobsRequest,
     RestoreSnapshotRequest,
-    SnapshotRestoreState,
 )
 from elanus.nodes.coordinator.api import snapshots
 from elanus.nodes.coordinator.backup import file_pins, history
@@ -35,7 +33,7 @@ from elanus.objects import paths
 from elanus.testing.client import Client, row, rows
 from elanus.testing.harness.standalone import Options, World, outcome, play
 from tests.access.test_ownership import Scene
-from tests.backup.backup_worlds import check_no_leftovers
+from tests.backup.backup_worlds import check_no_leftovers, finished
 
 HOUR = {"history.seconds": "3600"}
 C = CollectionRequest(collection="c")
@@ -54,15 +52,6 @@ async def now(world: World) -> str:
 async def restore(world: World, time: str, name: str = "restored") -> Client:
     request = RestoreSnapshotRequest(collection="c", name=f"@{time}", new_name=name)
     return await finished(world, await world.proxy.restore_snapshot(request), name)
-
-
-async def finished(world: World, job_id: int, name: str) -> Client:
-    while True:
-        (reply,) = await world.proxy.snapshot_restores(RestoreJobsRequest(job_id=job_id))
-        if reply.state is not SnapshotRestoreState.EXECUTING:
-            assert (reply.state, reply.reason) == (SnapshotRestoreState.COMPLETED, "")
-            return Client(world, name)
-        await world.sleep(0.01)
 
 
 async def ranges(world: World, request: CollectionRequest = C) -> tuple[HistoryRange, ...]:

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from importlib.resources import files
+from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pyarrow.parquet as pq
 import pytest
 from pymilvus import DataType, MilvusClient, MilvusException
 
+import elanus
+from elanus.app.commands.demo import DIMENSION, matrix
 from tests.reads.reference import Rows, ranked
 from tests.reads.test_hybrid import QUERIES, asked, fused, reranker, same
 
@@ -78,6 +83,27 @@ def test_copies_are_skipped_in_a_graph_of_float16_vectors(client: MilvusClient) 
     for ranker, distinct_count in ((None, 2), (reranker("mmr", ["vector"], **{"lambda": 0.4}), 10)):
         (hits,) = client.search("copies", vectors[:1], limit=10, search_params={"params": {"ef": 32}}, ranker=ranker)
         assert len({hit["id"] // 5 for hit in hits}) == distinct_count
+
+
+def count_near_duplicates(client: MilvusClient, packages: Path, queries: Path) -> list[int]:
+    """Return how many hits have a cosine above 0.9 to a better hit of their query, without and with the ranker."""
+    vectors = matrix(pq.read_table(packages, columns=["embedding"]))
+    vectors /= np.linalg.norm(vectors, axis=1, keepdims=True)
+    client.create_collection("debian", dimension=DIMENSION, consistency_level="Strong")
+    elanus.write(client, "debian", {"id": np.arange(len(vectors)), "vector": vectors})
+    counts = []
+    for ranker in (None, reranker("mmr", ["vector"])):
+        found = client.search("debian", matrix(pq.read_table(queries)), limit=10, ranker=ranker)
+        hits = vectors[[one.ids for one in found]]  # (queries, 10, dimensions)
+        counts.append(int((np.tril(hits @ hits.transpose(0, 2, 1), -1) > 0.9).any(axis=2).sum()))
+    client.drop_collection("debian")
+    return counts
+
+
+def test_debian_packages_have_fewer_near_duplicates(client: MilvusClient) -> None:
+    sample = Path(str(files("elanus.app"))) / "sample"
+    plain, diverse = count_near_duplicates(client, sample / "packages.parquet", sample / "queries.parquet")
+    assert plain >= 10 and diverse < plain / 2
 
 
 @pytest.mark.parametrize(

@@ -4,17 +4,23 @@ import asyncio
 import random
 from typing import Any
 
+import numpy as np
 import pytest
 
 from elanus.model.errors import BadParameterError, ImportFailedError
 from elanus.model.imports import ImportRequest
 from elanus.model.requests import AlterPropertiesRequest, Comparison, MissingRow, WriteCondition
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType
 from elanus.nodes.proxy.collection_info import CollectionEntry
-from elanus.testing.client import FIELDS, TEXT_ID, Client, row, rows
-from elanus.testing.harness.standalone import World, play
+from elanus.testing.client import FIELDS, ID, TEXT_ID, Client, row, rows
+from elanus.testing.fakes.disk import ForgettingDisk
+from elanus.testing.harness.standalone import Options, VirtualBackend, World, play
 
 UNIQUE = {"primary_key.unique": "true"}
 WRITER_COUNT, KEY_COUNT = 8, 40
+FLUSH_COUNT, DIMENSION = 9, 128
+EMBEDDING = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": str(DIMENSION)})
 
 
 def write_overlapping_keys(seed: int) -> None:
@@ -88,3 +94,38 @@ def test_the_property_needs_an_empty_collection_and_refuses_bulk_imports() -> No
             await world.proxy.begin_import(ImportRequest(collection="empty", groups=(("import/rows.json",),)))
 
     play(scenario)
+
+
+def bytes_written(properties: dict[str, str], key: FieldSchema, batch_rows: int) -> int:
+    """Return the bytes that ingesting new keys writes to the WAL and the objects, with its flushes and merges."""
+    sizes: list[int] = []
+    batch_count = max(1, 8 // batch_rows)
+
+    class CountingDisk(ForgettingDisk):
+        def take(self, content: Any, data: bytes) -> None:
+            sizes.append(len(data))
+            super().take(content, data)
+
+    async def scenario(world: World) -> None:
+        world.backend = VirtualBackend(disk=CountingDisk())
+        await world.crash()
+        client, rng = Client(world, fields=(key, EMBEDDING)), np.random.default_rng(1)
+        await client.create(properties=properties)
+        sizes.clear()
+        for _ in range(FLUSH_COUNT):
+            for _ in range(batch_count):
+                numbers = rng.integers(1 << 62, size=batch_rows).tolist()
+                keys = [f"{one:x}" for one in numbers] if key is TEXT_ID else numbers
+                await client.insert([{"id": one, "vector": rng.random(DIMENSION)} for one in keys])
+            await client.flush()
+        await world.settle()
+        assert await client.count() == FLUSH_COUNT * batch_count * batch_rows
+
+    play(scenario, Options(retention_ms=0))
+    return sum(sizes)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("key", "batch_rows"), [(ID, 1), (TEXT_ID, 100)])
+def test_ingesting_new_keys_writes_at_most_a_fifth_more(key: FieldSchema, batch_rows: int) -> None:
+    assert bytes_written(UNIQUE, key, batch_rows) <= 1.2 * bytes_written({}, key, batch_rows)

@@ -46,9 +46,12 @@ async def plan_repair(store: StoppedStore, problems: Sequence[Problem], backups:
         return [await _plan_rebuild(store)] if store.directory else []
     steps: list[Step] = []
     by_shard: dict[str, list[Problem]] = {}
+    backed_up = await _find_in_backups(store.runtime, problems, backups)
     for problem in problems:
-        if (restore := await _plan_restore(store.runtime, problem.file, backups)) is not None:
-            steps.append(restore)
+        if problem.file is not None and (copy := backed_up.get(_content_of(problem.file))) is not None:
+            steps.append(
+                Step(f"restore {problem.file.key} from the backup", partial(_restore, problem.file.key, *copy))
+            )
         elif problem.kind in _OF_SHARDS:
             by_shard.setdefault(problem.channel, []).append(problem)
         elif (step := await _plan_other(store, store.meta, problem)) is not None:
@@ -87,11 +90,21 @@ def _owner_term(key: str) -> int:
     return fencing_token.number if fencing_token is not None and fencing_token.committer is paths.Committer.OWNER else 0
 
 
-async def _plan_restore(runtime: Runtime, file: FileRef | None, backups: Sequence[ObjectStore]) -> Step | None:
-    for backup in backups:
-        if file is not None and not await file_fault(runtime, backup, file):
-            return Step(f"restore {file.key} from the backup", partial(_restore, file, backup))
-    return None
+def _content_of(file: FileRef) -> FileRef:
+    """Return what identifies a file in any directory. A fork links its source's files under other keys."""
+    return FileRef(file.key.rpartition("/")[2], file.size_bytes, file.checksum)
+
+
+async def _find_in_backups(
+    runtime: Runtime, problems: Sequence[Problem], backups: Sequence[ObjectStore]
+) -> dict[FileRef, tuple[FileRef, ObjectStore]]:
+    """Return intact copies of the damaged files, each with its backup, by `_content_of`."""
+    copies: dict[FileRef, tuple[FileRef, ObjectStore]] = {}
+    for file in (problem.file for problem in problems if problem.file is not None):
+        for backup in backups:
+            if _content_of(file) not in copies and not await file_fault(runtime, backup, file):
+                copies[_content_of(file)] = (file, backup)
+    return copies
 
 
 async def _plan_other(store: StoppedStore, meta: MetaStore, problem: Problem) -> Step | None:
@@ -123,10 +136,10 @@ async def _plan_wal(store: StoppedStore, meta: MetaStore, problem: Problem) -> S
     )
 
 
-async def _restore(file: FileRef, backup: ObjectStore, workspace: Workspace) -> None:
-    data = await read_verified(workspace.runtime, backup, file)
-    await workspace.remove_object(file.key)
-    await workspace.objects.put(file.key, data)
+async def _restore(key: str, copy: FileRef, backup: ObjectStore, workspace: Workspace) -> None:
+    data = await read_verified(workspace.runtime, backup, copy)
+    await workspace.remove_object(key)
+    await workspace.objects.put(key, data)
 
 
 async def _write_cluster_id(workspace: Workspace) -> None:

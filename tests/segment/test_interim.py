@@ -181,3 +181,14 @@ def test_no_index_is_built_if_quantization_cannot_discriminate() -> None:
 def over(rows: int) -> TwoBitCodes:
     """Return an interim index over `rows` rows."""
     return TwoBitCodes(Vectors(np.ones((rows, 32), np.float32)), Metric.L2)
+
+
+def test_interim_index_is_one_object_until_rows_are_added() -> None:
+    """Cached plans compare it by identity, so a new object would make every search plan again."""
+    grown = Grown()
+    grown.append(2)
+    grown.build(Metric.L2)
+    index = grown.segment.interim.index(101, grown.vectors())
+    assert index is not None and grown.segment.interim.index(101, grown.vectors()) is index
+    grown.append(1)
+    assert grown.segment.interim.index(101, grown.vectors()).row_count == 750

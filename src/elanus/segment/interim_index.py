@@ -9,6 +9,7 @@ that started with fewer rows than the head covers does not use it. All state her
 from __future__ import annotations
 
 from collections.abc import Mapping
+from weakref import WeakValueDictionary
 
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
@@ -44,15 +45,21 @@ class InterimHeads:
     def __init__(self) -> None:
         self._heads: dict[int, TwoBitCodes | PostingsIndex] = {}
         self._busy: set[int] = set()
+        self._indexes: WeakValueDictionary[tuple[int, int], VectorIndex] = WeakValueDictionary()
+        """Those in use, by the ids of their head and vectors. A cached plan is valid only for the same object."""
 
     def index(self, field_id: int, vectors: Vectors | ScoredVectors) -> VectorIndex | None:
         """Return the interim index for this prefix of the field, if there is one."""
         head = self._heads.get(field_id)
         if head is None or head.row_count > len(vectors):
             return None
-        if isinstance(head, PostingsIndex):
-            return SparseInterim(head, vectors) if isinstance(vectors, SparseVectors) else None
-        return InterimIndex(head, vectors) if isinstance(vectors, Vectors) else None
+        key = id(head), id(vectors)
+        index = self._indexes.get(key)
+        if index is None and isinstance(head, PostingsIndex) and isinstance(vectors, SparseVectors):
+            index = self._indexes[key] = SparseInterim(head, vectors)
+        elif index is None and isinstance(head, TwoBitCodes) and isinstance(vectors, Vectors):
+            index = self._indexes[key] = InterimIndex(head, vectors)
+        return index
 
     def head(self, field_id: int) -> TwoBitCodes | PostingsIndex | None:
         """Return the current head, which the next build can extend."""

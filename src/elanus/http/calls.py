@@ -35,6 +35,8 @@ class ConnectionCalls:
         self._host = host
         self._sender = sender
         self.responded = 0
+        self.may_run_inline = False
+        """Set for each read from the socket, and cleared by its first request, so that many do not hold the loop."""
         self._ended = ended
         self._left: set[Exchange] = set()
         """Calls that keep running after their client has gone."""
@@ -65,10 +67,16 @@ class ConnectionCalls:
             return
         parts = exchange.body
         self._free(exchange)
-        if exchange.method is not None:
-            work = self._grpc(exchange, exchange.method, *grpc.split(parts))
-        else:
+        if exchange.method is None:
             work = self._plain(exchange, b"".join(parts))
+        else:
+            head, content = grpc.split(parts)
+            if self.may_run_inline and (run_inline := exchange.method.handle_inline) is not None:
+                self.may_run_inline = False
+                if head == _message_head(content) and (reply := run_inline(content, exchange)) is not None:
+                    self._reply(exchange, reply)
+                    return
+            work = self._grpc(exchange, exchange.method, head, content)
         if exchange.timeout:
             timeout_s = grpc.seconds_of(exchange.timeout)
             if timeout_s is not None:
@@ -112,13 +120,15 @@ class ConnectionCalls:
             if method.handle is not None:
                 reply = await method.handle(message, exchange)
                 if exchange.number in self.open:
-                    head = b"\0" + len(reply).to_bytes(4, "big")
-                    self._sender.send_response(exchange, grpc.HEAD, (head, reply), grpc.DONE)
-                    self._end(exchange)
+                    self._reply(exchange, reply)
             elif method.stream is not None:
                 await self._stream(exchange, method, message)
         except GrpcError as error:
             self.fail(exchange, error.status, error.message)
+
+    def _reply(self, exchange: Exchange, reply: bytes) -> None:
+        self._sender.send_response(exchange, grpc.HEAD, (_message_head(reply), reply), grpc.DONE)
+        self._end(exchange)
 
     def _message(self, exchange: Exchange, head: bytes, content: bytes) -> bytes:
         """Return the request's single message, decompressed."""
@@ -143,7 +153,7 @@ class ConnectionCalls:
         self._send_head(exchange)
         async for reply in method.stream(message, exchange):
             exchange.sent = self._host.loop.create_future()
-            self._sender.enqueue(exchange, (b"\0" + len(reply).to_bytes(4, "big"), reply), None)
+            self._sender.enqueue(exchange, (_message_head(reply), reply), None)
             await exchange.sent
         self._sender.enqueue(exchange, (), grpc.DONE)
         self._end(exchange)
@@ -169,7 +179,7 @@ class ConnectionCalls:
                     raise GrpcError(grpc.Status.RESOURCE_EXHAUSTED, "read the responses before sending more requests")
                 reply = exchange.method.handle_each(self._message(exchange, data[at:begin], data[begin:end]))
                 self._send_head(exchange)
-                self._sender.enqueue(exchange, (b"\0" + len(reply).to_bytes(4, "big"), reply), None)
+                self._sender.enqueue(exchange, (_message_head(reply), reply), None)
                 unread += len(reply) + _REPLY_OVERHEAD_BYTES
                 at = end
         except GrpcError as error:
@@ -246,3 +256,8 @@ class ConnectionCalls:
         self._host.usage.buffered_bytes -= exchange.body_bytes
         exchange.body_bytes = 0
         exchange.body = []
+
+
+def _message_head(message: bytes) -> bytes:
+    """Return the prefix of an uncompressed gRPC message."""
+    return len(message).to_bytes(grpc.MESSAGE_HEAD_BYTES, "big")

@@ -1,6 +1,6 @@
 """The server's end of a direct connection (see `direct_frames`), which calls the same methods as gRPC.
 
-One task runs all the calls of a connection, apart from statements that respond at once. A client that sends before it
+One task runs all the calls of a connection, apart from those that respond at once. A client that sends before it
 has read the previous response is disconnected, so a connection holds at most one request or response.
 """
 
@@ -169,7 +169,7 @@ class DirectConnection(asyncio.Protocol):
             self.cut()
             return
         run_inline = None if call.method is None else call.method.handle_inline
-        if run_inline is not None and (response := run_inline(message)) is not None:
+        if run_inline is not None and (response := run_inline(message, call)) is not None:
             self._respond(0, response)
             return
         self._running = call

@@ -116,15 +116,30 @@ class RpcDispatcher:
         """Like `handle_bytes`, for a request that is already decoded."""
         return self._run(caller, call, request, b"")
 
-    def read_inline(self, caller: Caller, user: str, call: Call, request: Any, encode: Callable[[Any], bytes]) -> Any:
-        """Run a read that the gate has allowed, and return its response; or return None and leave it all to `_run`."""
+    def handle_inline(self, call: Call, data: bytes, caller: Caller) -> bytes | None:
+        """Return what `handle_bytes` would for a search or query that succeeds without awaiting, and otherwise None."""
+        if self.gate is not None or _DECODED_BYTE_US * len(data) > INLINE_US_MAX:
+            return None
+        try:
+            request = call.decode(data, caller.database)
+        except Exception:  # `handle_bytes` meets the same error, and counts or reports it.
+            return None
+        return self.read_inline(caller, "", call, request, None)
+
+    def read_inline(
+        self, caller: Caller, user: str, call: Call, request: Any, encode_rows: Callable[[Any], bytes] | None
+    ) -> bytes | None:
+        """Run a read that the gate has allowed, and return its response; or return None and leave it all to `_run`.
+
+        `encode_rows` replaces the call's own encoding, and takes `PlainRows` too.
+        """
         name, observer, started_s, code = call.name, self.observer, self._monotonic_s(), 0
         if observer is not None and observer.is_alert and observer.may_profile(name, request):
             return None
         try:
-            if (reply := self._frontend.read_inline(call.quota, request)) is None:
+            if (reply := self._frontend.read_inline(call.quota, request, encode_rows is not None)) is None:
                 return None
-            response: bytes | None = encode(reply)
+            response: bytes | None = call.encode(request, reply) if encode_rows is None else encode_rows(reply)
         except Exception as error:
             reply, code, response = None, _code_of(error), self._encode_error(call, request, error)
         seconds = self._monotonic_s() - started_s

@@ -43,7 +43,7 @@ class Statement:
         self._user = ""
         self._epoch: object = None
 
-    def run_inline(self, arguments: bytes) -> bytes | None:
+    def run_inline(self, arguments: bytes, _: object = None) -> bytes | None:
         """Return the response if nothing has to be awaited for it and the call succeeds, and otherwise None."""
         gate = self._calls.gate
         if self._encode is None or len(arguments) > _INLINE_BYTES_MAX:
@@ -54,8 +54,7 @@ class Statement:
             request = self._bind(self._authorized, decode_arguments(arguments))
         except (UnavailableError, *BAD_ARGUMENTS):
             return None
-        response: bytes | None = self._calls.read_inline(self._caller, self._user, self._call, request, self._encode)
-        return response
+        return self._calls.read_inline(self._caller, self._user, self._call, request, self._encode)
 
     async def run(self, arguments: bytes) -> bytes | None:
         """Return what `RpcDispatcher.handle_bytes` would for the complete request."""

@@ -110,8 +110,8 @@ class Proxy(Frontend, ProxyCache):
         )
         bind_calls(self, Frontend, parts, {name: forward(coordinator, name) for name in FORWARDED})
 
-    def read_inline(self, quota: Quota, request: SearchRequest | QueryRequest) -> Any:
-        return self._reads.read_inline(request, True) if self._admission.is_free(quota, request) else None
+    def read_inline(self, quota: Quota, request: SearchRequest | QueryRequest, as_rows: bool = True) -> Any:
+        return self._reads.read_inline(request, as_rows) if self._admission.is_free(quota, request) else None
 
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection from the cache (0: all collections)."""

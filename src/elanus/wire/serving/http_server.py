@@ -26,6 +26,7 @@ from elanus.wire.convert.statements import CODECS
 from elanus.wire.dispatch import Gate, Observe, Report, RpcDispatcher, too_large
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.dispatch import RestDispatcher
+from elanus.wire.rpc_spec import Call
 from elanus.wire.rpc_table import CALLS
 from elanus.wire.serving import reflection
 from elanus.wire.serving.addresses import address_in_use, socket_path
@@ -82,6 +83,7 @@ class HttpServer:
         )
         # A program's own frontend or gate may be older than these methods.
         self._has_statements = hasattr(frontend, "read_inline") and (gate is None or hasattr(gate, "epoch"))
+        self._inline_names = ("Search", "Query") if self._has_statements and gate is None else ()
         self._reader_token = reader_token
         self.certificates = certificates
         self.token = token
@@ -101,6 +103,7 @@ class HttpServer:
                 partial(self._handle, name),
                 runs_to_end=CALLS[name].mutates,
                 prepare=partial(self._prepare, name) if name in CODECS and self._has_statements else None,
+                handle_inline=partial(self._handle_inline, CALLS[name]) if name in self._inline_names else None,
             )
             for name in calls.names
         }
@@ -157,6 +160,10 @@ class HttpServer:
     def _handle(self, name: str, data: bytes, call: GrpcCall) -> Awaitable[bytes]:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
         return _respond(self.calls.handle_bytes(name, data, caller))
+
+    def _handle_inline(self, read: Call, data: bytes, call: GrpcCall) -> bytes | None:
+        caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
+        return self.calls.handle_inline(read, data, caller)
 
     async def _prepare(self, name: str, message: bytes, call: GrpcCall) -> Method:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())

@@ -72,7 +72,8 @@ class LruCache(Generic[K, V]):
         An entry larger than `bytes_max` is evicted at once, and displaces no other.
         """
         with self._lock:
-            self._remove(key)
+            if key in self._entries:
+                self._remove(key)
             if size_bytes > self._bytes_max:
                 evicted = [(key, value)]
             else:
@@ -81,7 +82,8 @@ class LruCache(Generic[K, V]):
                     self._sizes[key] = size_bytes
                     self.nbytes += size_bytes
                 evicted = self._shrink_to(self._bytes_max)
-        self._notify(evicted)
+        if evicted and self._on_evict is not None:
+            self._notify(evicted)
         return value
 
     def pop(self, key: K) -> V | None:

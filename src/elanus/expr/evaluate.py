@@ -29,7 +29,7 @@ from elanus.model.columns import Mask, Rows
 _CHEAP: Final = 2
 _CHEAP_SHARE: Final = 16
 _EXPENSIVE_SHARE: Final = 2
-LISTED_ROWS_MIN: Final = 1 << 16
+LISTED_ROWS_MIN: Final = 1 << 14
 """In a smaller source, a mask costs no more than a list of rows."""
 LISTED_SHARE: Final = 64
 """A list is used if it has at most one row in this many."""

@@ -129,19 +129,18 @@ def plan_vector_search(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None = None
 ) -> VectorSearchPlan:
     """Plan `search_planned` without running it, so that the caller can choose a thread by its cost."""
+    row_count = len(vectors)
     if index is not None:
-        check(
-            index.row_count == len(vectors) and index.metric is request.metric,
-            "the index does not match the vectors or the metric",
-        )
+        is_matching = index.row_count == row_count and index.metric is request.metric
+        check(is_matching, "the index does not match the vectors or the metric")
     scanned = None
     if request.params.get(EXACT) and not isinstance(index, ExactIndex):
         index, scanned = None, index
     if index is None and not isinstance(vectors, Vectors):
         return VectorSearchPlan(scored_cost_us(vectors, request.queries), partial(_search_column, vectors, mask))
     if mask is not None:
-        check(mask.row_count == len(vectors), "the mask and the vectors differ in length")
-        mask = None if mask.count == len(vectors) else mask
+        check(mask.row_count == row_count, "the mask and the vectors differ in length")
+        mask = None if mask.count == row_count else mask
     if isinstance(index, ExactIndex):
         return VectorSearchPlan(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
     best = (
@@ -388,16 +387,16 @@ def plan_kernel(
     if passing <= k or not isinstance(vectors, Vectors):
         return None
     graph = index.kernel_graph if index.scores_exactly else index.kernel_graph.scored_by(vectors)
-    if params.get(EXACT):
+    rank, alone_us = k * index.row_count / passing, min(graph.scan_us(k, passing), cost_us(vectors, passing, 1))
+    if params.get(EXACT) or graph.walk_us(k, int(rank)) >= alone_us:  # No walk is narrower than the rank.
         return _plan_kernel_scan(index, graph, vectors, request, mask)
-    rank = k * len(vectors) / passing
     if _is_nearly_all(mask):
         ef, per_rank = index.ef_for(k, None, params), 1.0
     else:  # The calibration as a line through two ranks.
         ef, far = index.ef_for(k, k, params), max(2 * k, math.ceil(rank))
         per_rank = max(1.0, (index.ef_for(k, far, params) - ef) / (far - k))
     expected = int(ef + per_rank * (rank - k))
-    walk_us, alone_us = graph.walk_us(k, expected), min(graph.scan_us(k, passing), cost_us(vectors, passing, 1))
+    walk_us = graph.walk_us(k, expected)
     is_alone = count == 1 or _plans_per_query(index, request, mask)
     if walk_us >= alone_us or (not is_alone and count * walk_us >= cost_us(vectors, passing, count)):
         return _plan_kernel_scan(index, graph, vectors, request, mask)

@@ -130,7 +130,7 @@ class MappedVectors(Vectors):
         self.__dict__.update(column=column)  # Vectors is frozen
 
     def __len__(self) -> int:
-        return len(self.column)
+        return len(self.column.unverified.values)
 
     @cached_property
     def values(self) -> Stored:

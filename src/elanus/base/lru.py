@@ -72,8 +72,7 @@ class LruCache(Generic[K, V]):
         An entry larger than `bytes_max` is evicted at once, and displaces no other.
         """
         with self._lock:
-            if key in self._entries:
-                self._remove(key)
+            self._remove(key)
             if size_bytes > self._bytes_max:
                 evicted = [(key, value)]
             else:
@@ -82,8 +81,7 @@ class LruCache(Generic[K, V]):
                     self._sizes[key] = size_bytes
                     self.nbytes += size_bytes
                 evicted = self._shrink_to(self._bytes_max)
-        if evicted and self._on_evict is not None:
-            self._notify(evicted)
+        self._notify(evicted)
         return value
 
     def pop(self, key: K) -> V | None:

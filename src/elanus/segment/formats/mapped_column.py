@@ -130,7 +130,7 @@ class MappedVectors(Vectors):
         self.__dict__.update(column=column)  # Vectors is frozen
 
     def __len__(self) -> int:
-        return len(self.column.unverified.values)
+        return len(self.column)
 
     @cached_property
     def values(self) -> Stored:

@@ -83,7 +83,6 @@ class HttpServer:
         )
         # A program's own frontend or gate may be older than these methods.
         self._has_statements = hasattr(frontend, "read_inline") and (gate is None or hasattr(gate, "epoch"))
-        self._inline_names = ("Search", "Query") if self._has_statements and gate is None else ()
         self._reader_token = reader_token
         self.certificates = certificates
         self.token = token
@@ -98,12 +97,13 @@ class HttpServer:
 
     def _build_site(self) -> Site:
         runtime, calls, allowed = self._runtime, self.calls, self._web_origins
+        inline_names = ("Search", "Query") if self._has_statements and calls.gate is None else ()
         methods = {
             f"/{SERVICE}/{name}".encode(): Method(
                 partial(self._handle, name),
                 runs_to_end=CALLS[name].mutates,
                 prepare=partial(self._prepare, name) if name in CODECS and self._has_statements else None,
-                handle_inline=partial(self._handle_inline, CALLS[name]) if name in self._inline_names else None,
+                handle_inline=partial(self._handle_inline, CALLS[name]) if name in inline_names else None,
             )
             for name in calls.names
         }

@@ -156,7 +156,7 @@ def test_frames_may_be_split_at_any_byte() -> None:
             assert client.answer(number)[0] == packed(bytes((number,)) * 300)
 
 
-def test_only_the_first_call_of_a_read_runs_inline() -> None:
+def test_only_the_first_of_pipelined_calls_runs_inline() -> None:
     with sites.serving() as served, RawClient(served.port) as client:
         client.send(b"".join(client.call(number, b"%2d" % number) for number in (1, 3, 5)))
         assert [client.answer(number)[0] for number in (1, 3, 5)] == [packed(b"%2d" % one) for one in (1, 3, 5)]

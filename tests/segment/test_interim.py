@@ -167,8 +167,8 @@ def test_index_is_rebuilt_when_later_rows_drift() -> None:
     assert closed is not None
     assert (closed.row_count, closed.takes_more, first.takes_more) == (12_000, False, True)
     assert not is_worth_a_head(some, closed, Metric.L2) and is_worth_a_head(most, closed, Metric.L2)
-    anew = build_head(most, Metric.L2, closed)
-    assert anew is None or anew.sampled_count == 20_000
+    rebuilt = build_head(most, Metric.L2, closed)
+    assert rebuilt is None or rebuilt.sampled_count == 20_000
 
 
 def test_no_index_is_built_if_quantization_cannot_discriminate() -> None:

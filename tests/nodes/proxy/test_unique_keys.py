@@ -1,4 +1,4 @@
-"""With `primary_key.unique`, a collection has one row for each key, whoever writes it to whichever partition."""
+"""With `primary_key.unique`, a collection has one row for each key, across all writers and partitions."""
 
 import asyncio
 import random

@@ -23,6 +23,7 @@ from elanus.model.wal_records import (
     ShardChange,
     WriteRecord,
 )
+from elanus.model.write_ids import WriteId
 from elanus.wal import records
 from elanus.wal.compact_records import encode_compact
 from elanus.wal.records import RECORD_VERSION, decode_record, encode_record, peek_record
@@ -107,11 +108,13 @@ def test_compact_record_reads_like_one_written_by_arrow(seed: int) -> None:
     batch = Batch(count, {100 + position: random_column(rng, count) for position in range(rng.integers(1, 9))})
     keys = (None, Column(np.arange(3)), FewStrings([b"a", b""], STRING))[seed % 3]
     rows = (batch, np.arange(count)) if seed % 5 else (None, None)
-    record = WriteRecord(SHARD, 1 << 60, 2, *rows, keys, 7)
+    write_id = WriteId("proxy", 1 << 50, 9) if seed % 2 else None
+    record = WriteRecord(SHARD, 1 << 60, 2, *rows, keys, 7, write_id)
     compact = encode_compact(record)
     assert compact is not None
     assert comparable(decode_record(compact)) == comparable(decode_record(encode_record(record))) == comparable(record)
-    assert peek_record(memoryview(compact)) == WriteRecord(SHARD, 1 << 60, 2)
+    for data in (compact, encode_record(record)):
+        assert peek_record(memoryview(data)) == WriteRecord(SHARD, 1 << 60, 2, write_id=write_id)
 
 
 def test_a_stored_compact_record_is_read_and_names_its_version_to_earlier_releases() -> None:

@@ -47,6 +47,7 @@ from elanus.meta.store import (
 )
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.segment import FileRef
+from elanus.model.write_ids import SavedWriteIds
 from elanus.objects import paths
 from elanus.objects.checksums import checksum, read_verified, write_file
 from elanus.objects.store import ObjectStore
@@ -188,7 +189,9 @@ def assign(channel: ChannelRecords | None, name: str, owner: int) -> tuple[Trans
     return replace(channel.owner, Pchannel(name=name, term=term, owner=owner)), term
 
 
-def advance_replay(channel: ChannelRecords, position: Position, timestamp: int) -> Transaction:
+def advance_replay(
+    channel: ChannelRecords, position: Position, timestamp: int, write_ids: SavedWriteIds | None = None
+) -> Transaction:
     """Build a transaction that advances the replay start, guarded by the term that was read.
 
     The caller must ensure that committed manifests cover every record below `position`, and that none of those records
@@ -196,7 +199,7 @@ def advance_replay(channel: ChannelRecords, position: Position, timestamp: int) 
     """
     old = channel.replay_from
     check(position >= old.record.position, f"{old.record.name}: replay cannot go back to {position}")
-    moved = replace(old, ReplayFrom(name=old.record.name, position=position, timestamp=timestamp))
+    moved = replace(old, ReplayFrom(name=old.record.name, position=position, timestamp=timestamp, write_ids=write_ids))
     return Transaction((owns(channel.owner),)) + moved
 
 

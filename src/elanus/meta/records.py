@@ -28,6 +28,7 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.segment import FileRef, Manifest
 from elanus.model.snapshots import SnapshotMetadata, SnapshotRestore
 from elanus.model.types import ConsistencyLevel
+from elanus.model.write_ids import SavedWriteIds
 
 R = TypeVar("R", bound=msgspec.Struct)
 
@@ -493,11 +494,13 @@ class ReplayFrom(CatalogRecord, frozen=True, kw_only=True):
 
     The owner advances it, guarded by its term, and only past records that manifests cover. `timestamp` is an upper
     bound on the timestamps of earlier records. Manifests cannot supply that bound, because a dropped shard has none.
+    `write_ids` are those of earlier records that a proxy may still resend.
     """
 
     name: str
     position: Position = ORIGIN
     timestamp: int = 0
+    write_ids: SavedWriteIds | None = None
 
     @property
     def key(self) -> str:

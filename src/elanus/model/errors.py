@@ -381,6 +381,13 @@ class WriteConflictError(ElanusError):
     action = Action.RETRY
 
 
+class WriteIdExpiredError(ElanusError):
+    """A channel's owner no longer remembers write ids as old as this one. This attempt did nothing."""
+
+    code = 5
+    action = Action.UNKNOWN
+
+
 class DeletesBehindError(ElanusError):
     """A query node has not applied all deletes that a read needs.
 

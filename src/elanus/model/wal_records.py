@@ -9,6 +9,7 @@ import msgspec
 
 from elanus.model.columns import Batch, Column, Rows
 from elanus.model.schema import CollectionSchema
+from elanus.model.write_ids import WriteId
 
 
 class ChangeKind(StrEnum):
@@ -68,6 +69,7 @@ class WriteRecord:
     partition_ids: Rows | None = None
     delete_keys: Column | None = None
     delete_partition_id: int = 0
+    write_id: WriteId | None = None
 
 
 @dataclass(frozen=True, slots=True)

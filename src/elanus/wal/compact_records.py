@@ -13,6 +13,7 @@ import numpy as np
 
 from elanus.model.columns import BINARY, FEW_ROWS, NUMPY_DTYPES, STRING, Batch, Column, FewStrings
 from elanus.model.wal_records import WriteRecord
+from elanus.model.write_ids import WriteId
 
 PREFIX: Final = bytes.fromhex(
     "ffffffff900000001000000000000a000e000600050008000a000000000104001000000000000a000c000000040008000a0000005c000000"
@@ -37,14 +38,20 @@ class _Write(msgspec.Struct, array_like=True, gc=False):
     partition_ids: bytes
     delete_keys: _Column | None
     delete_partition_id: int
+    write_id: WriteId | None = None
 
 
 class _Head(msgspec.Struct, array_like=True, gc=False):
-    """The first fields of a `_Write`."""
+    """A `_Write` whose rows and deletes are not decoded."""
 
     vchannel: str
     timestamp: int
     schema_version: int
+    columns: msgspec.Raw
+    partition_ids: msgspec.Raw
+    delete_keys: msgspec.Raw
+    delete_partition_id: int
+    write_id: WriteId | None = None
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -76,6 +83,7 @@ def encode_compact(record: WriteRecord) -> bytes | None:
             partition_ids,
             packed_keys,
             record.delete_partition_id,
+            record.write_id,
         )
     )
 
@@ -107,14 +115,21 @@ def decode_compact(data: bytes | memoryview) -> WriteRecord:
         batch = Batch(len(partition_ids), {field_id: _unpack(*column) for field_id, column in write.columns.items()})
     keys = None if write.delete_keys is None else _unpack(*write.delete_keys)
     return WriteRecord(
-        write.vchannel, write.timestamp, write.schema_version, batch, partition_ids, keys, write.delete_partition_id
+        write.vchannel,
+        write.timestamp,
+        write.schema_version,
+        batch,
+        partition_ids,
+        keys,
+        write.delete_partition_id,
+        write.write_id,
     )
 
 
 def peek_compact(data: memoryview) -> WriteRecord:
     """Like `decode_compact`, without the rows and deletes."""
     head = _decode_head(data[len(PREFIX) :])
-    return WriteRecord(head.vchannel, head.timestamp, head.schema_version)
+    return WriteRecord(head.vchannel, head.timestamp, head.schema_version, write_id=head.write_id)
 
 
 def _unpack(kind: str, width: int, values: bytes | list[bytes], flags: bytes | None) -> Column:

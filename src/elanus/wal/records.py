@@ -20,6 +20,7 @@ import pyarrow as pa
 from elanus.base.errors import CorruptedError, InvariantError
 from elanus.model.columns import IPC_OPTIONS, Batch, Column, decode_batch, encode_batch, from_arrow, to_arrow
 from elanus.model.wal_records import ChangeRecord, DdlOperation, DdlRecord, Record, ShardChange, WriteRecord
+from elanus.model.write_ids import WriteId
 from elanus.wal.compact_records import decode_compact, is_compact, peek_compact
 
 RECORD_VERSION: Final = 1
@@ -40,6 +41,7 @@ class _Head(msgspec.Struct, frozen=True, omit_defaults=True):
     delete_partition_id: int = 0
     change: ShardChange | None = None
     definition: DdlOperation | None = None
+    write_id: WriteId | None = None
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -67,6 +69,7 @@ def encode_record(record: Record) -> pa.Buffer:
         delete_count=-1 if record.delete_keys is None else len(record.delete_keys),
         delete_keys=deletes,
         delete_partition_id=record.delete_partition_id,
+        write_id=record.write_id,
     )
     return _stream(head, columns)
 
@@ -113,6 +116,7 @@ def _decode(data: bytes | memoryview) -> Record:
         *_rows(batches[0] if batches else None, head.row_count),
         _keys(head),
         head.delete_partition_id,
+        head.write_id,
     )
 
 
@@ -129,7 +133,7 @@ def peek_record(data: memoryview) -> Record:
         head = _DECODER.decode(data[start : start + size_bytes])
     except (msgspec.DecodeError, InvariantError, ValueError) as error:
         raise CorruptedError(f"log record does not decode: {error}") from error
-    return _ddl_record(head) or WriteRecord(head.vchannel, head.timestamp, head.schema_version)
+    return _ddl_record(head) or WriteRecord(head.vchannel, head.timestamp, head.schema_version, write_id=head.write_id)
 
 
 def _ddl_record(head: _Head) -> ChangeRecord | DdlRecord | None:

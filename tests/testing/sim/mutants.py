@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
-from elanus.base.errors import ElanusError, OutcomeUnknownError, ReplyLostError, UnavailableError
+from elanus.base.errors import OutcomeUnknownError, ReplyLostError, UnavailableError
 from elanus.meta.etcd import EtcdMetaStore
 from elanus.meta.etcd_client import CallRoute, Client
 from elanus.meta.etcd_wire import TXN, decode_transaction, transaction
@@ -423,11 +423,13 @@ class TimelessRoles(Roles):
 
 
 class Resending(ShardRouter):
-    """Treats a lost reply as a failed write and resends it until it gets a reply."""
+    """Treats a lost reply as a failed write, and sends it afresh under a new write id."""
 
-    async def _send_one(self, shard: Any, write: Any) -> WriteReply | ElanusError:
-        outcome = await super()._send_one(shard, write)
-        return ChannelNotAvailableError(write.vchannel) if isinstance(outcome, ReplyLostError) else outcome
+    async def _send_with_id(self, request: Any, entry: Any, write: Any) -> WriteReply:
+        try:
+            return await self._call_owner(request, entry, write)
+        except ReplyLostError:
+            raise ChannelNotAvailableError(write.vchannel) from None
 
 
 class ResendingRoles(Roles):

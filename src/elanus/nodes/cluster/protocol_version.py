@@ -51,6 +51,8 @@ SUSPENDS_BALANCING: Final = 2
 """From this version, every coordinator obeys a stored suspension of balancing."""
 COMPACT_RECORDS: Final = 2
 """From this version, a write of a few rows is logged in the format of `wal.compact_records`."""
+WRITE_IDS: Final = 2
+"""From this version, every owner remembers write ids, so a proxy resends a write whose outcome is unknown."""
 RECORDS_HISTORY: Final = 2
 """From this version, every coordinator records when a collection's history restarts, so earlier states can be read."""
 STAGES_OUTPUTS: Final = 2

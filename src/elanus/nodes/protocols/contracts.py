@@ -77,6 +77,7 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Cells, DeleteFile, DeletionVector, IndexFile, Manifest, SegmentEntry, StagedOutputs
 from elanus.model.ttl import Expiry
 from elanus.model.wal_records import DdlOperation, ShardChange
+from elanus.model.write_ids import WriteId
 from elanus.nodes.protocols.backup import CoordinatorBackupCalls, StreamingBackupCalls
 from elanus.nodes.protocols.balancing import BalanceControl
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
@@ -364,6 +365,7 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     all partitions (0). Upsert: both, with the deletes taking effect just before the inserts. `guard_timestamp` is a
     partial upsert's read timestamp: the write fails with `WriteConflictError` if one of its keys was written since.
     `may_lag`: no TTL or history needs the record's time, so it may be behind the clock while no coordinator responds.
+    Of all attempts with one `write_id`, at most one is applied, and the others get its reply or an error.
     """
 
     vchannel: str
@@ -374,6 +376,7 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     delete_partition_id: int = 0
     guard_timestamp: int | None = None
     may_lag: bool = False
+    write_id: WriteId | None = None
 
 
 class WriteReply(msgspec.Struct, frozen=True):
@@ -484,7 +487,7 @@ class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSou
 
     @call(Effect.MORE)
     async def write(self, write: ShardWrite) -> WriteReply:
-        """Write durably; the rows are readable on return. Never resend after OutcomeUnknownError: it may be applied."""
+        """Write durably; the rows are readable on return. After OutcomeUnknownError, resend only with a write id."""
         ...
 
     @idempotent

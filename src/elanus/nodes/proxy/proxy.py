@@ -48,6 +48,7 @@ from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.recall.monitor import RecallSampling
 from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S, ShardRouter
 from elanus.nodes.proxy.status import ServerStatus
+from elanus.nodes.proxy.write_ids import WriteIdSource
 from elanus.nodes.proxy.writes.flush import Flusher
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.upsert import Upserter
@@ -76,6 +77,7 @@ class Proxy(Frontend, ProxyCache):
         monitor: ProcessMonitor | None = None,
         recall_sampling: RecallSampling | None = None,
         is_remote: IsRemote = no_zones,
+        write_ids: WriteIdSource | None = None,
     ) -> None:
         services = services or Services(runtime)
         self.runtime = runtime
@@ -83,7 +85,9 @@ class Proxy(Frontend, ProxyCache):
         self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
         self._cache = cache = CollectionCache(coordinator, services, runtime.tasks)
         self._admission = CallAdmission(runtime.clock, cache, limits)
-        routes = ShardRouter(runtime.clock, cache, streaming_nodes, retry_timeout_s, runtime.tasks, is_remote)
+        routes = ShardRouter(
+            runtime.clock, cache, streaming_nodes, retry_timeout_s, runtime.tasks, is_remote, write_ids
+        )
         ids, reader = IdSource(coordinator), Reader(runtime, routes, recall_sampling)
         self.recall = reader.recall
         flusher = Flusher(runtime.clock, coordinator, routes)

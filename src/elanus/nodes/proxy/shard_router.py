@@ -4,21 +4,25 @@ Retry rules:
 
 1. A read is retried on a fresh view, until the retry deadline, if a shard has moved, is not ready or did not reply.
    While a shard's segments are being loaded, it is retried until the client's own deadline.
-2. A write is resent to a shard only after `ChannelNotAvailableError` or `UnavailableError`, which prove that it was not
-   timestamped there. Any other failure ends it, and the outcome is unknown unless the error proves that nothing was
-   done.
+2. A write is sent afresh only after `ChannelNotAvailableError` or `UnavailableError`, which prove that it was not
+   timestamped. If its outcome is unknown, it is resent only with the write id of the first attempt, so that it is
+   applied once. From then on only a success resolves it: no error says anything about the first attempt.
 3. A write to several shards is several records. If some were written and another was rejected, or if one's outcome is
    unknown, the client gets `OutcomeUnknownError`, which no SDK retries; it must read before writing again. Example:
    shard A accepts its half of an insert with automatic ids and shard B is full. If B's error were returned as
    retriable, the SDK would resend everything and duplicate A's half.
-4. A guarded write is never resent here, because its rows must be reread first (`writes.partial`).
+4. A guarded write is never sent afresh here, because its rows must be reread first (`writes.partial`).
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final, TypeVar
+
+import msgspec
 
 from elanus.base.errors import (
     Action,
@@ -33,6 +37,7 @@ from elanus.base.errors import (
 from elanus.base.process.memory_budget import MemoryFullError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Clock, Tasks
+from elanus.base.runtime.race import Race
 from elanus.model.errors import (
     ChannelNotAvailableError,
     CollectionNotFoundError,
@@ -45,18 +50,22 @@ from elanus.model.errors import (
     SegmentNotFoundError,
     ShardLoadingError,
     WriteConflictError,
+    WriteIdExpiredError,
 )
 from elanus.model.requests import CollectionRequest
 from elanus.nodes.cluster.replica_choice import IsRemote, Parts, ReplicaChooser, no_zones
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, Streaming, WriteReply
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry, UnknownPartitionNameError
+from elanus.nodes.proxy.write_ids import WriteIdSource
 
 T = TypeVar("T")
 
 RETRY_DEADLINE_S: Final = 10.0
 PAUSE_MIN_S: Final = 0.005
 PAUSE_MAX_S: Final = 0.5
+OWNER_POLL_S: Final = 0.25
+"""How often a write that awaits its reply checks whether the shard has a new owner."""
 
 NOT_STAMPED: Final = (ChannelNotAvailableError, UnavailableError)
 MOVED: Final = (ChannelNotAvailableError, FencedError, ReplyLostError, SegmentNotFoundError, UnavailableError)
@@ -91,7 +100,10 @@ class ShardRouter:
         retry_timeout_s: float = RETRY_DEADLINE_S,
         tasks: Tasks | None = None,
         is_remote: IsRemote = no_zones,
+        write_ids: WriteIdSource | None = None,
     ) -> None:
+        self._tasks = tasks
+        self._write_ids = write_ids
         self._clock = clock
         self._retry_deadline_s = retry_timeout_s
         self._cache = cache
@@ -203,8 +215,10 @@ class ShardRouter:
         pending = list(range(len(writes)))
         retries = self.retries()
         while True:
-            nodes = {shard.vchannel: shard for shard in entry.shards}
-            outcomes = await self._send([(nodes.get(writes[index].vchannel), writes[index]) for index in pending])
+            if len(pending) == 1:
+                outcomes = [await self.send(request, entry, writes[pending[0]])]
+            else:
+                outcomes = await asyncio.gather(*[self.send(request, entry, writes[index]) for index in pending])
             failures: list[tuple[int, ElanusError]] = []
             for index, outcome in zip(pending, outcomes, strict=True):
                 if isinstance(outcome, WriteReply):
@@ -228,18 +242,54 @@ class ShardRouter:
             raise CollectionNotFoundError(entry.view.description.database, entry.name)
         return fresh
 
-    async def _send(self, writes: Sequence[tuple[ShardRoute | None, ShardWrite]]) -> Sequence[WriteReply | ElanusError]:
-        if len(writes) == 1:
-            return [await self._send_one(*writes[0])]
-        return await asyncio.gather(*[self._send_one(shard, write) for shard, write in writes])
-
-    async def _send_one(self, shard: ShardRoute | None, write: ShardWrite) -> WriteReply | ElanusError:
+    async def send(
+        self, request: CollectionRequest, entry: CollectionEntry, write: ShardWrite
+    ) -> WriteReply | ElanusError:
+        """Send one record to its shard's owner, and return the reply or the error. Resends it as rule 2 allows."""
         try:
-            if shard is None:
-                raise ChannelNotAvailableError(write.vchannel)
+            shard = _route_of(entry, write)
+            if self._write_ids is not None and self._write_ids.is_enabled:
+                with suppress(WriteIdExpiredError), self._write_ids.issue(shard.pchannel) as write_id:
+                    return await self._send_with_id(request, entry, msgspec.structs.replace(write, write_id=write_id))
+                # The first attempt was too old, so this proxy's clock is far behind. Nothing was done.
             return await self.node(shard).write(write)
         except ElanusError as error:
             return error
+
+    async def _send_with_id(self, request: CollectionRequest, entry: CollectionEntry, write: ShardWrite) -> WriteReply:
+        try:
+            return await self._call_owner(request, entry, write)
+        except OutcomeUnknownError as error:
+            unknown = error
+        retries = self.retries()
+        while await retries.pause():
+            try:
+                return await self._call_owner(request, entry := await self.refresh(request, entry), write)
+            except (*NOT_STAMPED, OutcomeUnknownError, OverloadedError):
+                continue
+            except ElanusError as error:
+                raise OutcomeUnknownError(f"{unknown.message}; resending failed: {error.message}") from error
+        raise unknown
+
+    async def _call_owner(self, request: CollectionRequest, entry: CollectionEntry, write: ShardWrite) -> WriteReply:
+        """Send a write. Raises ReplyLostError once the shard has another owner, since a paused one never replies."""
+        assert self._tasks is not None
+        shard = _route_of(entry, write)
+
+        async def watch_owner() -> WriteReply:
+            while True:
+                with suppress(ElanusError):  # The owner's reply decides.
+                    current = self._cache.peek(request) or await self.refresh(request, entry)
+                    if _route_of(current, write).node_id not in (0, shard.node_id):
+                        break
+                await self._clock.sleep(OWNER_POLL_S)
+            raise ReplyLostError(f"no reply from node {shard.node_id}, which no longer owns {shard.vchannel}")
+
+        with Race[WriteReply](self._tasks) as race:
+            race.start(partial(self.node(shard).write, write))
+            if not await race.finishes_within(OWNER_POLL_S):
+                race.start(watch_owner)
+            return await race.next()
 
 
 class Retries:
@@ -265,6 +315,13 @@ async def _shortage(node: Streaming) -> str:
         return await node.shortage()
     except (UnavailableError, ReplyLostError):
         return ""
+
+
+def _route_of(entry: CollectionEntry, write: ShardWrite) -> ShardRoute:
+    for shard in entry.shards:
+        if shard.vchannel == write.vchannel:
+            return shard
+    raise ChannelNotAvailableError(write.vchannel)
 
 
 def _may_resend(write: ShardWrite, error: ElanusError) -> bool:

@@ -28,6 +28,8 @@ Scenarios that this module handles:
    had opened. A batch that lands before the fence would be applied by both the replay and the appender; one that lands
    after it fails, which says nothing about the new handle. So `suspend` precedes reopening, and the appender takes the
    handle only after its last await.
+7. A proxy resends a write whose reply was lost. If its id is applied, it gets the first reply (`applied_writes`). If
+   the first attempt is still being appended, it is told to try again.
 """
 
 from __future__ import annotations
@@ -79,8 +81,10 @@ from elanus.model.wal_records import (
     ShardChange,
     WriteRecord,
 )
+from elanus.model.write_ids import WriteId
 from elanus.nodes.cluster.protocol_version import COMPACT_RECORDS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, ShardWrite, WriteReply
+from elanus.nodes.streaming.applied_writes import AppliedWrites
 from elanus.nodes.streaming.deferred_shard import DeferredShard
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
@@ -180,6 +184,9 @@ class Channel:
         """The shards that are not in `shards` yet. They pin the whole WAL."""
         self.stamps = TimestampAllocator(runtime.clock, coordinator)
         self.applied = ORIGIN
+        self.applied_writes = AppliedWrites(runtime.clock)
+        self._admitted_ids: set[tuple[str, int]] = set()
+        """The session and number of the writes that are being appended."""
         self.usage = GrowingUsage()
         self.log_meter = LogMeter()
         self._ddl_records: deque[tuple[int, Position]] = deque()
@@ -395,6 +402,7 @@ class Channel:
         finally:
             self._in_flight.set()
             self._in_flight = None
+            self._admitted_ids.clear()
 
     async def _append_batch(self, writer: LogWriter, batch: list[_Pending]) -> None:
         records = list(map(self._stamp, batch))
@@ -451,6 +459,9 @@ class Channel:
 
     def _admit(self, pending: _Pending, *, lags: bool) -> bool:
         """Run every check that can reject a request, since none may be skipped once timestamped."""
+        write_id = None if pending.write is None else pending.write.write_id
+        if write_id is not None and not self._is_first_attempt(pending, write_id):
+            return False
         if lags and not pending.may_lag:
             settle(pending.reply, UnavailableError("no timestamps: the coordinator does not respond"))
             return False
@@ -465,7 +476,22 @@ class Channel:
         except ElanusError as error:
             settle(pending.reply, error.with_traceback(None))
             return False
+        if write_id is not None:
+            self._admitted_ids.add(write_id[:2])
         return True
+
+    def _is_first_attempt(self, pending: _Pending, write_id: WriteId) -> bool:
+        """Return whether no attempt with this id is applied or being appended. Otherwise reply to the write."""
+        try:
+            if write_id[:2] in self._admitted_ids:
+                raise UnavailableError("an earlier attempt of the write is being appended")
+            if (applied := self.applied_writes.find(write_id)) is None:
+                return True
+            self.shard(pending.vchannel)  # A quarantined shard may have skipped the record.
+            settle(pending.reply, WriteReply(applied.timestamp, applied.position))
+        except ElanusError as error:
+            settle(pending.reply, error.with_traceback(None))
+        return False
 
     def _check_write(self, write: ShardWrite) -> None:
         shard = self.shard(write.vchannel)
@@ -519,6 +545,7 @@ class Channel:
             write.partition_ids,
             write.delete_keys,
             write.delete_partition_id,
+            write.write_id,
         )
 
     def _apply_batch(self, batch: list[_Pending], records: list[Record], sizes: list[int], first: Position) -> None:
@@ -546,8 +573,11 @@ class Channel:
             self._defined = max(self._defined, record.operation.number)
             self._retain_ddl(record.operation.number, before)
             return
-        if isinstance(record, ChangeRecord) and record.change.intent:
-            self._retain_ddl(record.change.intent_id, before)
+        if isinstance(record, ChangeRecord):
+            if record.change.intent:
+                self._retain_ddl(record.change.intent_id, before)
+        elif record.write_id is not None:
+            self.applied_writes.add(record.write_id, record.timestamp, position)
         if record.vchannel not in self.deferred:
             self.apply_to_shard(record, position, before)
 

@@ -175,6 +175,7 @@ class ChannelOwnership:
         await self._recovery.list_shards(channel)
         await self._recovery.load_shards(channel)
         channel.applied = record.replay_from.record.position
+        channel.applied_writes.restore(record.replay_from.record.write_ids)
         runtime, lost = self._storage.runtime, partial(self._lose, channel)
         if self._replication is None:
             owned.following = ChannelFollower(runtime, channel, self._log.follow(pchannel, channel.applied), lost)
@@ -274,6 +275,7 @@ class ChannelOwnership:
         if followed and replay_from > channel.applied:
             raise UnavailableError(f"{channel.pchannel}: this follower was overtaken")
         if owned.owner is None and not followed:
+            channel.applied_writes.restore(record.replay_from.record.write_ids)
             await self._recovery.list_shards(channel)
             if len(channel.deferred) <= self._limits.eager_shards_max:
                 await self._recovery.load_shards(channel)

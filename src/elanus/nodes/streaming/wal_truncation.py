@@ -33,7 +33,8 @@ class WalTruncator:
             record = await fetch_channel(meta, channel.pchannel)
             if record is None or owned.owner is None or position <= record.replay_from.record.position:
                 return
-            await run(meta, advance_replay(record, position, channel.stamps.last), (owned.guard,))
+            advance = advance_replay(record, position, channel.stamps.last, channel.applied_writes.save(position))
+            await run(meta, advance, (owned.guard,))
             channel.log_meter.truncate(position)
             await self._log.truncate(channel.pchannel, position)
 

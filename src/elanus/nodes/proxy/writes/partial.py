@@ -128,15 +128,12 @@ class PartialUpserter:
         """Write the record, rebuilding it after conflicts and shard moves. Return what was written, and when."""
         retries = self._routes.retries()
         while draft.record is not None:
-            try:
-                reply = await self._routes.node(entry.shards[shard]).write(draft.record)
-                return draft._replace(timestamp=reply.timestamp)
-            except WriteConflictError:
-                if not await retries.pause():
-                    raise
-            except NOT_STAMPED:
-                if not await retries.pause():
-                    raise
+            outcome = await self._routes.send(request, entry, draft.record)
+            if not isinstance(outcome, ElanusError):
+                return draft._replace(timestamp=outcome.timestamp)
+            if not isinstance(outcome, (WriteConflictError, *NOT_STAMPED)) or not await retries.pause():
+                raise outcome
+            if isinstance(outcome, NOT_STAMPED):
                 entry = await self._routes.refresh(request, entry)
             draft = await self._draft_rows(request, entry, shard, patch)
         return draft

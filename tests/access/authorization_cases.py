@@ -130,6 +130,8 @@ def request_of(name: str) -> Any:
         message.schema = kind(name="books").SerializeToString()
     if name == "AlterCollectionSchema":
         message.action.drop_request.field_name = "f"
+    if name == "UpdateRowPolicy":
+        message.policy_type = 1
     if name == "Search":
         query = messages().PlaceholderValue(tag="$0", type=FLOAT_VECTOR, values=[b"\0" * 8])
         message.placeholder_group = messages().PlaceholderGroup(placeholders=[query]).SerializeToString()

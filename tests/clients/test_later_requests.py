@@ -40,7 +40,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Any:
 
 
 REFUSED: dict[str, Callable[[MilvusClient], Any]] = {
-    "rls.enabled": lambda client: client.alter_collection_properties("c", {"rls.enabled": "true"}),
+    "namespace.enabled": lambda client: client.alter_collection_properties("c", {"namespace.enabled": "true"}),
 }
 
 

@@ -50,8 +50,10 @@ _OF_COLLECTIONS: Final = _names(
     """Load Release Compaction Insert Delete GetStatistics CreateIndex IndexDetail DropIndex Search Flush Query
     LoadBalance Import Upsert GetLoadingProgress GetLoadState CreatePartition DropPartition ShowPartitions HasPartition
     GetFlushState GetImportProgress ListImport AddCollectionField AlterCollectionSchema CreateSnapshot
-    DropSnapshot DescribeSnapshot ListSnapshots RestoreSnapshot"""
+    DropSnapshot DescribeSnapshot ListSnapshots RestoreSnapshot ViewRLS ManageRLS SkipRLS"""
 )
+_OF_ROW_POLICIES: Final = _names("ViewRLS ManageRLS SkipRLS")
+"""They are in no group, so that no earlier grant lets a user bypass or change row policies."""
 _OF_USERS: Final = _names("UpdateUser SelectUser")
 _GLOBAL: Final = _names(
     """CreateCollection DropCollection DescribeCollection ShowCollections CreateOwnership DropOwnership SelectOwnership
@@ -127,7 +129,7 @@ IMPLIED: Final[Mapping[str, frozenset[str]]] = MappingProxyType(
 
 
 def _level(name: str) -> PrivilegeLevel:
-    if name in _COLLECTION[-1]:
+    if name in _COLLECTION[-1] or name in _OF_ROW_POLICIES:
         return PrivilegeLevel.COLLECTION
     return PrivilegeLevel.DATABASE if name in _DATABASE[-1] else PrivilegeLevel.CLUSTER
 

@@ -34,6 +34,7 @@ _OPTIONS: Final = frozenset(
     {
         *("consistency_level", "limit", "offset", "ignore_growing", "order_by_fields"),
         *("group_by_field", "group_size", "strict_group_size", "ranker", "highlighter"),
+        *("rls_principal", "skip_rls"),
     }
 )
 """The keyword arguments that affect nothing but the request message."""

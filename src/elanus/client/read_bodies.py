@@ -15,6 +15,8 @@ _COMMON: Final = {
     "consistency_level": "consistencyLevel",
     "limit": "limit",
     "offset": "offset",
+    "rls_principal": "rlsPrincipal",
+    "skip_rls": "skipRls",
 }
 _GROUPING: Final = {
     "group_by_field": "groupingField",

@@ -17,12 +17,14 @@ import msgspec
 from elanus.base.errors import CorruptedError
 from elanus.meta.records import (
     DELETION_VECTORS_VERSION,
+    ROW_POLICIES_VERSION,
     AccessRecord,
     Collection,
     Database,
     LoadRecord,
     NewerFormatError,
 )
+from elanus.model.row_policies import Tags
 from elanus.model.segment import FileRef, Manifest
 from elanus.model.timestamp import physical_ms
 
@@ -41,6 +43,8 @@ class CollectionBackupManifest(msgspec.Struct, frozen=True, kw_only=True, omit_d
     manifests: tuple[Manifest, ...]
     aliases: tuple[str, ...] = ()
     load: LoadRecord | None = None
+    principals: dict[str, Tags] = {}
+    """The tags of its principals, by name."""
 
     @property
     def row_count(self) -> int:
@@ -86,7 +90,10 @@ def parse_backup_key(key: str) -> str:
 def encode_backup_manifest(point: BackupManifest) -> bytes:
     """Encode a backup manifest as the MessagePack array [format version, kind, manifest]."""
     has_vectors = any(manifest.deletion_vectors for one in point.collections for manifest in one.manifests)
-    return msgspec.msgpack.encode((DELETION_VECTORS_VERSION if has_vectors else FORMAT_VERSION, _KIND, point))
+    version = DELETION_VECTORS_VERSION if has_vectors else FORMAT_VERSION
+    if any(one.collection.has_row_security for one in point.collections):
+        version = ROW_POLICIES_VERSION
+    return msgspec.msgpack.encode((version, _KIND, point))
 
 
 def decode_backup_manifest(data: bytes | memoryview, where: str) -> BackupManifest:

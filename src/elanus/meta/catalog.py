@@ -8,13 +8,14 @@ that the records changed since they were read, and raises ConflictError: read th
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 
 from elanus.base.errors import Action, CorruptedError, ElanusError, FencedError, check
+from elanus.base.limits import META_VALUE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.records import (
     ELECTION,
@@ -23,6 +24,7 @@ from elanus.meta.records import (
     Collection,
     Intent,
     Pchannel,
+    PrincipalTags,
     ReplayFrom,
     SchemaVersion,
     ShardPointer,
@@ -46,6 +48,7 @@ from elanus.meta.store import (
     unchanged,
 )
 from elanus.model.channel import ORIGIN, Position
+from elanus.model.row_policies import Tags
 from elanus.model.segment import FileRef
 from elanus.model.write_ids import SavedWriteIds
 from elanus.objects import paths
@@ -173,6 +176,22 @@ def alter_schema(old: StoredRecord[Collection], new: Collection, intent: StoredR
     check(new.schema.version > old.record.schema.version, f"{new.name}: schema version {new.schema.version} is not new")
     parts = [replace(old, new), create(SchemaVersion(collection_id=new.collection_id, schema=new.schema))]
     return combine(parts if intent is None else [*parts, remove(intent)])
+
+
+def put_principals(collection_id: int, principals: Mapping[str, Tags]) -> Iterator[Transaction]:
+    """Yield as many transactions as are needed to store these principals' tags, replacing any that exist."""
+    puts: list[Operation] = []
+    size_bytes = 0
+    for name, tags in principals.items():
+        record = PrincipalTags(collection_id=collection_id, name=name, tags=tags)
+        value = encode(record)
+        if puts and (len(puts) == REMOVALS_MAX or size_bytes + len(value) > META_VALUE_BYTES_MAX):
+            yield Transaction((), tuple(puts))
+            puts, size_bytes = [], 0
+        puts.append(Put(record.key, value))
+        size_bytes += len(value)
+    if puts:
+        yield Transaction((), tuple(puts))
 
 
 def tombstone(pointers: Iterable[StoredRecord[ShardPointer]]) -> Transaction:

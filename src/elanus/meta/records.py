@@ -24,6 +24,7 @@ from elanus.model.imports import Groups, ImportState
 from elanus.model.index import IndexDefinition
 from elanus.model.requests import PartitionInfo
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
+from elanus.model.row_policies import RowPolicy, Tags
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import FileRef, Manifest
 from elanus.model.snapshots import SnapshotMetadata, SnapshotRestore
@@ -35,6 +36,8 @@ R = TypeVar("R", bound=msgspec.Struct)
 FORMAT_VERSION: Final = 1
 DELETION_VECTORS_VERSION: Final = 3
 """The format of a manifest that has deletion vectors. An older release would ignore them and show the deleted rows."""
+ROW_POLICIES_VERSION: Final = 3
+"""The format of a collection with row-level security. An older release would ignore it and serve every row."""
 CACHED_RECORD_BYTES_MAX: Final = 8 * KIB
 CACHED_RECORDS_MAX: Final = 1024
 """Number of decoded records to cache, each at most `CACHED_RECORD_BYTES_MAX` long."""
@@ -53,6 +56,7 @@ DATABASES: Final = "database/"
 COLLECTIONS: Final = "collection/"
 SCHEMAS: Final = "schema/"
 ALIASES: Final = "alias/"
+PRINCIPALS: Final = "principal/"
 LOADS: Final = "load/"
 INTENTS: Final = "intent/"
 LAST_DEFINITION: Final = "definitions/last"
@@ -66,7 +70,18 @@ GROUPED_NODES: Final = "resource_groups/nodes"
 PCHANNELS: Final = "pchannel/"
 SHARDS: Final = "shard/"
 NODES: Final = "node/"
-DDL_PREFIXES: Final = (ACCESS, DATABASES, COLLECTIONS, SCHEMAS, ALIASES, LOADS, IMPORTS, GROUP_CONFIGS, BACKUP_POINTS)
+DDL_PREFIXES: Final = (
+    ACCESS,
+    DATABASES,
+    COLLECTIONS,
+    SCHEMAS,
+    ALIASES,
+    PRINCIPALS,
+    LOADS,
+    IMPORTS,
+    GROUP_CONFIGS,
+    BACKUP_POINTS,
+)
 """Key prefixes of the records that DDL creates."""
 
 
@@ -263,6 +278,12 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     state: CollectionState = CollectionState.CREATED
     history_from: int = 0
     """When it was last truncated, or lost a partition or field. Its files no longer hold the states before that."""
+    row_policies: tuple[RowPolicy, ...] = ()
+
+    @property
+    def has_row_security(self) -> bool:
+        """Whether the collection is protected, or has policies for when it is."""
+        return self.schema.is_protected or bool(self.row_policies)
 
     @property
     def key(self) -> str:
@@ -286,6 +307,18 @@ class SchemaVersion(CatalogRecord, frozen=True, kw_only=True):
     @property
     def key(self) -> str:
         return f"{schemas_prefix(self.collection_id)}{self.schema.version:010d}"
+
+
+class PrincipalTags(CatalogRecord, frozen=True, kw_only=True):
+    """The tags of one principal in one collection, for its row policies. A principal without tags has no record."""
+
+    collection_id: int
+    name: str
+    tags: Tags
+
+    @property
+    def key(self) -> str:
+        return principal_key(self.collection_id, self.name)
 
 
 class Alias(CatalogRecord, frozen=True, kw_only=True):
@@ -426,6 +459,8 @@ class ImportJob(CatalogRecord, frozen=True, kw_only=True):
     size_bytes: int = 0
     reason: str = ""
     idempotency_key: str = ""
+    policy: bytes = b""
+    """See `ImportTask.policy`."""
 
     @property
     def key(self) -> str:
@@ -549,6 +584,16 @@ def schemas_prefix(collection_id: int) -> str:
     return f"{SCHEMAS}{collection_id:020d}/"
 
 
+def principals_prefix(collection_id: int) -> str:
+    """Return the key prefix of a collection's `PrincipalTags` records, which sort by name."""
+    return f"{PRINCIPALS}{collection_id:020d}/"
+
+
+def principal_key(collection_id: int, name: str) -> str:
+    """Return the key of a `PrincipalTags` record. The name is in hexadecimal, since it may be any text."""
+    return principals_prefix(collection_id) + name.encode().hex()
+
+
 def aliases_prefix(database_id: int) -> str:
     """Return the key prefix of a database's `Alias` records, which sort by name."""
     return f"{ALIASES}{database_id:020d}/"
@@ -615,6 +660,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     Collection: "collection",
     SchemaVersion: "schema_version",
     Alias: "alias",
+    PrincipalTags: "principal_tags",
     LoadRecord: "load",
     DroppedCollection: "dropped",
     GroupConfigs: "group_configs",
@@ -632,12 +678,15 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     Manifest: "manifest",
     CatalogCheckpoint: "catalog_snapshot",
 }
+_NEWEST_VERSIONS: Final[dict[type, int]] = {Manifest: DELETION_VECTORS_VERSION, Collection: ROW_POLICIES_VERSION}
 _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
 
 def encode(record: msgspec.Struct) -> bytes:
     """Encode a record, manifest or catalog checkpoint."""
     version = DELETION_VECTORS_VERSION if isinstance(record, Manifest) and record.deletion_vectors else FORMAT_VERSION
+    if isinstance(record, Collection) and record.has_row_security:
+        version = ROW_POLICIES_VERSION
     return msgspec.msgpack.encode((version, _KINDS[type(record)], record))
 
 
@@ -658,7 +707,7 @@ def decode(kind: type[R], data: bytes | memoryview, where: str) -> R:
 
 def _decode(kind: type[R], data: bytes | memoryview) -> R:
     version, name, fields = _ENVELOPE.decode(data)
-    if version > (newest := DELETION_VECTORS_VERSION if kind is Manifest else FORMAT_VERSION):
+    if version > (newest := _NEWEST_VERSIONS.get(kind, FORMAT_VERSION)):
         raise NewerFormatError(f"format {version} is too new; this Elanus reads up to format {newest}")
     if name != _KINDS[kind]:
         raise CorruptedError(f"holds a {name} instead of a {_KINDS[kind]}")

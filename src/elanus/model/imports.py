@@ -11,7 +11,7 @@ import msgspec
 
 from elanus.model.channel import Position
 from elanus.model.errors import ImportFailedError
-from elanus.model.requests import CollectionRequest, Request
+from elanus.model.requests import CollectionRequest, Request, RowRequest
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import SegmentEntry
 
@@ -39,7 +39,7 @@ class ImportState(StrEnum):
         return self in (ImportState.COMPLETED, ImportState.FAILED)
 
 
-class ImportRequest(CollectionRequest, frozen=True, kw_only=True):
+class ImportRequest(RowRequest, frozen=True, kw_only=True):
     """A request to import these files. `options` uses Milvus's keys.
 
     If the collection has a job with the same non-empty `idempotency_key`, that job is returned and none is started.
@@ -105,6 +105,8 @@ class ImportTask(msgspec.Struct, frozen=True, kw_only=True):
     first_id: int
     end_id: int
     token: str
+    policy: bytes = b""
+    """The encoded `RowCondition` that every row must pass, if there is one."""
 
 
 class ImportSurvey(msgspec.Struct, frozen=True):

@@ -17,6 +17,9 @@ QUERY_MODE_PROPERTY: Final = "query_mode"
 LARGE_TOP_K: Final = "large_topk"
 UNIQUE_KEYS_PROPERTY: Final = "primary_key.unique"
 DELETION_PROTECTION_PROPERTY: Final = "deletion_protection"
+ROW_SECURITY_PROPERTY: Final = "rls.enabled"
+ROW_SECURITY_FORCED_PROPERTY: Final = "rls.force"
+ROW_SECURITY_PROPERTIES: Final = (ROW_SECURITY_PROPERTY, ROW_SECURITY_FORCED_PROPERTY)
 
 _OFF: Final = ("", "false", "f", "0")
 _UNSET: Final = ("",)
@@ -33,8 +36,6 @@ REJECTED: Final[Mapping[str, tuple[str, ...]]] = {
     "namespace.sharding.enabled": _OFF,
     "replicate.endTS": _UNSET,
     "replicate.id": _UNSET,
-    "rls.enabled": _OFF,
-    "rls.force": _OFF,
 }
 """Keys of features that Elanus lacks, each with the lowercase values that leave the feature off."""
 

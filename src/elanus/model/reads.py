@@ -195,6 +195,8 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the result should carry the node's profile (`nodes.protocols.profiling`)."""
     with_deleted: bool = False
     """Whether a query by primary keys also returns deleted rows that are still stored."""
+    policy: bytes = b""
+    """The encoded `RowCondition` of the rows that the read may see. A protected collection requires one."""
 
     @property
     def wants_first_rows(self) -> bool:

@@ -56,6 +56,15 @@ class CollectionRequest(Request, frozen=True, kw_only=True):
         )
 
 
+class RowRequest(CollectionRequest, frozen=True, kw_only=True):
+    """A request that reads or writes rows. Row policies apply to its `principal`, unless it sets `skip_rls`."""
+
+    principal: str = ""
+    skip_rls: bool = False
+    skip_denied_to: str = ""
+    """Set by access control to the user, if the request sets `skip_rls` without that privilege."""
+
+
 class ListCollectionsRequest(Request, frozen=True, kw_only=True):
     """Lists collections, optionally only the loaded ones or those in `names`."""
 
@@ -317,7 +326,7 @@ class WriteCondition(msgspec.Struct, frozen=True):
     missing: MissingRow = MissingRow.INSERT
 
 
-class InsertRequest(CollectionRequest, frozen=True, kw_only=True):
+class InsertRequest(RowRequest, frozen=True, kw_only=True):
     """An insert or upsert. `schema_timestamp` is 0 if not sent. `updates` and `condition` apply to partial upserts."""
 
     partition: str = ""
@@ -338,7 +347,7 @@ class InsertRequest(CollectionRequest, frozen=True, kw_only=True):
         )
 
 
-class DeleteRequest(CollectionRequest, frozen=True, kw_only=True):
+class DeleteRequest(RowRequest, frozen=True, kw_only=True):
     """Deletes by filter expression. pymilvus turns a list of ids into `pk in [...]`."""
 
     partition: str = ""
@@ -432,7 +441,7 @@ class BucketLevel(msgspec.Struct, frozen=True, kw_only=True):
     sort: tuple[NamedOrder, ...] = ()
 
 
-class SearchRequest(CollectionRequest, frozen=True, kw_only=True):
+class SearchRequest(RowRequest, frozen=True, kw_only=True):
     """A vector search.
 
     `queries` is an (n, width) array in the placeholder's storage dtype, and `query_type` is its vector type. With
@@ -459,7 +468,7 @@ class SearchRequest(CollectionRequest, frozen=True, kw_only=True):
     pattern: int = 0
 
 
-class HybridSearchRequest(CollectionRequest, frozen=True, kw_only=True):
+class HybridSearchRequest(RowRequest, frozen=True, kw_only=True):
     """Several searches whose hits are fused.
 
     `rank_params` is as sent. The partitions, output fields and consistency of the individual searches are ignored.
@@ -474,7 +483,7 @@ class HybridSearchRequest(CollectionRequest, frozen=True, kw_only=True):
     consistency: Consistency = Consistency()
 
 
-class QueryRequest(CollectionRequest, frozen=True, kw_only=True):
+class QueryRequest(RowRequest, frozen=True, kw_only=True):
     """A scalar query. `params` is query_params as sent. `pattern` is as in `SearchRequest`."""
 
     partitions: tuple[str, ...] = ()

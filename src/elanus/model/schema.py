@@ -136,6 +136,7 @@ class CollectionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     """A collection's schema. `fields` are in order, with the dynamic field (`is_dynamic`) last.
 
     `last_field_id` is the highest field id ever used. It is set on the first drop; until then `fields` implies it.
+    `is_protected` mirrors the property `rls.enabled`, so that shards refuse whatever bypasses the row policies.
     """
 
     name: str
@@ -146,6 +147,7 @@ class CollectionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     version: int = 0
     structs: tuple[StructSchema, ...] = ()
     last_field_id: int = 0
+    is_protected: bool = False
 
     @property
     def next_field_id(self) -> int:

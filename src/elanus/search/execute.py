@@ -10,6 +10,7 @@ from elanus.base.runtime.interfaces import Compute, Random
 from elanus.base.runtime.offload import INLINE_US_MAX, LoopBudget
 from elanus.base.telemetry.profile import new_stage
 from elanus.expr import Filter, parse_filter_offloaded
+from elanus.expr.row_policies import restrict
 from elanus.model.reads import ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.search.masks import MaskCache, MaskContext
@@ -46,7 +47,10 @@ class SegmentExecutor:
         """Return the plan of a read, whose result is `Hits` for a search and otherwise a `QueryResult`.
 
         `filter_` is the read's, bound against `schema`. `visibility` replaces its timestamp, partitions and TTL.
+        Row policies enter every read here.
         """
+        if schema.is_protected or read.policy:
+            filter_ = restrict(filter_, read.policy, schema)
         if read.vector is not None:
             return SegmentSearchPlan(
                 readers,

@@ -38,12 +38,14 @@ from elanus.meta.records import (
     ReplayFrom,
     collection_key,
     decode,
+    principals_prefix,
     replay_key,
     schemas_prefix,
 )
 from elanus.model.channel import ORIGIN, Position, pchannel_of
 from elanus.model.columns import Column
 from elanus.model.reads import ShardRead
+from elanus.model.row_policies import EVERY_ROW
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.model.timestamp import TIMESTAMP_MAX, physical_ms
@@ -427,7 +429,13 @@ def defined(values: Mapping[str, bytes]) -> dict[str, bytes]:
         for key, data in values.items()
         if key.startswith(COLLECTIONS) and (value := decode(Collection, data, key)).state is CollectionState.DROPPING
     }
-    gone = (*map(collection_key, dropping), *map(schemas_prefix, dropping), IMPORTS, BACKUP_POINTS)
+    gone = (
+        *map(collection_key, dropping),
+        *map(schemas_prefix, dropping),
+        *map(principals_prefix, dropping),
+        IMPORTS,
+        BACKUP_POINTS,
+    )
     return {key: value for key, value in values.items() if key.startswith(DDL_PREFIXES) and not key.startswith(gone)}
 
 
@@ -440,7 +448,9 @@ async def check_results(
     for at in (0, *truth.moments(readable_from)):
         now_ms = world.process.runtime.clock.now_ms()
         expiry = expiry_of_rows(collection.properties, collection.schema, now_ms)
-        read = ShardRead(vchannel=vchannel, level=ConsistencyLevel.STRONG, at_timestamp=at, expiry=expiry)
+        read = ShardRead(
+            vchannel=vchannel, level=ConsistencyLevel.STRONG, at_timestamp=at, expiry=expiry, policy=EVERY_ROW.encode()
+        )
         expected = truth.living(truth.alive(at or TIMESTAMP_MAX, load.partition_ids), 1000 * now_ms)
         found = await world.process.streaming.query(read)
         keys = set() if found.keys is None else set(_values(found.keys))

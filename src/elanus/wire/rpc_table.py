@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from elanus.base.errors import ElanusError
 from elanus.model.errors import UnsupportedError
+from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
@@ -27,6 +28,7 @@ from elanus.wire.convert import (
     rbac,
     request_cache,
     resource_groups,
+    row_policies,
     run_analyzer,
     schema_changes,
     snapshots,
@@ -569,6 +571,41 @@ _ACCESS: Final = (
     _policy_change("RestoreRBAC", "RestoreRBAC", rbac.restore, 1),
 )  # fmt: skip
 
+_ROW_POLICIES: Final = (
+    *(
+        Call(
+            name, needs("ManageRLS", "collection"), Quota.NONE, partial(row_policies.decode_put, f"{name}Request"),
+            lambda frontend, request: frontend.put_row_policy(request), _done, mutates=True,
+        )
+        for name in ("CreateRowPolicy", "UpdateRowPolicy")
+    ),
+    Call(
+        "DropRowPolicy", needs("ManageRLS", "collection"), Quota.NONE, row_policies.decode_drop,
+        lambda frontend, request: frontend.drop_row_policy(request), _done, mutates=True,
+    ),
+    Call(
+        "ListRowPolicies", needs("ViewRLS", "collection"), Quota.NONE, row_policies.decode_list,
+        lambda frontend, request: frontend.list_row_policies(request), row_policies.encode_policies,
+    ),
+    Call(
+        "SetRLSPrincipalTags", needs("ManageRLS", "collection"), Quota.NONE, row_policies.decode_set_tags,
+        lambda frontend, request: frontend.set_principal_tags(request), _done, mutates=True,
+    ),
+    Call(
+        "DeleteRLSPrincipalTags", needs("ManageRLS", "collection"), Quota.NONE, row_policies.decode_delete_tags,
+        lambda frontend, request: frontend.delete_principal_tags(request), _done, mutates=True,
+    ),
+    Call(
+        "GetRLSPrincipalTags", needs("ViewRLS", "collection"), Quota.NONE, row_policies.decode_get_tags,
+        lambda frontend, request: frontend.principal_tags(request), row_policies.encode_tags,
+    ),
+    Call(
+        "ListRLSPrincipals", needs("ViewRLS", "collection"), Quota.NONE, row_policies.decode_list_principals,
+        lambda frontend, request: frontend.list_principals(request.about_same(CollectionRequest)),
+        row_policies.encode_principals,
+    ),
+)  # fmt: skip
+
 _UNSERVED: Final = (
     ("ListIndexedSegment", ANYBODY, Quota.NONE),
     ("DescribeSegmentIndexData", ANYBODY, Quota.NONE),
@@ -585,8 +622,7 @@ ABSENT: Final = frozenset(
         # streaming, or the response has no Status
         "Dummy", "GetReplicateInfo", "CreateReplicateStream", "DumpMessages",
         # a 2.6 server has no handler for them
-        "AddUserTags", "DeleteUserTags", "GetUserTags", "ListUsersWithTag", "CreateRowPolicy",
-        "DropRowPolicy", "ListRowPolicies",
+        "AddUserTags", "DeleteUserTags", "GetUserTags", "ListUsersWithTag",
     }
 )  # fmt: skip
 """Calls of the 2.6 protocol that return UNIMPLEMENTED, as do all later calls that are not in `CALLS`."""
@@ -610,6 +646,7 @@ CALLS: Final[Mapping[str, Call]] = {
         *_MAINTENANCE,
         *_SNAPSHOTS,
         *_ACCESS,
+        *_ROW_POLICIES,
         *(_unserved(*row) for row in _UNSERVED),
     )
 }

@@ -42,7 +42,7 @@ MILVUS_KEYS = {
 HONOURED = {
     "model/index.py": "mmap.enabled warmup warmup.scalarField warmup.scalarIndex warmup.vectorField warmup.vectorIndex",
     "model/properties.py": "collection.autocompaction.enabled collection.description disable_func_runtime_check "
-    "collection.function.allowInsertNonBM25FunctionOutputs query_mode",
+    "collection.function.allowInsertNonBM25FunctionOutputs query_mode rls.enabled rls.force",
     "model/schema.py": "consistency_level dynamicfield.enabled",
     "model/ttl.py": "collection.ttl.seconds ttl_field",
     "nodes/coordinator/api/collections.py": "database.max.collections",

@@ -477,7 +477,7 @@ def test_bad_schemas(name: str) -> None:
         ({"properties": {"mmap.enabled": "maybe"}}, "invalid mmap.enabled value: maybe, expected: true, false", 1100),
         ({"properties": {"query_mode": "LARGE_TOPK"}}, "expected: query_mode=large_topk", 1100),
         ({"properties": {"Query_Mode": "large_topk"}}, "invalid property Query_Mode=large_topk", 1100),
-        ({"properties": {"rls.enabled": "True"}}, "property rls.enabled=True: service unimplemented", 10),
+        ({"properties": {"cipher.enabled": "True"}}, "property cipher.enabled=True: service unimplemented", 10),
         ({"properties": {"rls.enabled": "1"}}, "invalid rls.enabled value: 1, expected: true, false", 1100),
         ({"properties": {"ttl_field": "t"}}, "ttl field name t not found in schema", 1100),
         ({"properties": {"ttl_field": "id"}}, "ttl field must be timestamptz, field name = id", 1100),

@@ -243,7 +243,8 @@ class Roles:
         )
 
     def start_policy_refresh(self, proxy: Proxy, node_id: int) -> None:
-        """Keep the proxy's RBAC policy current, if access control is on."""
+        """Keep the proxy's RBAC policy current, if access control is on, and tell it the id for its leases."""
+        proxy.row_security.node_id = node_id
         if self.context.settings.access.enabled:
             self.context.runtime.tasks.spawn(proxy.access.refresh_forever(node_id), name="refresh RBAC policy")
 

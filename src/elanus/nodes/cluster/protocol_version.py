@@ -57,6 +57,8 @@ RECORDS_HISTORY: Final = 2
 """From this version, every coordinator records when a collection's history restarts, so earlier states can be read."""
 STAGES_OUTPUTS: Final = 2
 """From this version, a backfill stores its embeddings before it rewrites a segment."""
+ENFORCES_ROW_POLICIES: Final = 2
+"""From this version, a collection can have row-level security."""
 
 
 class IncompatibleReleaseError(ElanusError):

@@ -20,6 +20,7 @@ from elanus.nodes.coordinator.api.nodes import ChannelAssignment, Timestamps
 from elanus.nodes.coordinator.api.partitions import PartitionDdl
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.api.resource_groups import ResourceGroups
+from elanus.nodes.coordinator.api.row_policies import RowPolicies
 from elanus.nodes.coordinator.api.snapshot_exports import SnapshotExports
 from elanus.nodes.coordinator.api.snapshots import Snapshots
 from elanus.nodes.coordinator.election import Leadership
@@ -42,9 +43,11 @@ class Coordinator:
         backups, health = Backups(ddl, access), Health(ddl)
         self._snapshots = Snapshots(ddl, backups)
         self._exports = SnapshotExports(ddl, self._snapshots)
+        row_policies = RowPolicies(ddl)
         services = (
             DatabaseDdl(ddl, access, views),
-            CollectionDdl(ddl, access, indexing, views),
+            CollectionDdl(ddl, access, indexing, views, row_policies),
+            row_policies,
             PartitionDdl(ddl),
             AliasDdl(ddl),
             access,

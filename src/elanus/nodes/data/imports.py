@@ -21,6 +21,7 @@ from elanus.base.process.malloc_tuning import release_memory
 from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import gather_all
+from elanus.expr.row_policies import first_denied_row
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.columns import Batch, Column, concatenate
@@ -189,8 +190,12 @@ class _ImportRun:
             raise ImportFailedError(f"{names}, among rows {rows}: {error.message}") from error
         if primary.field_id not in columns:
             columns[primary.field_id] = self._draw_keys(chunk.row_count)
+        batch, policy = Batch(chunk.row_count, columns), self._task.policy
+        if policy and (row := first_denied_row(batch, policy, schema)) is not None:
+            names = ", ".join(self._task.files)
+            raise ImportFailedError(f"{names}: denied by RLS check expression at row {self._row_count + row}")
         self._row_count += chunk.row_count
-        return Batch(chunk.row_count, columns)
+        return batch
 
     def _draw_keys(self, count: int) -> Column:
         first = self._next_id

@@ -86,6 +86,7 @@ from elanus.nodes.protocols.explain import Explaining
 from elanus.nodes.protocols.health import ConditionSource, StoreHealth
 from elanus.nodes.protocols.monitoring import Monitoring, StoreMonitoring, WalUsageSource
 from elanus.nodes.protocols.reads import SegmentRead, SegmentReading, ShardReading
+from elanus.nodes.protocols.row_policies import RowAccessSource, RowPolicyCalls
 from elanus.quotas.rates import Quota
 from elanus.quotas.storage import StoredSize
 
@@ -93,7 +94,7 @@ __all__ = ["Hits", "QueryResult", "SegmentRead", "ShardChange", "ShardRead", "Ve
 
 
 # --- client-facing calls --------------------------------------------------------------------------------------------
-class DdlCalls(ImportJobs, SchemaChanges, Snapshots, Protocol):
+class DdlCalls(ImportJobs, RowPolicyCalls, SchemaChanges, Snapshots, Protocol):
     """DDL calls on collections, partitions, indexes and so on.
 
     A proxy validates and forwards them to the coordinator.
@@ -310,7 +311,9 @@ It exceeds the coordinator's failover time, and bounds how long a revocation may
 """
 
 
-class Coordinator(DdlCalls, CoordinatorBackupCalls, StoreHealth, StoreMonitoring, BalanceControl, Protocol):
+class Coordinator(
+    DdlCalls, RowAccessSource, CoordinatorBackupCalls, StoreHealth, StoreMonitoring, BalanceControl, Protocol
+):
     """The coordinator: runs DDL, allocates ids and timestamps, and decides which node serves what.
 
     One is active at a time; standbys reject every call.
@@ -377,6 +380,15 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     guard_timestamp: int | None = None
     may_lag: bool = False
     write_id: WriteId | None = None
+    is_authorized: bool = False
+    """Whether the proxy has applied the row policies, which a protected collection requires."""
+
+    def touched_keys(self, primary_id: int) -> Column:
+        """Return the keys that a guard covers: those that the record deletes, or else those that it inserts."""
+        if self.delete_keys is not None:
+            return self.delete_keys
+        assert self.batch is not None
+        return self.batch.columns[primary_id]
 
 
 class WriteReply(msgspec.Struct, frozen=True):
@@ -698,6 +710,11 @@ class ProxyCache(Protocol):
     @idempotent
     async def take_policy(self, policy: Policy) -> None:
         """Use this policy from now on, unless a newer one is known."""
+        ...
+
+    @idempotent
+    async def forget_row_access(self, previous: int, version: int, collection_id: int, principal: str) -> None:
+        """Evict what changed from version `previous` to `version`: the principal's tags, or else the policies."""
         ...
 
     @idempotent

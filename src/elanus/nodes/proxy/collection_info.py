@@ -7,6 +7,7 @@ plans.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from copy import copy
 from typing import Any, Final
 
 from elanus.base.limits import LARGE_TOP_K_MAX, RESULT_WINDOW_MAX
@@ -19,6 +20,7 @@ from elanus.model.properties import LARGE_TOP_K, QUERY_MODE_PROPERTY, UNIQUE_KEY
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.ttl import TTL_FIELD_PROPERTY, Expiry, expire_before, ttl_ms
 from elanus.nodes.protocols.contracts import CollectionView, ShardRoute
+from elanus.nodes.proxy.row_guard import RowGuard, guarded_routes
 from elanus.quotas.rates import RATE_LIMIT_PROPERTIES
 from elanus.rows.rules import RowRules
 
@@ -37,11 +39,13 @@ class CollectionEntry(RowRules):
         "collection_id",
         "denied",
         "functions",
+        "guard",
         "has_limits",
         "has_ttl",
         "has_unique_keys",
         "indexes",
         "is_loaded",
+        "is_protected",
         "name",
         "partitions",
         "plans",
@@ -79,6 +83,9 @@ class CollectionEntry(RowRules):
         self.has_ttl = bool(self.ttl_ms or self.ttl_field_id)
         self.has_unique_keys = is_enabled(description.properties, UNIQUE_KEYS_PROPERTY)
         self.denied = view.denied
+        self.is_protected = self.schema.is_protected
+        self.guard: RowGuard | None = None
+        """Set in the copy that one request on a protected collection uses (`row_security`)."""
         is_large = description.properties.get(QUERY_MODE_PROPERTY) == LARGE_TOP_K
         self.window_max = LARGE_TOP_K_MAX if is_large else RESULT_WINDOW_MAX
         """The largest offset + limit of a search or query."""
@@ -86,6 +93,12 @@ class CollectionEntry(RowRules):
         self.has_limits = bool(view.denied or description.full_partition_ids or has_rates)
         self.plans: LruCache[Any, Any] = LruCache(PLAN_COUNT_MAX)
         self._ignored: set[tuple[str, str]] = set()
+
+    def guarded(self, guard: RowGuard) -> CollectionEntry:
+        """Return a copy through whose shards only the guard's rows can be read. It shares the cached plans."""
+        entry = copy(self)
+        entry.guard, entry.shards = guard, guarded_routes(self.view.shards, guard)
+        return entry
 
     def warn_of_ignored(self, call: str, index_type: str, keys: Iterable[str]) -> None:
         """Log parameters that the index type does not use, once each. Milvus ignores them too, so they are accepted."""

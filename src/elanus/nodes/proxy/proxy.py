@@ -46,6 +46,7 @@ from elanus.nodes.proxy.monitoring import MonitoringCalls
 from elanus.nodes.proxy.reads.dispatch import ReadDispatcher
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.recall.monitor import RecallSampling
+from elanus.nodes.proxy.row_security import RowSecurity
 from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S, ShardRouter
 from elanus.nodes.proxy.status import ServerStatus
 from elanus.nodes.proxy.write_ids import WriteIdSource
@@ -85,8 +86,16 @@ class Proxy(Frontend, ProxyCache):
         self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
         self._cache = cache = CollectionCache(coordinator, services, runtime.tasks)
         self._admission = CallAdmission(runtime.clock, cache, limits)
+        self.row_security = RowSecurity(runtime, coordinator)
         routes = ShardRouter(
-            runtime.clock, cache, streaming_nodes, retry_timeout_s, runtime.tasks, is_remote, write_ids
+            runtime.clock,
+            cache,
+            streaming_nodes,
+            retry_timeout_s,
+            runtime.tasks,
+            is_remote,
+            write_ids,
+            self.row_security,
         )
         ids, reader = IdSource(coordinator), Reader(runtime, routes, recall_sampling)
         self.recall = reader.recall
@@ -124,6 +133,10 @@ class Proxy(Frontend, ProxyCache):
     async def take_policy(self, policy: Policy) -> None:
         """Adopt this policy unless a newer one is already known."""
         self.access.take(policy)
+
+    async def forget_row_access(self, previous: int, version: int, collection_id: int, principal: str) -> None:
+        """See `contracts.ProxyCache`."""
+        self.row_security.forget(previous, version, collection_id, principal)
 
     def rights(self) -> Authorizer:
         """Return the current privileges. Raises UnavailableError if the cached policy has expired."""

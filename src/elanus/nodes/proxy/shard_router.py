@@ -52,11 +52,13 @@ from elanus.model.errors import (
     WriteConflictError,
     WriteIdExpiredError,
 )
-from elanus.model.requests import CollectionRequest
+from elanus.model.requests import CollectionRequest, RowRequest
+from elanus.model.row_policies import RowAction
 from elanus.nodes.cluster.replica_choice import IsRemote, Parts, ReplicaChooser, no_zones
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, Streaming, WriteReply
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry, UnknownPartitionNameError
+from elanus.nodes.proxy.row_security import RowSecurity
 from elanus.nodes.proxy.write_ids import WriteIdSource
 
 T = TypeVar("T")
@@ -101,9 +103,11 @@ class ShardRouter:
         tasks: Tasks | None = None,
         is_remote: IsRemote = no_zones,
         write_ids: WriteIdSource | None = None,
+        row_security: RowSecurity | None = None,
     ) -> None:
         self._tasks = tasks
         self._write_ids = write_ids
+        self._row_security = row_security
         self._clock = clock
         self._retry_deadline_s = retry_timeout_s
         self._cache = cache
@@ -167,10 +171,12 @@ class ShardRouter:
         action: Callable[[CollectionEntry], Awaitable[T]],
         *,
         repeats: bool = True,
+        row_action: RowAction | None = None,
     ) -> T:
         """Run `action` on the request's collection.
 
         It is rerun once on a fresh entry if the entry seems stale, and, if `repeats` is set, retried while shards move.
+        The entry of a protected collection is restricted to the request's principal; see `RowSecurity.restrict`.
         """
         entry = self._cache.peek(request)
         fresh = entry is None
@@ -179,6 +185,8 @@ class ShardRouter:
         retries: Retries | None = None
         while True:
             try:
+                if entry.is_protected and isinstance(request, RowRequest) and self._row_security is not None:
+                    return await action(await self._row_security.restrict(entry, request, row_action))
                 return await action(entry)
             except SchemaChangedError:
                 # The catalog gets the new schema only after all shards have it.
@@ -202,6 +210,10 @@ class ShardRouter:
                     raise
                 entry = await self._newest(request, entry)
             fresh = True
+
+    def restrict_inline(self, entry: CollectionEntry, request: RowRequest) -> CollectionEntry | None:
+        """Return the entry that `with_entry` would pass for a protected collection, or None if that must be awaited."""
+        return None if self._row_security is None else self._row_security.restrict_inline(entry, request)
 
     async def _newest(self, request: CollectionRequest, entry: CollectionEntry) -> CollectionEntry:
         """Fetch a fresh entry. If no coordinator responds, return the old one: the shard may recover in place."""
@@ -240,7 +252,7 @@ class ShardRouter:
         fresh = await self._newest(request, entry)
         if fresh.collection_id != entry.collection_id:
             raise CollectionNotFoundError(entry.view.description.database, entry.name)
-        return fresh
+        return fresh if entry.guard is None else fresh.guarded(entry.guard)
 
     async def send(
         self, request: CollectionRequest, entry: CollectionEntry, write: ShardWrite

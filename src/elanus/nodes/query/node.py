@@ -529,7 +529,13 @@ class QueryNode:
         if self._may_need_fetch(segments):
             return None
         plan = self._execution.plan(segments, shard_read, segments[0].schema, filter_, visibility)
-        if vector is None or shard_read.filter or shard_read.output_field_ids or shard_read.expiry is not None:
+        if (
+            vector is None
+            or shard_read.filter
+            or shard_read.policy
+            or shard_read.output_field_ids
+            or shard_read.expiry is not None
+        ):
             plan.on_done = partial(self._note_decoded, *segments)
         return plan
 

@@ -499,14 +499,15 @@ class Channel:
         if write.schema_version > shard.schema.version:
             raise UnavailableError(f"{write.vchannel} does not know schema version {write.schema_version} yet")
         is_planned = write.guard_timestamp is not None and write.batch is not None
-        if write.schema_version < shard.schema.version and is_planned:
+        is_unchecked = shard.schema.is_protected and not write.is_authorized
+        if is_unchecked or (write.schema_version < shard.schema.version and is_planned):
             raise SchemaChangedError(shard.schema.name)
         if write.partition_ids is not None:
             named = write.partition_ids if len(write.partition_ids) <= FEW_ROWS else distinct(write.partition_ids)
             if not shard.partition_ids.issuperset(named.tolist()):
                 raise PartitionNotFoundError(min(set(named.tolist()) - shard.partition_ids))
-        guard, victims = write.guard_timestamp, write.delete_keys
-        if guard is not None and victims is not None and shard.written_since(victims, guard):
+        guard = write.guard_timestamp
+        if guard is not None and shard.written_since(write.touched_keys(shard.schema.primary.field_id), guard):
             raise WriteConflictError("a row of a partial upsert was written since it was read")
 
     def _is_new(self, pending: _Pending, definition: DdlOperation) -> bool:

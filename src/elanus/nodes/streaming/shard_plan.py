@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from typing import Final, TypeAlias
 
 from elanus.expr import Filter
+from elanus.expr.row_policies import bind_condition, restrict
+from elanus.model.errors import PartitionNotLoadedError
 from elanus.model.reads import ShardRead
 from elanus.model.segment import SegmentEntry
 from elanus.nodes.streaming.shard import Shard, View
@@ -64,6 +66,8 @@ def prunes(view: View, filter_: Filter) -> bool:
 
 def plan_shard(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> ShardPlan:
     """Return the plan of a read, from the view's cache if possible."""
+    if read.policy:
+        filter_ = _with_policy(shard, view, read, filter_)
     needed: Sequence[SegmentEntry] = view.manifest.segments
     if prunes(view, filter_):
         by_key = None if filter_.keys is None else shard.segments_with_keys(view, filter_.keys)
@@ -76,6 +80,20 @@ def plan_shard(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> Sh
         plan = ShardPlan(view, needed, visibility_of(shard, view, read, 0))
         view.plans.put(key, plan)
     return plan
+
+
+def _with_policy(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> Filter:
+    """Return the filter that prunes a restricted read.
+
+    A write asks for the rows that its principal may not change, and must not miss those of a released partition.
+    """
+    loaded = view.partition_ids
+    if loaded is not None and bind_condition(read.policy, shard.schema).is_inverted:
+        for partition_id in shard.partition_ids.difference(loaded):
+            raise PartitionNotLoadedError(
+                partition_id, prefix="a write under row policies needs every partition loaded"
+            )
+    return restrict(filter_, read.policy, shard.schema)
 
 
 def visibility_of(shard: Shard, view: View, read: ShardRead, timestamp: int) -> Visibility:

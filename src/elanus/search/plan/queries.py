@@ -9,7 +9,7 @@ import numpy as np
 
 from elanus.base.runtime.offload import BYTE_US, HIT_US, LoopBudget
 from elanus.base.telemetry.profile import stage
-from elanus.expr import Filter, element_positions
+from elanus.expr import Filter, element_positions, evaluate
 from elanus.model.columns import Column, Rows, Values
 from elanus.model.reads import ELEMENT_POSITIONS_ID, QueryResult, ShardRead
 from elanus.search.field_order_scan import scan_in_field_order, scans_in_field_order
@@ -119,6 +119,7 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
         with stage("filter", strategy="primary key lookup") as span:
             if self.read.with_deleted:
                 rows = np.sort(reader.find(keys)[1])
+                rows = rows[evaluate(self.filter, reader, rows)] if len(rows) else rows
             else:
                 rows = matching_rows(reader, self.filter, self.visibility, self.schema, self.masking)
             if span is not None:

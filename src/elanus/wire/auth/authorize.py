@@ -22,7 +22,7 @@ from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel
 from elanus.model.caller import Caller
 from elanus.model.errors import BadParameterError, DatabaseNotFoundError, ImportFailedError, NotPermittedError
 from elanus.model.imports import ImportJobReply, ImportJobsRequest
-from elanus.model.requests import AddFieldRequest, CollectionRequest, FlushRequest, Request
+from elanus.model.requests import AddFieldRequest, CollectionRequest, FlushRequest, Request, RowRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreReply
 from elanus.wire.auth.authenticate import Authenticator
@@ -87,6 +87,22 @@ class AccessGate:
                 return user
 
     async def check(self, user: str, call: Call, request: Any) -> Any:
+        request = await self._check_call(user, call, request)
+        return (
+            await self._check_skip(user, request) if isinstance(request, RowRequest) and request.skip_rls else request
+        )
+
+    async def _check_skip(self, user: str, request: RowRequest) -> RowRequest:
+        """Mark a request that may not skip row policies. Only a protected collection refuses it."""
+        checked_id = request.authorized_id
+        name = "" if checked_id else request.collection
+        try:
+            subject = Subject(request.database or DEFAULT_DATABASE, name, checked_id or request.collection_id)
+            return replace(request, authorized_id=await self._authorize(user, "SkipRLS", subject))
+        except NotPermittedError:
+            return replace(request, skip_denied_to=user)
+
+    async def _check_call(self, user: str, call: Call, request: Any) -> Any:
         # Adding a field takes the same privilege by either call.
         need = _ADDING if isinstance(request, AddFieldRequest) else call.need
         if not need.privilege or (need.is_open_otherwise and not _names_collection(request)):

@@ -14,7 +14,7 @@ ExportFormat: TypeAlias = Literal["parquet", "jsonl", "csv"]
 
 
 # --- bodies ---------------------------------------------------------------------------------------------------------
-class FileBody(b.Body, frozen=True, kw_only=True):
+class FileBody(b.RowsBody, frozen=True, kw_only=True):
     """A file to import, in any format of `elanus import`. The extension of `fileName` names the format.
 
     With `collectionName`, the rows go into that existing collection, and replace rows with the same keys. Otherwise a
@@ -34,7 +34,7 @@ class FileBody(b.Body, frozen=True, kw_only=True):
     skip_bad: bool = False
 
 
-class FileExportBody(b.CollectionBody, frozen=True, kw_only=True):
+class FileExportBody(b.RowsBody, frozen=True, kw_only=True):
     """The rows to export. `outputFields` defaults to all readable fields."""
 
     format: ExportFormat = "parquet"
@@ -42,7 +42,7 @@ class FileExportBody(b.CollectionBody, frozen=True, kw_only=True):
     output_fields: list[str] = []
 
 
-class MapBody(b.CollectionBody, frozen=True, kw_only=True):
+class MapBody(b.RowsBody, frozen=True, kw_only=True):
     """A random sample of at most `limit` rows that match the filter, to be placed by their vectors in `field`."""
 
     field: b.Text

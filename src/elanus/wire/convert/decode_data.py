@@ -75,6 +75,8 @@ def _insert(request_name: str, data: bytes, database: str) -> InsertRequest:
     return InsertRequest(
         database=message.db_name or database,
         collection=message.collection_name,
+        principal=message.rls_principal,
+        skip_rls=message.skip_rls,
         partition=message.partition_name,
         fields=tuple(chain.from_iterable(fields)),
         row_count=message.num_rows,
@@ -135,6 +137,8 @@ def delete(data: bytes, database: str) -> DeleteRequest:
     return DeleteRequest(
         database=message.db_name or database,
         collection=message.collection_name,
+        principal=message.rls_principal,
+        skip_rls=message.skip_rls,
         partition=message.partition_name,
         filter=message.expr,
         templates=_templates(message.expr_template_values),
@@ -160,6 +164,8 @@ def _search(message: Any, database: str, *, has_queries: bool = True) -> SearchR
     return SearchRequest(
         database=message.db_name or database,
         collection=message.collection_name,
+        principal=message.rls_principal,
+        skip_rls=message.skip_rls,
         partitions=tuple(message.partition_names),
         filter=message.dsl,
         templates=_templates(message.expr_template_values),
@@ -237,6 +243,8 @@ def hybrid_search(data: bytes, database: str) -> HybridSearchRequest:
     return HybridSearchRequest(
         database=message.db_name or database,
         collection=message.collection_name,
+        principal=message.rls_principal,
+        skip_rls=message.skip_rls,
         partitions=tuple(message.partition_names),
         requests=tuple(_search(one, database) for one in message.requests),
         rank_params=pairs(message.rank_params),
@@ -266,6 +274,8 @@ def query(data: bytes, database: str) -> QueryRequest:
     return QueryRequest(
         database=message.db_name or database,
         collection=message.collection_name,
+        principal=message.rls_principal,
+        skip_rls=message.skip_rls,
         partitions=tuple(message.partition_names),
         filter=message.expr,
         templates=_templates(message.expr_template_values),

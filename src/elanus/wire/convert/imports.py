@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
+from elanus.model.errors import BadParameterError
 from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest, ImportState
 from elanus.wire.convert.schemas import pairs, set_pairs
 from elanus.wire.proto.messages import messages
@@ -21,13 +24,23 @@ STATES: Final = {
 def decode_import(data: bytes, database: str) -> ImportRequest:
     """Decode an Import request. All of its files form one group."""
     message = parse("ImportRequest", data)
-    return ImportRequest(
+    request = ImportRequest(
         database=message.db_name or database,
         collection=message.collection_name,
         partition=message.partition_name,
         groups=(tuple(message.files),),
         options=pairs(message.options),
     )
+    return with_principal(request)
+
+
+def with_principal(request: ImportRequest) -> ImportRequest:
+    """Move the options `rls_principal` and `skip_rls` into the request's own fields."""
+    options = dict(request.options)
+    principal, skips = options.pop("rls_principal", ""), options.pop("skip_rls", "false").lower()
+    if skips not in ("true", "false"):
+        raise BadParameterError("the import option skip_rls must be true or false")
+    return replace(request, options=options, principal=principal, skip_rls=skips == "true")
 
 
 def decode_job(data: bytes, database: str) -> ImportJobsRequest:

@@ -18,11 +18,15 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 ROOT_PACKAGE: Final = "milvus.proto"
 _PRINCIPAL: Final = "string rls_principal, {} bool skip_rls"
 _COLLECTION: Final = "1 common.MsgBase base, 2 string db_name, 3 string collection_name, 4 int64 collectionID"
-_SNAPSHOTS: Final = "1 common.MsgBase base, 2 string db_name, 3 string collection_name"
+_NAMED: Final = "1 common.MsgBase base, 2 string db_name, 3 string collection_name"
 _SNAPSHOT: Final = "1 common.MsgBase base, 2 string name, 3 string db_name, 4 string collection_name"
 _JOB: Final = (
     "1 int64 job_id, 2 string snapshot_name, 3 string db_name, 4 string collection_name, "
     "5 int32 state, 6 int32 progress, 7 string reason, 8 uint64 start_time, 9 uint64 time_cost"
+)
+_ROW_POLICY: Final = (
+    f"{_NAMED}, 4 string policy_name, 5 repeated int32 actions, 6 repeated string roles, 7 string using_expr, "
+    "8 string check_expr, 9 string description, 10 int32 policy_type"
 )
 MILVUS3_FIELDS: Final[Mapping[str, str]] = {
     # writes
@@ -100,12 +104,24 @@ MILVUS3_FIELDS: Final[Mapping[str, str]] = {
     # administration
     "milvus.GetCompactionPlansRequest": "2 string db_name, 3 string collection_name, 4 int64 collection_id",
     "milvus.GetPersistentSegmentInfoRequest": "4 repeated int32 states",
+    # row-level security
+    "milvus.CreateRowPolicyRequest": _ROW_POLICY,
+    "milvus.UpdateRowPolicyRequest": _ROW_POLICY,
+    "milvus.RowPolicy": "8 int32 policy_type",
+    "milvus.SetRLSPrincipalTagsRequest": f"{_NAMED}, 4 string principal_name, 5 string tags",
+    "milvus.GetRLSPrincipalTagsRequest": f"{_NAMED}, 4 string principal_name",
+    "milvus.GetRLSPrincipalTagsResponse": "1 common.Status status, 2 string tags, 3 string db_name, "
+    "4 string collection_name, 5 string principal_name",
+    "milvus.DeleteRLSPrincipalTagsRequest": f"{_NAMED}, 4 string principal_name, 5 repeated string tag_keys",
+    "milvus.ListRLSPrincipalsRequest": f"{_NAMED}, 4 bool count",
+    "milvus.ListRLSPrincipalsResponse": "1 common.Status status, 2 repeated string principal_names, 3 string db_name, "
+    "4 string collection_name, 5 int64 principal_cnt",
     # snapshots
     "milvus.CreateSnapshotRequest": "1 common.MsgBase base, 2 string name, 3 string description, 4 string db_name, "
     "5 string collection_name, 6 int64 compaction_protection_seconds",
     "milvus.DropSnapshotRequest": _SNAPSHOT,
     "milvus.DescribeSnapshotRequest": _SNAPSHOT,
-    "milvus.ListSnapshotsRequest": _SNAPSHOTS,
+    "milvus.ListSnapshotsRequest": _NAMED,
     "milvus.SnapshotSummary": "1 string name, 2 int64 create_ts, 3 string description, 4 int64 create_utc_ts",
     "milvus.ListSnapshotsResponse": "1 common.Status status, 2 repeated string snapshots, "
     "3 repeated milvus.SnapshotSummary snapshot_summaries",
@@ -120,7 +136,7 @@ MILVUS3_FIELDS: Final[Mapping[str, str]] = {
     "milvus.RestoreSnapshotInfo": _JOB,
     "milvus.GetRestoreSnapshotStateRequest": "1 common.MsgBase base, 2 int64 job_id",
     "milvus.GetRestoreSnapshotStateResponse": "1 common.Status status, 2 milvus.RestoreSnapshotInfo info",
-    "milvus.ListRestoreSnapshotJobsRequest": _SNAPSHOTS,
+    "milvus.ListRestoreSnapshotJobsRequest": _NAMED,
     "milvus.ListRestoreSnapshotJobsResponse": "1 common.Status status, 2 repeated milvus.RestoreSnapshotInfo jobs",
     "milvus.ExportSnapshotRequest": f"{_SNAPSHOT}, 5 string target_s3_path, 6 string external_spec",
     "milvus.ExportSnapshotResponse": "1 common.Status status, 2 string snapshot_metadata_uri, 3 int64 job_id",
@@ -137,7 +153,8 @@ MILVUS3_CALLS: Final = (
     "AlterCollectionSchema AddCollectionStructField "
     "CreateSnapshot DropSnapshot ListSnapshots DescribeSnapshot RestoreSnapshot GetRestoreSnapshotState "
     "ListRestoreSnapshotJobs PinSnapshotData UnpinSnapshotData "
-    "ExportSnapshot GetExportSnapshotState RestoreExternalSnapshot"
+    "ExportSnapshot GetExportSnapshotState RestoreExternalSnapshot "
+    "UpdateRowPolicy SetRLSPrincipalTags GetRLSPrincipalTags DeleteRLSPrincipalTags ListRLSPrincipals"
 )
 """The added RPCs that are served. Each returns `<name>Response` if that exists, else a plain `Status`."""
 

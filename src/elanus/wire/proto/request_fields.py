@@ -14,7 +14,8 @@ _PARTITION: Final = "db_name collection_name partition_name"
 _PROPERTIES: Final = "properties delete_keys"
 _FRESHNESS: Final = "guarantee_timestamp consistency_level use_default_consistency"
 _LOADING: Final = "replica_number resource_groups refresh load_fields skip_load_dynamic_field"
-_WRITING: Final = "partition_name fields_data num_rows schema_timestamp"
+_PRINCIPAL: Final = "rls_principal skip_rls"
+_WRITING: Final = f"partition_name fields_data num_rows schema_timestamp {_PRINCIPAL}"
 
 
 def _each(names: str, fields: str) -> dict[str, str]:
@@ -68,10 +69,10 @@ _READ: Final[Mapping[str, str]] = {
     "UpsertRequest": f"{_COLLECTION} {_WRITING} partial_update field_ops write_condition",
     "FieldPartialUpdateOp": "field_name op path",
     "WriteCondition": "field op on_missing",
-    "DeleteRequest": f"{_PARTITION} expr consistency_level expr_template_values",
+    "DeleteRequest": f"{_PARTITION} expr consistency_level expr_template_values {_PRINCIPAL}",
     "SearchRequest": f"{_COLLECTION} partition_names dsl placeholder_group ids output_fields search_params nq "
     f"expr_template_values function_score highlighter search_aggregation "
-    f"function_chains {_FRESHNESS}",
+    f"function_chains {_FRESHNESS} {_PRINCIPAL}",
     "SearchAggregationSpec": "fields size search_size metrics order top_hits sub_aggregation",
     "FunctionChain": "stage ops",
     "FunctionChainOp": "op expr outputs params",
@@ -87,8 +88,9 @@ _READ: Final[Mapping[str, str]] = {
     "SortSpec": "field_name direction null_first",
     "Highlighter": "type params",
     "HybridSearchRequest": f"{_COLLECTION} partition_names requests rank_params output_fields function_score "
-    f"function_chains {_FRESHNESS}",
-    "QueryRequest": f"{_COLLECTION} partition_names expr output_fields query_params expr_template_values {_FRESHNESS}",
+    f"function_chains {_FRESHNESS} {_PRINCIPAL}",
+    "QueryRequest": f"{_COLLECTION} partition_names expr output_fields query_params expr_template_values "
+    f"{_FRESHNESS} {_PRINCIPAL}",
     "PlaceholderGroup": "placeholders",
     "PlaceholderValue": "type values",
     "FunctionScore": "functions params",
@@ -160,6 +162,17 @@ _READ: Final[Mapping[str, str]] = {
     "GrantorEntity": "user privilege",
     "RoleEntity": "name description",
     **_each("UserEntity ObjectEntity PrivilegeEntity", "name"),
+    # row-level security
+    **_each(
+        "CreateRowPolicyRequest UpdateRowPolicyRequest",
+        f"{_COLLECTION} policy_name policy_type actions roles using_expr check_expr description",
+    ),
+    "DropRowPolicyRequest": f"{_COLLECTION} policy_name",
+    "ListRowPoliciesRequest": _COLLECTION,
+    "SetRLSPrincipalTagsRequest": f"{_COLLECTION} principal_name tags",
+    "GetRLSPrincipalTagsRequest": f"{_COLLECTION} principal_name",
+    "DeleteRLSPrincipalTagsRequest": f"{_COLLECTION} principal_name tag_keys",
+    "ListRLSPrincipalsRequest": f"{_COLLECTION} count",
     # schemas
     "CollectionSchema": "name description fields enable_dynamic_field functions struct_array_fields",
     "FieldSchema": "name description data_type element_type type_params default_value is_primary_key autoID nullable "
@@ -185,8 +198,6 @@ _READ: Final[Mapping[str, str]] = {
 
 HARMLESS: Final[Mapping[str, str]] = {
     "base": "the client's metadata about the message",
-    "rls_principal": "row policies cannot be created here, and Milvus ignores it if there are none",
-    "skip_rls": "as rls_principal",
     "hash_keys": "the server computes them",
     "travel_timestamp": "Milvus ignores it since 2.3",
     "not_return_all_meta": "ignoring it withholds nothing from the client",

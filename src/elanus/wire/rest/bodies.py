@@ -28,6 +28,13 @@ class CollectionBody(Body, frozen=True, kw_only=True):
     collection_name: Text
 
 
+class RowsBody(CollectionBody, frozen=True, kw_only=True):
+    """A request that reads or writes rows. Row policies apply to `rlsPrincipal`, unless `skipRls` is set."""
+
+    rls_principal: str = ""
+    skip_rls: bool = False
+
+
 class PartitionBody(CollectionBody, frozen=True, kw_only=True):
     """A request about one partition."""
 
@@ -234,7 +241,7 @@ class IndexKeysBody(IndexNameBody, frozen=True, kw_only=True):
 
 
 # --- entities -------------------------------------------------------------------------------------------------------
-class InsertBody(CollectionBody, frozen=True, kw_only=True):
+class InsertBody(RowsBody, frozen=True, kw_only=True):
     """Rows to write, as objects keyed by field name. A single row need not be in a list."""
 
     data: list[Params] | Params
@@ -273,7 +280,7 @@ class UpsertBody(InsertBody, frozen=True, kw_only=True):
     write_condition: ConditionBody | None = None
 
 
-class DeleteBody(CollectionBody, frozen=True, kw_only=True):
+class DeleteBody(RowsBody, frozen=True, kw_only=True):
     """A delete by filter. `exprParams` has the values of the filter's `{name}` placeholders."""
 
     filter: Text
@@ -281,7 +288,7 @@ class DeleteBody(CollectionBody, frozen=True, kw_only=True):
     partition_name: str = ""
 
 
-class ReadBody(CollectionBody, frozen=True, kw_only=True):
+class ReadBody(RowsBody, frozen=True, kw_only=True):
     """Options common to all reads.
 
     `consistencyLevel` is `Strong`, `Session`, `Bounded` or `Eventually`, and defaults to the collection's.

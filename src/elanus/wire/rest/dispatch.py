@@ -32,6 +32,7 @@ from elanus.wire.rest.openapi import document
 from elanus.wire.rest.origin_check import refusal
 from elanus.wire.rest.parse_body import body_of
 from elanus.wire.rest.paths import PATHS, UNSERVED
+from elanus.wire.rest.row_policies import as_principal
 from elanus.wire.status import INTERNAL_CODE, INTERNAL_TEXT
 
 TIMED_OUT: Final = 10001
@@ -160,7 +161,8 @@ class RestDispatcher:
         async def response() -> Any:
             kind, answering = found
             await self._calls.identify(sender)
-            return await answering(caller, await caller.converted(len(data), body_of, kind, data))
+            body = await caller.converted(len(data), body_of, kind, data)
+            return await answering(as_principal(caller, body), body)
 
         try:
             return await self.runtime.tasks.timeout(_seconds(headers), response())

@@ -10,6 +10,13 @@ from elanus.wire.rest.explain import EXPLAIN_PATHS
 from elanus.wire.rest.history import HISTORY_PATHS
 from elanus.wire.rest.monitoring import MONITORING
 from elanus.wire.rest.route import Route
+from elanus.wire.rest.row_policies import ROW_POLICY_PATHS
 
 ELANUS_PREFIX: Final = "/elanus/"
-ELANUS_PATHS: Final[Mapping[str, Route]] = {**MONITORING, **EXPLAIN_PATHS, **HISTORY_PATHS, **CONSOLE_PATHS}
+ELANUS_PATHS: Final[Mapping[str, Route]] = {
+    **MONITORING,
+    **EXPLAIN_PATHS,
+    **HISTORY_PATHS,
+    **ROW_POLICY_PATHS,
+    **CONSOLE_PATHS,
+}

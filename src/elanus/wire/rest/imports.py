@@ -8,6 +8,7 @@ from typing import Any
 from elanus.base.parse_int import parse_int64
 from elanus.model.errors import ImportFailedError
 from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest
+from elanus.wire.convert.imports import with_principal
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller
 from elanus.wire.rest.schemas import text
@@ -36,7 +37,7 @@ async def create(caller: RestCaller, body: ImportBody) -> Any:
         options={key: text(value) for key, value in body.options.items()},
         idempotency_key=caller.idempotency_key,
     )
-    return {"jobId": str(await caller.perform("Import", request))}
+    return {"jobId": str(await caller.perform("Import", with_principal(request)))}
 
 
 async def list_jobs(caller: RestCaller, body: b.AliasesBody) -> Any:

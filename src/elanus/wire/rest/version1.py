@@ -31,7 +31,7 @@ class CreateBody(b.CollectionBody, frozen=True, kw_only=True):
     description: str = ""
 
 
-class SearchBody(b.CollectionBody, frozen=True, kw_only=True):
+class SearchBody(b.RowsBody, frozen=True, kw_only=True):
     """A search for the rows nearest to one vector."""
 
     vector: list[Any]
@@ -42,7 +42,7 @@ class SearchBody(b.CollectionBody, frozen=True, kw_only=True):
     params: b.Params = {}
 
 
-class DeleteBody(b.CollectionBody, frozen=True, kw_only=True):
+class DeleteBody(b.RowsBody, frozen=True, kw_only=True):
     """A delete by primary keys or by filter."""
 
     id: int | str | list[int | str] | None = None

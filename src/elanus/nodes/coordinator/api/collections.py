@@ -18,7 +18,12 @@ from elanus.model.errors import (
     RequestError,
 )
 from elanus.model.index import IndexDefinition
-from elanus.model.properties import DELETION_PROTECTION_PROPERTY, DESCRIPTION_PROPERTY, is_enabled
+from elanus.model.properties import (
+    DELETION_PROTECTION_PROPERTY,
+    DESCRIPTION_PROPERTY,
+    ROW_SECURITY_PROPERTIES,
+    is_enabled,
+)
 from elanus.model.requests import (
     AddFieldRequest,
     AlterPropertiesRequest,
@@ -40,11 +45,13 @@ from elanus.model.schema import (
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.types import ConsistencyLevel
+from elanus.nodes.cluster.protocol_version import ENFORCES_ROW_POLICIES
 from elanus.nodes.coordinator.api import describe
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.indexes import IndexService, is_same_index
 from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.rbac import AccessControl
+from elanus.nodes.coordinator.api.row_policies import RowPolicies, check_policy_fields, with_protection
 from elanus.nodes.coordinator.backup.history import snapshot_before
 from elanus.nodes.coordinator.backup.restores import new_vchannels
 from elanus.nodes.coordinator.metadata.alter import (
@@ -70,8 +77,16 @@ MAX_COLLECTIONS: Final = "database.max.collections"
 class CollectionDdl(Service):
     """Creates, alters, drops and describes collections."""
 
-    def __init__(self, ddl: DdlRunner, access: AccessControl, indexing: IndexService, views: QueryViews) -> None:
+    def __init__(
+        self,
+        ddl: DdlRunner,
+        access: AccessControl,
+        indexing: IndexService,
+        views: QueryViews,
+        row_policies: RowPolicies | None = None,
+    ) -> None:
         super().__init__(ddl)
+        self._row_policies = row_policies or RowPolicies(ddl)
         self._access = access
         self._indexing = indexing
         self._views = views
@@ -99,6 +114,9 @@ class CollectionDdl(Service):
     async def create_collection(self, request: CreateCollectionRequest) -> None:
         async with self.ddl.exclusive():
             leader, name = self.leader, request.schema.name
+            request = msgspec.structs.replace(
+                request, schema=with_protection(leader, request.schema, request.properties)
+            )
             database = leader.catalog.database(request.database).record
             if (database.database_id, name) in leader.catalog.aliases:
                 raise AliasNameConflictError(
@@ -201,7 +219,9 @@ class CollectionDdl(Service):
 
     @uninterrupted
     async def alter_collection(self, request: AlterPropertiesRequest) -> None:
-        async with self.ddl.exclusive():
+        is_about_rows = not {*request.properties, *request.delete_keys}.isdisjoint(ROW_SECURITY_PROPERTIES)
+        is_propagated = is_about_rows and self.leader.context.protocol.active >= ENFORCES_ROW_POLICIES
+        async with self._row_policies.changing(request) if is_propagated else self.ddl.exclusive():
             record = self.leader.catalog.collection(request).record
             if request.index_name:
                 await self._indexing.alter_index(record, request)
@@ -231,6 +251,10 @@ class CollectionDdl(Service):
         new = msgspec.structs.replace(record, properties=properties, **changes)
         check_size(new)  # before anything else is changed
         await self.leader.prepare_history(request.properties)
+        schema = with_protection(self.leader, new.schema, properties)
+        if schema.is_protected != record.schema.is_protected:
+            await self._alter_schema(record, schema, properties=properties)
+            changes.pop("schema", None)
         load = self._views.preset_load(new, self.leader.catalog.database_properties(record.database_id))
         if load is not None:
             await self._views.serve(load)
@@ -262,16 +286,21 @@ class CollectionDdl(Service):
             await self._alter_schema(record, schema, index)
 
     async def _alter_schema(
-        self, record: Collection, schema: CollectionSchema, index: IndexDefinition | None = None
+        self,
+        record: Collection,
+        schema: CollectionSchema,
+        index: IndexDefinition | None = None,
+        properties: dict[str, str] | None = None,
     ) -> None:
         """Change the schema's fields. Every shard must apply the change before rows use the new schema."""
         leader = self.leader
         if drops_field(record.schema, schema):
             check_unprotected(record, "drop a field")
+            check_policy_fields(record, schema)
             await snapshot_before(leader, record, "the drop of a field")
         newer = msgspec.structs.replace(schema, version=record.schema.version + 1)
         intent_id = (await leader.ids.allocate(1)).first
-        change = AlterSchema(record.collection_id, newer, await leader.oracle.next(), index)
+        change = AlterSchema(record.collection_id, newer, await leader.oracle.next(), index, properties)
         check_size(with_schema(record, change))
         await leader.ddl.begin(intent_id, change)
         await self.ddl.changed(record.collection_id)

@@ -9,6 +9,7 @@ from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportReques
 from elanus.model.properties import UNIQUE_KEYS_PROPERTY, is_enabled
 from elanus.model.schema import DEFAULT_PARTITION
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded
+from elanus.nodes.coordinator.enforcement.row_security import import_condition
 from elanus.rows.routing import numbered_partitions
 from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 
@@ -27,6 +28,7 @@ class BulkImport(Service):
         async with self.ddl.exclusive():
             leader = self.leader
             collection = leader.catalog.collection(request).record
+            policy = await import_condition(leader, collection, request, has_own_keys=_has_own_keys(collection))
             if (
                 earlier_id := leader.imports.job_with_key(collection.collection_id, request.idempotency_key)
             ) is not None:
@@ -49,6 +51,7 @@ class BulkImport(Service):
                 partition_ids=numbered_partitions(ids) if by_key else (ids[partition],),
                 groups=request.groups,
                 options=request.options,
+                policy=policy,
                 idempotency_key=request.idempotency_key,
                 created_ms=leader.context.runtime.clock.now_ms(),
             )
@@ -80,11 +83,14 @@ class BulkImport(Service):
         return tuple(found[: request.limit or None])
 
 
+def _has_own_keys(collection: Collection) -> bool:
+    """Return whether imported files may contain primary keys."""
+    return not collection.schema.primary.auto_id or is_enabled(collection.properties, ALLOW_INSERT_AUTO_ID_PROPERTY)
+
+
 def _check_keys_stay_unique(collection: Collection) -> None:
     """Reject an import that could repeat a key of a collection with unique keys, since it replaces no rows."""
-    properties = collection.properties
-    has_own_keys = not collection.schema.primary.auto_id or is_enabled(properties, ALLOW_INSERT_AUTO_ID_PROPERTY)
-    if has_own_keys and is_enabled(properties, UNIQUE_KEYS_PROPERTY):
+    if _has_own_keys(collection) and is_enabled(collection.properties, UNIQUE_KEYS_PROPERTY):
         raise ImportFailedError(
             f"a bulk import cannot keep the keys of {collection.name} unique ({UNIQUE_KEYS_PROPERTY}): use insert, "
             "elanus.write or elanus import"

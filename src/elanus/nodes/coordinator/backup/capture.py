@@ -30,7 +30,9 @@ from elanus.meta.records import (
     Cluster,
     Collection,
     CollectionState,
+    PrincipalTags,
     ShardPointer,
+    principals_prefix,
 )
 from elanus.model.channel import pchannel_of
 from elanus.model.snapshots import SnapshotMetadata
@@ -170,10 +172,12 @@ async def _collection(
     manifests = [await leader.context.manifests.named(pointers[vchannel]) for vchannel in collection.vchannels]
     if any(manifest.readable_from > timestamp for manifest in manifests):
         raise UnavailableError(f"{collection.name}: a compaction purged rows that the backup point needs; try again")
+    principals = await fetch_all(leader.context.meta, PrincipalTags, principals_prefix(collection.collection_id))
     return CollectionBackupManifest(
         database=leader.catalog.database_name(collection.database_id),
         collection=collection,
         manifests=tuple(msgspec.structs.replace(manifest, imports=()) for manifest in manifests),
         aliases=leader.catalog.aliases_of(collection.collection_id),
         load=None if load is None else load.record,
+        principals={one.record.name: one.record.tags for one in principals},
     )

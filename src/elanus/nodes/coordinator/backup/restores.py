@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from elanus.access.restore import RestorePolicy
+from elanus.access.row_policies import check_name, check_tags
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import SHARD_COUNT_MAX
 from elanus.base.runtime.tasks import gather_all
@@ -24,6 +25,7 @@ from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.segment import FileRef
 from elanus.model.snapshots import SnapshotRestore
 from elanus.model.timestamp import physical_ms
+from elanus.nodes.coordinator.enforcement.row_security import require_row_security
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
 from elanus.nodes.protocols.backup import RestoreDestination, RestoreDraft, RestoreRequest
@@ -152,6 +154,14 @@ def _complete(
     )
     if not is_drafted:
         raise BadParameterError(f"{collection.name} does not match what was reserved when this restore began")
+    if collection.has_row_security or one.principals:
+        require_row_security(leader)
+    for (
+        name,
+        tags,
+    ) in one.principals.items():  # An export may have been edited, and the intent must be able to complete.
+        check_name("principal_name", name)
+        check_tags(tags)
     load = one.load
     if load is not None:
         load = LoadRecord(collection_id=number, partition_ids=load.partition_ids, field_ids=load.field_ids)

@@ -280,7 +280,7 @@ class Placement:
 
     async def mark_log(self, vchannel: str, schema_version: int) -> int:
         """Append an empty record to the shard's WAL and return its timestamp. All later writes have higher ones."""
-        empty = ShardWrite(vchannel=vchannel, schema_version=schema_version)
+        empty = ShardWrite(vchannel=vchannel, schema_version=schema_version, is_authorized=True)
         reply: WriteReply = await self._owners.call_owner(pchannel_of(vchannel), lambda owner: owner.write(empty))
         return reply.timestamp
 

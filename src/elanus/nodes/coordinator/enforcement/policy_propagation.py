@@ -4,13 +4,16 @@ A revocation returns only after every proxy has the new policy or its cached cop
 for `POLICY_TTL_S` after its last successful refresh (`nodes.proxy.access`). So each refresh is recorded before the
 policy is read for it, and a proxy that neither accepts the push nor reports the new version is waited out. Refreshes
 served by an earlier leader are unknown here; they expire the same interval after this leadership began.
+
+Row policies and tags are propagated by the same rules, under a version of their own (`api.row_policies`).
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from elanus.access.policy import Policy
 from elanus.base.errors import TRANSIENT_ACTIONS, ElanusError
@@ -22,6 +25,8 @@ PUSH_S_MAX: Final = 3.0
 CLOCKS_APART_S: Final = 0.5
 """Allowance for clock drift over one such interval."""
 POLL_S: Final = 0.1
+
+Push = Callable[[ProxyCache], Coroutine[Any, Any, None]]
 
 
 @dataclass(slots=True)
@@ -58,31 +63,38 @@ class PolicyPropagator:
 
     async def push(self, policy: Policy) -> None:
         """Push a committed policy to every proxy."""
-        await asyncio.gather(*(self._push(*one, policy) for one in list(self._peers.proxies.items())))
+        await self.send(policy.version, lambda proxy: proxy.take_policy(policy))
+
+    async def send(self, version: int, push: Push) -> None:
+        """Bring every proxy to a committed version with the call `push`."""
+        await asyncio.gather(*(self._push(*one, version, push) for one in list(self._peers.proxies.items())))
 
     async def wait_for(self, version: int) -> None:
+        """Like `wait_for_leases`, for the RBAC policy, which proxies use only with access control."""
+        if any(one.controls_access for one in self._peers.records.values()):
+            await self.wait_for_leases(version)
+
+    async def wait_for_leases(self, version: int) -> None:
         """Wait until no proxy uses a policy older than `version`.
 
         The version must be committed, so that no later refresh can extend the life of an older one.
         """
-        if not any(one.controls_access for one in self._peers.records.values()):
-            return
         behind = [(one, self._end_s(one)) for one in self._proxies.values()]
         while self._is_in_grace_period() or any(
             holder.version < version and self._now_s() <= end_s for holder, end_s in behind
         ):
             await self._runtime.clock.sleep(POLL_S)
 
-    async def _push(self, node_id: int, proxy: ProxyCache, policy: Policy) -> None:
+    async def _push(self, node_id: int, proxy: ProxyCache, version: int, push: Push) -> None:
         try:
-            await self._runtime.tasks.timeout(PUSH_S_MAX, proxy.take_policy(policy))
+            await self._runtime.tasks.timeout(PUSH_S_MAX, push(proxy))
         except TimeoutError:
             return
         except ElanusError as error:
             if error.action not in TRANSIENT_ACTIONS:
                 raise
         else:
-            self._has(node_id, policy.version)
+            self._has(node_id, version)
 
     def _end_s(self, holder: _Holder) -> float:
         """Return when the proxy's cached policy expires unless it is refreshed."""

@@ -55,10 +55,12 @@ from elanus.meta.records import (
     Collection,
     CollectionState,
     DroppedCollection,
+    PrincipalTags,
     SchemaVersion,
     ShardPointer,
     collection_key,
     decode,
+    principals_prefix,
     schemas_prefix,
     shard_key,
 )
@@ -343,7 +345,8 @@ class Collector:
             if pointer is not None:
                 await run(self._meta, remove(pointer), (self._guard,))
         versions = await self._meta.range(schemas_prefix(collection.collection_id))
-        for part in remove_all([stored(SchemaVersion, item) for item in versions]):
+        principals = await fetch_all(self._meta, PrincipalTags, principals_prefix(collection.collection_id))
+        for part in remove_all([stored(SchemaVersion, item) for item in versions]) + remove_all(principals):
             await run(self._meta, part, (self._guard,))
         record = await fetch(self._meta, Collection, collection.key)
         if record is not None:

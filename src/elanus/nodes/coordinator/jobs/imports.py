@@ -304,6 +304,7 @@ class ImportJobRunner:
                     partition_ids=job.partition_ids,
                     files=files,
                     options=job.options,
+                    policy=job.policy,
                     segment_bytes_max=self._limits.segment_bytes_max,
                     first_id=ids.first,
                     end_id=ids.end,

@@ -45,6 +45,7 @@ from elanus.meta.catalog import (
     create_collection,
     fetch,
     fetch_all,
+    put_principals,
     remove,
     replace,
     run,
@@ -353,6 +354,8 @@ class ShardDdl:
                 await self._manifests.write(_restored(manifest, position, timestamp, intent.intent_id))
                 for manifest, position in zip(one.manifests, positions, strict=True)
             ]
+            for part in put_principals(collection.collection_id, one.principals):
+                await self._define(part, collection.vchannels[0])
             parts = [create_collection(collection, [pointer for _, pointer in first], None)]
             if one.load is not None:
                 parts.append(create(one.load))
@@ -505,6 +508,7 @@ def with_schema(collection: Collection, change: AlterSchema) -> Collection:
         collection,
         schema=change.schema,
         indexes=indexes if change.index is None else (*indexes, change.index),
+        properties=collection.properties if change.properties is None else change.properties,
         updated_timestamp=change.timestamp,
         history_from=change.timestamp if drops_field(collection.schema, change.schema) else collection.history_from,
     )

@@ -46,13 +46,14 @@ class AlterSchema(msgspec.Struct, frozen=True, tag="alter_schema"):
     """Send the new schema to all shards, then update the record.
 
     `timestamp` becomes the collection's update time. `index` is added with the schema; the indexes of dropped fields
-    are removed.
+    are removed. `properties`, if set, replace the collection's.
     """
 
     collection_id: int
     schema: CollectionSchema
     timestamp: int
     index: IndexDefinition | None = None
+    properties: dict[str, str] | None = None
 
 
 class TruncateCollection(msgspec.Struct, frozen=True, tag="truncate_collection"):

@@ -15,7 +15,12 @@ from elanus.model.errors import (
     CollectionNotFoundError,
     DeniedError,
 )
-from elanus.model.properties import SKIP_FUNCTION_CHECK_PROPERTY, UNIQUE_KEYS_PROPERTY, is_enabled
+from elanus.model.properties import (
+    ROW_SECURITY_PROPERTIES,
+    SKIP_FUNCTION_CHECK_PROPERTY,
+    UNIQUE_KEYS_PROPERTY,
+    is_enabled,
+)
 from elanus.model.requests import (
     AddFieldRequest,
     AlterPropertiesRequest,
@@ -78,7 +83,13 @@ class CollectionDdl:
         request = msgspec.structs.replace(request, schema=msgspec.structs.replace(request.schema, fields=fields))
         checked = checked_creation(request, zone)
         await self._try_functions(checked.schema, checked.properties)
+        await self._check_row_security(checked.properties)
         await self._coordinator.create_collection(resolve_database(checked))
+
+    async def _check_row_security(self, properties: Mapping[str, str]) -> None:
+        """Ask before turning it on, because a coordinator of an earlier release would just store the property."""
+        if any(is_enabled(properties, key) for key in ROW_SECURITY_PROPERTIES):
+            await self._coordinator.check_row_security()
 
     async def _try_functions(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
         if not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY):
@@ -121,6 +132,7 @@ class CollectionDdl:
         check_change(request, entry)
         if not request.field and not request.index_name:
             check_isolation_change(entry, request.properties, request.delete_keys)
+            await self._check_row_security(request.properties)
             is_new = is_enabled(request.properties, UNIQUE_KEYS_PROPERTY) and not entry.has_unique_keys
             if is_new and await self._flusher.row_count(request):
                 raise BadParameterError(

@@ -8,6 +8,7 @@ from elanus.model.errors import (
     RequestError,
     UnsupportedError,
 )
+from elanus.model.properties import ROW_SECURITY_PROPERTIES
 from elanus.model.requests import (
     DatabaseReply,
     DatabaseRequest,
@@ -64,6 +65,9 @@ class DatabaseDdl:
 
 
 def _check_database_properties(request: DatabaseRequest) -> None:
+    for key in ROW_SECURITY_PROPERTIES:
+        if request.properties.get(key, "").lower() not in ("", "false", "f", "0"):
+            raise BadParameterError(f"{key} is a property of collections, and a database cannot set it for them")
     check_any_properties(request.properties)
     for key, value in request.properties.items():
         denied = key.removeprefix(DENIAL_PROPERTY)

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from elanus.access.row_policies import check_tags
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.ddl.imports import check_import
 from elanus.nodes.proxy.ddl.names import (
@@ -49,6 +50,14 @@ FORWARDED: Final[Mapping[str, tuple[Step, ...]]] = {
     "compaction_tasks": _ON_COLLECTION,
     "begin_import": (check_import,),
     "import_jobs": (_check_optional_collection,),
+    # Row-level security
+    "put_row_policy": _ON_COLLECTION,
+    "drop_row_policy": _ON_COLLECTION,
+    "list_row_policies": _ON_COLLECTION,
+    "set_principal_tags": (lambda request: check_tags(request.tags), *_ON_COLLECTION),
+    "delete_principal_tags": _ON_COLLECTION,
+    "principal_tags": _ON_COLLECTION,
+    "list_principals": _ON_COLLECTION,
     # Aliases
     "create_alias": (check_collection, _check_alias, resolve_database),
     "alter_alias": (check_collection, _check_alias, resolve_database),

@@ -58,9 +58,11 @@ def check_isolated_index(entry: CollectionEntry, index_type: str) -> None:
 
 
 def check_pinned(entry: CollectionEntry, bound: Filter | None) -> None:
-    """Reject a search of an isolated collection whose filter does not fix the partition key."""
+    """Reject a search of an isolated collection whose filter or row policies do not fix the partition key."""
     key = entry.partition_key
     if key is None or not is_isolated(entry.view.description.properties):
+        return
+    if entry.guard is not None and entry.guard.pins_partition_key:
         return
     root = None if bound is None else bound.root
     if root is None or not _pins(root, key.field_id):

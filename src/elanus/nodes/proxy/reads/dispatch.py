@@ -42,6 +42,7 @@ class ReadDispatcher:
         self._reader = reader
         self._cache = cache
         self._inline = InlineReader(reader, routes)
+        self._routes = routes
         self._hybrid = HybridReader(reader, routes)
         self._facets = FacetReader(reader, routes)
         self._pages = IteratorReader(runtime, reader, routes)
@@ -52,6 +53,8 @@ class ReadDispatcher:
         if (entry := self._cache.peek(request)) is None:
             return None
         try:
+            if entry.is_protected and (entry := self._routes.restrict_inline(entry, request)) is None:
+                return None
             if isinstance(request, SearchRequest):
                 return self._inline.search(request, entry, as_rows)
             return self._inline.query(request, entry, as_rows)

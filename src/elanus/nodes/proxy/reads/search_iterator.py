@@ -263,7 +263,7 @@ def _identity(entry: CollectionEntry, request: SearchRequest, living_at_us: int)
     """Return a key that, together with the read timestamp, identifies an iterator's ranking."""
     params = {key: value for key, value in request.params.items() if key not in _PAGE_KEYS}
     where = (entry.collection_id, entry.schema.version, request.partitions, living_at_us)
-    identity = (sorted(params.items()), request.filter)
+    identity = (sorted(params.items()), request.filter, entry.guard and entry.guard.visible)
     return msgspec.msgpack.encode((where, identity, template_key(request.templates), query_bytes(request)))
 
 

@@ -15,6 +15,7 @@ from elanus.nodes.protocols.contracts import ShardRoute, Streaming
 from elanus.nodes.protocols.profiling import shard_read
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
+from elanus.nodes.proxy.row_guard import GuardedRoute
 from elanus.nodes.proxy.shard_router import ShardRouter
 
 P = TypeVar("P", Hits, QueryResult)
@@ -29,6 +30,8 @@ class ShardFanOut:
     async def read_once(self, shards: Sequence[ShardRoute], read: ShardRead, kind: type[P]) -> Sequence[P]:
         """Return each shard's result of one read."""
         first = shards[0]
+        if type(first) is GuardedRoute:
+            read = first.guard.restrict(read)
         if len(shards) == 1 and not first.followers and not is_recording():
             read = read_of_shard(read, first)
             node: Any = self._routes.node(first)
@@ -72,6 +75,8 @@ class ShardFanOut:
         self, shards: Sequence[ShardRoute], reads: Sequence[ShardRead], kind: type[P], timestamps: Sequence[int]
     ) -> list[Sequence[P]]:
         """Send all of a shard's reads to one node, since others may not have reached the first result's timestamp."""
+        if type(route := shards[0]) is GuardedRoute:
+            reads = [route.guard.restrict(read) for read in reads]
         timestamps = timestamps or [reads[0].at_timestamp] * len(shards)
 
         async def read_at(node: Streaming, positions: Sequence[int]) -> Sequence[Sequence[P]]:

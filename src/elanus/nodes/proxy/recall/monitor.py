@@ -83,7 +83,7 @@ class _Workload(NamedTuple):
     def of(cls, entry: CollectionEntry, read: ShardRead) -> _Workload:
         assert read.vector is not None
         index_id = entry.indexes[read.vector.field_id].index_id
-        return cls(entry.collection_id, index_id, read.vector.k.bit_length(), bool(read.filter))
+        return cls(entry.collection_id, index_id, read.vector.k.bit_length(), _is_filtered(entry, read))
 
 
 class RecallMonitor:
@@ -220,13 +220,17 @@ def _is_short(sums: RecallSums) -> bool:
     return sums.count >= SHORTFALL_SAMPLES_MIN and sums.interval()[1] < RECALL - SHORTFALL
 
 
+def _is_filtered(entry: CollectionEntry, read: ShardRead) -> bool:
+    return bool(read.filter) or (entry.guard is not None and entry.guard.restricts)
+
+
 def _relies_on_calibration(entry: CollectionEntry, read: ShardRead) -> bool:
     """Return whether a search leaves its parameters to the index, and should then reach `RECALL`."""
     vector = read.vector
     assert vector is not None
     if TARGET_RECALL in vector.params or vector.params.get(EXACT) or chosen_efforts(vector.params):
         return False
-    return bool(read.filter) or entry.indexes[vector.field_id].index_type in CALIBRATED_TYPES
+    return _is_filtered(entry, read) or entry.indexes[vector.field_id].index_type in CALIBRATED_TYPES
 
 
 def _is_measurable(entry: CollectionEntry, read: ShardRead) -> bool:

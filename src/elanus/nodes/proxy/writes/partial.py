@@ -42,6 +42,7 @@ from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import NOT_STAMPED, ShardRouter, write_error
+from elanus.nodes.proxy.writes.protected import ProtectedWriter
 from elanus.nodes.proxy.writes.writer import upsert_record
 from elanus.rows.defaults import filler, missing_subfield, omitted_column
 from elanus.rows.field_ops import Change, apply_field_change, check_replacements, key_at
@@ -66,6 +67,7 @@ class PartialUpserter:
         self._clock = clock
         self._routes = routes
         self._reader = reader
+        self._protected = ProtectedWriter(clock, routes, reader)
 
     async def upsert(self, request: InsertRequest, patch: Patch, shards: Shards) -> MutationReply:
         """Apply the patch. `shards` holds each row's shard number."""
@@ -120,6 +122,10 @@ class PartialUpserter:
         # Use the schema that the patch was validated against, so that a field added since cannot lose its values.
         record = upsert_record(patch.entry, entry.shards[shard], batch, patch.victims, patch.partition_id)
         record = msgspec.structs.replace(record, guard_timestamp=found.read_timestamp)
+        if entry.guard is not None:
+            authorized = await self._protected.authorize(request, entry, record)
+            entry.guard.check_rows(batch, patch.entry.schema, patch.rows)
+            return _Draft(authorized, patch.rows, keys, found.read_timestamp)
         return _Draft(record, patch.rows, keys, found.read_timestamp)
 
     async def _write(

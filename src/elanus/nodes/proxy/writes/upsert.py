@@ -23,12 +23,14 @@ from elanus.base.runtime.offload import run_or_offload
 from elanus.model.columns import Batch, Column
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import InsertRequest, MutationReply
+from elanus.model.row_policies import RowAction
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.partial import PartialUpserter, Patch
+from elanus.nodes.proxy.writes.protected import ProtectedWriter
 from elanus.nodes.proxy.writes.writer import (
     check_filled_size,
     check_schema_timestamp,
@@ -51,12 +53,15 @@ class Upserter:
         self._ids = ids
         self._reader = reader
         self._memory = runtime.memory
+        self._protected = ProtectedWriter(runtime.clock, routes, reader)
         self._partial = PartialUpserter(runtime.clock, routes, reader)
 
     async def upsert(self, request: InsertRequest) -> MutationReply:
         """Replace rows by primary key, inserting those that do not exist."""
         check_collection(request)
-        return await self._routes.with_entry(request, lambda entry: self._upsert(entry, request), repeats=False)
+        return await self._routes.with_entry(
+            request, lambda entry: self._upsert(entry, request), repeats=False, row_action=RowAction.UPSERT
+        )
 
     async def _upsert(self, entry: CollectionEntry, request: InsertRequest) -> MutationReply:
         check_schema_timestamp(entry, request)
@@ -92,12 +97,18 @@ class Upserter:
         victims, count = sent[entry.primary.name], request.row_count
         columns = complete(entry.schema, sent, count)
         keys = await self._fresh(entry, shards) or victims
-        batch = await entry.functions.completed(Batch(count, {**columns, entry.primary.field_id: keys}))
+        batch = Batch(count, {**columns, entry.primary.field_id: keys})
+        if entry.guard is not None:
+            entry.guard.check_rows(batch, entry.schema)
+        batch = await entry.functions.completed(batch)
         cost_us = checking_us(request)
         writes = await run_or_offload(
             self._reader.compute, cost_us, upsert_records, entry, batch, victims, partition_id
         )
-        replies = await self._routes.write_all(request, entry, writes)
+        if entry.guard is None:
+            replies = await self._routes.write_all(request, entry, writes)
+        else:
+            replies, _ = await self._protected.write_all(request, entry, writes)
         return MutationReply(
             keys=keys, insert_count=count, delete_count=count, upsert_count=count, timestamp=newest(replies)
         )

@@ -26,6 +26,7 @@ from elanus.model.errors import (
 )
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import Consistency, DeleteRequest, IncomingField, InsertRequest, MutationReply
+from elanus.model.row_policies import RowAction
 from elanus.model.schema import DEFAULT_PARTITION
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, CollectionEntry
@@ -35,6 +36,7 @@ from elanus.nodes.proxy.reads.filters import checked_filter_offloaded, is_always
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import ShardRouter
 from elanus.nodes.proxy.writes.ids import IdSource
+from elanus.nodes.proxy.writes.protected import ProtectedWriter
 from elanus.rows.defaults import check_filled, complete
 from elanus.rows.routing import Shards, hashed_partitions, numbered_partitions, rows_by_shard, shards_of
 from elanus.rows.validate_request import validate_request_columns
@@ -56,13 +58,16 @@ class Writer:
         self._routes = routes
         self._ids = ids
         self._reader = reader
+        self._protected = ProtectedWriter(runtime.clock, routes, reader)
 
     async def insert(self, request: InsertRequest) -> MutationReply:
         """Insert rows. A duplicate key yields two rows, unless the collection has unique keys: then the last wins."""
         check_collection(request)
         if request.is_partial:
             raise UnsupportedError("a partial update by insert")
-        return await self._routes.with_entry(request, lambda entry: self._insert(entry, request), repeats=False)
+        return await self._routes.with_entry(
+            request, lambda entry: self._insert(entry, request), repeats=False, row_action=RowAction.INSERT
+        )
 
     async def _insert(self, entry: CollectionEntry, request: InsertRequest) -> MutationReply:
         check_schema_timestamp(entry, request)
@@ -71,14 +76,19 @@ class Writer:
         columns = await run_or_offload(self._runtime.compute, checking_us(request), _whole_columns, entry, request)
         primary = entry.primary
         route = _route_replacing if entry.has_unique_keys and primary.field_id in columns else _route
-        if primary.field_id not in columns:
+        if has_new_keys := primary.field_id not in columns:
             columns[primary.field_id] = await self._ids.draw_keys(primary, request.row_count)
         keys = columns[primary.field_id]
+        if entry.guard is not None:
+            entry.guard.check_rows(Batch(request.row_count, columns), entry.schema)
         batch = await entry.functions.completed(Batch(request.row_count, columns))
         is_free = len(entry.shards) == 1 and entry.partition_key is None and route is _route
         cost_us = 0.0 if is_free else BYTE_US * batch.nbytes + HIT_US * batch.row_count
         writes = await run_or_offload(self._runtime.compute, cost_us, route, entry, batch, partition_id)
-        replies = await self._routes.write_all(request, entry, writes)
+        if entry.guard is None:
+            replies = await self._routes.write_all(request, entry, writes)
+        else:
+            replies, _ = await self._protected.write_all(request, entry, writes, has_new_keys=has_new_keys)
         return MutationReply(keys=keys, insert_count=request.row_count, timestamp=newest(replies))
 
     async def delete(self, request: DeleteRequest) -> MutationReply:
@@ -100,13 +110,16 @@ class Writer:
                 "bitmap or the keys"
             )
         scope = delete_scope(entry, request.partition)
-        listed = listed_keys(entry, bound, exact=True)
+        listed = None if entry.guard is not None and entry.guard.restricts else listed_keys(entry, bound, exact=True)
         keys = listed if listed is not None else await self._matching_keys(entry, request, scope)
         if not len(keys):
             return MutationReply(keys=None)
         writes = await run_or_offload(self._runtime.compute, HIT_US * len(keys), delete_records, entry, keys, scope)
-        replies = await self._routes.write_all(request, entry, writes)
-        return MutationReply(keys=None, delete_count=len(keys), timestamp=newest(replies))
+        if entry.guard is None:
+            replies, count = await self._routes.write_all(request, entry, writes), len(keys)
+        else:
+            replies, count = await self._protected.write_all(request, entry, writes)
+        return MutationReply(keys=None, delete_count=count, timestamp=newest(replies) if replies else 0)
 
     async def _matching_keys(self, entry: CollectionEntry, request: DeleteRequest, scope: int) -> Column:
         """Return the keys that match the filter, at the request's consistency level."""

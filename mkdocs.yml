@@ -54,6 +54,7 @@ nav:
           - guides/undo.md
           - guides/query.md
           - guides/multitenancy.md
+          - guides/row-security.md
           - guides/import-export.md
           - guides/bulk-import.md
       - Search:

@@ -50,6 +50,12 @@ PLAIN_DIM: Final = 12
 """The vectors' intrinsic dimensionality. It is low, as for embeddings, so that the request path dominates."""
 
 
+def plain_vectors() -> np.ndarray:
+    """Return the collection's vectors."""
+    rng = np.random.default_rng(5)
+    return (rng.standard_normal((ROWS, PLAIN_DIM)) @ rng.standard_normal((PLAIN_DIM, DIM))).astype(np.float32)
+
+
 def call_named(name: str, port: int, vectors: np.ndarray) -> Call:
     """Return one of `CALLS`."""
     searches: dict[str, dict[str, Any]] = {
@@ -115,8 +121,7 @@ def main() -> None:
         parser.error("--beside or --access says what to compare with")
     if not set(options.calls) <= set(CALLS):
         parser.error(f"a call is one of: {', '.join(CALLS)}")
-    rng = np.random.default_rng(5)
-    vectors = (rng.standard_normal((ROWS, PLAIN_DIM)) @ rng.standard_normal((PLAIN_DIM, DIM))).astype(np.float32)
+    vectors = plain_vectors()
     with ExitStack() as stack:
         flags = ("--set", f"server.transport={options.transport}", *(("--access",) if options.access else ()))
         servers = [start(stack, None, *flags), start(stack, options.beside)]

@@ -165,7 +165,7 @@ def test_bad_frames_are_refused_without_an_internal_error(serve: Callable[..., L
         "Search": milvus_pb2.SearchRequest(collection_name="notes", search_params=params, consistency_level="Bounded"),
         "Query": milvus_pb2.QueryRequest(collection_name="notes", consistency_level="Bounded"),
     }
-    valid = msgspec.msgpack.encode(Arguments("tenant in {n}", 0, None, {"n": [1, 2]}, bytes(8), 1))
+    valid = msgspec.msgpack.encode(Arguments("tenant in {n}", 0, None, {"n": [1, 2]}, "", bytes(8), 1))
     address: Any = SimpleNamespace(port=int(server.address.rpartition(":")[2]))
     with closing(DirectClient(address)) as client:
 

@@ -631,3 +631,35 @@ def test_a_cluster_with_a_killed_node(tmp_path: Path, open_tab: OpenTab) -> None
         tab.page.close()
     finally:
         up.end()
+
+
+def test_row_policies_are_managed_and_applied(uri: str, open_tab: OpenTab) -> None:
+    owner = {"owner": {"dataType": "VarChar", "elementTypeParams": {"max_length": 99}}}
+    create(uri, "owned", owner, [{"id": key, "owner": ("ada", MARKUP)[key % 2]} for key in range(4)])
+    tab = open_tab(uri)
+    tab.open("/collections/default/owned/policies")
+    tab.button("New policy").click()
+    tab.field("Name").fill("own")
+    tab.field("Stored rows").fill("owner > 1")
+    confirm(tab, "Save", "a policy is one predicate")
+    tab.check_accessible()
+    tab.field("Stored rows").fill("owner == $current_principal_tags['name']")
+    confirm(tab, "Save", "Saved own")
+    tab.button("Set a tag").click()
+    for label, text in {"Principal": MARKUP, "Tag": "name", "Value": json.dumps(MARKUP)}.items():
+        tab.field(label).fill(text)
+    confirm(tab, "Set", "Set name")
+    tab.button("Turn on…").click()
+    confirm(tab, "Turn on", "Row-level security is on")
+    tab.check_accessible()
+
+    go_to(tab, "Data")
+    tab.shows("This collection has row-level security")
+    tab.button("View as…").click()
+    tab.field("Principal").fill(MARKUP)
+    confirm(tab, "View", f"You read and write as the principal {MARKUP}")
+    assert keys_shown(tab) == ["1", "3"]
+    tab.check_accessible()
+    confirm(tab, "Show all rows", "Row policies are skipped")
+    assert keys_shown(tab) == ["0", "1", "2", "3"]
+    assert not tab.page.evaluate("window.injected")

@@ -166,6 +166,11 @@ class Server:
         def report(error: BaseException) -> None:
             self.world.failures.append(("request", error))
 
+        async def admit(*_: Any) -> None:
+            """Admit every call: no quota is set, and the codec cannot carry this method's untyped request."""
+
+        if self.world.options.codec:
+            self.world.proxy.admit = admit
         return RpcDispatcher(self.world.proxy, self.world.process.runtime, report=report, observe=lambda *_: None)
 
     async def respond(self, path: str, **body: Any) -> dict[str, Any]:

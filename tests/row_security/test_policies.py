@@ -15,7 +15,7 @@ from elanus.meta.catalog import put_principals
 from elanus.meta.records import COLLECTIONS, FORMAT_VERSION, PRINCIPALS, Collection, decode
 from elanus.meta.store import validate
 from elanus.model.errors import NotPermittedError
-from elanus.model.requests import QueryRequest
+from elanus.model.requests import AlterPropertiesRequest, QueryRequest
 from elanus.model.row_policies import RowAccessDeniedError, RowAction, RowPolicy, RowSecurityLimitError
 from elanus.nodes.cluster.protocol_version import ENFORCES_ROW_POLICIES
 from elanus.testing.client import Client
@@ -180,17 +180,20 @@ def test_no_earlier_release_can_serve_a_protected_collection() -> None:
     play(scenario)
 
 
-def test_skipping_needs_its_privilege_only_on_a_protected_collection() -> None:
-    granted = {"app": ["CollectionAdmin"], "etl": ["Query", "SkipRLS"]}
+def test_skipping_and_turning_off_need_their_privileges() -> None:
+    granted = {"app": ["CollectionAdmin"], "etl": ["Query", "SkipRLS"], "owner": []}
     policy = Policy(
         version=99,
         users=tuple(User(name=user, password_hash="x", roles=(user,)) for user in granted),
         roles=tuple(Role(name=user) for user in granted),
-        grants=FIRST_POLICY.grants
-        + tuple(
-            Grant(role=user, object_type="Collection", object_name="c", privilege=privilege)
-            for user, privileges in granted.items()
-            for privilege in privileges
+        grants=(
+            *FIRST_POLICY.grants,
+            Grant(role="owner", object_type="Global", object_name="*", privilege="CreateCollection"),
+            *(
+                Grant(role=user, object_type="Collection", object_name="c", privilege=privilege)
+                for user, privileges in granted.items()
+                for privilege in privileges
+            ),
         ),
     )
 
@@ -209,6 +212,10 @@ def test_skipping_needs_its_privilege_only_on_a_protected_collection() -> None:
             await count("app", skip_rls=True)
         with pytest.raises(RowAccessDeniedError):
             await count("root")
+        for change in ({"properties": {"rls.enabled": "false"}}, {"delete_keys": ("rls.force",)}):
+            with pytest.raises(NotPermittedError, match="PrivilegeManageRLS"):
+                await gate.check("owner", CALLS["AlterCollection"], AlterPropertiesRequest(collection="c", **change))
+        await gate.check("owner", CALLS["AlterCollection"], AlterPropertiesRequest(collection="c", delete_keys=("a",)))
         await server.protect(False)
         assert await count("app", skip_rls=True) == 6
 

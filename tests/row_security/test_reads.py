@@ -138,7 +138,6 @@ READS_OF_ROWS: Final[Mapping[str, list[Read]]] = {
     ),
     "entities/hybrid_search": _posts("entities/hybrid_search", HYBRID),
     "entities/advanced_search": _posts("entities/advanced_search", HYBRID),
-    "v1/search": _posts("/v1/vector/search", {"vector": POINT}),
     "v1/query": _posts("/v1/vector/query", {}),
     "v1/get": _posts("/v1/vector/get", {"id": SOME_KEYS}),
     "elanus/explain/search": _posts("/elanus/explain/search", DENSE),
@@ -147,8 +146,8 @@ READS_OF_ROWS: Final[Mapping[str, list[Read]]] = {
     "elanus/why_not": _posts("/elanus/why_not", *(DENSE | {"id": key} for key in (0, 1, 2, 7, 8))),
 }
 """The calls and routes that return rows, each with the kinds of read that it can make."""
-READS_IN_WORKERS: Final = "elanus/map elanus/files/export"
-"""They need worker processes, so `test_served` compares them."""
+SERVED_READS: Final = "elanus/map elanus/files/export v1/search"
+"""They need worker processes, or a collection with one vector field, so `test_served` compares them."""
 WRITES_OF_ROWS: Final = """
     Insert Upsert Delete Import entities/insert entities/upsert entities/delete jobs/import/create v1/insert v1/upsert
     v1/delete elanus/files/import elanus/demo/load
@@ -200,7 +199,7 @@ NO_ROWS: Final = """
     common/run_analyzer v1/collections v1/collections/describe v1/collections/create elanus/settings elanus/log_level
     elanus/row_policies/create elanus/row_policies/update elanus/row_policies/drop elanus/row_policies/list
     elanus/principals/set_tags elanus/principals/get_tags elanus/principals/delete_tags elanus/principals/list
-    elanus/session elanus/files/propose elanus/demo/embed elanus/demo/queries
+    elanus/history elanus/session elanus/files/propose elanus/demo/embed elanus/demo/queries
 """
 
 
@@ -208,7 +207,7 @@ def test_every_call_and_route_is_classified() -> None:
     """A new call or route fails here until someone has decided what row policies mean for it."""
     version_1 = (f"v1/{name}" for name in (*version1.GET_PATHS, *version1.POST_PATHS))
     served = [*CALLS, *PATHS, *version_1, *(f"elanus/{name}" for name in ELANUS_PATHS)]
-    others = f"{READS_IN_WORKERS} {WRITES_OF_ROWS} {WHOLE_COLLECTION} {NO_ROWS}".split()
+    others = f"{SERVED_READS} {WRITES_OF_ROWS} {WHOLE_COLLECTION} {NO_ROWS}".split()
     assert sorted(served) == sorted([*READS_OF_ROWS, *others])
 
 
@@ -368,6 +367,7 @@ def test_an_equality_policy_prunes_partitions_and_satisfies_their_isolation() ->
         await world.settle()
         client, searched = Client(world), []
         for how in ({"principal": "ada"}, {"skip_rls": True, "filter": 'owner == "ada"'}, {"skip_rls": True}):
+            await client.search(POINT, params=IN_VECTOR, **how)  # The recall monitor repeats the first of its kind.
             before = SEARCHED_SEGMENTS.value
             await client.search(POINT, params=IN_VECTOR, **how)
             searched.append(SEARCHED_SEGMENTS.value - before)

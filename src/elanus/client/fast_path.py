@@ -1,8 +1,8 @@
 """Makes the calls search, query, get, insert, upsert and delete without pymilvus's packing.
 
-The first read or delete of each shape (all arguments but the vectors, the filter, its parameters and the keys) runs
-through pymilvus, which validates it. Its request becomes a statement, with which later calls send only their own
-values. Any call that is unknown here, or whose values look wrong, is left to pymilvus.
+The first read or delete of each shape (all arguments but the vectors, the filter, its parameters, the keys and the
+principal) runs through pymilvus, which validates it. Its request becomes a statement, with which later calls send only
+their own values. Any call that is unknown here, or whose values look wrong, is left to pymilvus.
 
 The module does no I/O, so both clients use it.
 """
@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final
 
 import msgspec
-from pymilvus.grpc_gen import common_pb2
+from pymilvus.grpc_gen import common_pb2, milvus_pb2
 
 from elanus.base.lru import LruCache
 from elanus.client import results
@@ -34,16 +34,17 @@ _OPTIONS: Final = frozenset(
     {
         *("consistency_level", "limit", "offset", "ignore_growing", "order_by_fields"),
         *("group_by_field", "group_size", "strict_group_size", "ranker", "highlighter"),
-        *("rls_principal", "skip_rls"),
+        "skip_rls",
     }
 )
 """The keyword arguments that affect nothing but the request message."""
 _ARGUMENT_FIELDS: Final = {
-    "Search": ("dsl", "expr_template_values", "placeholder_group", "nq"),
-    "Query": ("expr", "expr_template_values"),
-    "Delete": ("expr", "expr_template_values"),
+    "Search": ("dsl", "expr_template_values", "placeholder_group", "nq", "rls_principal"),
+    "Query": ("expr", "expr_template_values", "rls_principal"),
+    "Delete": ("expr", "expr_template_values", "rls_principal"),
 }
 """The fields of each request that `Arguments` replace."""
+_SENDS_PRINCIPAL: Final = "rls_principal" in milvus_pb2.QueryRequest.DESCRIPTOR.fields_by_name
 _SCALARS: Final = frozenset((bool, int, float, str))
 _INT64_END: Final = 1 << 63
 _MARSHAL_VERSION: Final = 2
@@ -223,6 +224,8 @@ class FastPath:
         """
         options = shape[-1]
         templates = _checked_templates(options.pop("filter_params")) if "filter_params" in options else {}
+        has_principal = _SENDS_PRINCIPAL and type(options.get("rls_principal")) is str
+        principal = options.pop("rls_principal") if has_principal else ""
         key = marshal.dumps(shape, _MARSHAL_VERSION)
         statement = self._statements.peek(key)
         if statement is None:
@@ -235,9 +238,8 @@ class FastPath:
         if timestamp is None:
             timestamp = self._caches.last_write(shape[1]) or 1  # as in pymilvus
         timeout_s = None if timeout is None else float(timeout)
-        return FastCall(
-            statement, _encode(Arguments(filter, timestamp, timeout_s, templates, *inputs)), timeout, decode
-        )
+        arguments = Arguments(filter, timestamp, timeout_s, templates, principal, *inputs)
+        return FastCall(statement, _encode(arguments), timeout, decode)
 
     def _learn(self, key: bytes, method: str, request: Any) -> None:
         fields = {field.name: value for field, value in request.ListFields()}

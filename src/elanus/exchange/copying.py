@@ -13,6 +13,7 @@ from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer
 from elanus.exchange.reading import read
 from elanus.exchange.writing import write
+from elanus.model.properties import ROW_SECURITY_PROPERTY, is_enabled
 from elanus.model.schema import DEFAULT_PARTITION, CollectionSchema
 from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
 from elanus.wire.proto.messages import messages
@@ -32,6 +33,8 @@ def copy_collection(source: Any, target: Any, name: str, new_name: str, progress
     """
     if target.has_collection(new_name):
         raise CopyError(f"collection {new_name} already exists: drop it, or name another one with --into")
+    if is_enabled(source.describe_collection(name).get("properties", {}), ROW_SECURITY_PROPERTY):
+        raise CopyError(f"{name} has row-level security, which a copy of its rows would lose: restore it from a backup")
     old, new = MilvusServer(source), MilvusServer(target)
     schema, _ = old.describe(name)
     count = 0

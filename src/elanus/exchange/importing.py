@@ -136,11 +136,12 @@ def fill(
     *,
     replace: bool,
     objects: str = "",
+    **row_security: Any,
 ) -> int:
     """Write all batches and return the row count.
 
     `replace` upserts, which makes the import repeatable. Pass `objects`, the directory of a local server's object
-    store, to load many new rows with a bulk import.
+    store, to load many new rows with a bulk import. `row_security` has those arguments of `write`.
     """
     if objects:
         return bulk_import_batches(client, objects, proposal.collection, batches, progress)
@@ -152,4 +153,4 @@ def fill(
             count += batch.num_rows
             progress(count)
 
-    return write(client, proposal.collection, counted(), upsert=replace).row_count
+    return write(client, proposal.collection, counted(), upsert=replace, **row_security).row_count

@@ -47,11 +47,13 @@ class _Page(NamedTuple):
 
 
 class _Selection(NamedTuple):
-    """The filter, partitions and output fields of a read."""
+    """The rows and output fields of a read."""
 
     filter: str
     partitions: tuple[str, ...]
     names: tuple[str, ...]
+    rls_principal: str = ""
+    skip_rls: bool = False
 
 
 def read(
@@ -62,12 +64,14 @@ def read(
     columns: Sequence[str] | None = None,
     partitions: Sequence[str] = (),
     as_of: datetime | str | float | None = None,
+    rls_principal: str = "",
+    skip_rls: bool = False,
 ) -> pa.RecordBatchReader:
     """Return an Arrow reader over the rows that match the filter, in ascending primary key order.
 
     Iterate over its batches, or call `read_all()` or `read_pandas()`. `client` is any `pymilvus.MilvusClient`, and the
     collection must be loaded. `columns` are field names; the default is all readable fields. Dynamic fields are
-    returned as JSON in `$meta`.
+    returned as JSON in `$meta`. A collection with row-level security needs `rls_principal` or `skip_rls`.
 
     The result is a snapshot as of this call: later inserts are not included, and rows deleted later still are. With
     `as_of`, it is the snapshot of that earlier time within the collection's history: a `datetime`, an ISO 8601 string
@@ -79,7 +83,8 @@ def read(
         chosen = chosen_fields(schema, columns)
     except RequestError as error:
         refuse(error.code, error.message)
-    selection = _Selection(filter, tuple(partitions), tuple(columns or [field.name for field in chosen]))
+    names = tuple(columns or [field.name for field in chosen])
+    selection = _Selection(filter, tuple(partitions), names, rls_principal, skip_rls)
     pages = _Pages(server, collection, collection_id, schema.primary, selection)
     if as_of is None:
         pages.pin_timestamp()
@@ -182,6 +187,8 @@ class _Pages:
             expr=self._selection.filter,
             output_fields=names,
             partition_names=self._selection.partitions,
+            rls_principal=self._selection.rls_principal,
+            skip_rls=self._selection.skip_rls,
             query_params=key_values({**self._params, **(params or {}), "limit": limit}),
             guarantee_timestamp=self._timestamp,
             use_default_consistency=bool(self._timestamp),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, NamedTuple
 
@@ -30,7 +30,7 @@ REQUEST_ROWS_MAX: Final = 16_384
 INSERTS_IN_FLIGHT_MAX: Final = 3
 _SENT_AS_TEXT: Final = (DataType.TIMESTAMPTZ, DataType.GEOMETRY)
 """Types that the server parses itself; timestamps need the collection's time zone."""
-_BASE, _COLLECTION, _PARTITION, _FIELDS, _ROW_COUNT = 1, 3, 4, 5, 7
+_BASE, _FIELDS, _ROW_COUNT = 1, 5, 7
 _KEYS, _TIMESTAMP = 2, 9
 _ALIGNMENT: Final = 4
 _FILLERS: Final = (b"", writer.integer(2, 1 << 21), writer.integer(2, 1), writer.integer(2, 1 << 7))
@@ -53,7 +53,7 @@ class _Request(NamedTuple):
 
 
 class RequestHead(NamedTuple):
-    """The encoded prefix of every request: the message type, and the collection and partition names."""
+    """The encoded prefix of every request: the message type, and the names of collection, partition and principal."""
 
     kind: bytes
     names: bytes
@@ -73,13 +73,23 @@ class _Response(NamedTuple):
     timestamp: int
 
 
-def write(client: Any, collection: str, table: Any, *, partition: str = "", upsert: bool = False) -> Written:
+def write(
+    client: Any,
+    collection: str,
+    table: Any,
+    *,
+    partition: str = "",
+    upsert: bool = False,
+    rls_principal: str = "",
+    skip_rls: bool = False,
+) -> Written:
     """Insert the rows of a table into a collection. `client` is any `pymilvus.MilvusClient`.
 
     `table` is a pandas or Polars DataFrame, an Arrow table, batch or reader, a dictionary of columns, or an iterator of
     those, which may be larger than memory. Each column goes to the field with its name, or else to the dynamic field.
     Vectors are lists of numbers or the rows of a matrix. `upsert` replaces rows with the same keys; if a key occurs
-    several times in the table, the last row wins.
+    several times in the table, the last row wins. A collection with row-level security needs `rls_principal` or
+    `skip_rls`.
 
     Raises MilvusException, which names the failed rows. The rows before them are written.
     """
@@ -95,7 +105,8 @@ def write(client: Any, collection: str, table: Any, *, partition: str = "", upse
         return _read_response(server.call(method, request.data, is_idempotent=upsert))
 
     # The later of two rows with one key must win, so upserts are serial; the next one is encoded meanwhile.
-    requests = _requests(schema, table, collection, partition, upsert=upsert)
+    target = {"collection_name": collection, "partition_name": partition}
+    requests = _requests(schema, table, {**target, "rls_principal": rls_principal, "skip_rls": skip_rls}, upsert=upsert)
     for request, response in _send_all(requests, send, 1 if upsert else INSERTS_IN_FLIGHT_MAX):
         row_count = request.stop
         timestamp = max(timestamp, response.timestamp)
@@ -135,17 +146,17 @@ def _first_of(under_way: deque[tuple[_Request, Future[_Response]]]) -> tuple[_Re
 
 def write_requests(schema: CollectionSchema, table: Any, *, upsert: bool) -> Iterator[bytes]:
     """Yield the Insert or Upsert messages that `write` would send. Raises ElanusError at an invalid row."""
-    for request in _requests(schema, table, schema.name, "", upsert=upsert):
+    for request in _requests(schema, table, {"collection_name": schema.name}, upsert=upsert):
         if isinstance(request.data, ElanusError):
             raise request.data
         yield request.data
 
 
-def _requests(
-    schema: CollectionSchema, table: Any, collection: str, partition: str, *, upsert: bool
-) -> Iterator[_Request]:
-    names = writer.text(_COLLECTION, collection) + writer.text(_PARTITION, partition)
-    head = RequestHead(writer.integer(1, messages().enums["MsgType"]["Upsert" if upsert else "Insert"]), names)
+def _requests(schema: CollectionSchema, table: Any, fields: Mapping[str, Any], *, upsert: bool) -> Iterator[_Request]:
+    """Yield the table in requests that also have these `fields` of the message."""
+    method = "Upsert" if upsert else "Insert"
+    names = getattr(messages(), f"{method}Request")(**fields).SerializeToString()
+    head = RequestHead(writer.integer(1, messages().enums["MsgType"][method]), names)
     start = 0
     for chunk in split_chunks(batches_of(table, schema), needed_bytes=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX):
         stop = start + chunk.num_rows

@@ -87,6 +87,10 @@ class AlterPropertiesRequest(CollectionRequest, frozen=True, kw_only=True):
     field: str = ""
     index_name: str = ""
 
+    def changes_any(self, keys: tuple[str, ...]) -> bool:
+        """Return whether it sets or deletes one of these properties."""
+        return any(key in self.properties or key in self.delete_keys for key in keys)
+
 
 class AddFieldRequest(CollectionRequest, frozen=True, kw_only=True):
     """Adds a field. Its id is 0 until the coordinator assigns one."""

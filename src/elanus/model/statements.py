@@ -31,6 +31,7 @@ class Arguments(msgspec.Struct, array_like=True, frozen=True, gc=False):
     guarantee_timestamp: int
     timeout_s: float | None
     templates: dict[str, Scalar | list[Scalar]]
+    principal: str = ""
     vectors: bytes = b""
     vector_count: int = 0
     texts: tuple[str, ...] = ()

@@ -47,7 +47,7 @@ class SegmentExecutor:
         """Return the plan of a read, whose result is `Hits` for a search and otherwise a `QueryResult`.
 
         `filter_` is the read's, bound against `schema`. `visibility` replaces its timestamp, partitions and TTL.
-        Row policies enter every read here.
+        The read's row policies join its filter here.
         """
         if schema.is_protected or read.policy:
             filter_ = restrict(filter_, read.policy, schema)

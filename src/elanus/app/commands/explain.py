@@ -76,6 +76,8 @@ def _body(args: argparse.Namespace) -> dict[str, Any]:
         "outputFields": args.columns and args.columns.split(","),
         "partitionNames": args.partitions and args.partitions.split(","),
         "consistencyLevel": args.consistency,
+        "rlsPrincipal": args.principal or None,
+        "skipRls": args.skip_rls or None,
     }
     base = {"limit": DEFAULT_LIMIT} if args.body is None else _read_body(args.body)
     return base | {name: value for name, value in members.items() if value is not None}

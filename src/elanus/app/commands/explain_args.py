@@ -64,11 +64,19 @@ def _add_read(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--consistency", choices=("Strong", "Session", "Bounded", "Eventually"), help="the consistency level"
     )
+    add_principal(command)
     command.add_argument(
         "--body",
         metavar="FILE",
         help="the JSON body of a REST search, hybrid search or query (- for standard input); other flags override it",
     )
+
+
+def add_principal(command: argparse.ArgumentParser) -> None:
+    """Add the flags of which a collection with row-level security needs one."""
+    choice = command.add_mutually_exclusive_group()
+    choice.add_argument("--principal", metavar="NAME", default="", help="apply the row policies for this principal")
+    choice.add_argument("--skip-rls", action="store_true", help="ignore the row policies")
 
 
 def add_as_of(command: argparse.ArgumentParser, what: str) -> None:

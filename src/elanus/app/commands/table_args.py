@@ -7,7 +7,7 @@ import os
 from importlib import import_module
 from typing import Any, Final
 
-from elanus.app.commands.explain_args import add_as_of
+from elanus.app.commands.explain_args import add_as_of, add_principal
 from elanus.app.config.settings import TOKEN_VARIABLE
 
 IMPORT: Final = (
@@ -56,6 +56,7 @@ def add(commands: Any) -> None:
     command.add_argument("--separator", default="", help="field separator (default: detected)")
     command.add_argument("--decimal", choices=(".", ","), help="decimal mark, as in 1.5 or 1,5 (default: detected)")
     command.add_argument("--dates", choices=("day-first", "month-first"), help="how 01/02/2024 is meant")
+    add_principal(command)
     _add_token(command)
     command.add_argument("--from-token", metavar="USER:PASSWORD", default="", help="credentials for the source server")
     command.set_defaults(action=lambda args: import_module(_WORK).run_import(args))
@@ -69,6 +70,7 @@ def add(commands: Any) -> None:
     command.add_argument("--filter", default="", help="export only matching rows, such as 'year > 1990'")
     command.add_argument("--columns", metavar="NAME,…", help="export only these fields")
     add_as_of(command, "export the rows")
+    add_principal(command)
     _add_token(command)
     command.set_defaults(action=lambda args: import_module(_WORK).run_export(args))
 

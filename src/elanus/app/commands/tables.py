@@ -88,6 +88,10 @@ def _client(target: str, token: str, database: str | None = None, *, is_old: boo
         raise ElanusError(error.message) from error
 
 
+def _row_security(args: argparse.Namespace) -> dict[str, Any]:
+    return {"rls_principal": args.principal, "skip_rls": args.skip_rls}
+
+
 def _print_progress(text: str) -> None:
     sys.stderr.write(f"{text}\n")
 
@@ -297,7 +301,8 @@ def _import_to(
         batches = fitted_batches(sources, proposal, bad.take)
         is_handed_over = not is_there and "://" not in args.to and row_count >= BULK_IMPORT_ROWS_MIN
         objects = f"{store_directory(args.to)}/objects" if is_handed_over else ""
-        written = fill(client, proposal, batches, progress, replace=is_there and has_own_keys, objects=objects)
+        replace = is_there and has_own_keys
+        written = fill(client, proposal, batches, progress, replace=replace, objects=objects, **_row_security(args))
     took_s = time.monotonic() - began_s
     _print_progress(
         f"{written:,} rows are in {proposal.collection}, after {took_s:.1f} s ({written / took_s:,.0f} rows/s)."
@@ -351,8 +356,9 @@ def run_export(args: argparse.Namespace) -> None:
     with _client(args.place, args.token, args.database) as client:
         schema, _ = MilvusServer(client).describe(args.collection)
         columns, as_of = args.columns.split(",") if args.columns else None, args.as_of
-        reader = read(client, args.collection, filter=args.filter, columns=columns, as_of=as_of)
-        total = None if args.filter or as_of else int(client.get_collection_stats(args.collection)["row_count"])
+        reader = read(client, args.collection, filter=args.filter, columns=columns, as_of=as_of, **_row_security(args))
+        is_whole = not (args.filter or as_of or args.principal)
+        total = int(client.get_collection_stats(args.collection)["row_count"]) if is_whole else None
         with uploaded(args.file) as path, _progress("Writing", total) as progress:
             count = export(reader, schema, path, progress)
     _print_progress(f"{count:,} rows are in {shlex.quote(args.file)}.")

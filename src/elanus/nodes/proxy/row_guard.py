@@ -53,7 +53,7 @@ class RowGuard(NamedTuple):
 
 
 class GuardedRoute(ShardRoute, frozen=True, kw_only=True):
-    """A shard as one request may see it. `ShardFanOut` restricts every read that it sends there."""
+    """A shard as one request may see it. `read_of_shard` restricts every read that is sent there."""
 
     guard: RowGuard
 

@@ -259,7 +259,7 @@ class ShardRouter:
     ) -> WriteReply | ElanusError:
         """Send one record to its shard's owner, and return the reply or the error. Resends it as rule 2 allows."""
         try:
-            shard = _route_of(entry, write)
+            shard = route_of(entry, write)
             if self._write_ids is not None and self._write_ids.is_enabled:
                 with suppress(WriteIdExpiredError), self._write_ids.issue(shard.pchannel) as write_id:
                     return await self._send_with_id(request, entry, msgspec.structs.replace(write, write_id=write_id))
@@ -286,13 +286,13 @@ class ShardRouter:
     async def _call_owner(self, request: CollectionRequest, entry: CollectionEntry, write: ShardWrite) -> WriteReply:
         """Send a write. Raises ReplyLostError once the shard has another owner, since a paused one never replies."""
         assert self._tasks is not None
-        shard = _route_of(entry, write)
+        shard = route_of(entry, write)
 
         async def watch_owner() -> WriteReply:
             while True:
                 with suppress(ElanusError):  # The owner's reply decides.
                     current = self._cache.peek(request) or await self.refresh(request, entry)
-                    if _route_of(current, write).node_id not in (0, shard.node_id):
+                    if route_of(current, write).node_id not in (0, shard.node_id):
                         break
                 await self._clock.sleep(OWNER_POLL_S)
             raise ReplyLostError(f"no reply from node {shard.node_id}, which no longer owns {shard.vchannel}")
@@ -329,7 +329,8 @@ async def _shortage(node: Streaming) -> str:
         return ""
 
 
-def _route_of(entry: CollectionEntry, write: ShardWrite) -> ShardRoute:
+def route_of(entry: CollectionEntry, write: ShardWrite) -> ShardRoute:
+    """Return the route of the record's shard. Raises ChannelNotAvailableError if the collection has none."""
     for shard in entry.shards:
         if shard.vchannel == write.vchannel:
             return shard

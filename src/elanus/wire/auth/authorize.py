@@ -11,7 +11,7 @@ A refusal is the same whether or not the object exists.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -22,11 +22,21 @@ from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel
 from elanus.model.caller import Caller
 from elanus.model.errors import BadParameterError, DatabaseNotFoundError, ImportFailedError, NotPermittedError
 from elanus.model.imports import ImportJobReply, ImportJobsRequest
-from elanus.model.requests import AddFieldRequest, CollectionRequest, FlushRequest, Request, RowRequest
+from elanus.model.properties import ROW_SECURITY_PROPERTIES
+from elanus.model.requests import (
+    AddFieldRequest,
+    AlterPropertiesRequest,
+    CollectionRequest,
+    FlushRequest,
+    Request,
+    RowRequest,
+)
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreReply
 from elanus.wire.auth.authenticate import Authenticator
 from elanus.wire.rpc_spec import Call, RequiredPrivilege
+
+C = TypeVar("C", bound=CollectionRequest)
 
 _ADDING: Final = RequiredPrivilege("AddCollectionField", ("collection",))
 _ID_FIELDS: Final = {"collection": "authorized_id", "alias": "authorized_alias_id"}
@@ -88,17 +98,23 @@ class AccessGate:
 
     async def check(self, user: str, call: Call, request: Any) -> Any:
         request = await self._check_call(user, call, request)
-        return (
-            await self._check_skip(user, request) if isinstance(request, RowRequest) and request.skip_rls else request
-        )
+        if isinstance(request, RowRequest) and request.skip_rls:
+            return await self._check_skip(user, request)
+        if isinstance(request, AlterPropertiesRequest) and request.changes_any(ROW_SECURITY_PROPERTIES):
+            return await self._check_also(user, "ManageRLS", request)
+        return request
+
+    async def _check_also(self, user: str, privilege: str, request: C) -> C:
+        """Check a second privilege on the collection that the call was authorized for."""
+        checked_id = request.authorized_id
+        name = "" if checked_id else request.collection
+        subject = Subject(request.database or DEFAULT_DATABASE, name, checked_id or request.collection_id)
+        return replace(request, authorized_id=await self._authorize(user, privilege, subject))
 
     async def _check_skip(self, user: str, request: RowRequest) -> RowRequest:
         """Mark a request that may not skip row policies. Only a protected collection refuses it."""
-        checked_id = request.authorized_id
-        name = "" if checked_id else request.collection
         try:
-            subject = Subject(request.database or DEFAULT_DATABASE, name, checked_id or request.collection_id)
-            return replace(request, authorized_id=await self._authorize(user, "SkipRLS", subject))
+            return await self._check_also(user, "SkipRLS", request)
         except NotPermittedError:
             return replace(request, skip_denied_to=user)
 

@@ -52,17 +52,23 @@ def _bind_search(request: SearchRequest, arguments: Arguments) -> SearchRequest:
         query_count=count,
         filter=arguments.filter,
         templates=arguments.templates,
+        principal=arguments.principal,
         consistency=_consistency(request.consistency, arguments.guarantee_timestamp),
     )
 
 
 def _bind_query(request: QueryRequest, arguments: Arguments) -> QueryRequest:
-    consistency = _consistency(request.consistency, arguments.guarantee_timestamp)
-    return replace(request, filter=arguments.filter, templates=arguments.templates, consistency=consistency)
+    return replace(
+        request,
+        filter=arguments.filter,
+        templates=arguments.templates,
+        principal=arguments.principal,
+        consistency=_consistency(request.consistency, arguments.guarantee_timestamp),
+    )
 
 
 def _bind_delete(request: DeleteRequest, arguments: Arguments) -> DeleteRequest:
-    return replace(request, filter=arguments.filter, templates=arguments.templates)
+    return replace(request, filter=arguments.filter, templates=arguments.templates, principal=arguments.principal)
 
 
 def _consistency(prepared: Consistency, timestamp: int) -> Consistency:

@@ -1,9 +1,11 @@
 /** A collection's schema, and the rows that the REST API returns for it. */
 
+/** @import {Names, Viewer} from "./principal.js" */
 import { call } from "./api.js";
 import { parse } from "./json.js";
+import { viewerOf } from "./principal.js";
 
-/** @typedef {{dbName: string, collectionName: string}} Target */
+/** @typedef {Names & Viewer} Target */
 /** @typedef {Record<string, any>} Row */
 /** @typedef {string | number | bigint} Key */
 /**
@@ -23,10 +25,12 @@ import { parse } from "./json.js";
  */
 /**
  * @typedef {object} Collection
- * @property {Target} target The members that name it in a request.
+ * @property {Target} target The members that name it in a request, and the principal if one was chosen.
  * @property {Field[]} fields
  * @property {Field} key
  * @property {boolean} isDynamic
+ * @property {boolean} isProtected Whether it has row-level security.
+ * @property {boolean} isForced Whether nobody may skip its row policies.
  * @property {any} described The response of `collections/describe`.
  */
 
@@ -51,7 +55,11 @@ export async function describe(target, signal) {
     return { ...field, params: fromPairs(field.params), source };
   });
   const key = fields.find((field) => field.primaryKey);
-  return { target, fields, key, isDynamic: described.enableDynamicField, described };
+  const properties = fromPairs(described.properties);
+  const [isProtected, isForced] = ["rls.enabled", "rls.force"].map((name) => /^true$/i.test(properties[name]));
+  const viewer = isProtected && viewerOf(target);
+  const isDynamic = described.enableDynamicField;
+  return { target: { ...target, ...viewer }, fields, key, isDynamic, isProtected, isForced, described };
 }
 
 /** @param {Field} field */

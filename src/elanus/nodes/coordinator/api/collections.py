@@ -219,7 +219,7 @@ class CollectionDdl(Service):
 
     @uninterrupted
     async def alter_collection(self, request: AlterPropertiesRequest) -> None:
-        is_about_rows = not {*request.properties, *request.delete_keys}.isdisjoint(ROW_SECURITY_PROPERTIES)
+        is_about_rows = request.changes_any(ROW_SECURITY_PROPERTIES)
         is_propagated = is_about_rows and self.leader.context.protocol.active >= ENFORCES_ROW_POLICIES
         async with self._row_policies.changing(request) if is_propagated else self.ddl.exclusive():
             record = self.leader.catalog.collection(request).record

@@ -156,10 +156,8 @@ def _complete(
         raise BadParameterError(f"{collection.name} does not match what was reserved when this restore began")
     if collection.has_row_security or one.principals:
         require_row_security(leader)
-    for (
-        name,
-        tags,
-    ) in one.principals.items():  # An export may have been edited, and the intent must be able to complete.
+    # An export may have been edited, and the intent must be able to complete.
+    for name, tags in one.principals.items():
         check_name("principal_name", name)
         check_tags(tags)
     load = one.load

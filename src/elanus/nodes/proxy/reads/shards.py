@@ -30,10 +30,8 @@ class ShardFanOut:
     async def read_once(self, shards: Sequence[ShardRoute], read: ShardRead, kind: type[P]) -> Sequence[P]:
         """Return each shard's result of one read."""
         first = shards[0]
-        if type(first) is GuardedRoute:
-            read = first.guard.restrict(read)
+        read = read_of_shard(read, first)
         if len(shards) == 1 and not first.followers and not is_recording():
-            read = read_of_shard(read, first)
             node: Any = self._routes.node(first)
             return (await (node.query(read) if read.vector is None else node.search(read)),)
 
@@ -75,8 +73,7 @@ class ShardFanOut:
         self, shards: Sequence[ShardRoute], reads: Sequence[ShardRead], kind: type[P], timestamps: Sequence[int]
     ) -> list[Sequence[P]]:
         """Send all of a shard's reads to one node, since others may not have reached the first result's timestamp."""
-        if type(route := shards[0]) is GuardedRoute:
-            reads = [route.guard.restrict(read) for read in reads]
+        reads = [read_of_shard(read, shards[0]) for read in reads]
         timestamps = timestamps or [reads[0].at_timestamp] * len(shards)
 
         async def read_at(node: Streaming, positions: Sequence[int]) -> Sequence[Sequence[P]]:
@@ -92,7 +89,9 @@ class ShardFanOut:
 
 
 def read_of_shard(read: ShardRead, shard: ShardRoute) -> ShardRead:
-    """Return the read as it is sent to one shard."""
+    """Return the read as it is sent to one shard. Every read gets its row policies here."""
+    if type(shard) is GuardedRoute:
+        read = shard.guard.restrict(read)
     return read if read.vchannel == shard.vchannel else msgspec.structs.replace(read, vchannel=shard.vchannel)
 
 

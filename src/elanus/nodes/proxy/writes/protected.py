@@ -29,11 +29,11 @@ from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.requests import CollectionRequest
 from elanus.model.row_policies import RowAccessDeniedError
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, WriteReply
+from elanus.nodes.protocols.contracts import ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.row_guard import RowGuard, guarded_routes
-from elanus.nodes.proxy.shard_router import MOVED, NOT_STAMPED, ShardRouter, write_error
+from elanus.nodes.proxy.shard_router import MOVED, NOT_STAMPED, ShardRouter, route_of, write_error
 from elanus.rows.field_ops import key_at
 
 _RETRIED: Final = (WriteConflictError, *NOT_STAMPED)
@@ -85,13 +85,13 @@ class ProtectedWriter:
         """Send an authorized record, checking it again after conflicts and shard moves."""
         retries = self._routes.retries()
         while record is not None:
-            try:
-                return await self._routes.node(_shard_of(entry, record)).write(record), _deleted_count(record)
-            except _RETRIED as error:
-                if not await retries.pause():
-                    raise
-                if not isinstance(error, WriteConflictError):
-                    entry = await self._routes.refresh(request, entry)
+            outcome = await self._routes.send(request, entry, record)
+            if isinstance(outcome, WriteReply):
+                return outcome, _deleted_count(record)
+            if not isinstance(outcome, _RETRIED) or not await retries.pause():
+                raise outcome
+            if not isinstance(outcome, WriteConflictError):
+                entry = await self._routes.refresh(request, entry)
             record = await self.authorize(request, entry, replace(record, guard_timestamp=None))
         return None
 
@@ -136,7 +136,7 @@ class ProtectedWriter:
             expiry=entry.expiry(now_ms),
         )
         while True:
-            owner = replace(_shard_of(entry, write), followers=())
+            owner = replace(route_of(entry, write), followers=())
             try:
                 routes = guarded_routes([owner], RowGuard(guard.action, guard.foreign))
                 return (await self._reader.query_shards(routes, read))[0]
@@ -144,10 +144,6 @@ class ProtectedWriter:
                 if not await retries.pause():
                     raise
             entry = await self._routes.refresh(request, entry)
-
-
-def _shard_of(entry: CollectionEntry, write: ShardWrite) -> ShardRoute:
-    return next(shard for shard in entry.shards if shard.vchannel == write.vchannel)
 
 
 def _deleted_count(write: ShardWrite) -> int:

@@ -17,6 +17,7 @@ import { describe, isVector } from "../../lib/schema.js";
 import { poll } from "../../lib/tasks.js";
 import { openExport } from "./export.js";
 import { openRestore, undoNote } from "./history.js";
+import * as policies from "./policies.js";
 
 /**
  * A tab. `reads` means that it needs the collection to be loaded.
@@ -35,6 +36,7 @@ const TABS = [
   { name: "map", title: "Map", privilege: "Query", reads: true, load: () => import("../map/page.js") },
   { name: "schema", title: "Schema", privilege: "DescribeCollection", load: () => import("./schema.js") },
   { name: "segments", title: "Segments", privilege: "GetStatistics", load: () => import("./segments.js") },
+  { name: "policies", title: "Policies", privilege: "ViewRLS", load: async () => policies },
 ];
 /** @type {Record<string, [string, string]>} */
 const STATES = {
@@ -74,7 +76,10 @@ async function content(context, collection, tab) {
     if (tab.reads) return loading("Loading the collection into memory…");
   }
   if (load === "LoadStateNotLoad" && tab.reads) return notLoaded(context, collection);
-  return (await tab.load()).render(context, collection);
+  const view = await tab.load();
+  if (!collection.isProtected || !tab.reads) return view.render(context, collection);
+  if (!collection.target.rlsPrincipal && !collection.target.skipRls) return policies.askForViewer(context, collection);
+  return [policies.viewerNotice(context, collection), await view.render(context, collection).catch(failure)];
 }
 
 /**

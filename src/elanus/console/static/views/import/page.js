@@ -9,6 +9,7 @@ import { toast } from "../../components/toast.js";
 import { call, isAbort, LONG_TIMEOUT_S, messageOf } from "../../lib/api.js";
 import { fill, h } from "../../lib/dom.js";
 import { bytes, count, counted, sum } from "../../lib/format.js";
+import { viewerOf } from "../../lib/principal.js";
 import { collectionHref, href, navigate } from "../../lib/router.js";
 import { rightsOn } from "../../lib/session.js";
 import { latest, poll } from "../../lib/tasks.js";
@@ -47,7 +48,7 @@ export async function render({ query, signal }) {
     fill(subtitle, `${file.name} · ${bytes(file.size)}`);
     fill(content, loading("Reading every row to find the types…"));
     try {
-      const request = { ...scope, ...reading.value(), ...(await encodeFile(file)) };
+      const request = { ...scope, ...viewerOf(scope), ...reading.value(), ...(await encodeFile(file)) };
       const review = await call("elanus/files/propose", request, { signal: nextSignal(), timeoutS: LONG_TIMEOUT_S });
       fill(content, reviewForm(request, review, signal, other), options);
     } catch (error) {

@@ -55,6 +55,7 @@ export function asPython({ route, body }) {
     literal(body.collectionName),
     ...own,
     ...keywords({ limit: body.limit, output_fields: body.outputFields }),
+    ...keywords({ rls_principal: body.rlsPrincipal, skip_rls: body.skipRls }),
   ];
   return [
     "import elanus",

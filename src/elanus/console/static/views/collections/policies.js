@@ -1,0 +1,242 @@
+/** The Policies tab: row-level security, its policies and the tags of principals. Also the choice of a principal. */
+
+/** @import {Context} from "../../lib/router.js" */
+/** @import {Collection, Target} from "../../lib/schema.js" */
+import { badge, card, empty, notice, padded, table } from "../../components/blocks.js";
+import { button, checkbox, form, iconButton, input, labelled, select } from "../../components/controls.js";
+import { confirmDestroy, openForm } from "../../components/dialog.js";
+import { call } from "../../lib/api.js";
+import { h } from "../../lib/dom.js";
+import { count } from "../../lib/format.js";
+import { parse, stringify } from "../../lib/json.js";
+import { setViewer } from "../../lib/principal.js";
+import { collectionHref, navigate, refresh } from "../../lib/router.js";
+
+/**
+ * @typedef {object} Policy
+ * @property {string} policyName
+ * @property {string} policyType
+ * @property {string[]} actions
+ * @property {string} usingExpr
+ * @property {string} checkExpr
+ * @property {string} description
+ */
+
+const READS = ["query", "query_iterator", "search", "search_iterator", "hybrid_search"];
+const ACTIONS = [...READS, "insert", "upsert", "delete"];
+const PRINCIPALS_SHOWN = 50;
+
+/**
+ * @param {Context} context
+ * @param {Collection} collection
+ */
+export async function render(context, collection) {
+  const { target } = collection;
+  const options = { signal: context.signal };
+  const [policies, principals] = await Promise.all([
+    call("elanus/row_policies/list", target, options),
+    call("elanus/principals/list", target, options),
+  ]);
+  return [
+    switchCard(context, collection),
+    policyCard(context, target, policies),
+    await principalCard(context, target, principals),
+  ];
+}
+
+/**
+ * @param {Context} context
+ * @param {Collection} collection
+ */
+function switchCard({ can }, { target, isProtected, isForced }) {
+  const properties = { "rls.enabled": !isProtected, ...(isForced && { "rls.force": false }) };
+  const action = () =>
+    call("collections/alter_properties", { ...target, properties }).then(
+      () => `Row-level security is ${isProtected ? "off" : "on"}`,
+    );
+  const title = isProtected ? "Turn off" : "Turn on";
+  const warning = isProtected
+    ? "Every client that may read this collection will see all its rows."
+    : "Requests that name no principal will be refused, and so will those to which no policy applies.";
+  const change = () => confirmDestroy({ title: `${title} row-level security`, warning, submit: title, action });
+  const state = isProtected
+    ? `On: each request must name a principal${isForced ? ", and none may skip the policies" : " or skip the policies"}.`
+    : "Off: policies are stored, but do not apply.";
+  const control = can("CreateCollection") && can("ManageRLS") && button(`${title}…`, change, { kind: "small" });
+  return card("Row-level security", control, padded(h("p", "", state)));
+}
+
+/**
+ * @param {Context} context
+ * @param {Target} target
+ * @param {Policy[]} policies
+ */
+function policyCard({ can }, target, policies) {
+  /** @param {Policy} policy */
+  const actions = (policy) => {
+    const { policyName } = policy;
+    const drop = () =>
+      confirmDestroy({
+        title: `Drop ${policyName}`,
+        warning: `Principals will ${policy.policyType === "restrictive" ? "gain" : "lose"} access to rows at once.`,
+        submit: "Drop policy",
+        action: () => call("elanus/row_policies/drop", { ...target, policyName }).then(() => `Dropped ${policyName}`),
+      });
+    return [
+      iconButton("edit", `Edit ${policyName}`, () => editPolicy(target, policy)),
+      iconButton("trash", `Drop ${policyName}`, drop),
+    ];
+  };
+  const rows = table(
+    "Row policies",
+    [
+      { title: "Name", cell: (one) => [h("span", "strong", one.policyName), h("small", "block", one.description)] },
+      { title: "Type", cell: (one) => badge(one.policyType) },
+      { title: "Applies to", kind: "wrap muted detail", cell: (one) => one.actions.join(", ") },
+      { title: "Stored rows", kind: "wrap", cell: (one) => h("code", "", one.usingExpr) },
+      { title: "Written rows", kind: "wrap", cell: (one) => h("code", "", one.checkExpr) },
+      can("ManageRLS") && { title: "Actions", kind: "actions", cell: actions },
+    ],
+    policies,
+  );
+  const create = can("ManageRLS") && button("New policy", () => editPolicy(target), { kind: "small", icon: "plus" });
+  return card("Policies", create, policies.length ? rows : padded(h("p", "muted", "No policies yet.")));
+}
+
+/**
+ * @param {Target} target
+ * @param {Policy} [policy] The policy to replace.
+ */
+function editPolicy(target, policy) {
+  const name = input({ required: true, value: policy?.policyName, disabled: !!policy });
+  const type = select(["permissive", "restrictive"], policy?.policyType);
+  const boxes = ACTIONS.map((action) => checkbox(action, (policy?.actions ?? READS).includes(action)));
+  const using = input({ value: policy?.usingExpr, placeholder: "owner == $current_principal" });
+  const check = input({ value: policy?.checkExpr });
+  const description = input({ value: policy?.description });
+  openForm({
+    title: policy ? `Edit ${policy.policyName}` : "New policy",
+    content: [
+      h("div", "form-row", labelled("Name", name), labelled("Type", type)),
+      h(
+        "div",
+        { class: "row", role: "group", "aria-label": "Actions" },
+        boxes.map((box) => box.element),
+      ),
+      labelled("Stored rows", using, "The rows that may be read, replaced or deleted"),
+      labelled("Written rows", check, "The rows that may be inserted or upserted"),
+      labelled("Description", description),
+    ],
+    submit: "Save",
+    async action() {
+      await call(`elanus/row_policies/${policy ? "update" : "create"}`, {
+        ...target,
+        policyName: name.value,
+        policyType: type.value,
+        actions: ACTIONS.filter((_, index) => boxes[index].control.checked),
+        usingExpr: using.value,
+        checkExpr: check.value,
+        description: description.value,
+      });
+      return `Saved ${name.value}`;
+    },
+  });
+}
+
+/**
+ * List the principals that have tags. Tags are fetched for the chosen one only, since there may be thousands.
+ * @param {Context} context
+ * @param {Target} target
+ * @param {string[]} names
+ */
+async function principalCard({ can, query, signal }, target, names) {
+  const principalName = query.get("principal") ?? names[0] ?? "";
+  /** @param {string} principal */
+  const linkTo = (principal) => collectionHref(target, "policies", { principal });
+  const box = input({ value: principalName, required: true });
+  const finder = form("row", () => navigate(linkTo(box.value)), labelled("Principal", box));
+  const links = names.slice(0, PRINCIPALS_SHOWN).map((name) => h("a", { href: linkTo(name) }, name));
+  const more = names.length > PRINCIPALS_SHOWN && h("small", "", `and ${count(names.length - PRINCIPALS_SHOWN)} more`);
+  const named = { ...target, principalName };
+  const tags = principalName ? Object.entries(await call("elanus/principals/get_tags", named, { signal })) : [];
+  /** @param {[string, unknown]} tag */
+  const remove = ([key]) =>
+    iconButton("close", `Delete the tag ${key}`, () =>
+      call("elanus/principals/delete_tags", { ...named, tagKeys: [key] }).then(refresh),
+    );
+  const rows = table(
+    "Tags of the principal",
+    [
+      { title: "Tag", cell: ([key]) => h("span", "strong", key) },
+      { title: "Value", kind: "wrap", cell: ([, value]) => h("code", "", stringify(value)) },
+      can("ManageRLS") && { title: "Actions", kind: "actions", cell: remove },
+    ],
+    tags,
+  );
+  const set = () => {
+    const [name, key, value] = [box.value, "", ""].map((text) => input({ required: true, value: text }));
+    openForm({
+      title: "Set a tag",
+      content: [
+        labelled("Principal", name),
+        labelled("Tag", key),
+        labelled("Value", value, 'JSON, such as "sales", 3 or ["sales", "legal"]'),
+      ],
+      submit: "Set",
+      async action() {
+        const body = { ...target, principalName: name.value, tags: { [key.value]: parse(value.value) } };
+        await call("elanus/principals/set_tags", body);
+        return `Set ${key.value}`;
+      },
+      after: () => navigate(linkTo(name.value)),
+    });
+  };
+  return card(
+    "Tags of principals",
+    can("ManageRLS") && button("Set a tag", set, { kind: "small", icon: "plus" }),
+    padded(finder, h("div", "row", links, more)),
+    tags.length ? rows : padded(h("p", "muted", "No tags.")),
+  );
+}
+
+/**
+ * Return the buttons that choose as whom the rows of a protected collection are read and written.
+ * @param {Context} context
+ * @param {Collection} collection
+ */
+function viewerButtons({ can }, { target, isForced }) {
+  const choose = () => {
+    const name = input({ required: true, value: target.rlsPrincipal });
+    const action = async () => {
+      setViewer(target, { rlsPrincipal: name.value });
+      return `Showing the rows of ${name.value}`;
+    };
+    openForm({ title: "View as a principal", content: [labelled("Principal", name)], submit: "View", action });
+  };
+  const skip = () => {
+    setViewer(target, { skipRls: true });
+    refresh();
+  };
+  return [button("View as…", choose), can("SkipRLS") && !isForced && !target.skipRls && button("Show all rows", skip)];
+}
+
+/**
+ * Return what a protected collection shows in place of its rows, until the user has chosen a principal.
+ * @param {Context} context
+ * @param {Collection} collection
+ */
+export function askForViewer(context, collection) {
+  const advice = "Choose the principal whose rows you want to see.";
+  return empty("lock", "This collection has row-level security", advice, viewerButtons(context, collection));
+}
+
+/**
+ * Return the notice that says whose rows are shown.
+ * @param {Context} context
+ * @param {Collection} collection
+ */
+export function viewerNotice(context, collection) {
+  const { rlsPrincipal } = collection.target;
+  const text = rlsPrincipal ? `You read and write as the principal ${rlsPrincipal}.` : "Row policies are skipped.";
+  return notice("info", h("div", "row", text, viewerButtons(context, collection)));
+}

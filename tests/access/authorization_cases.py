@@ -65,6 +65,7 @@ VALUES: Final[dict[str, Any]] = {
     "partition_name": "p",
     "field_name": "f",
     "index_name": "i",
+    "tags": "{}",
 }
 
 

@@ -13,9 +13,10 @@ from google.protobuf.json_format import MessageToDict
 from elanus.base.errors import ElanusError
 from elanus.model.errors import SchemaChangedError
 from elanus.model.reads import ShardRead
-from elanus.model.requests import CollectionRequest
-from elanus.model.types import ConsistencyLevel
-from elanus.nodes.streaming.delegator import SEARCHED_SEGMENTS, count_reads
+from elanus.model.requests import CollectionRequest, Consistency, SearchRequest
+from elanus.model.types import ConsistencyLevel, DataType
+from elanus.nodes.streaming.delegator import SEARCHED_SEGMENTS
+from elanus.quotas.rates import Quota
 from elanus.testing.client import Client
 from elanus.testing.harness.standalone import Options, World, play
 from elanus.wire.proto.messages import messages
@@ -295,12 +296,25 @@ async def _owned(world: World, *, by_owner: bool = False, shards: int = 2, **pro
     return server
 
 
+def _small_search(principal: str, filter: str) -> SearchRequest:
+    """Return a search that runs as a bound plan."""
+    return SearchRequest(
+        collection="c",
+        queries=np.array([POINT], np.float32),
+        query_type=DataType.FLOAT_VECTOR,
+        params={**IN_VECTOR, "topk": "5"},
+        filter=filter,
+        principal=principal,
+        consistency=Consistency(ConsistencyLevel.EVENTUALLY),
+    )
+
+
 @pytest.mark.parametrize("codec", [False, True])
 def test_alternating_principals_share_no_plan_filter_or_iterator(codec: bool) -> None:
     async def scenario(world: World) -> None:
         server = await _owned(world)
-        client, inline_before = Client(world), count_reads()[0]
-        for _ in range(3):
+        client = Client(world)
+        for turn in range(3):
             for owner, principal in enumerate(PRINCIPALS[:2]):
                 own = [key for key in range(ROW_COUNT) if key // 2 % 2 == owner and key not in (7, 8, 30)]
                 for filter in ("", "weight > 0"):
@@ -308,7 +322,10 @@ def test_alternating_principals_share_no_plan_filter_or_iterator(codec: bool) ->
                     assert sorted(key for key, _ in hits) == own
                 for key in (0, 2, 1, 3):
                     assert await client.ids(f"id in [{key}]", principal=principal) == [key] * (key in own)
-        assert codec or count_reads()[0] > inline_before, "the cached plans are those of inline reads"
+                for filter in () if codec else ("", "weight > 0"):
+                    request = _small_search(principal, filter)
+                    bound = world.proxy.read_inline(Quota.SEARCH, request, True)
+                    assert turn == 0 or (len(bound.keys) == 5 and set(bound.keys) <= set(own))
 
         first = await Reader(server, "c", "ada", "").search_page(0)
         cursor = first.results.search_iterator_v2_results

@@ -57,10 +57,10 @@ _CHARACTER_US: Final = 2.0
 _TEMPLATE_VALUE_US: Final = 0.2
 
 
-class _Request(tuple[str, int, str, tuple[CastPath, ...], bytes]):
-    """The cache key of a filter: its text, schema identity, time zone, casts and template key.
+class _Request(tuple[str, bytes, str, tuple[CastPath, ...], bytes]):
+    """The cache key of a filter: its text, schema digest, time zone, casts and template key.
 
-    Equal keys bind to equal filters. A key holds a reference to its schema, so the schema's id cannot be reused.
+    Equal keys bind to equal filters.
     """
 
     schema: CollectionSchema
@@ -70,6 +70,19 @@ class _Request(tuple[str, int, str, tuple[CastPath, ...], bytes]):
     def size(self) -> int:
         """The length of the text plus its templates."""
         return len(self[0]) + len(self[4])
+
+
+_DIGESTS: Final = LruCache[int, tuple[CollectionSchema, bytes]](MEMO_ENTRIES_MAX)
+"""By a schema's id. An entry holds its schema, so the id cannot be reused."""
+
+
+def schema_digest(schema: CollectionSchema) -> bytes:
+    """Return a cache key that is equal for the copies of a schema that the roles of one process hold."""
+    known = _DIGESTS.peek(id(schema))
+    if known is None:
+        digest = hashlib.blake2b(msgspec.msgpack.encode(schema), digest_size=16).digest()
+        known = _DIGESTS.put(id(schema), (schema, digest))
+    return known[1]
 
 
 def parse_filter(
@@ -103,7 +116,7 @@ def _parse_cached(
     casts: tuple[CastPath, ...],
 ) -> Filter:
     template_values = template_key(templates) if templates else b""
-    request = _Request((text, id(schema), timezone, casts, template_values))
+    request = _Request((text, schema_digest(schema), timezone, casts, template_values))
     request.schema, request.templates = schema, templates or {}
     return (
         cached_filter(request)

@@ -19,7 +19,7 @@ from elanus.base.lru import LruCache
 from elanus.expr.binding.bound_tree import MATCH_ALL, Always, And, Filter, Tree, conjunction, disjunction, negate
 from elanus.expr.errors import FilterError
 from elanus.expr.evaluate import evaluate
-from elanus.expr.filters import parse_filter
+from elanus.expr.filters import parse_filter, schema_digest
 from elanus.expr.parsing import parse_tree as nodes
 from elanus.expr.parsing.parser import parse
 from elanus.model.columns import Batch, Column
@@ -149,19 +149,20 @@ def _typed(literal: Any, field: FieldSchema) -> Any:
 
 # --- binding --------------------------------------------------------------------------------------------------------
 class BoundCondition(NamedTuple):
-    """A condition as a filter. It holds its schema, whose id is therefore not reused."""
+    """A condition as a filter."""
 
     filter: Filter
     is_inverted: bool
-    schema: CollectionSchema
 
 
-_BOUND: Final = LruCache[tuple[bytes, int], BoundCondition](CACHED_CONDITIONS_MAX, bytes_max=CACHED_CONDITION_BYTES_MAX)
+_BOUND: Final = LruCache[tuple[bytes, bytes], BoundCondition](
+    CACHED_CONDITIONS_MAX, bytes_max=CACHED_CONDITION_BYTES_MAX
+)
 
 
 def bind_condition(policy: bytes, schema: CollectionSchema) -> BoundCondition:
     """Bind an encoded `RowCondition`. Raises SchemaChangedError if the schema lacks one of its fields."""
-    known = _BOUND.peek((policy, id(schema)))
+    known = _BOUND.peek(identity := (policy, schema_digest(schema)))
     if known is not None:
         return known
     condition = msgspec.msgpack.decode(policy, type=RowCondition)
@@ -175,7 +176,7 @@ def bind_condition(policy: bytes, schema: CollectionSchema) -> BoundCondition:
     # A filter's own key starts with a collection's or a field's name, so none can imitate this one.
     key = "\0" + hashlib.blake2b(policy, digest_size=16).hexdigest()
     bound = MATCH_ALL if isinstance(root, Always) and root.value else Filter("", root, field_ids, key)
-    return _BOUND.put((policy, id(schema)), BoundCondition(bound, condition.is_inverted, schema), len(policy))
+    return _BOUND.put(identity, BoundCondition(bound, condition.is_inverted), len(policy))
 
 
 def _passes(predicate: RowPredicate, schema: CollectionSchema) -> Tree:

@@ -1,9 +1,9 @@
 """Cache of decoded searches and queries, by their shape.
 
-A request's *shape* is all of it except what clients vary from call to call: the filter text, the guarantee timestamp,
-a search's query vector and a query's template values. Protobuf takes those out, and the remaining bytes are the cache
-key. Requests of one shape share all other values, which must therefore not be modified. A search with several vectors,
-with texts or by primary keys is not cached.
+A request's *shape* is all of it except what clients vary from call to call: the filter text, the principal, the
+guarantee timestamp, a search's query vector and a query's template values. Protobuf takes those out, and the remaining
+bytes are the cache key. Requests of one shape share all other values, which must therefore not be modified. A search
+with several vectors, with texts or by primary keys is not cached.
 
 Most searches differ from a recent one in the vector alone, and most queries in the filter. Comparing the bytes around
 it spares them protobuf too.
@@ -62,6 +62,8 @@ def _search_by_shape(data: bytes, database: str) -> SearchRequest:
     group, text, guarantee = message.placeholder_group, message.dsl, message.guarantee_timestamp
     message.ClearField("placeholder_group")
     message.dsl, message.guarantee_timestamp = "", 0
+    if principal := message.rls_principal:
+        message.rls_principal = ""
     rest = message.SerializeToString()
     if len(rest) > CACHED_REQUEST_BYTES_MAX:
         return decode_data.search(data, database)
@@ -77,7 +79,7 @@ def _search_by_shape(data: bytes, database: str) -> SearchRequest:
         return request
     vector = np.frombuffer(group[len(shape.head) :], known.queries.dtype)
     consistency = Consistency(known.consistency.level, guarantee, known.consistency.use_default)
-    request = replace(known, filter=text, consistency=consistency, queries=vector[None])
+    request = replace(known, filter=text, principal=principal, consistency=consistency, queries=vector[None])
     # Bytes that occur only once are the field that protobuf has read.
     if len(text) <= CACHED_REQUEST_BYTES_MAX and (start := data.find(group)) == data.rfind(group):
         _RECENT.put((len(data), database), (data[: start + len(shape.head)], data[start + len(group) :], request))
@@ -100,6 +102,8 @@ def query(data: bytes, database: str) -> QueryRequest:
     message = messages().QueryRequest.FromString(data)
     text, guarantee = message.expr, message.guarantee_timestamp
     message.expr, message.guarantee_timestamp = "", 0
+    if principal := message.rls_principal:
+        message.rls_principal = ""
     if has_templates := bool(message.expr_template_values):
         message.ClearField("expr_template_values")
     rest = message.SerializeToString()
@@ -114,7 +118,7 @@ def query(data: bytes, database: str) -> QueryRequest:
     if has_templates:
         return decode_data.query(data, database)
     consistency = Consistency(known.consistency.level, guarantee, known.consistency.use_default)
-    request = replace(known, filter=text, consistency=consistency)
+    request = replace(known, filter=text, principal=principal, consistency=consistency)
     if text and len(data) <= CACHED_REQUEST_BYTES_MAX and (start := data.find(raw := text.encode())) == data.rfind(raw):
         _RECENT_QUERIES.put((len(data), database), (data[:start], data[start + len(raw) :], request))
     return request

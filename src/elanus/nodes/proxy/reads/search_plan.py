@@ -165,7 +165,7 @@ def _other_fields(kind: type[msgspec.Struct], named: str) -> tuple[Callable[[Any
 _REQUEST_FEATURES, _NO_REQUEST_FEATURES = _other_fields(
     SearchRequest,
     "database collection collection_id authorized_id params partitions output_fields filter templates consistency "
-    "queries query_type query_count",
+    "queries query_type query_count principal skip_rls skip_denied_to",
 )
 _PLAN_FEATURES, _NO_PLAN_FEATURES = _other_fields(
     SearchPlan, "field read vector limit offset round_decimal outputs time_form iterator order one_query_shape identity"

@@ -22,6 +22,7 @@ Report: TypeAlias = Callable[[BaseException], None]
 Observe: TypeAlias = Callable[[str, int, float], None]
 """Called for every completed call with `Role.method`, the error code (0: success) and the duration in seconds."""
 CallHandler: TypeAlias = Callable[[bytes | memoryview], Awaitable[bytes]]
+InlineHandler: TypeAlias = Callable[[bytes], bytes | None]
 
 ERROR_MARK: Final = b"\xc1"
 """Prefix of a reply that carries an error: the one byte that MessagePack never uses."""
@@ -39,7 +40,7 @@ class CallDispatcher:
         self.long_running_count = 0
         """How many of the calls in flight are long-running."""
         self._idle = asyncio.Event()
-        self._idle.set()
+        """Set once the node is leaving, and only long-running calls are left."""
 
     def of(self, offered: Mapping[type, object]) -> dict[tuple[str, str], CallHandler]:
         """Return the handler of each method of these roles, by (protocol name, method name)."""
@@ -49,6 +50,28 @@ class CallDispatcher:
                 call = partial(self._handle, f"{protocol.__name__}.{name}", getattr(role, name), method)
                 found[protocol.__name__, name] = call
         return found
+
+    def inline_of(self, offered: Mapping[type, object]) -> list[InlineHandler | None]:
+        """Return the inline handler of each method that has one (`Traits.is_raw`), in the order of `of`."""
+        found: list[InlineHandler | None] = []
+        for protocol, role in offered.items():
+            for name in methods(protocol):
+                inline = getattr(getattr(role, name), "inline", None)
+                found.append(inline and partial(self._handle_inline, f"{protocol.__name__}.{name}", inline))
+        return found
+
+    def _handle_inline(self, name: str, inline: InlineHandler, data: bytes) -> bytes | None:
+        """Return the reply of a read-only call that succeeds without awaiting, or None to leave it to `_handle`."""
+        if self._leaving:
+            return None
+        started_s = self._runtime.clock.monotonic_s()
+        try:
+            reply = inline(data)
+        except Exception:  # `_handle` meets the same error, and reports it.
+            return None
+        if reply is not None:
+            self._observe(name, 0, self._runtime.clock.monotonic_s() - started_s)
+        return reply
 
     def refusal(self) -> bytes | None:
         """Return an error reply if a new call must be rejected, else None. Such a reply proves that nothing ran."""
@@ -61,19 +84,20 @@ class CallDispatcher:
     def __enter__(self) -> None:
         """Count a call as in flight until its reply is sent."""
         self._running += 1
-        self._idle.clear()
 
     def __exit__(self, *_: object) -> None:
         self._running -= 1
-        self._check_idle()
+        if self._leaving:
+            self._check_idle()
 
     def _check_idle(self) -> None:
-        if self._running <= self.long_running_count:
+        if self._leaving and self._running <= self.long_running_count:
             self._idle.set()
 
     async def leave(self, grace_s: float) -> None:
         """Reject new calls and wait up to `grace_s` for those in flight, except long-running ones."""
         self._leaving = True
+        self._check_idle()
         with contextlib.suppress(TimeoutError):
             await self._runtime.tasks.timeout(grace_s, self._idle.wait())
 
@@ -88,7 +112,10 @@ class CallDispatcher:
             self.long_running_count += 1
             self._check_idle()
         try:
-            reply = method.encode_result(await call(**method.decode_call(data)))
+            if method.traits.is_raw:
+                reply: bytes = await call(bytes(data))
+            else:
+                reply = method.encode_result(await call(**method.decode_call(data)))
             if len(reply) > INTERNAL_MESSAGE_BYTES_MAX:
                 raise ReplyLostError(f"{name}: the reply of {len(reply)} bytes is too large to send")
             return reply

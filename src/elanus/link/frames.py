@@ -47,6 +47,7 @@ class FrameKind(IntEnum):
 
 
 _KINDS: Final = {int(kind): kind for kind in FrameKind}
+_PING: Final = int(FrameKind.PING)
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -78,6 +79,7 @@ class Connection(asyncio.BufferedProtocol):
         self._trusted = False
         self._writable = asyncio.Event()
         self._writable.set()
+        self._is_paused = False
         self._closed = asyncio.Event()
         self._keeping: Job | None = None
 
@@ -86,6 +88,11 @@ class Connection(asyncio.BufferedProtocol):
     def is_open(self) -> bool:
         """Whether frames can still be sent."""
         return self._transport is not None and not self._transport.is_closing()
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the connection is open, and `wait_writable` would not wait."""
+        return not self._is_paused and self._transport is not None and not self._transport.is_closing()
 
     def send(self, kind: FrameKind, number: int, body: Body = b"", method: int = 0) -> None:
         """Queue a frame, without any delivery confirmation. Does nothing on a closed connection."""
@@ -134,9 +141,11 @@ class Connection(asyncio.BufferedProtocol):
         self._lost(self)
 
     def pause_writing(self) -> None:
+        self._is_paused = True
         self._writable.clear()
 
     def resume_writing(self) -> None:
+        self._is_paused = False
         self._writable.set()
 
     def get_buffer(self, sizehint: int) -> memoryview:
@@ -182,7 +191,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def _deliver(self, body: Body) -> None:
         _, kind, method, number = self._head
-        if kind == FrameKind.PING or not self.is_open:
+        if kind == _PING or self._transport is None or self._transport.is_closing():
             return
         known = _KINDS.get(kind)
         if known is None:

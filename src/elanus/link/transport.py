@@ -23,10 +23,10 @@ import asyncio
 import contextlib
 import ssl
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
@@ -53,6 +53,9 @@ UNANSWERED_MAX: Final = 2 * INTERNAL_CALLS_MAX
 """Limit on calls without a sent reply per connection: all calls in flight plus as many rejections."""
 FLUSH_S_MAX: Final = 1.0
 """Time that a closing connection gets to flush its send buffer."""
+_CALL: Final = FrameKind.CALL
+_REPLY: Final = FrameKind.REPLY
+_UNCOUNTED: Final = contextlib.nullcontext()
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +162,7 @@ class _Server:
         self._dispatcher = responses
         found = responses.of(offered)
         self._calls = list(found.values())
+        self._inline = responses.inline_of(offered)
         self._names = tuple(found)
         self._reads = [methods(protocol)[name].traits.reads for protocol in offered for name in methods(protocol)]
         self._hello = Hello(format=FORMAT, cluster_id=link.cluster_id, token=runtime.random.token())
@@ -193,13 +197,17 @@ class _Server:
                     job.cancel()
 
     def _take(self, connection: Connection, kind: FrameKind, method: int, number: int, body: Body) -> None:
-        serving = self._open.setdefault(connection, _ServerConnection())
-        if kind is FrameKind.HELLO and not serving.greeted and not self._stopped:
-            self._greet(connection, serving, body)
-        elif kind is FrameKind.CALL and self._may_begin(serving, method, number):
+        serving = self._open.get(connection) or self._open.setdefault(connection, _ServerConnection())
+        if kind is _CALL and self._may_begin(serving, method, number):
             serving.last_begun = number
+            inline = self._inline[method]
+            if inline is not None and connection.is_ready and (reply := inline(bytes(body))) is not None:
+                connection.send(_REPLY, number, reply)
+                return
             job = self._runtime.tasks.spawn(self._serve(connection, serving, method, number, body), name="call")
             serving.under_way[number] = job if self._reads[method] else None
+        elif kind is FrameKind.HELLO and not serving.greeted and not self._stopped:
+            self._greet(connection, serving, body)
         elif kind is FrameKind.CANCEL:
             reading = serving.under_way.get(number)
             if reading is not None:
@@ -229,16 +237,12 @@ class _Server:
         self, connection: Connection, serving: _ServerConnection, method: int, number: int, body: Body
     ) -> None:
         refusal = self._dispatcher.refusal()
-        if refusal is None:
-            with self._dispatcher:
-                await self._reply(connection, number, await self._calls[method](body))
-        else:
-            await self._reply(connection, number, refusal)
+        with self._dispatcher if refusal is None else _UNCOUNTED:
+            reply = refusal or await self._calls[method](body)
+            if not connection.is_ready:
+                await connection.wait_writable()
+            connection.send(_REPLY, number, reply)
         serving.under_way.pop(number, None)
-
-    async def _reply(self, connection: Connection, number: int, reply: bytes) -> None:
-        await connection.wait_writable()
-        connection.send(FrameKind.REPLY, number, reply)
 
     async def stop(self) -> None:
         await self._dispatcher.leave(self._link.grace_s)
@@ -267,7 +271,7 @@ async def _closed(connections: list[Connection]) -> None:
 
 
 # --- calling --------------------------------------------------------------------------------------------------------
-class _Call(NamedTuple):
+class _Call(msgspec.Struct, frozen=True):
     """A pending call: the future of its reply and its deadline."""
 
     reply: asyncio.Future[Body]
@@ -286,6 +290,7 @@ class _ClientConnection:
         self.greeting: asyncio.Future[Welcome] = create_detached_future()
         self.methods: dict[tuple[str, str], int] = {}
         self._next = 0
+        self._create_future = asyncio.get_running_loop().create_future
 
     @property
     def is_open(self) -> bool:
@@ -294,9 +299,9 @@ class _ClientConnection:
     def begin(self, method: int, data: bytes, seconds: float) -> tuple[int, asyncio.Future[Body]]:
         """Send a call. Return its number and a future of the reply, which gets TimeoutError soon after `seconds`."""
         self._next += 1
-        reply: asyncio.Future[Body] = asyncio.get_running_loop().create_future()
+        reply: asyncio.Future[Body] = self._create_future()
         self.waiting[self._next] = _Call(reply, self._clock.monotonic_s() + seconds)
-        self.connection.send(FrameKind.CALL, self._next, data, method)
+        self.connection.send(_CALL, self._next, data, method)
         return self._next, reply
 
     async def greet(self) -> None:
@@ -310,7 +315,7 @@ class _ClientConnection:
         self.methods = {name: number for number, name in enumerate(greeting.calls)}
 
     def _take(self, connection: Connection, kind: FrameKind, method: int, number: int, body: Body) -> None:
-        if kind is FrameKind.REPLY:
+        if kind is _REPLY:
             call = self.waiting.pop(number, None)
             if call is not None:
                 settle(call.reply, body)
@@ -351,30 +356,40 @@ class _Peer:
         self._attempt: asyncio.Future[_ClientConnection] | None = None
         self._closed = False
 
-    async def call(self, name: tuple[str, str], data: bytes, seconds: float) -> Body:
-        """Send a request and return the encoded reply."""
+    async def call(self, name: tuple[str, str], seconds: float, is_raw: bool, data: bytes) -> Body:
+        """Send a request and return the encoded reply, or raise the error that it carries."""
         if len(data) > INTERNAL_MESSAGE_BYTES_MAX:
             raise OverloadedError(f"a message of {len(data)} bytes is too large to send")
         line = self._line
-        if line is None or not line.is_open:
-            line = await self._connect_once()
-        await line.connection.wait_writable()
+        if line is None or not line.connection.is_ready:
+            line = await self._wait_ready()
         method = line.methods.get(name)
         if method is None:
             raise NotOfferedError(
                 f"{self._target} does not offer the call {'.'.join(name)}, because it runs another release: retry once "
                 "every process has been upgraded"
             )
-        if not line.is_open:
-            raise UnavailableError(f"{self._target}: the connection was lost before the call was sent")
         number, reply = line.begin(method, data, seconds)
         try:
-            return await reply
+            body = await reply
         except TimeoutError:
             raise ReplyLostError(f"no reply from {self._target} within {seconds:g} s") from None
         finally:
             if line.waiting.pop(number, None) is not None:
                 line.connection.send(FrameKind.CANCEL, number)
+        if body[:1] == ERROR_MARK:
+            raise decode_error(bytes(body[1:]))
+        return bytes(body) if is_raw else body
+
+    async def _wait_ready(self) -> _ClientConnection:
+        """Return an open connection with room in its send buffer. Raises UnavailableError."""
+        line = self._line
+        if line is None or not line.is_open:
+            line = await self._connect_once()
+        await line.connection.wait_writable()
+        if not line.is_open:
+            raise UnavailableError(f"{self._target}: the connection was lost before the call was sent")
+        return line
 
     async def _connect_once(self) -> _ClientConnection:
         """Return an open connection; concurrent callers share one attempt. Raises UnavailableError before sending."""
@@ -437,20 +452,16 @@ class _Client:
 
     def __init__(self, peer: _Peer, protocol: type) -> None:
         for name, method in methods(protocol).items():
-            setattr(self, name, partial(_call, peer, (protocol.__name__, name), method, _seconds(method)))
+            send = partial(peer.call, (protocol.__name__, name), _seconds(method), method.traits.is_raw)
+            setattr(self, name, send if method.traits.is_raw else partial(_call, send, method))
 
 
 def _seconds(method: RoleCall) -> float:
     return LONG_RUNNING_CALL_S_MAX if method.traits.lasts else CALL_S_MAX
 
 
-async def _call(
-    peer: _Peer, name: tuple[str, str], method: RoleCall, seconds: float, *positional: Any, **named: Any
-) -> Any:
-    reply = await peer.call(name, method.encode_call(positional, named), seconds)
-    if reply[:1] == ERROR_MARK:
-        raise decode_error(bytes(reply[1:]))
-    return method.decode_result(reply)
+async def _call(send: Callable[[bytes], Awaitable[Body]], method: RoleCall, *positional: Any, **named: Any) -> Any:
+    return method.decode_result(await send(method.encode_call(positional, named)))
 
 
 def mismatch(hello: Hello, cluster_id: str, token: str) -> str:

@@ -30,7 +30,7 @@ class SegmentExecutor:
 
     def __init__(self, compute: Compute, rng: Random, threads: int, *, inline_us_max: float = INLINE_US_MAX) -> None:
         self._compute = compute
-        self._threads = threads
+        self.threads = threads
         self.inline_us_max = inline_us_max
         self.offloader = Offloader(compute, threads)
         self.masks = MaskCache()
@@ -60,7 +60,7 @@ class SegmentExecutor:
                 visibility=visibility,
                 masking=self.masking,
                 vector=read.vector,
-                threads=self._threads,
+                threads=self.threads,
             )
         kind = FirstRowsPlan if fetches_late(readers, read, filter_) else SegmentQueryPlan
         kind = kind if read.terms is None else TermCountPlan

@@ -178,8 +178,9 @@ class Player:
                     await client.proxy.add_field(AddFieldRequest(collection=client.name, field=EXTRA))
                 self.has_extra = not self.has_extra
 
-    async def play(self, steps: list[Any], shard_count: int, rng: random.Random) -> None:
-        await self.client.create(shard_count=shard_count, properties=NO_MERGES)
+    async def play(self, steps: list[Any], shard_count: int, rng: random.Random, replicas: int = 1) -> None:
+        properties = NO_MERGES | {"collection.replica.number": str(replicas)}
+        await self.client.create(shard_count=shard_count, properties=properties)
         await self.client.insert(rows(range(6)))
         # Few shapes, so that their plans are cached when the next change comes.
         shapes, query_shapes = rng.sample(SHAPES, READS_PER_STEP), rng.sample(QUERY_SHAPES, READS_PER_STEP)
@@ -438,8 +439,9 @@ def test_every_field_of_a_shard_read_is_known_to_the_inline_driver() -> None:
     in_shard_plan = "at_timestamp partition_ids dropped_partition_ids ignore_growing expire_before expiry living_at_us"
     in_filter = "filter templates timezone casts schema_version"
     in_segment_plan = "vector limit count_only order aggregation terms output_field_ids answer_bytes_max with_deleted"
+    in_segment_executor = "policy"
     declined = "corpus"
-    known = " ".join((before_both_drivers, in_shard_plan, in_filter, in_segment_plan, declined))
+    known = " ".join((before_both_drivers, in_shard_plan, in_filter, in_segment_executor, in_segment_plan, declined))
     assert sorted(known.split()) == sorted(ShardRead.__struct_fields__)
 
 

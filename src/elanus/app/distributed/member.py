@@ -33,7 +33,6 @@ from elanus.nodes.protocols.replication import Replication
 from elanus.nodes.protocols.spill import SpillingTransport
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
-from elanus.nodes.proxy.write_ids import WriteIdSource
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.replication import ReplicationPeers
@@ -159,11 +158,9 @@ class ClusterProcess:
                 return {Data: self._roles.journaled(self.data), Draining: self}
         cluster = self._context.settings.cluster
         retry_timeout_s = cluster.patience_s or cluster.lease_s + TAKE_OVER_S_MAX
-        coordinator, write_ids = (
-            self._active(retry_timeout_s),
-            WriteIdSource(self._context.runtime, self._context.protocol),
+        self.proxy = self._roles.proxy(
+            self._active(retry_timeout_s), peers.streaming, retry_timeout_s, self._is_remote, self._context.protocol
         )
-        self.proxy = self._roles.proxy(coordinator, peers.streaming, retry_timeout_s, self._is_remote, write_ids)
         self.proxy.access.outlives_refresh = self._context.settings.access.keep_stale_policy
         return {ProxyCache: self.proxy}
 

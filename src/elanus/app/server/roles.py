@@ -44,7 +44,6 @@ from elanus.nodes.protocols.spill import Spills
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.proxy.recall.monitor import RecallSampling
 from elanus.nodes.proxy.shard_router import RETRY_DEADLINE_S
-from elanus.nodes.proxy.write_ids import WriteIdSource
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.limits import StreamingLimits
@@ -223,7 +222,7 @@ class Roles:
         streaming: Mapping[int, Streaming],
         retry_timeout_s: float = RETRY_DEADLINE_S,
         is_remote: IsRemote = no_zones,
-        write_ids: WriteIdSource | None = None,
+        protocol: ClusterProtocol | None = None,
     ) -> Proxy:
         """Create a proxy that retries calls to unavailable shards for `retry_timeout_s`."""
         context, monitoring = self.context, self.context.settings.monitoring
@@ -239,7 +238,7 @@ class Roles:
             monitor=self.monitor,
             recall_sampling=RecallSampling(monitoring.recall_sample_ratio, monitoring.recall_time_share),
             is_remote=is_remote,
-            write_ids=write_ids,
+            protocol=protocol,
         )
 
     def start_policy_refresh(self, proxy: Proxy, node_id: int) -> None:

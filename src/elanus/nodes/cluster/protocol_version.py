@@ -53,6 +53,8 @@ COMPACT_RECORDS: Final = 2
 """From this version, a write of a few rows is logged in the format of `wal.compact_records`."""
 WRITE_IDS: Final = 2
 """From this version, every owner remembers write ids, so a proxy resends a write whose outcome is unknown."""
+PREPARES_READS: Final = 2
+"""From this version, proxies send small searches and lookups as `protocols.prepared_reads`."""
 RECORDS_HISTORY: Final = 2
 """From this version, every coordinator records when a collection's history restarts, so earlier states can be read."""
 STAGES_OUTPUTS: Final = 2

@@ -114,6 +114,21 @@ class ReplicaChooser:
         others = sorted(keys.keys() - best, key=lambda node_id: (keys[node_id], node_id))
         return {node_id: rank for rank, node_id in enumerate((*best[first:], *best[:first], *others))}
 
+    async def read_all(
+        self,
+        candidates: Sequence[Sequence[int]],
+        call: Callable[[int, tuple[int, ...]], Awaitable[T]],
+        retriable: tuple[type[Exception], ...],
+    ) -> list[T]:
+        """Run `choose`, and then `read` on each chosen node. `call` gets the positions of its parts in `candidates`."""
+        chosen: dict[int, tuple[int, ...]] = {}
+        for position, node_id in enumerate(self.choose(candidates)):
+            chosen[node_id] = (*chosen.get(node_id, ()), position)
+        reads = [self.read(Parts(*one, candidates.__getitem__), call, retriable) for one in chosen.items()]
+        if len(reads) == 1:
+            return await reads[0]
+        return [result for results in await asyncio.gather(*reads) for result in results]
+
     async def read(
         self,
         parts: Parts,

@@ -34,11 +34,14 @@ class Traits:
     """The properties of an RPC.
 
     `lasts`: it may take hours and gets a matching timeout. `spills`: its reply may exceed one message.
+    `is_raw`: its one argument and its result are MessagePack that the roles encode themselves. The role's method may
+    then have an attribute `inline`, a function that a transport may try first: it returns the result, or None.
     """
 
     effect: Effect = Effect.REFUSED
     lasts: bool = False
     spills: bool = False
+    is_raw: bool = False
 
     @property
     def reads(self) -> bool:
@@ -54,9 +57,9 @@ class Traits:
 _ATTRIBUTE: Final = "__call_traits__"
 
 
-def call(effect: Effect, *, lasts: bool = False, spills: bool = False) -> Callable[[F], F]:
+def call(effect: Effect, *, lasts: bool = False, spills: bool = False, is_raw: bool = False) -> Callable[[F], F]:
     """Return a decorator that attaches these traits to a method."""
-    traits = Traits(effect, lasts, spills)
+    traits = Traits(effect, lasts, spills, is_raw)
 
     def attach(method: F) -> F:
         setattr(method, _ATTRIBUTE, traits)

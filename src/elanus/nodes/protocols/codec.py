@@ -32,7 +32,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError, InvariantError
-from elanus.model.columns import IPC_OPTIONS, Batch, Column
+from elanus.model.columns import BINARY, IPC_OPTIONS, STRING, Batch, Column, FewStrings
 from elanus.nodes.protocols.call_traits import Traits, traits_of
 
 T = TypeVar("T")
@@ -135,6 +135,30 @@ def _unpack_column(tree: Any) -> Column:
         values if isinstance(values, pa.Array) else _unpack_array(values),
         None if valid is None else _unpack_array(valid),
     )
+
+
+def encode_few_rows(columns: dict[int, Column]) -> bytes:
+    """Encode a few rows' columns by field id. Unlike `encode`, it sends `FewStrings` as a list, without Arrow."""
+    trees: dict[int, Any] = {}
+    for field_id, column in columns.items():
+        if isinstance(column, FewStrings):
+            valid = None if column.valid is None else _pack_array(column.valid)
+            trees[field_id] = column.items, valid, column.kind == STRING
+        else:
+            trees[field_id] = _pack_column(column)
+    return msgspec.msgpack.encode(trees)
+
+
+def decode_few_rows(data: bytes) -> dict[int, Column]:
+    """Decode the result of `encode_few_rows`."""
+    columns: dict[int, Column] = {}
+    for field_id, tree in msgspec.msgpack.decode(data, ext_hook=_from_extension).items():
+        if len(tree) == 2:
+            columns[field_id] = _unpack_column(tree)
+        else:
+            items, valid, is_text = tree
+            columns[field_id] = FewStrings(items, STRING if is_text else BINARY, valid and _unpack_array(valid))
+    return columns
 
 
 def _pack_batch(batch: Any) -> Any:
@@ -416,6 +440,8 @@ class RoleCall(NamedTuple):
 
     def encode_call(self, positional: Sequence[Any], named: dict[str, Any]) -> bytes:
         pairs = self.parameters
+        if self.traits.is_raw:
+            return cast("bytes", positional[0] if positional else named["data"])
         if named or len(positional) != len(pairs):
             bound: dict[str, Any] = self.signature.bind(None, *positional, **named).arguments
         else:
@@ -424,13 +450,17 @@ class RoleCall(NamedTuple):
 
     def decode_call(self, data: bytes | memoryview) -> dict[str, Any]:
         """Decode arguments as keywords, ignoring unknown ones."""
+        if self.traits.is_raw:
+            return {"data": bytes(data)}
         tree = msgspec.msgpack.decode(data, ext_hook=_from_extension)
         return {name: pair.unpack(tree[name]) for name, pair in self.parameters.items() if name in tree}
 
     def encode_result(self, value: Any) -> bytes:
-        return msgspec.msgpack.encode(self.result.pack(value))
+        return cast("bytes", value) if self.traits.is_raw else msgspec.msgpack.encode(self.result.pack(value))
 
     def decode_result(self, data: bytes | memoryview) -> Any:
+        if self.traits.is_raw:
+            return bytes(data)
         return self.result.unpack(msgspec.msgpack.decode(data, ext_hook=_from_extension))
 
 

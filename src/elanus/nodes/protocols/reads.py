@@ -88,6 +88,11 @@ class ShardReading(Protocol):
         """Search (if there is a `vector`) or query each shard. Answers are in shard order."""
         ...
 
+    @call(Effect.NOTHING, is_raw=True)
+    async def read_prepared(self, data: bytes) -> bytes:
+        """Run an encoded `prepared_reads.ShardCall`, and return its `RemoteRows` or `DECLINED`."""
+        ...
+
 
 class SegmentReading(Protocol):
     """A query node's calls for reading segments."""
@@ -99,6 +104,11 @@ class SegmentReading(Protocol):
     @call(Effect.NOTHING, spills=True)
     async def read_segments(self, reads: SegmentReads) -> tuple[ReadOutcome, ...]:
         """Like `ShardReading.read_shards`, for sealed segments."""
+        ...
+
+    @call(Effect.NOTHING, is_raw=True)
+    async def read_prepared(self, data: bytes) -> bytes:
+        """Like `ShardReading.read_prepared`, for a `prepared_reads.SegmentCall`."""
         ...
 
 

@@ -21,6 +21,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
+from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.cluster.replica_choice import IsRemote, no_zones
 from elanus.nodes.protocols.contracts import (
     Coordinator,
@@ -62,7 +63,7 @@ class Proxy(Frontend, ProxyCache):
     """Serves clients. Each call of `Frontend` is bound to the one service that defines it, or is forwarded.
 
     `streaming_nodes` maps node ids to streaming nodes and may change while the proxy runs. `objects` enables the
-    backup API and file resources. `monitor` is that of the proxy's process.
+    backup API and file resources. `monitor` is that of the proxy's process. `protocol` is that of its cluster, if any.
     """
 
     def __init__(
@@ -78,7 +79,7 @@ class Proxy(Frontend, ProxyCache):
         monitor: ProcessMonitor | None = None,
         recall_sampling: RecallSampling | None = None,
         is_remote: IsRemote = no_zones,
-        write_ids: WriteIdSource | None = None,
+        protocol: ClusterProtocol | None = None,
     ) -> None:
         services = services or Services(runtime)
         self.runtime = runtime
@@ -94,8 +95,9 @@ class Proxy(Frontend, ProxyCache):
             retry_timeout_s,
             runtime.tasks,
             is_remote,
-            write_ids,
-            self.row_security,
+            write_ids=None if protocol is None else WriteIdSource(runtime, protocol),
+            row_security=self.row_security,
+            protocol=protocol,
         )
         ids, reader = IdSource(coordinator), Reader(runtime, routes, recall_sampling)
         self.recall = reader.recall

@@ -54,7 +54,8 @@ from elanus.model.errors import (
 )
 from elanus.model.requests import CollectionRequest, RowRequest
 from elanus.model.row_policies import RowAction
-from elanus.nodes.cluster.replica_choice import IsRemote, Parts, ReplicaChooser, no_zones
+from elanus.nodes.cluster.protocol_version import ClusterProtocol
+from elanus.nodes.cluster.replica_choice import IsRemote, ReplicaChooser, no_zones
 from elanus.nodes.protocols.contracts import ShardRoute, ShardWrite, Streaming, WriteReply
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry, UnknownPartitionNameError
@@ -102,8 +103,10 @@ class ShardRouter:
         retry_timeout_s: float = RETRY_DEADLINE_S,
         tasks: Tasks | None = None,
         is_remote: IsRemote = no_zones,
+        *,
         write_ids: WriteIdSource | None = None,
         row_security: RowSecurity | None = None,
+        protocol: ClusterProtocol | None = None,
     ) -> None:
         self._tasks = tasks
         self._write_ids = write_ids
@@ -112,6 +115,8 @@ class ShardRouter:
         self._retry_deadline_s = retry_timeout_s
         self._cache = cache
         self._nodes = nodes
+        self.protocol = protocol
+        """That of the cluster; None if the streaming nodes are in this process."""
         self._replicas = ReplicaChooser(clock, tasks, nodes, is_remote)
 
     def node(self, shard: ShardRoute) -> Streaming:
@@ -129,27 +134,28 @@ class ShardRouter:
         `call` gets a node and the indices of its shards, and returns a result for each. Raises ChannelNotAvailableError
         if no node serves a shard.
         """
+
+        async def call_node(_: int, node: Streaming, indices: Sequence[int]) -> dict[int, T]:
+            return dict(zip(indices, await call(node, indices), strict=True))
+
+        results = {index: one for part in await self.call_delegators(shards, call_node) for index, one in part.items()}
+        return [results[index] for index in range(len(shards))]
+
+    async def call_delegators(
+        self, shards: Sequence[ShardRoute], call: Callable[[int, Streaming, Sequence[int]], Awaitable[T]]
+    ) -> list[T]:
+        """Like `read`, but `call` gets the node's id too, and returns one result for all of its shards."""
         node_id = shards[0].node_id
         if node_id in self._nodes and all(shard.node_id == node_id and not shard.followers for shard in shards):
-            return list(await call(self._nodes[node_id], range(len(shards))))
-        candidates = [self._delegators(shard) for shard in shards]
-        chosen: dict[int, list[int]] = {}
-        for index, node_id in enumerate(self._replicas.choose(candidates)):
-            chosen.setdefault(node_id, []).append(index)
+            return [await call(node_id, self._nodes[node_id], range(len(shards)))]
 
-        async def call_node(node_id: int, indices: Sequence[int]) -> dict[int, T]:
+        def call_node(node_id: int, indices: Sequence[int]) -> Awaitable[T]:
             node = self._nodes.get(node_id)
             if node is None:
                 raise ChannelNotAvailableError(shards[indices[0]].vchannel)
-            return dict(zip(indices, await call(node, indices), strict=True))
+            return call(node_id, node, indices)
 
-        reads = [
-            self._replicas.read(Parts(node_id, tuple(indices), candidates.__getitem__), call_node, MOVED)
-            for node_id, indices in chosen.items()
-        ]
-        responses = [await reads[0]] if len(reads) == 1 else await asyncio.gather(*reads)
-        results = {index: result for response in responses for part in response for index, result in part.items()}
-        return [results[index] for index in range(len(shards))]
+        return await self._replicas.read_all(list(map(self._delegators, shards)), call_node, MOVED)
 
     def _delegators(self, shard: ShardRoute) -> list[int]:
         node_ids = [one for one in (shard.node_id, *shard.followers) if one in self._nodes]

@@ -37,7 +37,7 @@ from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import run_or_offload
 from elanus.base.runtime.tasks import run_concurrently
 from elanus.base.telemetry.profile import Span, record_apart
-from elanus.expr import Filter
+from elanus.expr import Filter, parse_filter
 from elanus.index.contract import VectorIndex
 from elanus.index.effort import BACKGROUND
 from elanus.index.native.graph import KernelSearchable
@@ -57,6 +57,7 @@ from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoa
 from elanus.nodes.protocols.profiling import segment_read, with_profile
 from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, run_reads_singly
 from elanus.nodes.query.interim_memory import InterimMemory
+from elanus.nodes.query.prepared_reads import PreparedSegmentReader
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
 from elanus.objects.block_checksums import BlockVerifier
 from elanus.objects.checksums import open_local, verify_file
@@ -143,6 +144,7 @@ class QueryNode:
         self._improved_s = 0.0
         self._terms = HighestTerm()
         self.crashes = crashes or CrashJournal(runtime)
+        self.read_prepared = PreparedSegmentReader(runtime, execution, self._plan_prepared)
 
     @property
     def held(self) -> tuple[int, ...]:
@@ -539,8 +541,17 @@ class QueryNode:
             plan.on_done = partial(self._note_decoded, *segments)
         return plan
 
+    def _plan_prepared(self, request: SegmentRead) -> FilteredPlan[Any] | None:
+        """Like `plan_read`, for a delegator in another process."""
+        read, first = request.read, self._segments.get(request.segment_ids[0])
+        if first is None or first.schema.version != request.schema_version:
+            return None
+        filter_ = parse_filter(read.filter, first.schema, read.templates, read.timezone, read.casts)
+        return self.plan_read(request, filter_, _visibility(request))
+
     def _forget_plans(self, segment: SealedSegment) -> None:
         """Drop the cached plans that may reference the segment's indexes."""
+        self.read_prepared.forget_plans()
         self._execution.masks.forget_plans()
         if segment.plans:
             segment.plans.clear()

@@ -35,7 +35,7 @@ DECLINED_TURNS: Final = 8
 _NO_SOURCES: Final[dict[Any, list[int]]] = {}
 
 
-class _BoundShard(msgspec.Struct):
+class BoundShard(msgspec.Struct):
     """The bound `plans` of `read` on one shard, at `timestamp`. `on_done` has the query nodes account for decoding.
 
     While `declined_turns` counts down, reads run their whole plan instead. Then the read is bound again.
@@ -70,7 +70,7 @@ class BoundReader:
                 return None
             shards.append(shard)
             cost_us += shard.cost_us * len(request.argument)
-        if cost_us > self._execution.inline_us_max or (found := _locate(shards, request.argument)) is None:
+        if cost_us > self._execution.inline_us_max or (found := locate(shards, request.argument)) is None:
             return None
         read, decode_us = shards[0].read, 0.0
         field_ids = read.output_field_ids
@@ -89,17 +89,21 @@ class BoundReader:
             searched_row_count += shard.searched_row_count
         return BoundResult(read, found, fields, timestamp, searched_row_count)
 
-    def _find_plan(self, route: ShardRoute, request: BoundRead) -> _BoundShard | None:
+    def _find_plan(self, route: ShardRoute, request: BoundRead) -> BoundShard | None:
         """Return the shard's bound plan, unless the read has to wait or cannot be bound."""
         owned = self._channels.get(pchannel_of(route.vchannel))
         if owned is None or owned.channel.deferred or (shard := owned.channel.shards.get(route.vchannel)) is None:
             return None
         if owned.delegator.is_behind(shard, request.level, request.guarantee_timestamp):
             return None
-        bound: _BoundShard | None = shard.bound_plans.peek(request.key)
+        bound: BoundShard | None = shard.bound_plans.peek(request.key)
         if bound is None:
             read = request.plan_read(route)
-            bound = _bind_shard(owned.delegator.plan_inline(shard, read), read, self._execution.inline_us_max)
+            plan = owned.delegator.plan_inline(shard, read)
+            if plan is None or (read.vector is None and plan.is_pruned):  # Other keys would need other segments.
+                bound = BoundShard(read, declined_turns=DECLINED_TURNS)
+            else:
+                bound = bind_shard(plan, read, self._execution.inline_us_max)
             if request.key is not None:
                 shard.bound_plans.put(request.key, bound, bound.growing_row_count)  # a byte for each in their mask
         if not bound.declined_turns:
@@ -110,22 +114,20 @@ class BoundReader:
         return None
 
 
-def _bind_shard(plan: InlinePlan | None, read: ShardRead, inline_us_max: float) -> _BoundShard:
-    declined = _BoundShard(read, declined_turns=DECLINED_TURNS)
-    if plan is None or (read.vector is None and plan.is_pruned):  # Other keys would need other segments.
-        return declined
+def bind_shard(plan: InlinePlan, read: ShardRead, inline_us_max: float) -> BoundShard:
+    """Bind the plan's parts. If one cannot be bound, the result has `declined_turns`."""
     budget, parts = LoopBudget(inline_us_max), [part for _, part in plan.parts]
     plans: list[Any] = [bind_plan(part, budget) for part in parts]
     on_done = [part.on_done for part in parts if part.on_done is not None]
     for account in on_done:
         account()
     if None in plans:
-        return declined
-    return _BoundShard(
+        return BoundShard(read, declined_turns=DECLINED_TURNS)
+    return BoundShard(
         read,
         plans,
         on_done=on_done,
-        timestamp=parts[0].visibility.timestamp,
+        timestamp=plan.timestamp,
         cost_us=sum([one.cost_us for one in plans]),
         is_merged=len(plans) == 1 and plans[0].is_merged,
         larger_is_better=read.vector is not None and read.vector.larger_is_better,
@@ -136,7 +138,7 @@ def _bind_shard(plan: InlinePlan | None, read: ShardRead, inline_us_max: float) 
     )
 
 
-def _locate(shards: Sequence[_BoundShard], argument: Any) -> list[Location] | None:
+def locate(shards: Sequence[BoundShard], argument: Any) -> list[Location] | None:
     """Return the rows of the result in order, or None if a plan declines."""
     found: list[Location] = []
     for shard in shards:

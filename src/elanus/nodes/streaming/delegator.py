@@ -6,7 +6,7 @@ therefore see the same MVCC snapshot, and can run concurrently however long each
 *One plan, two drivers.* `shard_plan` says which segments a read needs and where they are, and `search.plan` what to do
 on each. If nothing must be awaited, `Delegator.read_inline` runs the plan at once, on the growing segments and on those
 of query nodes in this process. Otherwise `Delegator.read` pins the view and calls the query nodes, which run the same
-plan. `bound_reads` keeps the plans of small reads.
+plan. `bound_reads` and `prepared_reads` keep the plans of small reads.
 
 *Term check.* A newer owner could have acknowledged writes that this node lacks. So a Strong read first reads the
 channel's record, and proceeds only if it still has this node's term (like Raft's read index). Reads that arrive during
@@ -29,6 +29,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -103,11 +104,12 @@ SEARCHED_SEGMENTS: Final = _SEGMENTS.of("searched")
 PRUNED_SEGMENTS: Final = _SEGMENTS.of("ruled_out")
 _READS: Final = METRICS.counter(
     "elanus_shard_reads_total",
-    "Reads of a shard, by whether they ran inline or awaited threads or other query nodes.",
+    "Reads of a shard, by whether they ran inline, as a prepared read, or else awaited threads or query nodes.",
     ("driver",),
 )
 _INLINE: Final = _READS.of("inline")
 _AWAITED: Final = _READS.of("awaited")
+PREPARED_READS: Final = _READS.of("prepared")
 
 LocalPlanner: TypeAlias = Callable[[SegmentRead, Filter, Visibility], FilteredPlan[Any] | None]
 """`plan_read` of a query node in this process. Nodes behind an RPC boundary have none."""
@@ -175,8 +177,11 @@ class Delegator:
         count_inline(plan.sealed_count, plan.shard_plan.pruned_count)
         return parts[0] if len(parts) == 1 and read.vector is not None else _merge(parts, read, shard.last_position)
 
-    def plan_inline(self, shard: Shard, read: ShardRead) -> InlinePlan | None:
-        """Plan a read of the shard as it is now, or return None if it has to be awaited."""
+    def plan_inline(self, shard: Shard, read: ShardRead, remote: list[RemotePart] | None = None) -> InlinePlan | None:
+        """Plan a read of the shard as it is now, or return None if it has to be awaited.
+
+        With `remote`, the sealed segments are not planned here, but appended to it for the caller to send.
+        """
         view, vector, schema, filter_ = shard.view, read.vector, shard.schema, MATCH_ALL
         if view is None or read.schema_version != schema.version or read.corpus is not None:
             return None
@@ -197,18 +202,23 @@ class Delegator:
             request = SegmentRead(
                 segment_ids=segment_ids, deletes_through=through, read=read, schema_version=schema.version
             )
+            sealed_count += len(segment_ids)
+            if remote is not None:
+                unsent = {one: self._unsent_deletes(shard, view, one, through) for one in node_ids}
+                sends = {one: partial(self._send_deletes, shard, view, one, its) for one, its in unsent.items() if its}
+                remote.append(RemotePart(node_ids, _at_visibility(request, visibility), sends))
+                continue
             plan_read: LocalPlanner | None = getattr(self._nodes.get(node_ids[0]), "plan_read", None)
             if plan_read is None or (sealed := plan_read(request, filter_, visibility)) is None:
                 return None
             parts.append(("sealed", sealed))
-            sealed_count += len(segment_ids)
         growing = () if read.ignore_growing else view.growing_readers()
-        if growing or not parts:
+        if growing or not routes:
             if vector is not None and self._interims.are_due(growing, vector):
                 return None
             parts.append(("growing", self._execution.plan(growing, read, schema, filter_, visibility)))
             growing_row_count = sum([reader.row_count for reader in growing])
-        return InlinePlan(plan, parts, sealed_count, growing_row_count, prunes(view, filter_))
+        return InlinePlan(plan, parts, sealed_count, growing_row_count, prunes(view, filter_), visibility.timestamp)
 
     async def read(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> Any:
         """Return the shard's best `Hits`, or a `QueryResult`."""
@@ -394,14 +404,7 @@ class Delegator:
         Raises SegmentNotFoundError if another node should be tried, or DeletesBehindError if this one should be
         retried.
         """
-        shard, view, visibility = snapshot.shard, snapshot.view, snapshot.visibility
-        read = msgspec.structs.replace(
-            request.read,
-            at_timestamp=visibility.timestamp,
-            partition_ids=visibility.partition_ids,
-            dropped_partition_ids=visibility.dropped_partitions,
-        )
-        request = msgspec.structs.replace(request, read=read)
+        shard, view, request = snapshot.shard, snapshot.view, _at_visibility(request, snapshot.visibility)
         try:
             node = self._node(node_id)
             await self._send_deletes(shard, view, node_id, snapshot.unsent.pop(node_id, None))
@@ -484,6 +487,15 @@ class InlinePlan(msgspec.Struct, frozen=True):
     sealed_count: int
     growing_row_count: int
     is_pruned: bool
+    timestamp: int
+
+
+class RemotePart(msgspec.Struct, frozen=True):
+    """A read that each of these query nodes can serve. `send_deletes` has a call for each node that lacks some."""
+
+    node_ids: tuple[int, ...]
+    request: SegmentRead
+    send_deletes: dict[int, Any]
 
 
 def count_inline(searched_count: int, pruned_count: int) -> None:
@@ -491,6 +503,24 @@ def count_inline(searched_count: int, pruned_count: int) -> None:
     _INLINE.value += 1
     SEARCHED_SEGMENTS.value += searched_count
     PRUNED_SEGMENTS.value += pruned_count
+
+
+def count_prepared(searched_count: int, pruned_count: int) -> None:
+    """Like `count_inline`, for a prepared read."""
+    PREPARED_READS.value += 1
+    SEARCHED_SEGMENTS.value += searched_count
+    PRUNED_SEGMENTS.value += pruned_count
+
+
+def _at_visibility(request: SegmentRead, visibility: Visibility) -> SegmentRead:
+    """Return the request with the timestamp and partitions that the delegator has fixed."""
+    read = msgspec.structs.replace(
+        request.read,
+        at_timestamp=visibility.timestamp,
+        partition_ids=visibility.partition_ids,
+        dropped_partition_ids=visibility.dropped_partitions,
+    )
+    return msgspec.structs.replace(request, read=read)
 
 
 class _Snapshot(msgspec.Struct, frozen=True):
@@ -569,7 +599,7 @@ def _concatenate_deletes(unsent: _UnsentDeletes) -> DeleteRange:
 
 def count_reads() -> tuple[int, int]:
     """Return how many reads of a shard this process has run inline, and how many it has awaited."""
-    return int(_INLINE.value), int(_AWAITED.value)
+    return int(_INLINE.value), int(_AWAITED.value + PREPARED_READS.value)
 
 
 def _are_whole(view: View, by_node: Mapping[int, Sequence[int]]) -> bool:

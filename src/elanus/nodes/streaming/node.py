@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Coroutine, Mapping
 from typing import Any
 
 import msgspec
@@ -54,6 +54,7 @@ from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.ownership import ChannelOwnership, ChannelServices
+from elanus.nodes.streaming.prepared_reads import PreparedShardReader
 from elanus.nodes.streaming.query_batching import UNBATCHED, BatchingCaller, QueryNodeCaller
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.replication import ReplicationPeers, ReplicationService
@@ -111,6 +112,7 @@ class StreamingNode:
         self._coordinator = coordinator
         self._nodes = nodes
         self._replicas = ReplicaChooser(self._storage.runtime.clock, self._storage.runtime.tasks, nodes, is_remote)
+        self._prepared = PreparedShardReader(self._channels, self._execution, nodes, self._replicas)
         self._flusher = Flusher(self._storage, coordinator, self._limits.retention_ms)
         runtime, channels = self._storage.runtime, self._channels
         self._scheduler = FlushScheduler(runtime, channels, self._flusher, self._truncator, self._events)
@@ -252,6 +254,9 @@ class StreamingNode:
             caller = BatchingCaller(self._storage.runtime.clock)
             outcomes += await gather_outcomes(self._read(one, caller) for one in left)
         return tuple(outcomes)
+
+    def read_prepared(self, data: bytes) -> Coroutine[Any, Any, bytes]:
+        return self._prepared.read(data)
 
     def read_inline(self, read: ShardRead) -> Any:
         """For a proxy in this process, like `read_bound`: return the result unless something must be awaited."""

@@ -7,7 +7,8 @@ needs a further round, such as a repeated key or a tie at the limit, is declined
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import repeat
 from math import isfinite
 from operator import itemgetter
@@ -16,6 +17,7 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from elanus.base.runtime.offload import BYTE_US, HIT_US, LoopBudget
+from elanus.index.contract import BestRows
 from elanus.index.planner import VectorSearch
 from elanus.model.columns import Column, Values, concatenate, values_at
 from elanus.search.masks import lists_keys_only, rows_with_keys
@@ -46,14 +48,29 @@ class BoundSearch:
         self.is_merged = len(caches) == 1 and not caches[0][0].may_repeat_keys
         """Whether `locate` returns the final order."""
 
-    def locate(self, queries: np.ndarray) -> list[Location] | None:
-        """Return each segment's nearest rows, or None if an unseen row may tie with them. Raises StalePlanError."""
+    def kernels(self, queries: np.ndarray) -> list[Callable[[], BestRows]]:
+        """Return the part of `locate` that may run on any thread: a call for each segment. Raises StalePlanError."""
+        targets: list[Any] = [targets.get(self._shape) for _, targets in self._caches]
+        if None in targets:
+            raise StalePlanError
+        return [
+            partial(one.kernel.run, VectorSearch(queries, one.first_k, one.metric, self._params)) for one in targets
+        ]
+
+    def locate(self, queries: np.ndarray, results: Iterator[BestRows] | None = None) -> list[Location] | None:
+        """Return each segment's nearest rows, or None if an unseen row may tie with them. Raises StalePlanError.
+
+        `results` are those of `kernels`, if the caller has run them.
+        """
         found: list[Location] = []
         for reader, targets in self._caches:
             target = targets.get(self._shape)
             if target is None or target.vector_index is not reader.index(self._field_id):
                 raise StalePlanError
-            nearest = target.kernel.run(VectorSearch(queries, target.first_k, target.metric, self._params))
+            if results is None:
+                nearest = target.kernel.run(VectorSearch(queries, target.first_k, target.metric, self._params))
+            else:
+                nearest = next(results)
             (rows,), (scores,) = nearest.rows.tolist(), nearest.scores.tolist()
             if rows[-1] < 0:
                 rows = [row for row in rows if row >= 0]

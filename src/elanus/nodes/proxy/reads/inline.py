@@ -10,15 +10,12 @@ from functools import partial
 from operator import itemgetter
 from typing import Any, Final
 
-import numpy as np
-import pyarrow as pa
-
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.expr.filters import parsing_us, template_key
 from elanus.expr.key_lists import parse_key_list
-from elanus.model.columns import STRING, Column
+from elanus.model.columns import Column
 from elanus.model.history import AS_OF_PARAMETER
-from elanus.model.reads import Hits, QueryResult, ShardRead
+from elanus.model.reads import QueryResult, ShardRead
 from elanus.model.recall import TARGET_RECALL
 from elanus.model.requests import QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.model.statements import PlainRows
@@ -29,7 +26,7 @@ from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.query_plan import QueryPlan, query_plan
 from elanus.nodes.proxy.reads.query_reply import query_reply
-from elanus.nodes.proxy.reads.reader import Reader, owners_of, page_reply, queried_shards
+from elanus.nodes.proxy.reads.reader import Reader, hits_of, owners_of, page_reply, queried_shards
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, is_plain_search, search_plan
 from elanus.nodes.proxy.reads.shards import read_of_shard
 from elanus.nodes.proxy.shard_router import ShardRouter
@@ -80,14 +77,7 @@ class InlineReader:
         keys, scores = list(map(_KEY, result.found)), list(map(_SCORE, result.found))
         if as_rows:
             return PlainRows(result.read_timestamp, plan.row_names, result.fields, entry.primary.name, keys, scores)
-        hits = Hits(
-            counts=np.array([len(keys)]),
-            keys=Column(pa.array(keys, STRING) if entry.primary.data_type.is_string else np.array(keys, np.int64)),
-            scores=np.array(scores, np.float32),
-            fields=result.fields or {},
-            read_timestamp=result.read_timestamp,
-            searched_row_count=result.searched_row_count,
-        )
+        hits = hits_of(entry, keys, scores, result.fields or {}, result)
         return page_reply(entry, plan, hits) if keys or not plan.order else None
 
     def _plan_search(

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 import numpy as np
+import pyarrow as pa
 
 from elanus.base.chunked_numpy import distinct
 from elanus.base.limits import (
@@ -28,13 +29,15 @@ from elanus.expr import Filter
 from elanus.functions.chains import Stage
 from elanus.functions.rankers import MAX, MmrRanker
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
-from elanus.model.columns import Column, Rows
+from elanus.model.columns import STRING, Column, Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.reads import BoostSet, Corpus, Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.recall import TARGET_RECALL
 from elanus.model.requests import FunctionScore, QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.model.types import DataType, Metric
+from elanus.nodes.protocols.bound_reads import BoundResult
 from elanus.nodes.protocols.contracts import ShardRoute
+from elanus.nodes.protocols.prepared_reads import RemoteRows
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.isolation import check_pinned
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
@@ -63,6 +66,7 @@ from elanus.rows.defaults import fixed_bytes
 from elanus.rows.routing import shards_of
 from elanus.search.fulltext.bm25_stats import apply_idf, is_bm25_search, pin_read_timestamp, statistics_read
 from elanus.search.grouping.collapse import BEST, collapse_elements
+from elanus.search.masks import lists_keys_only
 from elanus.search.merging.order_by import ordered_hits
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
@@ -74,6 +78,7 @@ RESPONSE_COPIES: Final = 4
 VARIABLE_VALUE_BYTES: Final = 256
 """The size assumed for a string, JSON or array value before it is read."""
 _TEXT: Final = DataType.VARCHAR
+_FLOAT_VECTOR: Final = DataType.FLOAT_VECTOR
 
 
 class Reader:
@@ -99,8 +104,14 @@ class Reader:
         if is_plain_search(plan, request):
             read = await self.search_read(entry, request, plan, freshness(request.consistency, entry))
             assert read.vector is not None
-            parts = await self._shards.read_once(entry.shards, read, Hits)
-            self.recall.offer(entry, read, read.vector.queries)
+            queries, rows = read.vector.queries, None
+            if request.query_type is plan.field.data_type is _FLOAT_VECTOR and not plan.order:
+                rows = await self._shards.read_prepared(entry.shards, read, queries.tobytes())
+            if rows is None:
+                parts = await self._shards.read_once(entry.shards, read, Hits)
+            else:
+                parts = (hits_of(entry, rows.keys, rows.scores, rows.fields, rows),)
+            self.recall.offer(entry, read, queries)
             if len(parts) == 1:
                 return page_reply(entry, plan, parts[0])
             with stage("reduce", parts=len(parts)):
@@ -372,6 +383,11 @@ class Reader:
         plan = query_plan(entry, request)
         read, bound = await self.query_read(entry, request, plan)
         is_few = bound.keys is not None and len(bound.keys) <= SMALL_ROWS
+        if is_few and plan.is_lookup and lists_keys_only(bound) and bound.keys is not None and len(bound.keys):
+            rows = await self._shards.read_prepared(queried_shards(entry, bound), read, bound.keys.tolist())
+            if rows is not None:
+                found = QueryResult(row_count=len(rows.keys), fields=rows.fields, read_timestamp=rows.read_timestamp)
+                return query_reply(entry, plan, read, [found])
         async with self._runtime.memory.reserve(0 if is_few else working_bytes(entry, read)):
             parts = await self.query_shards(queried_shards(entry, bound), read, one_timestamp=plan.is_iterator)
             with stage("reply", parts=len(parts)):
@@ -449,6 +465,24 @@ def working_bytes(entry: CollectionEntry, read: ShardRead) -> int:
     fields = [field for field in entry.schema.fields if field.field_id in read.output_field_ids]
     row_bytes = HIT_BYTES + sum(fixed_bytes(field) or VARIABLE_VALUE_BYTES for field in fields)
     return (RESPONSE_COPIES + len(entry.shards) - 1) * min(row_count * row_bytes, read.answer_bytes_max)
+
+
+def hits_of(
+    entry: CollectionEntry,
+    keys: list[Any],
+    scores: list[float],
+    fields: dict[int, Column],
+    of: BoundResult | RemoteRows,
+) -> Hits:
+    """Return the result of a bound search as the hits of one query."""
+    return Hits(
+        counts=np.array([len(keys)]),
+        keys=Column(pa.array(keys, STRING) if entry.primary.data_type.is_string else np.array(keys, np.int64)),
+        scores=np.array(scores, np.float32),
+        fields=fields,
+        read_timestamp=of.read_timestamp,
+        searched_row_count=of.searched_row_count,
+    )
 
 
 def page_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> SearchReply:

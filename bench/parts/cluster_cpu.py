@@ -24,13 +24,12 @@ import numpy as np
 from pymilvus import MilvusClient
 
 from bench.parts.availability import Cluster
+from bench.parts.search_cpu import PLAIN_DIM
 from bench.support.raw_calls import DIM, NAME, ROWS, fill, start
 
 ROLES: Final = ("proxy", "streaming", "query", "coordinator", "data")
 RATIO_MAX: Final = 2.0
 ROUND_CALLS: Final = 400
-PLAIN_DIM: Final = 12
-"""The vectors' intrinsic dimensionality. It is low, as for embeddings, so that the request path dominates."""
 FIELDS: Final = ["source", "title"]
 SETTLE_S: Final = 3.0
 

@@ -31,6 +31,7 @@ from elanus.meta.memory import open_memory
 from elanus.meta.records import (
     COLLECTIONS,
     INTENTS,
+    ROW_POLICIES_VERSION,
     AccessRecord,
     Alias,
     Balancing,
@@ -138,7 +139,8 @@ def test_records_round_trip(record: CatalogRecord) -> None:
     with pytest.raises(CorruptedError, match="here"):
         decode(Manifest, data, "here")
     version, kind, fields = msgspec.msgpack.decode(data)
-    newer = msgspec.msgpack.encode((version + 1, kind, fields))
+    newest = ROW_POLICIES_VERSION if isinstance(record, Collection) else version
+    newer = msgspec.msgpack.encode((newest + 1, kind, fields))
     with pytest.raises(NewerFormatError, match="here"):
         decode(type(record), newer, "here")
     wider = msgspec.msgpack.encode((version, kind, {**fields, "unknown": 1}))

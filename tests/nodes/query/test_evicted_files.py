@@ -22,6 +22,7 @@ from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.protocols.contracts import SegmentLoad, SegmentRead
 from elanus.nodes.query import node as node_module
 from elanus.nodes.query.node import QueryNode
+from elanus.nodes.streaming.delegator import count_reads
 from elanus.testing.fakes.small_cache import CACHE_BYTES_MAX, CachingRoles
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import ID, Client, refused, row, rows, run
@@ -216,6 +217,36 @@ def test_warm_up_is_chosen_as_in_milvus() -> None:
         await refused(near_after_load(world, client, warmup_vectorIndex="now"), BadParameterError, "expected: sync")
 
     run(scenario, parts=CachingRoles)
+
+
+def test_plans_are_cached_only_while_no_file_is_evicted() -> None:
+    """The fake cache overwrites an evicted file, so a plan that outlived one would return wrong rows."""
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+
+        async def runs_inline() -> bool:
+            for _ in range(3):
+                before = count_reads()[0]
+                assert [key for key, _ in await client.search([5.0, 0.0], 1, filter="id < 9")] == [5]
+            return count_reads()[0] > before
+
+        await client.create()
+        await client.insert(rows(range(ROWS)))
+        await client.flush()
+        await world.settle()
+        assert await runs_inline()
+        await client.create_partition("more")
+        for number in range(1, SEGMENTS):
+            await client.insert(rows(range(ROWS * number, ROWS * (number + 1))), partition="more")
+            await client.flush()
+        assert await client.count("value >= 0") == SEGMENTS * ROWS
+        assert not await runs_inline()
+        await client.release("more")
+        await world.settle()
+        assert await runs_inline()
+
+    run(scenario, Options(compacts=False), parts=CachingRoles)
 
 
 class RoomyRoles(CachingRoles):

@@ -83,6 +83,8 @@ class Proxy(Frontend, ProxyCache):
     ) -> None:
         services = services or Services(runtime)
         self.runtime = runtime
+        self.is_in_cluster = protocol is not None
+        """Whether its streaming nodes are in other processes, so that `read_inline` always declines."""
         self.access = PolicyCache(runtime.clock, coordinator)
         self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
         self._cache = cache = CollectionCache(coordinator, services, runtime.tasks)

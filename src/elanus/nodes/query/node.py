@@ -96,6 +96,7 @@ DEFERRED_BYTES_MIN: Final = 16 * MIB
 LOADING_COLLECTIONS_MAX: Final = 256
 LOADING_PAUSE_S_MAX: Final = 5.0
 """A collection counts as loading for this long after a segment was added, while the next call may be on its way."""
+_PLANS: Final = attrgetter("plans")
 _TEXT_FILES: Final = attrgetter("entry.texts")
 
 
@@ -131,7 +132,8 @@ class QueryNode:
         """Per-segment locks, which exist only while a load holds or awaits them."""
         self._loaded_s = LruCache[int, float](LOADING_COLLECTIONS_MAX)
         """When a segment was last added, by collection id."""
-        self._file_cache = FileCache(runtime, objects)
+        self._file_cache = FileCache(runtime, objects, self._stop_caching_plans)
+        self._is_cache_full = False
         self._decoded = DecodedMemory(process_bytes_max // DECODED_SHARE)
         self._process_bytes_max = process_bytes_max
         self._interims = InterimMemory(process_bytes_max)
@@ -180,8 +182,7 @@ class QueryNode:
                 self._segments[segment_id], self._manifest_versions[segment_id] = segment, load.manifest.version
                 if known is None:
                     self._loaded_s.put(files.collection_id, self._runtime.clock.monotonic_s())
-                if segment.plans is None and not self._file_cache.is_limited:  # A plan would keep evicted files mapped.
-                    segment.plans = {}
+                self._update_plan_caching(segment)
             finally:
                 if segment_id not in self._segments:
                     self._files.pop(segment_id, None)
@@ -431,6 +432,9 @@ class QueryNode:
             self._decoded.forget(segment)
         if files is not None:
             files.drop(files.all)
+        if self._is_cache_full:
+            needed_bytes = sum(file.size_bytes for held in self._files.values() for file in held.all)
+            self._is_cache_full = needed_bytes > self._file_cache.bytes_max
 
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None:
         columns = Deletes(deletes.keys, deletes.timestamps, deletes.partition_ids)
@@ -506,10 +510,12 @@ class QueryNode:
                 raise SegmentNotFoundError(segment.entry.segment_id, prefix=error.message) from error
             finally:
                 self._note_decoded(segment)
+                if self._segments.get(segment.entry.segment_id) is segment:
+                    self._update_plan_caching(segment)
 
         if self._file_cache.is_limited:
             self._improve_soon()
-        if not self._may_need_fetch(segments):
+        elif not any(map(_TEXT_FILES, segments)):
             with suppress(FileNotResidentError):  # a deferred index
                 found = await respond(segments, read.read, schema, visibility)
                 self._note_decoded(*segments)
@@ -528,7 +534,7 @@ class QueryNode:
             segments = self._ready(read)
         except (SegmentNotFoundError, DeletesBehindError, SchemaChangedError):
             return None
-        if self._may_need_fetch(segments):
+        if None in map(_PLANS, segments) or any(map(_TEXT_FILES, segments)):  # They may have to fetch a file first.
             return None
         plan = self._execution.plan(segments, shard_read, segments[0].schema, filter_, visibility)
         if (
@@ -556,9 +562,23 @@ class QueryNode:
         if segment.plans:
             segment.plans.clear()
 
-    def _may_need_fetch(self, segments: Sequence[SealedSegment]) -> bool:
-        """Return whether a read may have to fetch a file first: any file with a cache limit, otherwise text files."""
-        return self._file_cache.is_limited or any(map(_TEXT_FILES, segments))
+    def _update_plan_caching(self, segment: SealedSegment) -> None:
+        """Let a segment cache plans and be read inline, unless a limited cache has to see each use of its files.
+
+        That is so while an index waits to be fetched, and once it evicts files, which a plan would keep mapped.
+        """
+        is_resident = not self._is_cache_full and all(index.value is not None for index in segment.indexes.values())
+        if is_resident or not self._file_cache.is_limited:
+            segment.plans = {} if segment.plans is None else segment.plans
+        elif segment.plans is not None:
+            self._forget_plans(segment)
+            segment.plans = None
+
+    def _stop_caching_plans(self) -> None:
+        if not self._is_cache_full:
+            self._is_cache_full = True
+            for segment in self._segments.values():
+                self._update_plan_caching(segment)
 
     def _can_hold_vectors(self, read: SegmentRead) -> bool:
         """Return whether an exact search can read the raw vectors without displacing what other reads use."""

@@ -33,7 +33,7 @@ from elanus.nodes.protocols.reads import SegmentRead
 from elanus.search.execute import SegmentExecutor
 from elanus.search.plan.bound import Location, StalePlanError, bind_plan, merge_locations, rows_by_segment
 from elanus.search.plan.filtering import FilteredPlan
-from elanus.segment.cache.file_cache import FileNotResidentError
+from elanus.segment.cache.file_cache import NOT_RESIDENT
 
 BOUND_PLANS_MAX: Final = 256
 THREADED_US_MIN: Final = 150.0
@@ -41,7 +41,7 @@ THREADED_US_MIN: Final = 150.0
 WINDOW_S: Final = 0.05
 BUSY_US: Final = 0.4e6 * WINDOW_S
 """The estimated cost of the searches in one window at which the loop, with its other work, is nearly full."""
-_DECLINING: Final = (StalePlanError, CorruptedError, FileNotResidentError)
+_DECLINING: Final = (StalePlanError, CorruptedError, *NOT_RESIDENT)
 """The whole read binds again, reports the damage, or opens the file."""
 
 

@@ -80,7 +80,7 @@ from elanus.search.merging.query_results import merge_query_results
 from elanus.search.merging.reduce import merging_us
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.vector_pruning import ByNode
-from elanus.segment.cache.file_cache import FileNotResidentError
+from elanus.segment.cache.file_cache import NOT_RESIDENT
 from elanus.segment.deletes import Deletes, concatenate_deletes
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import Visibility
@@ -169,7 +169,7 @@ class Delegator:
                 one.record(span)
             try:
                 parts.append(one.run_inline(budget))
-            except (CorruptedError, FileNotResidentError):
+            except (CorruptedError, *NOT_RESIDENT):
                 return None  # The other driver reports the damage, or opens the file.
             if parts[-1] is None:
                 plan.shard_plan.awaited_turns = AWAITED_TURNS

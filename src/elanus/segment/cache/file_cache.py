@@ -55,6 +55,10 @@ class FileNotResidentError(ElanusError):
         self.file = file
 
 
+NOT_RESIDENT: Final = (FileNotResidentError, RowsNotResidentError)
+"""What a read outside `CachedSegmentFiles.read` must expect."""
+
+
 class _ReadAttempt:
     """One attempt to read a segment. The files in `held` are pinned until it ends."""
 
@@ -187,9 +191,13 @@ class CachedSegmentFiles:
 
 
 class FileCache:
-    """The segment file cache of one process. Use it only on the event loop."""
+    """The segment file cache of one process. Use it only on the event loop.
 
-    def __init__(self, runtime: Runtime, objects: ObjectStore) -> None:
+    `on_full` is called before a file is evicted to make room for another.
+    """
+
+    def __init__(self, runtime: Runtime, objects: ObjectStore, on_full: Callable[[], None] = lambda: None) -> None:
+        self._on_full = on_full
         self.resident_bytes = 0
         """Total size of the files that occupy cache space."""
         self.copied_bytes = 0
@@ -299,6 +307,7 @@ class FileCache:
 
         found = choose_victim(list(self._near), may_leave, self._runtime.clock.monotonic_s())
         if found is not None:
+            self._on_full()
             self._remove(found)
         return found is not None
 

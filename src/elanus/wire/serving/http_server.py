@@ -83,6 +83,7 @@ class HttpServer:
         )
         # A program's own frontend or gate may be older than these methods.
         self._has_statements = hasattr(frontend, "read_inline") and (gate is None or hasattr(gate, "epoch"))
+        self._reads_inline = self._has_statements and not getattr(frontend, "is_in_cluster", False)
         self._reader_token = reader_token
         self.certificates = certificates
         self.token = token
@@ -97,7 +98,7 @@ class HttpServer:
 
     def _build_site(self) -> Site:
         runtime, calls, allowed = self._runtime, self.calls, self._web_origins
-        inline_names = ("Search", "Query") if self._has_statements and calls.gate is None else ()
+        inline_names = ("Search", "Query") if self._reads_inline and calls.gate is None else ()
         methods = {
             f"/{SERVICE}/{name}".encode(): Method(
                 partial(self._handle, name),

@@ -76,7 +76,7 @@ check-console: $(READY_NODE) ## Types, lint and format of the console's scripts 
 check-workflows: ## Lint the GitHub workflows; needs actionlint
 	@PATH="$$PATH:.services/actionlint/bin" actionlint
 
-test: $(READY_DEV) ## All tests that need neither root nor system packages
+test: $(READY_DEV) ## The tests of a few minutes, which need neither root nor system packages
 	@$(PY) -m pytest $(WORKERS) --durations=10 -m "not extended"
 
 properties: $(READY_DEV) ## Search for new examples that break a property; other runs always use the same ones

@@ -40,6 +40,7 @@ def password_file(tmp_path: Path) -> str:
     return f"access.root_password_file={path}"
 
 
+@pytest.mark.extended
 def test_login_and_revocation_end_to_end(serve: Serve, password_file: str) -> None:
     server = serve("--access", "--set", password_file, "--log-level", "debug", "--metrics-port", "0")
     root, output = f"root:{ROOT}", []

@@ -127,7 +127,7 @@ def test_version_and_settings() -> None:
     assert "ELANUS_SEGMENT_FLUSH_BYTES_MAX" in listed
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_exit_codes_survive_library_threads_and_broken_pipe() -> None:
     """obstore's threads may still touch Python objects after the last call has returned."""
     ended = subprocess.run([sys.executable, "-W", "ignore", "-c", ENDINGS], capture_output=True, text=True)
@@ -210,7 +210,7 @@ def test_probes_of_a_real_server(serve: Serve) -> None:
     assert server.stop() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_idle_server_imports_little_and_uses_little_memory(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
     server = serve("--metrics-port", "0")

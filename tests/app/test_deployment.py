@@ -131,7 +131,7 @@ def test_the_chart_passes_helms_own_lint(values: dict[str, Any]) -> None:
     assert not report["errors"] and all(found["severity"] < 2 for found in report["messages"]), report
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "values",
     [

@@ -316,6 +316,7 @@ def test_deleted_directory_becomes_a_new_store(folder: Path) -> None:
     client.close()
 
 
+@pytest.mark.extended
 def test_many_processes_share_one_embedded_server(folder: Path) -> None:
     subprocess.run([sys.executable, "-c", THREE_PROCESSES, str(folder)], check=True, timeout=60)
     client = elanus.connect(folder)

@@ -31,6 +31,7 @@ assert schema.pd.DataFrame is pandas.DataFrame and schema.is_valid_insert_data(p
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("code", [HELPER, CALLER], ids=["helper", "caller"])
 def test_heavy_modules_are_imported_on_first_use(code: str) -> None:
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120)

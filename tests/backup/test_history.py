@@ -113,7 +113,7 @@ def test_a_restore_at_each_recorded_time_equals_the_model(seed: int) -> None:
     play(scenario, PURGING, seed=seed)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_dropped_collection_returns_whenever_its_drop_is_killed() -> None:
     async def scenario(world: World) -> None:
         survivals = set()

@@ -60,6 +60,7 @@ async def contents(served: Served) -> tuple[object, object]:
     return found, await Client(served, "other").ids()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("kind", "damage"), list(cells()))
 def test_cell(template: Template, tmp_path: Path, capsys: Capture, kind: str, damage: str) -> None:
     directory = template.copy(tmp_path)

@@ -230,7 +230,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Store:
     return make(tmp_path_factory.mktemp("damage") / "store")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_one_flip_in_each_kind_of_file(store: Store, tmp_path: Path) -> None:
     by_kind: dict[str, str] = {}
     for name in files(store):

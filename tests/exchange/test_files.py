@@ -311,6 +311,7 @@ def test_timestamps_round_trip(times: list[datetime], form: str) -> None:
     assert is_valid.all() and [value.replace(tzinfo=None) for value in values.to_pylist()] == times
 
 
+@pytest.mark.extended
 @given(st.text(max_size=20))
 def test_spreadsheet_formulas_stay_strings(text: str) -> None:
     array = trim(pa.array([text], pa.large_string()))

@@ -58,6 +58,7 @@ def test_large_columns_are_aligned_for_zero_copy(length: int) -> None:
     assert messages().InsertRequest.FromString(begin).collection_name == "n" * length
 
 
+@pytest.mark.extended
 def test_every_type_round_trips(client: MilvusClient) -> None:
     name = collection(
         client,

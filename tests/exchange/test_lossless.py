@@ -147,7 +147,7 @@ FIELDS = (
 STRINGS = st.sampled_from(AWKWARD) | st.text(max_size=5)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=40)
 @given(
     st.lists(

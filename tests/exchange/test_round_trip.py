@@ -93,6 +93,7 @@ def rows_of(client: MilvusClient, name: str) -> list[dict[str, Any]]:
     return [{**row, "$meta": json.loads(row["$meta"])} for row in rows]
 
 
+@pytest.mark.extended
 def test_export_and_import_round_trip(server: LocalServer, client: MilvusClient, tmp_path: Path) -> None:
     make(client, "there")
     client.insert("there", ROWS)

@@ -79,6 +79,7 @@ SPELLINGS: dict[str, Callable[[list[float]], str]] = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("extension", ["csv", "parquet", "jsonl"])
 @pytest.mark.parametrize("spelling", SPELLINGS)
 def test_vectors_in_strings(tmp_path: Path, spelling: str, extension: str) -> None:

@@ -102,7 +102,7 @@ def _check(cases: tuple[Case, ...], rows: list[Row], picks: list[int], order: An
         assert evaluate(parsed, source, chosen).tolist() == [requested[row] for row in chosen.tolist()]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @_SETTINGS
 @given(
     st.tuples(LEAVES, LEAVES, LEAVES), ROWS, st.lists(st.integers(0, 11), max_size=6), st.randoms(use_true_random=False)

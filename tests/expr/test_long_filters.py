@@ -85,6 +85,7 @@ def test_long_integer_lists_match_templates(field: str, separator: str) -> None:
     assert outcome(text) == outcome(f"{field} in {{numbers}}", {"numbers": numbers})
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("end", ["1,,2", "1 2", "01", "1, x", "99999999999999999999", "1.5", "1,", "-", "'a'"])
 def test_long_mixed_lists_use_general_path(end: str) -> None:
     """An invalid or non-integer element at the end is noticed."""

@@ -92,7 +92,7 @@ DOCUMENT = st.one_of(st.none(), st.just({}), VALUE.map(lambda value: {"p": value
 CONSTANT = st.one_of(st.integers(-5, 5), st.floats(-5, 5).map(lambda value: round(value, 1)), st.just(2**53 + 1))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=150, deadline=None)
 @given(
     st.lists(DOCUMENT, min_size=1, max_size=12),

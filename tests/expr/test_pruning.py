@@ -42,7 +42,7 @@ def may_pass(text: str, segments: list[list[Row]]) -> list[bool]:
     return needed(entries, text)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=20, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.tuples(CASES, CASES, CASES), ROWS, st.integers(0, 20))
 def test_pruned_segments_contain_no_matching_row(cases: tuple[Case, ...], rows: list[Row], nan_at: int) -> None:

@@ -72,6 +72,7 @@ def same(left: json_shredding.Shred, right: json_shredding.Shred) -> None:
     assert left.solid.tolist() == right.solid.tolist()
 
 
+@pytest.mark.extended
 @settings(max_examples=134, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(DOCUMENTS, min_size=1, max_size=12), st.tuples(PATHS, PATHS, PATHS), st.integers(0, 3))
 def test_scanning_matches_decoding(documents: list[bytes | None], paths: Any, start: int) -> None:

@@ -79,7 +79,7 @@ def test_invalid_definitions_are_rejected(installed: Path, name: str, params: di
     assert message in caught.value.message
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_plugin_index_works_through_pymilvus_and_its_errors_are_contained(
     installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

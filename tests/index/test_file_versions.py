@@ -77,7 +77,7 @@ def test_files_with_outdated_calibration_are_rebuilt(index_type: str) -> None:
     assert not needs_index(segment(msgspec.structs.replace(file, version=POINTS_VERSION)), definition, SCHEMA)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_other_release_rebuilds_index_file_and_rejects_a_damaged_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

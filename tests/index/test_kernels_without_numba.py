@@ -87,7 +87,7 @@ def test_numpy_fallbacks_are_used_without_numba() -> None:
     assert answer(code, dict(os.environ)) == "[[1, 0, -1]] [[3.0, 1.0, -inf]] False"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_search_does_not_wait_for_compilation(tmp_path: Path) -> None:
     """Compilation never finishes here, so waiting for it would hang."""
     pytest.importorskip("numba", reason="this platform has no numba: nothing is compiled")
@@ -97,7 +97,7 @@ def test_search_does_not_wait_for_compilation(tmp_path: Path) -> None:
     assert found == "[[1, 0, -1]] [[3.0, 1.0, -inf]] True"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_without_home_directory_kernels_are_cached_in_the_temporary_one(
     tmp_path: Path, summing: dict[str, str]
 ) -> None:
@@ -112,7 +112,7 @@ def test_fallback_stays_if_the_compiler_fails(tmp_path: Path, summing: dict[str,
     assert answer(code, summing | {"TMPDIR": str(tmp_path)}) == "-3.0 -3.0 ['total'] 0"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_kernels_are_compiled_once_in_a_subprocess(tmp_path: Path, summing: dict[str, str]) -> None:
     """They are cached in the user's directory and shared by all installations; the first caller is told of
     the delay.

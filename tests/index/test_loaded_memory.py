@@ -68,7 +68,7 @@ def test_the_estimate_is_within_a_fifth_of_what_is_used(
     assert 0.8 * used < estimated < 1.2 * used, (estimated, used)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @MEASURES
 def test_two_processes_share_what_they_map(written: Callable[[str], tuple[Path, str]]) -> None:
     directory, entry = written("IVF_FLAT")
@@ -110,7 +110,7 @@ KEPT_AS = {
 """Each field, its index parameters, and a substring of its index file's name."""
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.skipif(not Path("/proc/self/maps").exists(), reason="needs Linux's /proc/<pid>/maps")
 def test_an_index_is_mapped_unless_the_user_says_otherwise(tmp_path: Path) -> None:
     server = LocalServer(tmp_path / "data").wait_ready()

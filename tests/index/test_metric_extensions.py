@@ -177,6 +177,7 @@ def test_metric_is_accepted_by_flat_and_indexes_that_declare_it(installed: Path,
     assert Metric("UPSIDE").larger_is_better
 
 
+@pytest.mark.extended
 def test_the_suite_accepts_an_index_for_the_metric(installed: Path) -> None:
     check_index(IndexCase("COARSE", Metric("MANHATTAN"), {}, weak={"spare": 1}, strong={"spare": 8}))
 
@@ -192,7 +193,7 @@ def test_unknown_metric_is_rejected() -> None:
         Metric("GONE")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_pymilvus_searches_with_plugin_metric(installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", python_path(installed))
     server = LocalServer(tmp_path / "data").wait_ready()

@@ -171,7 +171,7 @@ def test_result_is_complete_with_perfect_or_lossy_index(
     assert found.scores.tobytes() == exact.scores.tobytes()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=60, deadline=None)
 @given(
     index_type=st.sampled_from(sorted(BUILT)),

@@ -52,6 +52,7 @@ def parameters(index_types: list[str]) -> Iterator[Any]:
                 )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("index_type", "distribution", "size"), list(parameters(list(CASES))))
 def test_recall_guarantees_hold(index_type: str, distribution: Distribution, size: str) -> None:
     data = draw(distribution, size)
@@ -59,6 +60,7 @@ def test_recall_guarantees_hold(index_type: str, distribution: Distribution, siz
     check_recall(registry.load(memoryview(file)), distribution, data)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("index_type", "distribution", "size"), list(parameters(["HNSW"])))
 def test_graph_kernel_is_not_below_faiss(index_type: str, distribution: Distribution, size: str) -> None:
     pytest.importorskip("numba", reason="numba is not installed: faiss serves all graphs")

@@ -221,7 +221,7 @@ TREE = st.recursive(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=150, deadline=None)
 @given(TREE, st.sets(st.integers(0, len(INDEXES) - 1)), st.booleans())
 def test_indexes_match_a_scan(text: str, numbers: set[int], always: bool) -> None:

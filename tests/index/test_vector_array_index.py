@@ -63,7 +63,7 @@ def share(found: BestRows, truth: BestRows) -> float:
     return float(np.sum(hits) / (truth.rows >= 0).sum())
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize("index_type", TYPES)
 def test_rows_are_found_with_exact_scores(index_type: str, metric: Metric) -> None:

@@ -37,6 +37,7 @@ def asked(client: MilvusClient, queries: np.ndarray, filter: str = "") -> list[l
     return [[(hit["id"], hit["distance"]) for hit in hits] for hits in found]
 
 
+@pytest.mark.extended
 def test_results_are_unchanged_after_kill(tmp_path: Path) -> None:
     stored, queries = vectors(ROWS, 1), vectors(20, 2)
     server = LocalServer(tmp_path / "data", *BACKGROUND).wait_ready()

@@ -143,6 +143,7 @@ def client(counted: Counted) -> Iterator[MilvusClient]:
     connected.close()
 
 
+@pytest.mark.extended
 def test_index_on_loaded_collection_is_used_immediately_and_can_be_dropped(
     counted: Counted, client: MilvusClient
 ) -> None:
@@ -215,6 +216,7 @@ def test_strings_are_cast_to_numbers_by_index_definition(counted: Counted, clien
     assert ids(client, "cast", fresh(filter)) == []
 
 
+@pytest.mark.extended
 def test_a_kill_during_builds_loses_nothing(tmp_path: Path) -> None:
     server = LocalServer(tmp_path / "data", *BUSY).wait_ready()
     client = MilvusClient(server.uri)

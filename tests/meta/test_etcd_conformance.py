@@ -86,6 +86,7 @@ async def follow(store: EtcdMetaStore, seen: list[str], after: int) -> None:
             break
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("trouble", ["killed", "paused"])
 def test_outcomes_are_accurate_and_watches_complete_across_outage(own_etcd: Service, trouble: str) -> None:
     async def scenario(harness: Harness) -> None:
@@ -189,6 +190,7 @@ def test_two_endpoints_one_dead(etcd: Service) -> None:
     play(msgspec.structs.replace(fresh(etcd), endpoints=both), scenario)
 
 
+@pytest.mark.extended
 def test_tls(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     server = authority.issue("server")

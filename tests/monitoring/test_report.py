@@ -18,7 +18,7 @@ async def summary_of(world: World | ClusterWorld) -> CollectionSummary:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(3))
 def test_rows_equal_count_after_any_writes(seed: int) -> None:
     async def scenario(world: World) -> None:

@@ -48,7 +48,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServer]:
         server.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_status_shows_each_user_their_part(guarded: LocalServer) -> None:
     root, reader, watcher = (post(guarded.uri, "status", token) for token in (ROOT, READER, WATCHER))
     assert [(one["name"], one["rows"]) for one in root["collections"]] == [("hidden", 50), ("mine", 50)]

@@ -382,7 +382,7 @@ class Unsynced(Roles):
         super().__init__(replace(context, log=FileLog(careless, f"{VirtualBackend.folder}/wal")))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_the_scenarios_hold_when_nothing_is_broken() -> None:
     for scenario in (
         sealed_and_reopened,
@@ -397,6 +397,7 @@ def test_the_scenarios_hold_when_nothing_is_broken() -> None:
         run(scenario, Options(codec=True), seed=5)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("scenario", "parts"),
     [

@@ -147,7 +147,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_conditional_put_is_atomic_across_processes_without_hard_links(tmp_path: Path) -> None:
     writers = [
         subprocess.Popen(

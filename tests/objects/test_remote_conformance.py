@@ -103,6 +103,7 @@ async def opened(runtime: Runtime, url: str, retry_timeout: StoreTimeouts | None
     return await open_remote(runtime, await remote_location(runtime, url, os.environ), retry_timeout)
 
 
+@pytest.mark.extended
 def test_the_store_copies_an_object_itself_or_declines(url: str) -> None:
     async def scenario(runtime: Runtime) -> None:
         store = await opened(runtime, url)

@@ -144,6 +144,7 @@ def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(multipart, "PART_BYTES", 256 * KIB)
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("small_parts")
 @pytest.mark.parametrize("case", CASES, ids=case_name)
 def test_case_over_a_link_that_is_cut(server: SlowS3, case: Case) -> None:

@@ -138,7 +138,7 @@ def nested(found: list[Buckets], parent_count: int) -> list[list[Any]]:
     return [made[stop - count : stop] for stop, count in zip(stops, level.per_parent, strict=True)]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=200, deadline=None)
 @given(st.lists(ROWS, min_size=1, max_size=3), levels())
 def test_buckets(queries: list[list[Row]], asked: list[BoundLevel]) -> None:

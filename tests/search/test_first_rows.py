@@ -94,6 +94,7 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_order_scan, "FIRST_WINDOW_ROWS", 8)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(8))
 def test_a_limit_keeps_the_first_rows_of_the_unlimited_query(seed: int) -> None:
     rng = np.random.default_rng(seed)

@@ -81,7 +81,7 @@ def plainly(rows: list[Row], steps: list[Any]) -> list[Row]:
     return rows
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=200, deadline=None)
 @given(st.lists(ROWS, min_size=1, max_size=3), STEPS, st.booleans())
 def test_chains(queries: list[list[Row]], steps: list[Any], turned: bool) -> None:

@@ -191,7 +191,7 @@ def test_one_segment(data: Any, kind: str, k: int, size: int, strict: bool, offs
     assert start == len(paged.keys)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=150)
 @given(st.data(), st.sampled_from(["number", "truth", "name"]), st.integers(1, 6), st.integers(1, 3), st.booleans())
 def test_known_groups_are_excluded_from_later_passes(data: Any, kind: str, k: int, size: int, apart: bool) -> None:
@@ -213,7 +213,7 @@ def test_known_groups_are_excluded_from_later_passes(data: Any, kind: str, k: in
             assert found == [key for groups in expected for _, best in groups for _, key in best[:size]]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=60)
 @given(st.data(), st.sampled_from(list(GROUPINGS)), st.integers(1, 3))
 def test_search_restricted_to_given_groups(data: Any, kind: str, k: int) -> None:
@@ -289,7 +289,7 @@ def test_blocks_of_queries_keep_their_order(monkeypatch: pytest.MonkeyPatch) -> 
     assert blocks.counts.tolist() == whole.counts.tolist() == [6] * 5
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @given(st.data(), st.sampled_from(list(GROUPINGS)), st.integers(1, 3), st.integers(1, 3))
 def test_segments_merge_to_the_best_groups(data: Any, kind: str, k: int, size: int) -> None:
     """Keys may repeat within and across segments; each key's nearest row determines its group."""

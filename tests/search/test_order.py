@@ -79,7 +79,7 @@ def plainly_ordered(blocks: list[list[int]], rows: list[Row], order: list[OrderK
     return [hit for block in blocks for hit in block]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.lists(ROW, max_size=12), min_size=1, max_size=3), ORDERS, st.booleans())
 def test_hits_are_ordered_query_by_query(queries: list[list[Row]], order: list[OrderKey], in_groups: bool) -> None:

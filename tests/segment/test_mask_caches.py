@@ -113,7 +113,7 @@ class World:
         return sorted(keys)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=150, deadline=None)
 @given(STEPS)
 def test_cached_masks_are_never_stale(steps: list[tuple[str, Any]]) -> None:
@@ -163,7 +163,7 @@ def test_masks_of_prefixes_are_evaluated_once_and_bounded() -> None:
     assert request[-1] == (0, 4)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_the_cache_is_bounded() -> None:
     """The entry count is bounded, and releasing a segment removes its entries."""
     world = World()

@@ -111,7 +111,7 @@ def test_reader_is_unaffected_by_later_writes(before: list[Any], after: list[Any
     assert [seen(reader, at) for at in range(0, end + 1, 5)] == expected
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @given(RECORDS, RECORDS, st.booleans())
 def test_sealed_rows_with_later_deletes_match_reference(records: list[Any], later: list[Any], strings: bool) -> None:
     written = Written(records, strings)
@@ -141,7 +141,7 @@ def test_sealed_rows_with_later_deletes_match_reference(records: list[Any], late
         assert found == written.reference.alive(at)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @given(RECORDS, RECORDS, st.booleans(), st.integers(0, 130), st.integers(1, 3))
 def test_merged_segments_match_reference_from_purge_horizon(
     first: list[Any], second: list[Any], strings: bool, purge_before: int, share_count: int

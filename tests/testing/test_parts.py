@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from elanus.base.runtime.interfaces import Runtime
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
@@ -66,6 +68,7 @@ def test_parts_build_every_incarnation_of_a_world() -> None:
     assert parts.made == ONE_LIFE * 2
 
 
+@pytest.mark.extended
 def test_parts_build_a_simulated_server() -> None:
     parts = Counted()
     assert play_plan(plan_standalone(5), make_standalone(parts)).digest == play_plan(plan_standalone(5)).digest

@@ -80,7 +80,7 @@ def test_standard_analyzer_matches_reference(texts: list[str], block_bytes: int)
     assert tokens.text_numbers.tolist() == [i for i, text in enumerate(texts) for _ in plain(text)]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("name", CUSTOM)
 def test_batch_matches_per_text_analysis(name: str) -> None:
     analyzer = make_analyzer(CUSTOM[name])
@@ -100,7 +100,7 @@ def test_batch_matches_per_text_analysis(name: str) -> None:
     check()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_letter_classification_matches_tantivy() -> None:
     """Covers every code point, including lowercasing."""
     simple = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.simple()).filter(tantivy.Filter.lowercase()).build()

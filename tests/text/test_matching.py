@@ -64,7 +64,7 @@ def has_phrase(text: str, requested: str, slop: int) -> bool:
     return bool(moved) and any(max(choice) - min(choice) <= slop for choice in product(*moved))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.skipif(not is_compiled(), reason="this platform has no numba: nothing is compiled")
 @settings(max_examples=60, deadline=None)
 @given(
@@ -91,7 +91,7 @@ def index_of(texts: pa.Array) -> ScalarIndex:
     return load_scalar(WORDS, memoryview(b"".join(parts)))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=300, deadline=None)
 @given(st.lists(TEXTS, max_size=12), TEXTS, st.integers(0, 5), st.lists(st.integers(0, 12), max_size=6))
 def test_text_and_phrase_match_agree_with_reference(

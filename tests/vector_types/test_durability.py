@@ -18,7 +18,7 @@ GRAPH_ROWS = 1500
 SHOWN_S_MAX = 30.0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_every_type_survives_a_kill(tmp_path: Path) -> None:
     server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
@@ -52,7 +52,7 @@ def shown_again(client: MilvusClient, name: str) -> None:
     client.load_collection(name, timeout=SHOWN_S_MAX)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("name", "index"),
     [

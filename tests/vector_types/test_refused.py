@@ -31,7 +31,7 @@ def define(client: MilvusClient, data_type: DataType, index: dict[str, Any] | No
     client.create_collection("refused", schema=schema, index_params=indexes)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("data_type", "dimension", "words"),
     [

@@ -63,7 +63,7 @@ def reopened(disk: ForgettingDisk, replay_from: Position = ORIGIN) -> tuple[list
     return found[0]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_tail_torn_at_any_byte_is_truncated_and_reported() -> None:
     (path,) = paths(whole := written(close=False))
     sizes = [whole.size(path)]
@@ -93,7 +93,7 @@ def last_frame(count: int) -> tuple[int, int]:
     return ends[0], disk.size(paths(disk)[0])
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("close", [True, False], ids=["closed", "killed"])
 @pytest.mark.parametrize("file_bytes_max", [1 << 20, 300], ids=["one-file", "rolled"])
 def test_flipped_byte_below_sync_mark_fails_open(close: bool, file_bytes_max: int) -> None:

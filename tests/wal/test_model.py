@@ -13,7 +13,7 @@ RULES = [rule.name for rule in fields(model.Rules)]
 SMALL = [model.CHECKED[0], model.Bounds(terms=3, records=1, cuts=2, kills=2, failed_syncs=0)]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("rule", RULES)
 def test_omitting_any_rule_violates_an_invariant(rule: str) -> None:
     _, broken, steps = model.explore(model.without(rule), model.Bounds())

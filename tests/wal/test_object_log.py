@@ -34,7 +34,7 @@ def faulty(trouble: float) -> Connect:
     return connect
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("trouble", [0.0, 0.2, 0.5])
 def test_nothing_acknowledged_is_lost_between_overlapping_owners(trouble: float) -> None:
     acked = terms = 0

@@ -17,7 +17,7 @@ def test_omitting_any_rule_violates_an_invariant(rule: str) -> None:
     assert broken not in ("", "limit") and len(steps) >= 4
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("bounds", model.CHECKED, ids=str)
 def test_all_rules_together_hold(bounds: object) -> None:
     count, broken, steps = model.explore(model.Rules(), bounds)

@@ -27,7 +27,7 @@ def test_the_sample_is_small() -> None:
     assert 0 < sum(file.stat().st_size for file in sample.iterdir()) < SAMPLE_BYTES_MAX
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_bundled_questions(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
     directories = {"TMPDIR": str(tmp_path), "XDG_CACHE_HOME": str(tmp_path_factory.mktemp("cache"))}
     ended = subprocess.run(
@@ -67,7 +67,7 @@ def test_own_query_is_searched_by_meaning(capsys: pytest.CaptureFixture[str]) ->
     assert "words only" not in shown and "chess" in shown.lower()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.usefixtures("few_rows")
 def test_offline_query_is_searched_by_words(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -124,7 +124,7 @@ def test_unsupported_profile_error_suggests_remedy() -> None:
     assert s3_options({}, "[default]\nsso_session = x\n", "") == {}, "only what is asked for is refused"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_store_opens_with_aws_profile(tmp_path: Path) -> None:
     server = start_moto(tmp_path)
     try:

@@ -87,7 +87,7 @@ def wait_replaced(server: LocalServer, killed: list[psutil.Process]) -> None:
     wait_for(are_there)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_three_processes_serve_one_store(serve: Callable[..., LocalServer]) -> None:
     server = serve("--processes", "3")
     wait_for(lambda: len(family(server)) == 3)

@@ -34,7 +34,7 @@ keeper.run(SupervisedProcess("1", first))
 """
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux spreads the connections of one port over processes")
 def test_cleanly_exited_process_is_replaced_while_other_is_down(tmp_path: Path) -> None:
     command = [sys.executable, "-c", SCRIPT, str(tmp_path / "ended")]

@@ -121,7 +121,7 @@ HEAVY = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("name", list(HEAVY))
 def test_heavy_request_does_not_block_event_loop(watched: Watched, name: str) -> None:
     def requests() -> None:
@@ -131,7 +131,7 @@ def test_heavy_request_does_not_block_event_loop(watched: Watched, name: str) ->
     watched.assert_not_blocked_by(requests)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_large_rest_requests_do_not_block_event_loop(watched: Watched) -> None:
     def requests() -> None:
         body = {"collectionName": "c", "filter": "id >= 0", "limit": ROWS // 2, "outputFields": ["vector", "title"]}

@@ -52,6 +52,7 @@ def test_background_work_is_throttled_by_searches(monkeypatch: pytest.MonkeyPatc
     asyncio.run(main())
 
 
+@pytest.mark.extended
 def test_importing_every_role_loads_no_heavy_library() -> None:
     """Converting an Arrow array imports pandas, so no module may do it at import time. gRPC is needed only by clusters
     and by the gRPC transport.

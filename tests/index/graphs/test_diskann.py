@@ -70,7 +70,7 @@ def graph_by(points: np.ndarray, shape: VamanaParams, kernels: tuple[Callable[..
     return graph
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_graph_build_matches_numpy_fallback() -> None:
     pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
     for seed in range(3):
@@ -84,7 +84,7 @@ def test_graph_build_matches_numpy_fallback() -> None:
         assert ours.degrees.max() <= 8
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @SETTINGS
 @given(st.integers(0, 10**6), st.integers(1, 12), st.integers(1, 5), st.booleans(), st.sampled_from([0, 1, 25, 50]))
 def test_graph_search_matches_numpy_fallback(
@@ -135,7 +135,7 @@ def test_deduplicated_vectors_cover_all_rows(rows: list[tuple[float, float]]) ->
         assert (vectors[own] == vector).all()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_every_node_can_be_reached() -> None:
     points = gaussian(800, 24)
     graph = build_graph(points, 16, 32, 2)
@@ -148,7 +148,7 @@ def test_every_node_can_be_reached() -> None:
     assert len(reached) >= 0.995 * 800
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_equal_vectors_are_all_found() -> None:
     vectors = gaussian(600, 8)
     vectors[100:400] = vectors[100]
@@ -177,7 +177,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, np.ndarray]:
     return directory, vectors
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_disk_reads_are_explicit_and_counted(stored: tuple[Path, np.ndarray]) -> None:
     directory, vectors = stored
     path, files = str(directory / "index"), local_files()

@@ -36,6 +36,7 @@ def built(vectors: Bytes, metric: Metric) -> VectorIndex:
     return registry.load(memoryview(b"".join(registry.build(resolved, vectors, 1))))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("metric", [Metric.HAMMING, Metric.JACCARD])
 def test_families_with_different_bit_counts(metric: Metric) -> None:
     random = np.random.default_rng(5)

@@ -21,6 +21,7 @@ def lists_of(rows: int, width: int, seed: int) -> BitLists:
     return BitLists(vectors[:4].copy().view(dtype), offsets.astype(np.int64), order, vectors.view(dtype))
 
 
+@pytest.mark.extended
 @settings(max_examples=60, deadline=None)
 @given(
     rows=st.integers(4, 80),

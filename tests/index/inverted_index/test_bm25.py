@@ -45,6 +45,7 @@ def texts(seed: int) -> tuple[SparseVectors, VectorIndex]:
     return SparseVectors(column), registry.load(memoryview(b"".join(registry.build(resolved, column, 1))))
 
 
+@pytest.mark.extended
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 1 << 20), st.floats(0.2, 5), st.sampled_from([0.0, 1.2, 3.0]), st.sampled_from([0.0, 0.75, 1.0]))
 def test_postings_scores_match_column_scan(seed: int, growth: float, k1: float, b: float) -> None:

@@ -110,7 +110,7 @@ def test_every_algorithm_matches_plain_inner_product(
         assert found.scores.tobytes() == plain.scores.tobytes()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_windows_masks_and_many_terms(algorithm: str) -> None:
     """Uses more rows than one window holds, to exercise bounds, skipped windows and pruning within each."""
@@ -135,6 +135,7 @@ def test_windows_masks_and_many_terms(algorithm: str) -> None:
                     assert keep[found.rows[position][:count]].all()
 
 
+@pytest.mark.extended
 @SETTINGS
 @given(st.integers(0, 10**6), st.integers(1, 40), st.integers(1, 30), st.sampled_from(ALGORITHMS))
 def test_kernel_matches_numpy_fallback(seed: int, terms: int, k: int, algorithm: str) -> None:

@@ -112,6 +112,7 @@ SHAPED = [
 ]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("shape", "metric"), SHAPED)
 def test_recall_is_that_of_faiss_on_raw_vectors(shape: str, metric: Metric) -> None:
     vectors, queries = np.split(SHAPES[shape](np.concatenate(drawn())), [ROWS])
@@ -151,6 +152,7 @@ def test_hnsw_conforms_without_the_kernel(case: conformance.IndexCase, monkeypat
         check(case)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["random", "near", "far"])
 @pytest.mark.parametrize("metric", METRICS)
 def test_filtered_walk_keeps_recall_however_the_filter_correlates(
@@ -197,6 +199,7 @@ def test_copies_are_found_without_being_walked(metric: Metric, monkeypatch: pyte
     )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("scale", [1e-4, 0.03, 0.3, 1e3])
 def test_queries_on_another_scale_lose_nothing_to_the_codes(scale: float) -> None:
     vectors, queries = (normalize(one) for one in drawn())

@@ -56,7 +56,7 @@ def test_legacy_prefilter_matches_plain_scan(
     assert found.scores.tobytes() == requested.scores.tobytes()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("metric", [Metric.L2, Metric.IP, Metric.COSINE])
 def test_exact_search_scans_the_codes_of_a_graph(metric: Metric, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only a query whose last hits tie needs the vectors of all rows."""

@@ -82,7 +82,7 @@ def test_candidates_are_valid_and_unique_for_any_vectors(
                 assert found.max() < count
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_best_are_among_the_candidates(metric: Metric, kind: str) -> None:
@@ -93,6 +93,7 @@ def test_the_best_are_among_the_candidates(metric: Metric, kind: str) -> None:
             assert found_share(codes, vectors, values_of(kind, QUERIES, dimension, 2), k) >= 0.95
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("metric", METRICS)
 def test_out_of_distribution_queries_keep_most_recall(metric: Metric) -> None:
     for kind in ("normal", "clustered", "sparse", "skewed"):
@@ -112,6 +113,7 @@ def test_few_candidates_are_left_of_many_rows(metric: Metric) -> None:
     assert codes.cost_us(vectors, 10) < cost_us(vectors, len(vectors), 1)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize(("first_count", "count", "dimension"), [(20_000, 26_000, 128), (3100, 3850, 1536)])
 def test_codes_are_extended_over_later_rows(metric: Metric, first_count: int, count: int, dimension: int) -> None:

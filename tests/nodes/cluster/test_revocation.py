@@ -128,6 +128,7 @@ async def done_again(world: ClusterWorld) -> None:
 TROUBLES = (calm, cut_off, left_alone, unlisted, another_leads, unheard, done_again)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("trouble", TROUBLES, ids=lambda one: one.__name__)
 def test_revoked_privilege_is_never_honoured(trouble: Trouble) -> None:
     play_cluster(lambda world: revoke(world, trouble), OPTIONS, seed=7)
@@ -149,6 +150,7 @@ async def anything(world: ClusterWorld, rng: random.Random) -> None:
         await world.sleep(rng.choice((0.0, 0.5, 3.0, 15.0)))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(3))
 def test_revocation_holds_under_random_faults(seed: int) -> None:
     rng = random.Random(seed)

@@ -770,6 +770,7 @@ def test_with_two_replicas_the_death_of_an_owner_delays_no_read(clustered: Calla
     clustered(scenario, streaming=3, pchannel_count=1, compacts=False)
 
 
+@pytest.mark.extended
 def test_writes_under_load_survive_the_promotion_of_a_follower(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)

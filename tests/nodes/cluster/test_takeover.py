@@ -109,7 +109,7 @@ async def _alias(client: Client) -> None:
     await client.proxy.create_alias(AliasRequest(collection="c", alias="a"))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("change", [_create, _drop, _create_partition, _drop_partition, _alias])
 def test_ddl_is_atomic_under_crash_at_any_step(change: Callable[[Client], Awaitable[None]]) -> None:
     """Crashes after a growing number of event loop steps, from the first until long after the reply."""
@@ -172,7 +172,7 @@ def test_index_build_resumes_after_crash() -> None:
     run(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("change", [_create, _drop, _create_partition, _drop_partition, _alias])
 def test_ddl_completes_when_caller_cancels(change: Callable[[Client], Awaitable[None]]) -> None:
     for steps in range(1, 80, 8):

@@ -210,7 +210,7 @@ def test_invalid_import_requests_are_rejected() -> None:
     _play(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(4))
 def test_a_kill_at_any_step_leaves_all_rows_or_none(seed: int) -> None:
     async def scenario(world: World) -> None:
@@ -342,7 +342,7 @@ def test_truncate_or_drop_supersedes_earlier_import() -> None:
     _play(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("role", ["data", "coordinator", "streaming"])
 def test_import_resumes_after_cluster_process_crash(role: str) -> None:
     rng = random.Random(role)

@@ -107,7 +107,7 @@ def _node(world: World) -> HeldNode:
     return node
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_small_index_is_built_beside_long_work(composed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     # With this threshold, indexing 16 kB of vectors and merging count as long tasks; a scalar index does not.
     monkeypatch.setattr(task_cost, "SHORT_S_MAX", 0.002)
@@ -235,7 +235,7 @@ def test_sealed_rows_have_an_interim_index_until_theirs_is_built(monkeypatch: py
     run(scenario, parts=HeldRoles)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_index_build_is_deferred_for_segment_about_to_be_merged(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(task_cost, "VECTOR_BYTES_PER_S", 880.0)  # An index takes ten seconds.
 
@@ -275,7 +275,7 @@ class SlowRoles(Roles):
     data_kind = SlowNode
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_one_collection_uses_all_data_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(task_cost, "SHORT_S_MAX", 0.0)
     took_s: dict[int, float] = {}
@@ -317,7 +317,7 @@ class PoorRoles(Roles):
     data_kind = PoorNode
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_segment_too_large_to_index_is_split(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -334,7 +334,7 @@ def test_segment_too_large_to_index_is_split(composed: Any) -> None:
     composed(scenario, parts=PoorRoles)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_segment_too_large_to_rewrite_is_split(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)

@@ -84,7 +84,7 @@ def test_acknowledged_writes_survive_restart(composed: Any, how: str) -> None:
     composed(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_restart_during_each_step_of_a_flush(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -107,7 +107,7 @@ def test_a_restart_during_each_step_of_a_flush(composed: Any) -> None:
     composed(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_wal_is_truncated_after_sealing(composed: Any) -> None:
     async def scenario(world: World) -> None:
         first, second = Client(world), Client(world, "d")
@@ -539,7 +539,7 @@ def test_index_is_replaced_on_released_collection(composed: Any) -> None:
     composed(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_concurrent_writers_and_readers(composed: Any) -> None:
     """Existing rows stay visible while others are inserted, deleted and sealed."""
 

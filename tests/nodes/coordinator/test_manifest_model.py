@@ -12,7 +12,7 @@ model = load("manifest_model")
 RULES = [rule.name for rule in fields(model.Rules)]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("rule", RULES)
 def test_omitting_any_rule_violates_an_invariant(rule: str) -> None:
     _, broken, steps = model.explore(model.without(rule), model.tight_bounds(rule))

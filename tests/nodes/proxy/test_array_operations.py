@@ -42,7 +42,7 @@ def reference(operation: FieldOperation, current: list[Any] | None, payload: lis
     return [value for value in current or [] if value not in (payload or [])]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @given(st.data(), st.sampled_from(sorted(ELEMENTS)), st.sampled_from([FieldOperation.APPEND, FieldOperation.REMOVE]))
 def test_array_operations_match_python_lists(data: st.DataObject, element: DataType, operation: FieldOperation) -> None:
     lists = st.none() | st.lists(st.none() | ELEMENTS[element], max_size=6)

@@ -289,7 +289,7 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
     run(scenario, Options(compacts=False), parts=RoomyRoles)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_search_works_without_index_that_does_not_fit_cache() -> None:
     wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "128"})
     rng = np.random.default_rng(3)

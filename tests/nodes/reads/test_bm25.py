@@ -141,7 +141,7 @@ async def step(world: World, client: TextClient, texts: dict[int, str], what: st
         await client.load()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("shards", [1, 4])
 @settings(max_examples=8, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(steps=STEPS, seed=st.integers(0, 1 << 20))

@@ -85,7 +85,7 @@ async def queried(client: Client, batch: int) -> list[list[int]]:
     return pages[1:]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=25, suppress_health_check=[HealthCheck.too_slow])
 @example(steps=[("insert", [30, 40]), ("insert", [19, 29])], batch=1, meanwhile=("delete", [0]), shards=1)
 @given(steps=WRITES, batch=st.integers(1, 12), meanwhile=WRITES.map(lambda steps: steps[0]), shards=st.integers(1, 2))

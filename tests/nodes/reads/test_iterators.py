@@ -62,7 +62,7 @@ def test_iterator_fails_after_truncate() -> None:
     run(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=30, suppress_health_check=[HealthCheck.too_slow])
 @given(
     places=DISTANCES,

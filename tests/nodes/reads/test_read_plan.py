@@ -236,7 +236,7 @@ def mutate(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, old: str, new
     monkeypatch.setattr(function, "__code__", names[name].__code__)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("mutant", MUTANTS)
 def test_comparison_detects_a_stale_plan(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
     mutate(monkeypatch, *MUTANTS[mutant])

@@ -114,6 +114,7 @@ def test_the_consistency_level_changes_as_a_property() -> None:
     run(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("first", range(STEPS_BETWEEN_KILLS))
 def test_add_field_killed_at_every_step(first: int) -> None:
     """After the restart the schema is entirely old or new, the call can be retried, and no row is lost."""
@@ -145,7 +146,7 @@ def test_add_field_killed_at_every_step(first: int) -> None:
     run(scenario, Options(growing_idle_s=1.0))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("first", range(STEPS_BETWEEN_KILLS))
 def test_truncate_killed_at_every_step(first: int) -> None:
     """Either all rows remain or none, and later writes persist."""

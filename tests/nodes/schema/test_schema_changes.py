@@ -179,6 +179,7 @@ def test_proxy_with_stale_schema_never_mixes_schemas(composed: Any) -> None:
     composed(scenario)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("first", range(STEPS_BETWEEN_KILLS))
 def test_drop_field_killed_at_every_step(first: int) -> None:
     """After the restart the field is intact or gone, the call can be retried, and a re-added field is empty."""
@@ -207,6 +208,7 @@ def test_drop_field_killed_at_every_step(first: int) -> None:
     run(scenario, Options(growing_idle_s=1.0))
 
 
+@pytest.mark.extended
 def test_a_schema_changes_under_readers_and_writers(composed: Any) -> None:
     """While one field is added and dropped, only requests that use the missing field fail."""
 

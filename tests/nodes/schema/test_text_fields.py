@@ -69,7 +69,7 @@ async def step(world: World, client: Client, texts: dict[int, str | None], what:
             await client.load()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @example([("upsert", [18]), *[AGAIN] * 3, ("flush", []), *[AGAIN] * 2, ("flush", []), *[AGAIN] * 3], True, True)
 @given(STEPS, st.booleans(), st.booleans())

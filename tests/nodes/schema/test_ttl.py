@@ -101,7 +101,7 @@ async def step(client: Client, reference: Reference, what: str, how: Any, number
             await getattr(client, what)()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @settings(max_examples=40, suppress_health_check=[HealthCheck.too_slow])
 @given(STEPS, st.integers(1, 2))
 def test_rows_are_visible_until_they_expire(steps: list[tuple[str, Any]], shards: int) -> None:

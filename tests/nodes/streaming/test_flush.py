@@ -70,6 +70,7 @@ def test_flush_state_is_done_for_removed_segments(composed: Any) -> None:
     composed(scenario)
 
 
+@pytest.mark.extended
 def test_concurrent_flushes_on_one_channel_do_not_conflict(composed: Any) -> None:
     async def scenario(world: World) -> None:
         clients = [Client(world, f"c{number}") for number in range(12)]

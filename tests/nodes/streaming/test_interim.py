@@ -47,6 +47,7 @@ def recall(client: MilvusClient, values: np.ndarray, alive: np.ndarray, filter_:
     return float(np.mean([len(set(one) & set(true)) / K for one, true in zip(ids, truth.tolist(), strict=True)]))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("enabled", ["true", "false"])
 def test_interim_index_preserves_search_results(tmp_path: Path, enabled: str) -> None:
     flags = ("--set", f"index.interim_enabled={enabled}", "--set", "log.pchannel_count=1", "--log-level", "info")

@@ -118,7 +118,7 @@ def test_replay_fits_in_less_memory_than_the_run(peaks: list[int], eager_shards_
     run(scenario, ONE_CHANNEL)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("limit", ["log_obsolete_bytes_max", "log_bytes_max"])
 def test_trickle_does_not_pin_the_wal_of_a_flood(limit: str) -> None:
     async def scenario(world: World) -> None:

@@ -44,6 +44,7 @@ def test_writes_of_different_rows_share_a_batch(batches: list[list[tuple[list[in
     assert max(map(len, batches)) > 5
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(4))
 def test_a_guard_sees_all_earlier_writes_of_its_keys(seed: int, batches: list[list[tuple[list[int], bool]]]) -> None:
     """Many clients write a few rows concurrently: the highest version wins, and each write reports whether

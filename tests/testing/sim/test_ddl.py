@@ -71,7 +71,7 @@ def play(seed: int, make: MakeShape | None = None) -> None:
     simulate(scenario, seed=seed, make=make)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(3))
 def test_ddl_survives_meta_store_loss(seed: int) -> None:
     play(seed)
@@ -130,11 +130,8 @@ SEEDS_MAX = 60
 """Leaves a margin, because any code change alters the run that a seed produces."""
 
 
-@pytest.mark.parametrize(
-    "rule",
-    [pytest.param(rule, marks=[pytest.mark.extended] if one[0] > 2 else []) for rule, one in SWITCHED_OFF.items()],
-)
-@pytest.mark.slow
+@pytest.mark.extended
+@pytest.mark.parametrize("rule", SWITCHED_OFF)
 def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     _, target, name, replacement = SWITCHED_OFF[rule]
     monkeypatch.setattr(target, name, replacement)

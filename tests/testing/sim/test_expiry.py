@@ -146,7 +146,7 @@ def play(seed: int) -> None:
     simulate(scenario, seed=seed)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_rows_are_visible_until_they_expire() -> None:
     play(0)
 

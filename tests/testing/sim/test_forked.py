@@ -40,7 +40,7 @@ def run(script: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True, check=True)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_seed_gives_the_same_run_in_a_forked_process() -> None:
     digests = run(DIGESTS).stdout.split()
     assert len(digests) == 3

@@ -92,7 +92,7 @@ def test_read_worker_scenario(scenario: Callable[[Run, Client, Client, Client], 
     play_on_three(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(3, 7))
 def test_nothing_is_lost(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(

@@ -19,7 +19,7 @@ CALLBACKS_MAX = 600
 """The command is killed within this many callbacks; a full run takes a few more."""
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("on_broker", [False, True], ids=["objects", "broker"])
 @pytest.mark.parametrize("seed", range(3))
 def test_no_row_is_lost_with_the_metadata(seed: int, on_broker: bool) -> None:

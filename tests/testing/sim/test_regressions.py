@@ -59,14 +59,8 @@ def test_every_plan_has_a_cause() -> None:
     assert {path.stem for path in PLANS.glob("*.json")} == set(CAUSES)
 
 
-LONG = {"2", "8", "56", "104", "113", "136", "141", "377", "10191"}
-"""The slowest plans, which run only in the extended tier."""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.extended] * (name.split("-")[0] in LONG)) for name in CAUSES]
-)
+@pytest.mark.extended
+@pytest.mark.parametrize("name", CAUSES)
 def test_regression_plan_passes(name: str) -> None:
     outcome = play(msgspec.json.decode((PLANS / f"{name}.json").read_bytes(), type=Plan))
     assert not outcome.failure, outcome.failure

@@ -37,7 +37,7 @@ def test_a_wrong_expectation_fails_the_scenario() -> None:
         simulate(scenario, seed=3)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("name", ["streaming-1", "streaming-2"])
 def test_owner_unreachable_from_coordinators_loses_its_channels(name: str) -> None:
     """If its lease kept the channels assigned, writes would stall once it ran out of timestamps."""

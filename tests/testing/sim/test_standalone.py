@@ -41,7 +41,7 @@ def test_both_drivers_of_the_read_plan_are_simulated() -> None:
     assert outcome.inline_reads >= 0.4 * (outcome.inline_reads + outcome.awaited_reads) and outcome.awaited_reads > 10
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_run_is_independent_of_python_hash_seed() -> None:
     other = "1" if os.environ.get("PYTHONHASHSEED") != "1" else "2"
     environment = {**os.environ, "PYTHONHASHSEED": other}

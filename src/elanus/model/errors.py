@@ -156,6 +156,10 @@ class SchemaChangedError(SchemaMismatchError):
     """
 
 
+class StaleCacheError(SchemaChangedError):
+    """The proxy may have missed a change of the collection's names or properties. Nothing was done."""
+
+
 class PartitionNotFoundError(_NamedError):
     """The partition does not exist."""
 

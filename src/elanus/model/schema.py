@@ -136,7 +136,8 @@ class CollectionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     """A collection's schema. `fields` are in order, with the dynamic field (`is_dynamic`) last.
 
     `last_field_id` is the highest field id ever used. It is set on the first drop; until then `fields` implies it.
-    `is_protected` mirrors the property `rls.enabled`, so that shards refuse whatever bypasses the row policies.
+    `is_protected` mirrors the property `rls.enabled`, so that shards refuse whatever bypasses the row policies. They
+    also refuse requests planned below `fence_version`, whose proxy may have missed a change (`cache_invalidation`).
     """
 
     name: str
@@ -148,6 +149,7 @@ class CollectionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     structs: tuple[StructSchema, ...] = ()
     last_field_id: int = 0
     is_protected: bool = False
+    fence_version: int = 0
 
     @property
     def next_field_id(self) -> int:

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from itertools import count
 from typing import Any
 
 import pytest
 
 from elanus.base.errors import ElanusError
-from elanus.model.requests import AliasRequest
+from elanus.model.requests import AliasRequest, AlterPropertiesRequest
+from elanus.model.ttl import TTL_PROPERTY
+from elanus.nodes.coordinator.enforcement import cache_invalidation
 from elanus.nodes.coordinator.enforcement.cache_invalidation import ANNOUNCE_S_MAX, CacheInvalidator
+from elanus.nodes.protocols.contracts import ShardWrite
+from elanus.nodes.proxy import shard_router
 from elanus.nodes.streaming.channel import _Pending
 from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S
 from elanus.testing.client import rows
@@ -87,19 +92,49 @@ async def former_owner_serves_no_stale_bounded_read(cluster: VirtualCluster) -> 
     assert found == 2, "stale read"
 
 
-def test_paused_proxy_delays_additions_once() -> None:
+def test_paused_proxy_delays_ddl_once() -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         client = client_via(cluster)
         cluster.pause("proxy-2")
         begun_s = cluster.now_s()
         await client.create()
         await client.create_partition("p")
-        assert cluster.now_s() - begun_s < ANNOUNCE_S_MAX + 0.9
+        await client.proxy.create_alias(AliasRequest(collection="c", alias="a"))
+        await client.proxy.drop_alias(AliasRequest(alias="a"))
+        await client.proxy.alter_collection(AlterPropertiesRequest(collection="c", properties={TTL_PROPERTY: "60"}))
+        await client.create_partition("q")
+        assert cluster.now_s() - begun_s < ANNOUNCE_S_MAX + 1.5
+        await client.insert(rows([1]))
+        assert await client.count() == 1
 
     simulate(scenario)
 
 
-async def moved_alias_has_reached_a_slow_proxy(cluster: VirtualCluster) -> None:
+@pytest.mark.extended
+def test_fence_fails_no_write_of_a_healthy_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        client = client_via(cluster)
+        await client.create(shard_count=4)
+        cluster.pause("proxy-2")
+
+        async def write(first: int) -> None:
+            for key in range(first, first + 800, 8):
+                await client.insert(rows(range(key, key + 8)))
+
+        writers = asyncio.gather(*map(write, range(0, 2400, 800)))
+        while not writers.done():
+            await client.proxy.alter_collection(AlterPropertiesRequest(collection="c", properties={"note": "x"}))
+        await writers
+        assert await client.count() == 2400
+
+    monkeypatch.setattr(cache_invalidation, "ANNOUNCE_S_MAX", 0.05)
+    simulate(scenario)
+    monkeypatch.setattr(shard_router, "StaleCacheError", ZeroDivisionError)  # so a half-written request is not resent
+    with pytest.raises(AssertionError, match="outcome unknown"):
+        simulate(scenario)
+
+
+async def moved_alias_has_reached_a_slow_proxy(cluster: VirtualCluster, *, writes: bool = False) -> None:
     for name, size in (("old", 1), ("new", 2)):
         client = client_via(cluster, name=name)
         await client.create()
@@ -116,10 +151,12 @@ async def moved_alias_has_reached_a_slow_proxy(cluster: VirtualCluster) -> None:
 
     slow._cache.invalidate = invalidate_late
     await client.proxy.alter_alias(AliasRequest(collection="new", alias="a"))
-    assert await reader.count() == 2, "stale alias"
+    if writes:
+        await reader.insert(rows([7]))
+    assert await (client if writes else reader).count() == 2 + writes, "stale alias"
 
 
-async def _yes(_: object) -> bool:
+async def _yes(*_: object) -> bool:
     return True
 
 
@@ -136,7 +173,12 @@ RULES = {
     ),
     "alias-moved-behind-a-slow-proxy": (
         moved_alias_has_reached_a_slow_proxy,
-        (CacheInvalidator, "invalidate", CacheInvalidator.announce),
+        (CacheInvalidator, "announce", _yes),
+        "stale alias",
+    ),
+    "write-that-ignores-the-fence": (
+        partial(moved_alias_has_reached_a_slow_proxy, writes=True),
+        (ShardWrite, "is_empty", True),
         "stale alias",
     ),
 }

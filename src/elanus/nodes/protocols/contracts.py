@@ -383,6 +383,14 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     is_authorized: bool = False
     """Whether the proxy has applied the row policies, which a protected collection requires."""
 
+    confirmed_version: int = 0
+    """A later schema version at which the proxy has resolved the collection's name again."""
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it only takes a timestamp."""
+        return self.batch is None and self.delete_keys is None
+
     def touched_keys(self, primary_id: int) -> Column:
         """Return the keys that a guard covers: those that the record deletes, or else those that it inserts."""
         if self.delete_keys is not None:

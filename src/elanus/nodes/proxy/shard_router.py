@@ -49,6 +49,7 @@ from elanus.model.errors import (
     SchemaMismatchError,
     SegmentNotFoundError,
     ShardLoadingError,
+    StaleCacheError,
     WriteConflictError,
     WriteIdExpiredError,
 )
@@ -245,13 +246,18 @@ class ShardRouter:
                     failures.append((index, outcome))
             if not failures:
                 return [reply for reply in replies if reply is not None]
-            if any(not _may_resend(writes[index], error) for index, error in failures) or not await retries.pause():
+            # Once a part is written, the request cannot start over, so it confirms its entry instead.
+            resent = (*NOT_STAMPED, StaleCacheError) if any(replies) else NOT_STAMPED
+            is_guarded = any(writes[index].guard_timestamp is not None for index, _ in failures)
+            if is_guarded or not all(isinstance(error, resent) for _, error in failures) or not await retries.pause():
                 raise write_error([error for _, error in failures], len(writes))
             pending = [index for index, _ in failures]
             try:
                 entry = await self.refresh(request, entry)
             except ElanusError as error:
                 raise write_error([error] * len(pending), len(writes)) from None
+            if any(replies):
+                writes = [msgspec.structs.replace(one, confirmed_version=entry.schema.version) for one in writes]
 
     async def refresh(self, request: CollectionRequest, entry: CollectionEntry) -> CollectionEntry:
         """Fetch a fresh entry. Raises CollectionNotFoundError if the name now refers to another collection."""
@@ -341,10 +347,6 @@ def route_of(entry: CollectionEntry, write: ShardWrite) -> ShardRoute:
         if shard.vchannel == write.vchannel:
             return shard
     raise ChannelNotAvailableError(write.vchannel)
-
-
-def _may_resend(write: ShardWrite, error: ElanusError) -> bool:
-    return write.guard_timestamp is None and isinstance(error, NOT_STAMPED)
 
 
 def write_error(errors: Sequence[ElanusError], total: int) -> ElanusError:

@@ -9,6 +9,10 @@ continues only if a thread pool or queue rejected the whole batch before anythin
 With the WAL in files on a fast disk, the append of a small batch does not suspend (`wal.local.pace`), so all of this is
 one step of the event loop. The writes that arrived during the previous step form the batch.
 
+On a shared WAL, large batches of unguarded writes are *pipelined*: the next is appended while earlier ones are in
+flight, and they are applied in order. No check of such a write depends on the earlier ones. Anything else waits for
+them, and so do small writes, which then share a put.
+
 States: opening (replaying; reads and writes wait), owning, failed (writes get a retriable error; a new term reopens the
 WAL and replays what this owner had not applied), closed.
 
@@ -57,6 +61,7 @@ from elanus.base.errors import (
 from elanus.base.limits import (
     LOG_BATCH_BYTES_MAX,
     LOG_BATCH_RECORDS_MAX,
+    MIB,
     PENDING_WRITE_BYTES_MAX,
     PENDING_WRITES_MAX,
 )
@@ -70,6 +75,7 @@ from elanus.model.errors import (
     ChannelNotAvailableError,
     PartitionNotFoundError,
     SchemaChangedError,
+    StaleCacheError,
     WriteConflictError,
 )
 from elanus.model.wal_records import (
@@ -102,6 +108,8 @@ if TYPE_CHECKING:
 
 REPORT_RETRY_S: Final = 1.0
 RETAINED_DDL_RECORDS_MAX: Final = 256
+PIPELINED_BYTES_MIN: Final = MIB
+PIPELINED_BATCHES_MAX: Final = 4
 _SIZE_BYTES: Final = attrgetter("size_bytes")
 
 
@@ -123,6 +131,10 @@ class _Pending:
     @property
     def may_lag(self) -> bool:
         return self.write is None or self.write.may_lag
+
+    @property
+    def is_unguarded_write(self) -> bool:
+        return self.write is not None and self.write.guard_timestamp is None
 
 
 class WriteAdmission(Protocol):
@@ -204,7 +216,8 @@ class Channel:
         self._wake = asyncio.Event()
         self._idle = asyncio.Event()
         self._idle.set()
-        self._in_flight: asyncio.Event | None = None
+        self._in_flight: deque[asyncio.Event] = deque()
+        """For each timestamped batch, oldest first, an event that is set once it is applied or has failed."""
         self._appender: Job | None = None
         self.is_closed = False
         self.follows = False
@@ -229,12 +242,15 @@ class Channel:
             self._appender = self._runtime.tasks.spawn(self._append_for_ever(), name=f"append {self.pchannel}")
 
     async def suspend(self) -> None:
-        """Stop appending with the current handle, and wait until the in-flight batch is applied or has failed."""
+        """Stop appending with the current handle, and wait until the batches in flight are applied or have failed."""
         if self._writer is not None:
             self._writer = None
             self._closed_by = UnavailableError(f"{self.pchannel} is being reopened")
-        if self._in_flight is not None:
-            await self._in_flight.wait()
+        await self._wait_in_flight()
+
+    async def _wait_in_flight(self) -> None:
+        if self._in_flight:
+            await self._in_flight[-1].wait()
 
     async def unfenced_term(self) -> int:
         """Return the term if the WAL proves that no other owner had opened it before this call.
@@ -264,6 +280,7 @@ class Channel:
         await self._idle.wait()
         if self._appender is not None:
             self._appender.cancel()
+        await self._wait_in_flight()
         self._refuse_all(UnavailableError(f"{self.pchannel} is closing"))
         if self._writer is not None:
             writer, self._writer = self._writer, None
@@ -393,39 +410,68 @@ class Channel:
         if writer is None:
             self._refuse_all(self._closed_by.copy())
             return
+        if self._in_flight and not (len(self._in_flight) < PIPELINED_BATCHES_MAX and _may_pipeline(self._queue)):
+            await self._in_flight[0].wait()
+            return
         batch = [pending for pending in self._take_batch() if self._admit(pending, lags=lags)]
         if not batch:
             return
-        self._in_flight = asyncio.Event()
-        try:
-            await self._append_batch(writer, batch)
-        finally:
-            self._in_flight.set()
-            self._in_flight = None
-            self._admitted_ids.clear()
+        records, previous = list(map(self._stamp, batch)), self._in_flight[-1] if self._in_flight else None
+        self._in_flight.append(asyncio.Event())
+        if previous is None and not (self.log_is_shared and _may_pipeline(batch)):
+            await self._append_batch(writer, batch, records)
+        else:
+            submitted = asyncio.Event()
+            appending = self._append_batch(writer, batch, records, previous, submitted)
+            self._runtime.tasks.spawn(appending, name=f"append to {self.pchannel}")
+            await submitted.wait()
 
-    async def _append_batch(self, writer: LogWriter, batch: list[_Pending]) -> None:
-        records = list(map(self._stamp, batch))
+    async def _append_batch(
+        self,
+        writer: LogWriter,
+        batch: list[_Pending],
+        records: list[Record],
+        previous: asyncio.Event | None = None,
+        submitted: asyncio.Event | None = None,
+    ) -> None:
+        """Append a batch, and apply it after the `previous` one. `submitted` is set once its WAL order is fixed."""
         size_bytes, is_compact = sum(map(_SIZE_BYTES, batch)), self._protocol.active >= COMPACT_RECORDS
         try:
-            with self._encoding:
-                payloads = await run_or_offload(
-                    self._runtime.compute, BYTE_US * size_bytes, _encode, records, is_compact
-                )
+            try:
+                with self._encoding:
+                    payloads = await run_or_offload(
+                        self._runtime.compute, BYTE_US * size_bytes, _encode, records, is_compact
+                    )
+            finally:
+                if submitted is not None:
+                    submitted.set()
             first = await writer.append(payloads)
         except ElanusError as error:
-            for pending in batch:
-                # A fenced WAL accepted nothing, so the write can be resent to the new owner.
-                fenced = isinstance(error, FencedError)
-                settle(pending.reply, ChannelNotAvailableError(pending.vchannel) if fenced else error.copy())
-            if not isinstance(error, OverloadedError | UnforeseenError):  # After these, nothing was written.
-                self._fail(writer, error)
-            return
-        if len(records) == 1 and APPEND_BYTE_US * size_bytes > INLINE_US_MAX:
-            await self._stage(records[0])
-        before, sizes = self.applied, [memoryview(payload).nbytes for payload in payloads]
-        self._apply_batch(batch, records, sizes, first)
-        self.tail.add(before, first, payloads, sum(sizes))
+            self._reject(writer, batch, error)
+            if previous is not None:
+                await previous.wait()
+        else:
+            if previous is not None:
+                await previous.wait()
+            if len(records) == 1 and APPEND_BYTE_US * size_bytes > INLINE_US_MAX:
+                await self._stage(records[0])
+            before, sizes = self.applied, [memoryview(payload).nbytes for payload in payloads]
+            self._apply_batch(batch, records, sizes, first)
+            self.tail.add(before, first, payloads, sum(sizes))
+        finally:
+            self._in_flight.popleft().set()
+            for pending in batch if self._admitted_ids else ():
+                if pending.write is not None and pending.write.write_id is not None:
+                    self._admitted_ids.discard(pending.write.write_id[:2])
+
+    def _reject(self, writer: LogWriter, batch: list[_Pending], error: ElanusError) -> None:
+        """Reply to the writers of a batch whose append failed, and end the term unless nothing was started."""
+        for pending in batch:
+            # A fenced WAL accepted nothing, so the write can be resent to the new owner.
+            fenced = isinstance(error, FencedError)
+            settle(pending.reply, ChannelNotAvailableError(pending.vchannel) if fenced else error.copy())
+        if not isinstance(error, OverloadedError | UnforeseenError):
+            self._fail(writer, error)
 
     async def _stage(self, record: Record) -> None:
         """Copy a large insert on a thread, so that applying it does not block the event loop."""
@@ -498,6 +544,8 @@ class Channel:
         self._node.backpressure.check(shard, is_delete=write.batch is None and write.delete_keys is not None)
         if write.schema_version > shard.schema.version:
             raise UnavailableError(f"{write.vchannel} does not know schema version {write.schema_version} yet")
+        if max(write.schema_version, write.confirmed_version) < shard.schema.fence_version and not write.is_empty:
+            raise StaleCacheError(shard.schema.name)
         is_planned = write.guard_timestamp is not None and write.batch is not None
         is_unchecked = shard.schema.is_protected and not write.is_authorized
         if is_unchecked or (write.schema_version < shard.schema.version and is_planned):
@@ -663,14 +711,17 @@ class Channel:
 
         Raises UnavailableError if a batch's outcome is unknown: it may be in the WAL, which only a replay can tell.
         """
-        if self._in_flight is not None:
-            await self._in_flight.wait()
+        await self._wait_in_flight()
         self.check_owned()
 
     def check_owned(self) -> None:
         """Raise UnavailableError while the WAL is being reopened."""
         if not self.is_owned:
             raise UnavailableError(f"{self.pchannel} lost its WAL handle and is being reopened")
+
+
+def _may_pipeline(requests: Sequence[_Pending]) -> bool:
+    return sum(map(_SIZE_BYTES, requests)) >= PIPELINED_BYTES_MIN and all(one.is_unguarded_write for one in requests)
 
 
 def record_name(record: Record) -> str:

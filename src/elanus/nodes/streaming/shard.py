@@ -31,7 +31,7 @@ from elanus.base.limits import MIB
 from elanus.base.lru import LruCache
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Values
-from elanus.model.errors import BadParameterError, ChannelNotAvailableError, SchemaChangedError
+from elanus.model.errors import BadParameterError, ChannelNotAvailableError, SchemaChangedError, StaleCacheError
 from elanus.model.reads import ANY_SCHEMA, ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Manifest, SegmentEntry
@@ -311,6 +311,8 @@ class Shard:
         """
         if read.schema_version in (self.schema.version, ANY_SCHEMA):
             return
+        if read.schema_version < self.schema.fence_version:
+            raise StaleCacheError(self.schema.name)
         since = [step for step in self._steps if step.version > read.schema_version]
         if len(since) != self.schema.version - read.schema_version or any(step.touches(read) for step in since):
             raise SchemaChangedError(self.schema.name)

@@ -62,7 +62,7 @@ class AliasDdl(Service):
             moved = msgspec.structs.replace(old.record, collection_id=record.collection_id)
             await self.ddl.commit(replace(old, moved), record.collection_id)
             await self.ddl.changed(old.record.collection_id)
-            await self.ddl.changed(record.collection_id)
+            await self.ddl.announce(record.collection_id)
 
     @uninterrupted
     async def drop_alias(self, request: AliasRequest) -> None:

@@ -27,8 +27,10 @@ from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.meta.catalog import replace, run
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
+from elanus.nodes.cluster.protocol_version import FENCES_CACHES
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
+from elanus.nodes.coordinator.metadata.ddl_intents import AlterSchema
 
 S = TypeVar("S", bound="Service")
 Q = TypeVar("Q")
@@ -106,9 +108,18 @@ class DdlRunner:
             ) from error
 
     async def changed(self, collection_id: int) -> None:
-        """Invalidate the proxies' caches of a collection and schedule its reconciliation."""
-        self.leader.mark(collection_id)
-        await self.leader.invalidate(collection_id)
+        """Return once no proxy can read or write a collection by its cached entry, and schedule its reconciliation."""
+        leader = self.leader
+        leader.mark(collection_id)
+        if leader.context.protocol.active < FENCES_CACHES:
+            await leader.invalidate(collection_id)
+        elif not await leader.caches.announce(collection_id):
+            record = leader.catalog.collections[collection_id].record
+            version = record.schema.version + 1
+            schema = msgspec.structs.replace(record.schema, version=version, fence_version=version)
+            intent_id = (await leader.ids.allocate(1)).first
+            await leader.ddl.begin(intent_id, AlterSchema(collection_id, schema, record.updated_timestamp))
+            leader.mark(collection_id)
 
     async def announce(self, collection_id: int) -> None:
         """Like `changed`, but do not wait for a slow proxy. Only for changes that a stale proxy notices by an error."""

@@ -342,7 +342,7 @@ def check_unprotected(record: Collection, action: str) -> None:
 def check_same(existing: Collection, request: CreateCollectionRequest) -> None:
     """Raise RequestError unless the existing collection of this name matches the request."""
     same = (
-        existing.schema == request.schema
+        msgspec.structs.replace(existing.schema, version=request.schema.version, fence_version=0) == request.schema
         and len(existing.vchannels) == request.shard_count
         and existing.consistency_level == request.consistency_level
         and existing.properties == request.properties

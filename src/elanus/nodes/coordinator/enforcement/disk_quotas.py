@@ -33,7 +33,7 @@ class DiskQuotas:
         catalog: Catalog,
         placement: Placement,
         quotas: StorageQuotas,
-        invalidate: Callable[[int], Awaitable[None]],
+        invalidate: Callable[[int], Awaitable[object]],
     ) -> None:
         self._clock = context.runtime.clock
         self._catalog = catalog

@@ -67,6 +67,9 @@ def test_cell(kind: str, damage: str, tmp_path: Path) -> None:
         assert await other.ids() == [1]
         if kind in KINDS[:4]:
             await refused(client.ids(), QuarantinedError, key)
+            if kind == "manifest":  # A load reads it before any node does.
+                await client.release()
+                await refused(client.load(), QuarantinedError, key)
             online = await check_server(cast("Any", world.members[world.active].process.coordinator), no_progress)
             assert [problem.path for problem in online.problems] == [key]
             await stop(world)
@@ -74,6 +77,7 @@ def test_cell(kind: str, damage: str, tmp_path: Path) -> None:
             assert not step.loss
             await step.run(Workspace(runtime, objects, tmp_path, print, shared_meta=world.meta))
             await world.start()
+            await client.load()
         assert await client.ids() == LIVE_IDS
         await world.sleep(10)
         assert (await check_store(store, no_progress)).problems == []

@@ -23,6 +23,7 @@ from typing import Final
 import numpy as np
 import psutil  # type: ignore[import-untyped]
 
+from bench.parts.search_cpu import SUCCESS
 from bench.support.raw_calls import DIM, ROWS, Call, fill, search_call, sender
 from bench.support.server_process import Server, free_ports
 from bench.systems.client import first_answer
@@ -55,7 +56,7 @@ def main() -> None:
                 with served(Path(directory), count) as (server, port), ExitStack() as groups:
                     for number, pid in enumerate(serving(server, count)):
                         groups.enter_context(held(f"elanus-bench-{number}", pid, SHARE))
-                    rates[count].append(searches_s(port, call, CONNECTIONS * count))
+                    rates[count].append(calls_per_s([port] * CONNECTIONS * count, call))
                     memory[count].append(server.pss_mib())
     print_table({count: median(found) for count, found in rates.items()}, {k: median(v) for k, v in memory.items()})
 
@@ -107,19 +108,19 @@ def held(name: str, pid: int, share: float) -> Iterator[None]:
         group.rmdir()
 
 
-def searches_s(port: int, call: Call, connections: int) -> float:
-    """Return the searches per second over concurrent connections."""
-    counts = [0] * connections
+def calls_per_s(ports: Sequence[int], call: Call) -> float:
+    """Return the calls per second over concurrent connections, one to each of the ports."""
+    counts = [0] * len(ports)
     until_s = time.monotonic() + WARM_S + SECONDS
 
     def request(number: int) -> None:
-        channel, send = sender(port, call)
+        channel, send = sender(ports[number], call)
         while time.monotonic() < until_s:
-            send(0)
+            assert send(counts[number] + number).startswith(SUCCESS)
             counts[number] += 1
         channel.close()
 
-    threads = [threading.Thread(target=request, args=(number,)) for number in range(connections)]
+    threads = [threading.Thread(target=request, args=(number,)) for number in range(len(ports))]
     for thread in threads:
         thread.start()
     time.sleep(WARM_S)

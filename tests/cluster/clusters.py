@@ -127,6 +127,7 @@ class Cluster:
     addresses: dict[str, str]
     processes: dict[str, RoleProcess] = field(default_factory=dict)
     balancer: Service | None = None
+    lease_s: float = LEASE_S
 
     @property
     def uri(self) -> str:
@@ -134,15 +135,15 @@ class Cluster:
         assert self.balancer is not None
         return f"http://127.0.0.1:{self.balancer.port}"
 
-    def add(self, name: str, **settings: str) -> RoleProcess:
+    def add(self, name: str, zone: str = "", **settings: str) -> RoleProcess:
         """Add a process on a new host, without starting it."""
-        address = self.hosts.add(name)
+        address = self.hosts.add(name, zone)
         cache = self.folder / "cache" / name
         cache.mkdir(parents=True)
         command = [*self.hosts.prefix(name), sys.executable, "-m", "elanus", "run", name.partition("-")[0]]
         command += ["--meta", self.meta_url, "--store", self.store_url, "--wal", self.log.url]
         command += ["--cache", str(cache), "--host", address, "--port", str(CLIENT_PORT), "--metrics-port", "9091"]
-        command += ["--peer-host", address, "--peer-port", str(PEER_PORT), "--lease", str(LEASE_S)]
+        command += ["--peer-host", address, "--peer-port", str(PEER_PORT), "--lease", str(self.lease_s)]
         command += ["--log-level", "info"]
         for setting, value in {**BUSY, **settings}.items():
             command += ["--set", f"{setting}={value}"]
@@ -194,9 +195,21 @@ class Cluster:
         return found
 
 
+def add_two_of_each_role(cluster: Cluster) -> None:
+    """Add the usual processes."""
+    for role, count in COUNTS.items():
+        for number in range(1, count + 1):
+            cluster.add(f"{role}-{number}")
+
+
 @contextmanager
-def real_cluster(folder: Path, make_store: Callable[[Path], Service], bucket: str) -> Iterator[Cluster]:
-    """Run two processes of each role behind nginx, on etcd and an S3-compatible store."""
+def real_cluster(
+    folder: Path,
+    make_store: Callable[[Path], Service],
+    bucket: str,
+    add_processes: Callable[[Cluster], None] = add_two_of_each_role,
+) -> Iterator[Cluster]:
+    """Run processes of each role behind nginx, on etcd and an S3-compatible store."""
     with ExitStack() as stack:
         etcd = start_etcd(folder, "--unsafe-no-fsync")
         stack.callback(etcd.kill)
@@ -220,9 +233,7 @@ def real_cluster(folder: Path, make_store: Callable[[Path], Service], bucket: st
             addresses,
         )
         stack.callback(lambda: [process.kill() for process in cluster.processes.values()])
-        for role, count in COUNTS.items():
-            for number in range(1, count + 1):
-                cluster.add(f"{role}-{number}")
+        add_processes(cluster)
         cluster.revive()
         upstreams = [f"{hosts.address(process.name)}:{CLIENT_PORT}" for process in cluster.of("proxy")]
         cluster.balancer = stack.enter_context(nginx(upstreams, folder / "nginx"))

@@ -66,7 +66,7 @@ def create(client: MilvusClient, kind: Kind) -> None:
     else:
         schema.add_field("pk", DataType.INT64, is_primary=True)
     schema.add_field("writer", DataType.INT64)
-    schema.add_field("file_cache", DataType.INT64)
+    schema.add_field("bucket", DataType.INT64)
     schema.add_field("version", DataType.INT64)
     schema.add_field("text", DataType.VARCHAR, max_length=128)
     schema.add_field("vector", DataType.FLOAT_VECTOR, dim=DIM)
@@ -82,7 +82,7 @@ def rows(kind: Kind, writer: int, outcomes: dict[int, int]) -> list[dict[str, An
         {
             "pk": kind.key(key),
             "writer": writer,
-            "file_cache": key % SHELVES,
+            "bucket": key % SHELVES,
             "version": version,
             "text": text_of(key, version),
             "vector": made[index],
@@ -102,7 +102,7 @@ def wrong_cells(kind: Kind, found: list[dict[str, Any]]) -> list[str]:
     return [
         f"row {row['pk']} version {row['version']} holds other cells"
         for row, key, wrong in zip(found, keys, bad, strict=True)
-        if wrong or row["text"] != text_of(key, row["version"]) or row["file_cache"] != key % SHELVES
+        if wrong or row["text"] != text_of(key, row["version"]) or row["bucket"] != key % SHELVES
     ]
 
 
@@ -176,9 +176,9 @@ class Writer:
             lambda: client.delete(self.kind.name, ids=ids, **SENT_ONCE),
         )
 
-    def delete_filter(self, client: MilvusClient, file_cache: int) -> bool:
-        keys = [key for key in self.ledger.living() if key % SHELVES == file_cache]
-        text = f"writer == {self.number} and file_cache == {file_cache}"
+    def delete_filter(self, client: MilvusClient, bucket: int) -> bool:
+        keys = [key for key in self.ledger.living() if key % SHELVES == bucket]
+        text = f"writer == {self.number} and bucket == {bucket}"
         return self.attempt(
             dict.fromkeys(keys),
             lambda: client.delete(self.kind.name, filter=text, **SENT_ONCE),

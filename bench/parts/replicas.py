@@ -1,0 +1,102 @@
+"""How throughput grows with a cluster's nodes: `make bench PART=replicas` (Linux, as root; needs etcd and MinIO).
+
+A cluster has first one proxy, streaming node and query node, and then four of each, with as many replicas. As in
+`processes`, each of them is limited to a tenth of a core, so that a small machine imitates several. Searches read one
+shard, and inserts go to a collection with a shard for each of the four streaming nodes. The exit code is 1 if a goal is
+missed.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import Counter
+from contextlib import ExitStack, closing
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+from typing import Final
+
+import numpy as np
+from pymilvus import MilvusClient
+
+from bench.parts.availability import Cluster
+from bench.parts.processes import CONNECTIONS, ROUNDS, SHARE, calls_per_s, held
+from bench.parts.search_cpu import plain_vectors
+from bench.support.raw_calls import INSERTED, NAME, Call, fill, insert_call, rows_of, search_call, varied
+
+ROLES: Final = ("streaming", "query", "proxy")
+COUNT: Final = 4
+RATIO_MIN: Final = 3.4
+INSERT_ROWS: Final = 20
+BALANCE_S_MAX: Final = 120.0
+
+
+def ports_of(cluster: Cluster) -> list[int]:
+    """Return the proxies' ports."""
+    return [int(proxy.address.rpartition(":")[2]) for proxy in cluster.of("proxy")]
+
+
+def measure(cluster: Cluster, call: Call) -> float:
+    """Return the calls per second through all proxies, while every node is limited."""
+    with ExitStack() as groups:
+        for node in (one for role in ROLES for one in cluster.of(role)):
+            assert node.process is not None
+            groups.enter_context(held(f"elanus-bench-{node.name}", node.process.pid, SHARE))
+        return median(calls_per_s(ports_of(cluster) * CONNECTIONS, call) for _ in range(ROUNDS))
+
+
+def wait_balanced(cluster: Cluster) -> None:
+    """Wait until every streaming node owns a shard. Raises TimeoutError."""
+    end_s = time.monotonic() + BALANCE_S_MAX
+    while len(Counter(shard["owner"] for shard in cluster.status()["shards"])) < COUNT:
+        if time.monotonic() > end_s:
+            raise TimeoutError("the shards do not spread over the streaming nodes")
+        time.sleep(1)
+
+
+def calls_of(client: MilvusClient, port: int, vectors: np.ndarray) -> dict[str, Call]:
+    """Give the collection for inserts its shards, and return the calls to measure."""
+    client.drop_collection(INSERTED)
+    fields = client.describe_collection(NAME)["fields"]
+    schema = MilvusClient.create_schema()
+    for field in fields:
+        schema.add_field(field["name"], field["type"], is_primary=field.get("is_primary", False), **field["params"])
+    client.create_collection(INSERTED, schema=schema, num_shards=COUNT)
+    starts = range(0, 100 * INSERT_ROWS, INSERT_ROWS)
+    return {
+        "searches": varied([search_call(vector[None], 10) for vector in vectors[:1000]]),
+        "single inserts": varied([insert_call(port, rows_of(vectors, key, key + 1)) for key in range(100)]),
+        f"inserts of {INSERT_ROWS} rows": varied(
+            [insert_call(port, rows_of(vectors, start, start + INSERT_ROWS)) for start in starts]
+        ),
+    }
+
+
+def main() -> int:
+    """Measure and print."""
+    vectors = plain_vectors()
+    with ExitStack() as stack:
+        cluster = Cluster(Path(stack.enter_context(TemporaryDirectory(prefix="elanus-replicas-"))), stack)
+        for role in ("data", "coordinator", *ROLES):
+            cluster.add(role)
+        (port,) = ports_of(cluster)
+        fill(port, vectors)
+        client = stack.enter_context(closing(MilvusClient(f"http://127.0.0.1:{port}")))
+        calls = calls_of(client, port, vectors)
+        before = {name: measure(cluster, call) for name, call in calls.items()}
+        client.release_collection(NAME)
+        for role in (COUNT - 1) * ROLES:
+            cluster.add(role)
+        calls = calls_of(client, port, vectors)
+        wait_balanced(cluster)
+        client.load_collection(NAME, replica_number=COUNT)
+        after = {name: measure(cluster, call) for name, call in calls.items()}
+    print(f"| Per second | One of each role | {COUNT} of each | Ratio |\n|---|---|---|---|")
+    for name in calls:
+        print(f"| {name} | {before[name]:.0f} | {after[name]:.0f} | {after[name] / before[name]:.2f} |")
+    return int(any(after[name] < RATIO_MIN * before[name] for name in ("searches", "single inserts")))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -94,13 +94,6 @@ def _no_age_limit(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(FlushPolicy, "_flush_later", only_when_idle)
 
 
-def _no_skipped_manifests(patch: pytest.MonkeyPatch) -> None:
-    async def nothing(*_: object) -> None:
-        return
-
-    patch.setattr(garbage_collector.Collector, "_note_skipped_manifests", nothing)
-
-
 def _no_purge(patch: pytest.MonkeyPatch) -> None:
     for module in (compaction_policy, scheduler):
         _disabled(module, "reclaimable_from", math.inf)(patch)
@@ -119,7 +112,6 @@ RULES: Final = {
     "dropped-shards": Rule("shards", _disabled(DroppedShards, "add")),
     "purge": Rule(IDLE_DISK, _no_purge),
     "previous-manifest": Rule(IDLE_DISK, lambda patch: patch.setattr(garbage_collector, "SUPERSEDED_S", NEVER)),
-    "skipped-manifests": Rule("files and directories", _no_skipped_manifests),
     "empty-directories": Rule("files and directories", _disabled(PosixObjectStore, "_prune")),
 }
 

@@ -142,6 +142,16 @@ def test_search_by_keys(client: MilvusClient, rows: Rows, field: str) -> None:
         assert [hit["distance"] for hit in hits] == pytest.approx([score for _, score in expected], rel=1e-4, abs=1e-4)
 
 
+def test_search_by_a_missing_string_key(client: MilvusClient) -> None:
+    client.create_collection("named", dimension=2, id_type="string", max_length=8, consistency_level="Strong")
+    for _ in range(2):
+        with pytest.raises(MilvusException, match=r"missing IDs = \[b\]"):
+            client.search("named", ids=["b"])
+        client.insert("named", [{"id": "a", "vector": [1, 0]}])
+        client.flush("named")
+    client.drop_collection("named")
+
+
 def test_search_by_keys_refusals(client: MilvusClient, rows: Rows) -> None:
     def refused(text: str, ids: list[Any], **params: Any) -> None:
         with pytest.raises(MilvusException, match=text):

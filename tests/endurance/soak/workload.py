@@ -135,10 +135,11 @@ def tenths(samples: Sequence[Sample]) -> dict[str, tuple[float, float]]:
 def grown(samples: Sequence[Sample]) -> dict[str, tuple[float, float]]:
     """Return the measures that are not flat.
 
-    The WAL is a sawtooth whose mean depends on how the hourly flushes fall, so it has grown only if its peak has too.
+    The WAL is a sawtooth whose mean depends on how the hourly flushes fall, so it has grown only if it exceeds its peak
+    of the first half too. A tenth may hold no peak.
     """
     found = {name: (early, late) for name, (early, late) in tenths(samples).items() if late > GROWTH_MAX * early}
     tenth, wal = len(samples) // 10, [sample["WAL bytes"] for sample in samples]
-    if max(wal[-tenth:]) <= GROWTH_MAX * max(wal[tenth : 2 * tenth]):
+    if max(wal[-tenth:]) <= GROWTH_MAX * max(wal[: len(wal) // 2]):
         found.pop("WAL bytes", None)
     return found

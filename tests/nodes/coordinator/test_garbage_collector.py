@@ -34,7 +34,7 @@ from elanus.objects import paths
 from elanus.objects.checksums import read_verified
 from elanus.objects.store import Content, ObjectStore
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
-from elanus.testing.harness.standalone import Options, World, outcome
+from elanus.testing.harness.standalone import Options, World, outcome, play
 from elanus.testing.invariants import check_all
 from tests.nodes.node_calls import Client, rows, run
 
@@ -348,3 +348,25 @@ def test_uncommitted_files_of_live_writer_are_kept() -> None:
         assert head is not None and len(head.manifest.segments) == 1
 
     play_cluster(scenario, ClusterOptions(pchannel_count=1), make=HesitantRoles, check=check_all)
+
+
+@pytest.mark.parametrize("is_mutant", [False, True])
+def test_manifests_that_the_collector_never_saw_are_deleted(is_mutant: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def nothing(*_: object) -> bool:
+        return False
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=1)
+        with pytest.MonkeyPatch.context() as paused:
+            paused.setattr(garbage_collector.Collector, "_collect_shard", nothing)
+            for key in range(5):
+                await client.insert(rows([key]))
+                await client.flush()
+        await world.sleep(60)
+        manifests = [key for key in await world.process.objects.list("collection/") if paths.parse_manifest(key)]
+        assert len(manifests) > 2 if is_mutant else len(manifests) == 2
+
+    if is_mutant:
+        monkeypatch.setattr(garbage_collector.Collector, "_note_skipped_manifests", nothing)
+    play(scenario, Options(compacts=False))

@@ -83,13 +83,10 @@ def with_vectors(request: SearchRequest, field: FieldSchema, found: QueryResult)
 
 
 def _missing(ids: Column, keys: Column | None) -> str:
-    requested = pa.array(ids.values)
-    found = (
-        requested
-        if keys is None
-        else requested.filter(pa.compute.invert(pa.compute.is_in(requested, pa.array(keys.values))))
-    )
-    return "[" + " ".join(map(str, found[:_LISTED_MAX].to_pylist())) + "]"
+    missing = pa.array(ids.values)
+    if keys is not None and len(keys):  # No keys may have any type.
+        missing = missing.filter(pa.compute.invert(pa.compute.is_in(missing, pa.array(keys.values))))
+    return "[" + " ".join(map(str, missing[:_LISTED_MAX].to_pylist())) + "]"
 
 
 def spread(hits: Hits, positions: Rows, query_count: int) -> Hits:

@@ -154,15 +154,6 @@ class SealedSegment:
         return len(self._deletes.state.rows)
 
     @property
-    def delete_version(self) -> int:
-        """A number that rises whenever rows are deleted."""
-        return len(self._deletes.state.rows)
-
-    @property
-    def delete_timestamp_max(self) -> int:
-        return self._deletes.state.timestamp_max
-
-    @property
     def may_repeat_keys(self) -> bool:
         return self._may_repeat_keys
 

@@ -87,7 +87,7 @@ MUTANTS = {
     "a query node's plan ignores the filter": (PreparedSegmentReader, "_bind", "call.filter if", 'b"" if'),
     "one node's reply is forwarded despite growing rows": (
         PreparedShardReader,
-        "read",
+        "_run",
         " and not searched_row_count and not found",
         "",
     ),

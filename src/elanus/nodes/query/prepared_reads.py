@@ -138,7 +138,7 @@ class PreparedSegmentReader:
         self, parts: Sequence[_BoundPart], argument: Any, cost_us: float, nearest: Iterator[BestRows] | None = None
     ) -> bytes:
         """Run the plans, and merge their rows. `nearest` are the results of their kernels, if those have run."""
-        found: list[Location] | None = []
+        found: list[Location] = []
         timestamp = searched_row_count = 0
         for part in parts:
             located = part.plan.locate(argument) if nearest is None else part.plan.locate(argument, nearest)
@@ -149,11 +149,10 @@ class PreparedSegmentReader:
             searched_row_count += part.plan.searched_row_count
         read, decode_us = part.read, 0.0
         if len(parts) > 1 or not part.plan.is_merged:
-            assert found is not None
             larger_is_better = read.vector is not None and read.vector.larger_is_better
-            found = merge_locations(found, read.limit, larger_is_better=larger_is_better)
-        if found is None:
-            return DECLINED
+            if (merged := merge_locations(found, read.limit, larger_is_better=larger_is_better)) is None:
+                return DECLINED
+            found = merged
         for reader, rows in rows_by_segment(found).items() if read.output_field_ids else ():
             decode_us += reader.decode_us(read.output_field_ids, len(rows))
         if cost_us + decode_us > self._execution.inline_us_max:

@@ -27,7 +27,7 @@ segment, this one is told to load it immediately, so that reads need not wait fo
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -495,7 +495,7 @@ class RemotePart(msgspec.Struct, frozen=True):
 
     node_ids: tuple[int, ...]
     request: SegmentRead
-    send_deletes: dict[int, Any]
+    send_deletes: dict[int, partial[Coroutine[Any, Any, None]]]
 
 
 def count_inline(searched_count: int, pruned_count: int) -> None:

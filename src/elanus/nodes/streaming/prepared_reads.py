@@ -8,6 +8,7 @@ call.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping, Sequence
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -37,8 +38,12 @@ from elanus.nodes.streaming.delegator import RemotePart, count_prepared
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.shard import Shard, View
 from elanus.search.execute import SegmentExecutor
+from elanus.search.plan.bound import Location
 
 _STRONG: Final = ConsistencyLevel.STRONG
+_COST_US: Final = attrgetter("cost_us")
+_SEARCHED_ROW_COUNT: Final = attrgetter("searched_row_count")
+_TIMESTAMP: Final = attrgetter("timestamp")
 _UNREACHABLE: Final = (UnavailableError, ReplyLostError, SegmentNotFoundError, DeletesBehindError)
 
 
@@ -78,42 +83,33 @@ class PreparedShardReader:
             self._registry.register(call.plan)
         if (read := self._registry.find(call.plan_id)) is None:
             return DECLINED
-        shards = self._find_shards(call)
-        if behind := [
-            one for one in shards if one[0].delegator.is_behind(one[1], call.level, call.guarantee_timestamp)
-        ]:
+        shards, level, timestamp = self._find_shards(call), call.level, call.guarantee_timestamp
+        behind = [(owned, shard) for owned, shard in shards if owned.delegator.is_behind(shard, level, timestamp)]
+        if behind:
             await _wait(behind, call)
             if self._find_shards(call) != shards:
                 return DECLINED
-        if not shards:
-            return DECLINED
-
-        local, remote, views = [], [], []
+        bound = []
         for owned, shard in shards:
             if (prepared := self._find_plan(owned, shard, read, call)) is None:
                 return DECLINED
-            if call.level is _STRONG:
+            if level is _STRONG:
                 owned.channel.check_confirmed()
-            local.append(prepared.local)
-            remote += prepared.remote
-            views.append(prepared.view)
-        timestamp = searched_row_count = 0
-        cost_us = 0.0
-        for bound in local:
-            timestamp = max(timestamp, bound.timestamp)
-            searched_row_count += bound.searched_row_count
-            cost_us += bound.cost_us
-        found = []
-        if cost_us:
-            argument = decode_argument(call.argument)
-            if cost_us * len(argument) > self._execution.inline_us_max:
-                return DECLINED
-            if (located := locate(local, argument)) is None:
-                return DECLINED
-            found = located
+            bound.append(prepared)
+        return await self._run(bound, read, call) if bound else DECLINED
 
-        for view in views:
-            view.pins[0] += 1
+    async def _run(self, shards: Sequence[_PreparedShard], read: ShardRead, call: ShardCall) -> bytes:
+        """Search the growing rows, call the query nodes, and merge."""
+        local = [shard.local for shard in shards]
+        remote = [one for shard in shards for one in shard.remote]
+        found: list[Location] | None = []
+        if cost_us := sum(map(_COST_US, local)):
+            argument = decode_argument(call.argument)
+            found = locate(local, argument) if cost_us * len(argument) <= self._execution.inline_us_max else None
+        if found is None:
+            return DECLINED
+        for shard in shards:
+            shard.view.pins[0] += 1
         try:
             if len(remote) == 1 and len(node_ids := remote[0].part.node_ids) == 1:
                 replies = [await self._call_node(node_ids[0], remote, call)]
@@ -122,12 +118,13 @@ class PreparedShardReader:
         except _UNREACHABLE:
             return DECLINED
         finally:
-            for view in views:
-                view.pins[0] -= 1
+            for shard in shards:
+                shard.view.pins[0] -= 1
+        searched_row_count = sum(map(_SEARCHED_ROW_COUNT, local))
         if len(replies) == len(local) == 1 and not searched_row_count and not found:
             reply = replies[0]
         else:
-            reply = merge_replies(replies, read, found, timestamp, searched_row_count)
+            reply = merge_replies(replies, read, found, max(map(_TIMESTAMP, local)), searched_row_count)
         for bound in local if reply else ():
             count_prepared(bound.sealed_count, bound.pruned_count)
         return reply

@@ -87,7 +87,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     marks = {item: {mark.name for mark in item.iter_markers()} for item in items}
     hidden = {item.path.name for item in items if "extended" in marks[item] and not has_extended_tests(item.path)}
     if hidden:
-        raise pytest.UsageError(f"these have to mark their drills themselves: {', '.join(sorted(hidden))}")
+        raise pytest.UsageError(f"these modules must mark their extended tests themselves: {', '.join(sorted(hidden))}")
     brokers = [(item, mark) for item in items if "broker" in marks[item] for mark in item.iter_markers("broker")]
     without = [item for item, mark in brokers if not os.environ.get(mark.args[0])]
     if without:

@@ -104,13 +104,13 @@ def use_chains(client: MilvusClient, name: str) -> None:
         hits = client.search(name, [[0.0, 0.0]], limit=limit, function_chains=list(chains))[0]
         return [(hit["id"], hit["distance"]) for hit in hits]
 
-    dear = fn.num_combine(col("price"), col("price"), mode="avg")
-    whole = FunctionChain(FunctionChainStage.L2_RERANK).map("$score", dear).sort("$score", desc=False).limit(3)
+    expensive = fn.num_combine(col("price"), col("price"), mode="avg")
+    whole = FunctionChain(FunctionChainStage.L2_RERANK).map("$score", expensive).sort("$score", desc=False).limit(3)
     cheapest = sorted(ROWS[:10], key=lambda row: row["price"])[:3]
     assert found(whole) == [(row["id"], row["price"]) for row in cheapest]
     for stage in (FunctionChainStage.L0_RERANK, FunctionChainStage.L1_RERANK):
         near = {row["id"]: row["price"] for row in ROWS}
-        hits = found(FunctionChain(stage).map("$score", dear))
+        hits = found(FunctionChain(stage).map("$score", expensive))
         assert [score for _, score in hits] == sorted((score for _, score in hits), reverse=True)
         assert all(near[key] == score for key, score in hits)
     # Distances are negated, so that the nearest rows stay the best.

@@ -197,21 +197,21 @@ def test_strings_are_cast_to_numbers_by_index_definition(counted: Counted, clien
     """As in Milvus, the definition changes the results; here it does so immediately, before the index is built."""
     fill(client, "cast")
     filter = 'doc["price"] > 398.5'
-    dear = [number for number in range(ROWS) if number % 400 == 399]
+    expensive = [number for number in range(ROWS) if number % 400 == 399]
     assert ids(client, "cast", filter) == []
     create_json_index(
         client, "cast", "of_doc",
         json_path="doc['price']", json_cast_type="DOUBLE", json_cast_function="STRING_TO_DOUBLE",
     )  # fmt: skip
-    assert ids(client, "cast", filter) == dear
+    assert ids(client, "cast", filter) == expensive
     wait_for("the index", lambda: is_finished(client, "cast", "doc"))
     wait_for("its use", lambda: counted.uses_index(lambda: ids(client, "cast", fresh(filter))))
-    assert ids(client, "cast", fresh(filter)) == dear
-    assert ids(client, "cast", 'doc["price"] == "399.5"') == dear
+    assert ids(client, "cast", fresh(filter)) == expensive
+    assert ids(client, "cast", 'doc["price"] == "399.5"') == expensive
     client.insert("cast", [row(ROWS + 399)])
-    assert ids(client, "cast", filter) == [*dear, ROWS + 399]
+    assert ids(client, "cast", filter) == [*expensive, ROWS + 399]
     assert client.delete("cast", filter=f"{filter} and id >= {ROWS}")["delete_count"] == 1
-    assert ids(client, "cast", fresh(filter)) == dear
+    assert ids(client, "cast", fresh(filter)) == expensive
     client.drop_index("cast", "of_doc")
     assert ids(client, "cast", fresh(filter)) == []
 

@@ -112,12 +112,12 @@ class Served:
 
     def __init__(self, network: Loopback) -> None:
         self.network = network
-        self.desk = Desk()
+        self.callee = Desk()
         self._link = replace(network.link, keep_alive_s=0.1)
         self._member = network.join(self._link)
 
     async def __aenter__(self) -> Served:
-        self.address = await self._member.serve({Postman: self.desk})
+        self.address = await self._member.serve({Postman: self.callee})
         self.postman = self.network.join(self._link).connect(self.address, Postman)
         await self.is_well()
         return self
@@ -259,13 +259,13 @@ def test_format_mismatch_is_reported() -> None:
 def test_calls_in_flight_are_bounded_and_rejected_ones_never_start() -> None:
     async def scenario(served: Served) -> None:
         waiting = [asyncio.ensure_future(served.postman.search(60.0)) for _ in range(INTERNAL_CALLS_MAX)]
-        await until(lambda: served.desk.begun == INTERNAL_CALLS_MAX)
+        await until(lambda: served.callee.begun == INTERNAL_CALLS_MAX)
         error = await raised(served.postman.add(1))
         assert error.message == "this node has too many calls under way"
         for call in waiting:
             call.cancel()
         await asyncio.gather(*waiting, return_exceptions=True)
-        await until(lambda: served.desk.cancelled == INTERNAL_CALLS_MAX)
+        await until(lambda: served.callee.cancelled == INTERNAL_CALLS_MAX)
 
     serving(scenario)
 
@@ -298,7 +298,7 @@ def test_read_cancelled_before_start_leaks_nothing() -> None:
         raw.writer.write(raw.hello() + call + packed(FrameKind.CANCEL, 1) + add_call(2))
         kinds = [await raw.frame() for _ in range(2)]
         assert [(kind, number) for kind, number, _ in kinds] == [(FrameKind.HELLO, 0), (FrameKind.REPLY, 2)]
-        assert served.desk.begun == served.desk.cancelled
+        assert served.callee.begun == served.callee.cancelled
         raw.writer.close()
 
     serving(scenario)

@@ -52,13 +52,13 @@ def test_only_certificates_from_the_ca_are_accepted(tmp_path: Path) -> None:
     async def scenario(network: Loopback) -> None:
         secure = replace(network.link, tls=ours)
         member = network.join(secure)
-        desk = Desk()
-        address = await member.serve({Postman: desk})
+        callee = Desk()
+        address = await member.serve({Postman: callee})
         assert await network.join(secure).connect(address, Postman).add(1) == 2
         for link in (network.link, replace(network.link, tls=theirs)):
             error = await raised(_outsider(network, link, address))
             assert isinstance(error, UnavailableError), repr(error)
-        assert desk.begun == 0
+        assert callee.begun == 0
         await member.close()
 
     play(scenario)

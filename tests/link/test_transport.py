@@ -73,8 +73,8 @@ def test_case(case: Case) -> None:
 
 def test_case_over_a_unix_socket(tmp_path: Path) -> None:
     async def scenario(network: Loopback) -> None:
-        desk, member = Desk(), network.join(replace(network.link, listen=f"unix:{tmp_path}/socket"))
-        address = await member.serve({Postman: desk})
+        callee, member = Desk(), network.join(replace(network.link, listen=f"unix:{tmp_path}/socket"))
+        address = await member.serve({Postman: callee})
         assert await network.join().connect(address, Postman).add(1) == 2
         await member.close()
 
@@ -88,8 +88,8 @@ class Builder(Protocol):
 
 def test_long_running_call_keeps_a_node_busy_but_does_not_delay_its_close() -> None:
     async def scenario(network: Loopback) -> None:
-        desk, member = Desk(), network.join(replace(network.link, grace_s=3600.0))
-        builder = network.join().connect(await member.serve({Builder: desk}), Builder)
+        callee, member = Desk(), network.join(replace(network.link, grace_s=3600.0))
+        builder = network.join().connect(await member.serve({Builder: callee}), Builder)
         assert await builder.wait(0.0) == 1 and not member.is_busy()
         running = asyncio.ensure_future(raised(builder.wait(3600.0)))
         await until(member.is_busy)
@@ -226,13 +226,13 @@ def free_port() -> int:
 
 def test_read_is_cancelled_with_its_caller() -> None:
     async def scenario(network: Loopback) -> None:
-        desk, member = Desk(), network.join()
-        postman = network.join().connect(await member.serve({Postman: desk}), Postman)
+        callee, member = Desk(), network.join()
+        postman = network.join().connect(await member.serve({Postman: callee}), Postman)
         running = asyncio.ensure_future(postman.search(30.0))
-        await until(lambda: desk.begun == 1)
+        await until(lambda: callee.begun == 1)
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-        await until(lambda: desk.cancelled == 1)
+        await until(lambda: callee.cancelled == 1)
         await member.close()
 
     play(scenario)
@@ -241,11 +241,11 @@ def test_read_is_cancelled_with_its_caller() -> None:
 def test_slow_call_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(network: Loopback) -> None:
         network.link = replace(network.link, keep_alive_s=0.05)
-        desk, member = Desk(), network.join()
-        postman = network.join().connect(await member.serve({Postman: desk}), Postman)
+        callee, member = Desk(), network.join()
+        postman = network.join().connect(await member.serve({Postman: callee}), Postman)
         error = await raised(postman.search(30.0))
         assert isinstance(error, ReplyLostError) and "within 0.1 s" in error.message
-        await until(lambda: desk.cancelled == 1)
+        await until(lambda: callee.cancelled == 1)
         await member.close()
 
     monkeypatch.setattr("elanus.link.transport.CALL_S_MAX", 0.1)
@@ -263,10 +263,10 @@ def older() -> type:
 
 def test_method_unknown_to_peer_raises_not_offered() -> None:
     async def scenario(network: Loopback) -> None:
-        desk, member = Desk(), network.join()
-        postman = network.join().connect(await member.serve({older(): desk}), Postman)
+        callee, member = Desk(), network.join()
+        postman = network.join().connect(await member.serve({older(): callee}), Postman)
         assert isinstance(await raised(postman.wait(0.0)), NotOfferedError)
-        assert await postman.add(1) == 2 and not desk.begun
+        assert await postman.add(1) == 2 and not callee.begun
         await member.close()
 
     play(scenario)

@@ -107,20 +107,20 @@ class _MinimumThroughput:
     """
 
     def __init__(self, bytes_per_s_max: float) -> None:
-        self._most = bytes_per_s_max
+        self._bytes_per_s_max = bytes_per_s_max
         self.bytes_per_s = bytes_per_s_max / 4
         self._halved_s = 0.0
 
     def missed(self, began_s: float, now_s: float) -> None:
         """Record that a put timed out."""
         if began_s >= self._halved_s:
-            self.bytes_per_s = max(self.bytes_per_s / 2, self._most / PACE_SPREAD)
+            self.bytes_per_s = max(self.bytes_per_s / 2, self._bytes_per_s_max / PACE_SPREAD)
             self._halved_s = now_s
 
     def arrived(self, size: int, took_s: float) -> None:
         """Record a completed put, allowing for a link that may soon be shared."""
         if took_s > 0:
-            self.bytes_per_s = min(self._most, max(self.bytes_per_s, size / took_s / PUTS_SHARING))
+            self.bytes_per_s = min(self._bytes_per_s_max, max(self.bytes_per_s, size / took_s / PUTS_SHARING))
 
 
 class _ResumableRead:

@@ -41,8 +41,8 @@ def test_conforms(case: Case, codec: bool) -> None:
 def test_crash_or_partition_gives_unknown_outcome(fault: str) -> None:
     async def main(runtime: Runtime) -> None:
         members = _Members(codec=True)
-        desk, server, client = Desk(), members.join(), members.join()
-        postman = client.connect(await server.serve({Postman: desk}), Postman)
+        callee, server, client = Desk(), members.join(), members.join()
+        postman = client.connect(await server.serve({Postman: callee}), Postman)
         calling = asyncio.ensure_future(raised(postman.wait(5)))
         await runtime.clock.sleep(1)
         if fault == "killed":

@@ -126,9 +126,9 @@ async def until(condition: Callable[[], bool], seconds: float = 10.0) -> None:
 
 
 async def _pair(network: Network) -> tuple[Desk, Transport, Transport, Postman]:
-    desk, server, client = Desk(), network.join(), network.join()
-    address = await server.serve({Postman: desk})
-    return desk, server, client, client.connect(address, Postman)
+    callee, server, client = Desk(), network.join(), network.join()
+    address = await server.serve({Postman: callee})
+    return callee, server, client, client.connect(address, Postman)
 
 
 def _parcel(rows: int, dim: int) -> Parcel:
@@ -192,8 +192,8 @@ async def two_members_serve_independently(network: Network) -> None:
 
 
 async def a_member_calls_itself(network: Network) -> None:
-    desk, member = Desk(), network.join()
-    address = await member.serve({Postman: desk})
+    callee, member = Desk(), network.join()
+    address = await member.serve({Postman: callee})
     assert await member.connect(address, Postman).add(1) == 2
     await _close(member)
 
@@ -208,7 +208,7 @@ async def an_unknown_call_is_not_delivered(network: Network) -> None:
 
 async def a_member_that_left_was_not_reached(network: Network) -> None:
     """The first call may still be written to the closing connection, in which case its outcome is unknown."""
-    desk, server, client, postman = await _pair(network)
+    callee, server, client, postman = await _pair(network)
     await postman.wait(0.0)
     await server.close()
     first = await raised(postman.wait(0.0))
@@ -217,35 +217,35 @@ async def a_member_that_left_was_not_reached(network: Network) -> None:
         error = await raised(postman.wait(0.0))
         assert isinstance(error, UnavailableError), repr(error)
     assert isinstance(error, ProcessGoneError), repr(error)
-    assert desk.begun == 1
+    assert callee.begun == 1
     await _close(client)
 
 
 async def a_successor_does_not_get_its_predecessors_calls(network: Network) -> None:
     _, server, client, postman = await _pair(network)
     await server.close()
-    desk, successor = Desk(), network.join()
-    address = await successor.serve({Postman: desk})
+    callee, successor = Desk(), network.join()
+    address = await successor.serve({Postman: callee})
     assert isinstance(await raised(postman.wait(0.0)), UnavailableError)
     assert await client.connect(address, Postman).wait(0.0) == 1
-    assert desk.begun == 1
+    assert callee.begun == 1
     await _close(successor, client)
 
 
 async def a_write_continues_after_its_caller_is_cancelled(network: Network) -> None:
-    desk, server, client, postman = await _pair(network)
+    callee, server, client, postman = await _pair(network)
     running = asyncio.ensure_future(postman.wait(0.3))
-    await until(lambda: desk.begun == 1)
+    await until(lambda: callee.begun == 1)
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
-    await until(lambda: desk.done == 1)
+    await until(lambda: callee.done == 1)
     await _close(server, client)
 
 
 async def a_member_that_leaves_ends_what_it_began(network: Network) -> None:
-    desk, server, client, postman = await _pair(network)
+    callee, server, client, postman = await _pair(network)
     running = asyncio.ensure_future(postman.wait(0.3))
-    await until(lambda: desk.begun == 1)
+    await until(lambda: callee.begun == 1)
     await server.close()
     assert await running == 1
     await _close(client)
@@ -274,11 +274,11 @@ CASES: Final[tuple[Case, ...]] = (
 # --- broken connections ---------------------------------------------------------------------------------------------
 async def a_lost_reply_is_an_unknown_outcome(network: Network, break_connections: Callable[[], None]) -> None:
     """A connection that breaks during a call gives an unknown outcome. Only for networks that can be broken."""
-    desk, server, client, postman = await _pair(network)
+    callee, server, client, postman = await _pair(network)
     running = asyncio.ensure_future(postman.wait(0.5))
-    await until(lambda: desk.begun == 1)
+    await until(lambda: callee.begun == 1)
     break_connections()
     error = await raised(running)
     assert error.action is Action.UNKNOWN, repr(error)
-    await until(lambda: desk.done == 1)
+    await until(lambda: callee.done == 1)
     await _close(server, client)

@@ -117,6 +117,14 @@ def test_compact_record_reads_like_one_written_by_arrow(seed: int) -> None:
         assert peek_record(memoryview(data)) == WriteRecord(SHARD, 1 << 60, 2, write_id=write_id)
 
 
+@pytest.mark.parametrize("kind", [pa.null(), pa.struct([]), pa.string()])
+def test_a_column_of_a_foreign_type_is_damage(kind: pa.DataType) -> None:
+    head = records._Head(RECORD_VERSION, SHARD, 5, row_count=1)
+    data = records._stream(head, {"100": Column(pa.nulls(1, kind)), records._PARTITION: Column(np.zeros(1, np.int64))})
+    with pytest.raises(CorruptedError, match="no column has the Arrow type"):
+        decode_record(data)
+
+
 def test_a_stored_compact_record_is_read_and_names_its_version_to_earlier_releases() -> None:
     data = (STORED / "3" / "write.bin").read_bytes()
     assert repr(decode_record(data)) == repr(EXAMPLES["write"])

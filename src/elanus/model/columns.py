@@ -317,6 +317,8 @@ def _without_nulls(array: pa.Array) -> pa.Array:
     kind = array.type
     if pa.types.is_large_string(kind) or pa.types.is_large_binary(kind):
         return array.fill_null(pa.scalar("" if pa.types.is_large_string(kind) else b"", kind))
+    if not isinstance(array, pa.ListArray | pa.LargeListArray):
+        raise TypeError(f"no column has the Arrow type {kind}")
     # Lists: a null row owns no elements after compaction, so its offsets already describe an empty list.
     compact = pa.concat_arrays([array.take(pa.array(np.arange(len(array))))])
     offsets = np.asarray(compact.offsets)

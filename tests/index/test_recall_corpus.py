@@ -24,6 +24,8 @@ from elanus.testing.conformance.recall import build_faiss_graph, check_recall, m
 CASES = {case.index_type: case for case in index_cases() if case.data_type is DataType.FLOAT_VECTOR}
 SIZES = {"small": (2000, 100, 24), "large": (10_000, 200, 72)}
 """Rows, queries and dimensions. The dimensions are multiples of the cases' PQ subvectors."""
+COMPARED_QUERIES = 2000
+"""Among near-duplicates a query finds all or nothing, so with 200 the difference of two recalls varies by 0.04."""
 QUICK = ("duplicates, COSINE", "one frequent vector, COSINE", "offset of the rows alone, IP", "short queries, L2")
 
 
@@ -64,7 +66,9 @@ def test_recall_guarantees_hold(index_type: str, distribution: Distribution, siz
 @pytest.mark.parametrize(("index_type", "distribution", "size"), list(parameters(["HNSW"])))
 def test_graph_kernel_is_not_below_faiss(index_type: str, distribution: Distribution, size: str) -> None:
     pytest.importorskip("numba", reason="numba is not installed: faiss serves all graphs")
-    data, metric = draw(distribution, size), distribution.metric
+    row_count, query_count, dimension = SIZES[size]
+    query_count = COMPARED_QUERIES if size == "large" else query_count
+    data, metric = distribution.draw(row_count, query_count, dimension), distribution.metric
     file = b"".join(registry.build(ResolvedIndex(index_type, metric, dict(HNSW_PARAMS), True), data.stored, 1))
     index, plain = registry.load(memoryview(file)), build_faiss_graph(data, metric)
     scores = data.scores(metric)

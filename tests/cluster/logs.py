@@ -31,6 +31,7 @@ KAFKA_BROKERS = 3
 REPLACED_S = 6.0
 """A Kafka broker that is paused this long loses its leadership."""
 SEEN_S_MAX = 60.0
+RECOVERED_S_MAX = 180.0
 
 
 @dataclass
@@ -57,13 +58,29 @@ class ClusterLog:
             broker.kill()
         with ThreadPoolExecutor() as pool:
             list(pool.map(Broker.start_again, self.brokers))
+        if self.url.startswith("pulsar:"):
+            self._wait_for_pulsar()
+
+    def _wait_for_pulsar(self) -> None:
+        """Wait until Pulsar stores messages. After a crash it opens its port long before its bookie has recovered."""
+        end_s = time.monotonic() + RECOVERED_S_MAX
+        while True:
+            try:
+                return self._call_pulsar("GET", "brokers/health")  # writes a message and reads it back
+            except OSError:
+                if time.monotonic() > end_s:
+                    raise
+                time.sleep(1.0)
+
+    def _call_pulsar(self, method: str, path: str) -> None:
+        url = f"{self.environment['PULSAR_WEB_SERVICE_URL']}/admin/v2/{path}"
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        direct.open(urllib.request.Request(url, method=method), timeout=30).close()
 
     def move_leaders(self) -> None:
         """Move every topic to another broker, or reload it if there is only one."""
         if len(self.brokers) == 1:
-            url = f"{self.environment['PULSAR_WEB_SERVICE_URL']}/admin/v2/namespaces/public/default/unload"
-            direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-            direct.open(urllib.request.Request(url, method="PUT"), timeout=30).close()
+            self._call_pulsar("PUT", "namespaces/public/default/unload")
             return
         for broker in self.brokers:
             broker.pause()

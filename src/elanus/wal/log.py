@@ -185,7 +185,7 @@ class Follower(Protocol):
         ...
 
     async def close(self) -> None:
-        """Stop reading ahead. Idempotent."""
+        """Stop reading ahead. An `at_end` in flight returns, or raises UnavailableError. Idempotent."""
         ...
 
 

@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
+from elanus.base.errors import UnavailableError
 from elanus.model.channel import ORIGIN, Position
 from elanus.testing.conformance.wal import PCHANNEL, Case, Entry, LogHarness, confirmed, entries, everything
 from elanus.wal.log import Follower, SharedLog, TruncatedError
@@ -84,6 +85,20 @@ async def a_cancelled_wait_misses_no_record(harness: LogHarness) -> None:
     await follower.close()
 
 
+async def closing_ends_a_search_for_the_end(harness: LogHarness) -> None:
+    """A follower that becomes the owner is closed while Strong reads wait for it."""
+    await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
+    for number in range(8):
+        follower = _shared(harness).follow(PCHANNEL, ORIGIN)
+        if number % 2:
+            assert await follower.at_end()
+        asking = asyncio.ensure_future(follower.at_end())
+        await asyncio.sleep(0.001 * (number // 2))
+        await follower.close()
+        with suppress(UnavailableError):
+            assert await asking
+
+
 async def the_end_is_not_reached_before_all_was_returned(harness: LogHarness) -> None:
     """Large records take time to decode, and are not yet applied meanwhile."""
     writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
@@ -138,6 +153,7 @@ CASES: Final[list[Case]] = [
     following_begins_after_a_position,
     a_follower_waits_for_new_records,
     a_cancelled_wait_misses_no_record,
+    closing_ends_a_search_for_the_end,
     the_end_is_not_reached_before_all_was_returned,
     a_follower_sees_every_record_or_a_truncation_error,
     the_log_reports_its_extent_without_metadata,

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from elanus.base.errors import OutcomeUnknownError, StorageError
+from elanus.base.errors import OutcomeUnknownError, StorageError, UnavailableError
 from elanus.base.limits import KIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.wal.log import TruncatedError
@@ -219,10 +219,13 @@ class HostileReader:
         self._stored = stored
         self._fault_rates = rates
         self._next = start
+        self._closed = False
 
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
         while True:
             await self._runtime.clock.sleep(OUTAGE_POLL_S if self._fault_rates.away else 0)
+            if self._closed:
+                raise UnavailableError(f"{self._name}: the reader was closed")
             if self._fault_rates.away:
                 continue
             if self._stored.deleted is not None and self._next <= self._stored.deleted:
@@ -237,4 +240,4 @@ class HostileReader:
             await self._stored.grown.wait()
 
     async def close(self) -> None:
-        """Do nothing: there are no resources to release."""
+        self._closed = True

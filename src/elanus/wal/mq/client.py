@@ -51,7 +51,7 @@ class TopicReader(Protocol):
         ...
 
     async def close(self) -> None:
-        """Release the reader's resources. Idempotent."""
+        """Release the reader's resources. A `next` that would go on to use them raises UnavailableError. Idempotent."""
         ...
 
 

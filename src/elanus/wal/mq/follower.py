@@ -11,6 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
+from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
 from elanus.wal.log import TruncatedError
@@ -30,6 +31,7 @@ class BrokerFollower:
         self._reading = asyncio.Lock()
         self._topic: Topic | None = None
         self._reader: TopicReader | None = None
+        self._closed = False
         self._counting: EntryAssembler
         self._whole = False
         """Whether no needed record is missing: the topic was never truncated, or its first entry is early enough."""
@@ -56,6 +58,7 @@ class BrokerFollower:
         return not self._found
 
     async def close(self) -> None:
+        self._closed = True
         if self._reader is not None:
             await self._reader.close()
 
@@ -76,6 +79,8 @@ class BrokerFollower:
             if self._topic is None:
                 topic = await self._broker.topic(self._pchannel)
                 beginning = await topic.beginning()
+                if self._closed:  # nobody would close a reader that is opened now
+                    raise UnavailableError(f"{self._pchannel}: the follower was closed")
                 self._whole = not beginning.cut
                 self._counting = EntryAssembler(topic.name, CUT if beginning.cut else WHOLE)
                 self._reader = topic.read(beginning.offset)

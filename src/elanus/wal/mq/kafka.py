@@ -20,7 +20,14 @@ from typing import Any, Final
 
 import msgspec
 
-from elanus.base.errors import ElanusError, OutcomeUnknownError, OverloadedError, StorageError, suppress_transient
+from elanus.base.errors import (
+    ElanusError,
+    OutcomeUnknownError,
+    OverloadedError,
+    StorageError,
+    UnavailableError,
+    suppress_transient,
+)
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.remote import MissingLibraryError, StoreRefusesError
@@ -403,6 +410,8 @@ class KafkaReader:
         while self._failure is None:
             # Yield even if messages are available: a replay must not block the event loop.
             await self._broker.runtime.clock.sleep(pause_s)
+            if self._consumer is None:
+                raise UnavailableError(f"{self._name}: the reader was closed")
             found = []
             for message in self._consumer.consume(MESSAGES_READ_MAX, 0):
                 if message.error() is None:

@@ -25,7 +25,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
-from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, suppress_transient
+from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, UnavailableError, suppress_transient
 from elanus.base.limits import MIB
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
@@ -212,7 +212,7 @@ class PulsarReader:
         """The next message, if it came after a gap in which messages may be missing."""
 
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
-        if self._reader is None:
+        if self._reader is None and not self._closed:
             await self._client.reader(self._topic.name, self._next, self._keep)
         pause_s, backoff = 0.0, Backoff(None, POLL_S, POLL_MAX_S)
         while True:
@@ -221,6 +221,8 @@ class PulsarReader:
             if self._beyond is not None:
                 await self._topic.check_retained(self._next)
                 self._next = self._beyond[0]
+            if self._closed:
+                raise UnavailableError(f"{self._topic.name}: the reader was closed")
             found = self._take()
             if found:
                 return found

@@ -23,10 +23,12 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.codec import encode
 from elanus.nodes.protocols.contracts import SegmentRead
+from elanus.nodes.protocols.prepared_reads import DECLINED
 from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, ShardReads, run_read
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
+from elanus.nodes.streaming.prepared_reads import PreparedShardReader
 from elanus.nodes.streaming.query_batching import BatchingCaller
 from elanus.testing.fakes import virtual_time
 from elanus.testing.fakes.network import MemoryTransport
@@ -103,7 +105,7 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[tuple[str, str]]:
     found, run = Counter[tuple[str, str]](), MemoryTransport._run
 
     async def counted(self: MemoryTransport, there: MemoryTransport, method: Any, work: Any) -> Any:
-        if method.name in ("search", "query", "read_shards", "read_segments"):
+        if method.name in ("search", "query", "read_shards", "read_segments", "read_prepared"):
             found[there.name, method.name] += 1
         return await run(self, there, method, work)
 
@@ -112,13 +114,15 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[tuple[str, str]]:
 
 
 @pytest.mark.slow
-def test_a_search_takes_one_call_to_each_node(calls: Counter[tuple[str, str]]) -> None:
+def test_a_read_takes_one_call_to_each_node(calls: Counter[tuple[str, str]]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client, _ = await filled(world)
-        for read in (client.ids, partial(client.search, [7.0, 0.0])):
-            calls.clear()
-            await read(consistency=EVENTUALLY)
-            assert calls == {("streaming 1", "read_shards"): 1, ("query 1", "read_segments"): 1}
+        calls.clear()
+        await client.ids(consistency=EVENTUALLY)
+        assert calls == {("streaming 1", "read_shards"): 1, ("query 1", "read_segments"): 1}
+        calls.clear()
+        await client.search([7.0, 0.0], consistency=EVENTUALLY)
+        assert calls == {("streaming 1", "read_prepared"): 1, ("query 1", "read_prepared"): 1}
 
     play_cluster(scenario, ClusterOptions(pchannel_count=SHARDS, streaming=1, query=1))
 
@@ -131,6 +135,9 @@ def test_older_nodes_get_unbatched_calls(
     async def refuse(*_: Any, **__: Any) -> None:
         raise NotOfferedError("does not offer this call")
 
+    async def decline(*_: Any) -> bytes:
+        return DECLINED
+
     async def scenario(world: ClusterWorld) -> None:
         client, _ = await filled(world)
         calls.clear()
@@ -139,6 +146,7 @@ def test_older_nodes_get_unbatched_calls(
         assert sum(count for (_, call), count in calls.items() if call in ("search", "query")) >= 2 * SHARDS
 
     monkeypatch.setattr(kind, name, refuse)
+    monkeypatch.setattr(PreparedShardReader, "read", decline)
     play_cluster(scenario, ClusterOptions(pchannel_count=SHARDS, query=1))
 
 

@@ -4,8 +4,8 @@
 
 Every role process answers calls on one event loop, so that a process has one core for calls, whatever its machine has;
 index kernels run beside it on as many threads as there are cores. A resource's limit is the rate at which its busiest
-unit is full. Costs marked *measured* are from `bench/parts/cluster.py` and `internal_calls.py`, on a slow
-machine of two cores; the others are estimates. docs/concepts/scaling.md summarizes the results.
+unit is full. Costs marked *measured* are from `cluster_cpu.py`, `cluster.py` and `internal_calls.py` in
+`bench/parts`, on two cores; the others are estimates. docs/concepts/scaling.md summarizes the results.
 """
 
 from __future__ import annotations
@@ -25,6 +25,10 @@ ANSWER_S = 0.3e-3
 
 This is the measured 1.9 ms for a scan of 15,000 rows x 256, including the call, minus about 1.5 ms for the scan.
 """
+PREPARED_S = (0.5e-3, 0.13e-3, 0.25e-3)
+"""Measured: the three costs above for a prepared read, which sends only a plan's id and the vector."""
+INLINE_S_MAX = 2e-3
+"""A query node runs a read as a prepared one only if its kernels take at most this long."""
 KERNEL_S = 0.4e-3
 """One query over one HNSW segment of 350,000 rows x 768 (0.19 ms at 60,000 x 384, twice the dimension)."""
 KERNEL_GROWTH = 1.08
@@ -81,11 +85,13 @@ def query_limits(shape: Shape) -> dict[str, float]:
     """Return the queries per second at which each resource saturates."""
     calls_per_node = shape.shards * shape.nodes_per_shard / shape.query
     delegators = min(shape.streaming, shape.shards * shape.replicas)
-    reads = shape.shards / delegators * (DELEGATE_S + CALL_S + shape.nodes_per_shard * CALL_S)
+    is_prepared = shape.segments * kernel_s(shape) / (shape.shards * shape.nodes_per_shard) <= INLINE_S_MAX
+    client_call_s, delegate_s, answer_s = PREPARED_S if is_prepared else (CLIENT_CALL_S, DELEGATE_S, ANSWER_S)
+    reads = shape.shards / delegators * (delegate_s + CALL_S + shape.nodes_per_shard * CALL_S)
     return {
-        "proxy loops": shape.proxies / (CLIENT_CALL_S + shape.shards * CALL_S),
+        "proxy loops": shape.proxies / (client_call_s + shape.shards * CALL_S),
         "delegator loops": 1 / reads,
-        "query loops": 1 / (calls_per_node * (ANSWER_S + CALL_S)),
+        "query loops": 1 / (calls_per_node * (answer_s + CALL_S)),
         "query kernels": shape.query * shape.cores / (shape.segments * kernel_s(shape)),
     }
 

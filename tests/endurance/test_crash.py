@@ -85,9 +85,7 @@ class Drill:
         for thread in threads:
             thread.join()
         output = server.errors()
-        self.events.update(
-            re.findall(r"\b(index\.built|segments\.compacted|log\.torn_tail_cut|flush\.failed)\b", output)
-        )
+        self.events.update(re.findall(r"\b(index\.built|segments\.compacted|wal\.tail_cut|flush\.failed)\b", output))
         assert "Traceback" not in output and "task.failed" not in output, output
 
     def wait_for_moment(self) -> None:

@@ -200,14 +200,9 @@ def try_damage(store: Store, name: str, way: str, damage: Callable[[Path], objec
         return came, f"{case}: {came}, but the file is not named: {output[-600:]}"
     if came == "error" and not tells_of_damage(output, name):
         return came, f"{case}: neither answers nor ends: {output[-600:]}"
-    if came == "wrong" and not excused(name, output):
+    if came == "wrong":
         return came, f"{case}: WRONG answers; {output[-600:]}"
     return came, ""
-
-
-def excused(name: str, said: str) -> bool:
-    """Return whether the server reported truncating a tail after the last synced frame, which is allowed."""
-    return kind_of(name) == "log" and "torn_tail" in said
 
 
 def files(store: Store) -> list[str]:
@@ -243,6 +238,20 @@ def test_one_flip_in_each_kind_of_file(store: Store, tmp_path: Path) -> None:
         if kind in ("log", "manifest", "scalars", "vectors", "index", "deletes")
     ]
     drill(store, cases, tmp_path / "copy")
+
+
+@pytest.mark.extended
+def test_zeroed_end_of_a_cleanly_closed_wal_is_refused(tmp_path: Path) -> None:
+    """The zeros cover every later sync mark and nothing was flushed, so only `marks.json` shows the loss."""
+    server = LocalServer(tmp_path, *FLAGS).wait_ready()
+    with contextlib.closing(MilvusClient(server.uri)) as client:
+        client.create_collection("kept", dimension=DIM)
+        client.insert("kept", [{"id": at, "vector": row} for at, row in enumerate(vectors())])
+    assert server.stop() == 0
+    path = max(tmp_path.glob("wal/*/*.log"), key=lambda one: one.stat().st_size)
+    damages(path, random.Random(SEED))["noughts at the end"](path)
+    with pytest.raises(StartRefusedError, match=f"{path.name} is damaged at offset"):
+        LocalServer(tmp_path, *FLAGS).wait_ready().kill()
 
 
 @pytest.mark.extended

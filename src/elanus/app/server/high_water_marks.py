@@ -4,8 +4,8 @@ A file that was cut short, removed or replaced by an older copy can be valid in 
 `wal/marks.json` how far the metadata store and each WAL have come, after each start and each clean stop, and refuses a
 store that is behind its marks. The marks are a lower bound only: they are not synced, and damaged ones are ignored.
 
-If the last WAL batch has its full length but fails its checksum, its file is kept in `torn/` before recovery drops the
-batch. It is reported for as long as that file is there.
+If the last WAL batch has its full length but fails its checksum after a crash, its file is kept in `torn/` before
+recovery drops the batch. It is reported for as long as that file is there. After a clean stop, that is corruption.
 """
 
 from __future__ import annotations
@@ -53,6 +53,8 @@ class StoreMarks:
         names = sorted({key.removeprefix(PCHANNELS).partition("/")[0] for key in items if key.startswith(PCHANNELS)})
         self._terms = {name: stored(Pchannel, items[owner_key(name)]).record.term for name in names}
         self.channels = [ChannelFiles(files, f"{directory}/wal", name) for name in names]
+        self._torn: dict[str, TornBatch | None] = {}
+        """By pchannel, so that a start scans each newest file once."""
         self._marks = _Marks()
         with suppress(FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
             marks, checksum = msgspec.json.decode(files.read(self._path), type=tuple[_Marks, int])
@@ -79,15 +81,21 @@ class StoreMarks:
             return f"{channel.path(marked)} is missing"
         if names[-1] == marked and (found := self._files.size(channel.path(marked))) < size_bytes:
             return f"{channel.path(marked)} has {found} bytes instead of {size_bytes}"
+        if (torn := self._torn_batch(channel)) is not None and torn.file == marked and torn.offset < size_bytes:
+            return f"{channel.path(marked)} is damaged at offset {torn.offset}, below {size_bytes} which was synced"
         return ""
+
+    def _torn_batch(self, channel: ChannelFiles) -> TornBatch | None:
+        if channel.pchannel not in self._torn:
+            self._torn[channel.pchannel] = channel.torn_batch()
+        return self._torn[channel.pchannel]
 
     def check(self) -> None:
         """Keep each torn last batch. Raises CorruptedError if the store is behind its marks."""
         if reason := self.outdated_metadata() or next(filter(None, map(self.lost_end, self.channels)), ""):
             raise CorruptedError(reason)
         for channel in self.channels:
-            torn = channel.torn_batch()
-            if torn is not None:
+            if (torn := self._torn_batch(channel)) is not None:
                 self._keep(channel, torn)
 
     def _keep(self, channel: ChannelFiles, torn: TornBatch) -> None:

@@ -29,7 +29,7 @@ def sink(settings: LoggingSettings, stream: TextIO | None = None) -> Sink:
 
 
 def text_line(event: Event) -> str:
-    """Format an event like `2026-11-23T06:24:00.123Z WARNING wal.torn_tail file=… bytes=12`."""
+    """Format an event like `2026-11-23T06:24:00.123Z WARNING wal.tail_cut file=… bytes=12`."""
     instant = datetime.fromtimestamp(event.at_ms / 1000, UTC)
     time = f"{instant:%Y-%m-%dT%H:%M:%S}.{event.at_ms % 1000:03d}Z"
     fields = "".join(f" {name}={quote(value)}" for name, value in event.fields.items())

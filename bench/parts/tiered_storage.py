@@ -36,6 +36,8 @@ RECALL_MIN: Final = 0.9
 ENTER: Final = 'echo $$ > "$0" && exec "$@"'
 """A shell command that joins the cgroup and then runs the program."""
 LOAD_S_MAX: Final = 3600.0
+UNMAP_S_MAX: Final = 0.5
+"""A thread that has finished a search may hold its files until it is scheduled again."""
 LIMITS: Final = ("memory.limit_in_bytes", "memory.max")
 LARGE: Final = "large"
 
@@ -102,12 +104,14 @@ def control_group(bytes_max: int) -> Path | None:
 
 
 class Watch:
-    """A thread that tracks the cache's peak disk usage, including deleted files that are still mapped."""
+    """A thread that tracks the cache's peak disk usage, including deleted files that stay mapped."""
 
     def __init__(self, cache: Path, process_id: int) -> None:
         self.most_bytes = 0
         self._cache = cache
         self._maps = Path(f"/proc/{process_id}/maps")
+        self._deleted_s: dict[str, float] = {}
+        """When each mapping of a deleted file was first seen."""
         self._ends = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
@@ -123,8 +127,11 @@ class Watch:
                 total += path.stat().st_size
             except FileNotFoundError:
                 continue
-        for line in self._maps.read_text().splitlines() if self._maps.exists() else ():
-            if "/objects/" in line and line.endswith("(deleted)"):
+        now_s, lines = time.monotonic(), self._maps.read_text().splitlines() if self._maps.exists() else ()
+        deleted = [line for line in lines if "/objects/" in line and line.endswith("(deleted)")]
+        self._deleted_s = {line: self._deleted_s.get(line, now_s) for line in deleted}
+        for line, since_s in self._deleted_s.items():
+            if now_s - since_s >= UNMAP_S_MAX:
                 start, _, end = line.split()[0].partition("-")
                 total += int(end, 16) - int(start, 16)
         return total

@@ -279,9 +279,9 @@ class _Checker:
         files, directory, run_io = self._runtime.files, self._store.directory, self._runtime.compute.run_io
         marks = StoreMarks(files, directory, await self._meta.snapshot(""))
         for channel in marks.channels:
-            if fault := marks.lost_end(channel) or await self._recovery_fault(channel):
+            if fault := await run_io(marks.lost_end, channel) or await self._recovery_fault(channel):
                 self._add(Problem(ProblemKind.WAL, channel.directory, fault, channel=channel.pchannel))
-            elif (torn := await run_io(channel.torn_batch)) is not None:
+            elif (torn := await run_io(marks.torn_batch, channel)) is not None:
                 path = channel.path(torn.file)
                 reason = f"{path}: at offset {torn.offset}, {TORN_REASON}"
                 self._add(Problem(ProblemKind.TORN_WRITE, path, reason, channel=channel.pchannel))

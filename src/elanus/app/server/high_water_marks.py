@@ -54,7 +54,6 @@ class StoreMarks:
         self._terms = {name: stored(Pchannel, items[owner_key(name)]).record.term for name in names}
         self.channels = [ChannelFiles(files, f"{directory}/wal", name) for name in names]
         self._torn: dict[str, TornBatch | None] = {}
-        """By pchannel, so that a start scans each newest file once."""
         self._marks = _Marks()
         with suppress(FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
             marks, checksum = msgspec.json.decode(files.read(self._path), type=tuple[_Marks, int])
@@ -81,11 +80,12 @@ class StoreMarks:
             return f"{channel.path(marked)} is missing"
         if names[-1] == marked and (found := self._files.size(channel.path(marked))) < size_bytes:
             return f"{channel.path(marked)} has {found} bytes instead of {size_bytes}"
-        if (torn := self._torn_batch(channel)) is not None and torn.file == marked and torn.offset < size_bytes:
+        if (torn := self.torn_batch(channel)) is not None and torn.file == marked and torn.offset < size_bytes:
             return f"{channel.path(marked)} is damaged at offset {torn.offset}, below {size_bytes} which was synced"
         return ""
 
-    def _torn_batch(self, channel: ChannelFiles) -> TornBatch | None:
+    def torn_batch(self, channel: ChannelFiles) -> TornBatch | None:
+        """Like `ChannelFiles.torn_batch`, but scan each channel's newest file only once."""
         if channel.pchannel not in self._torn:
             self._torn[channel.pchannel] = channel.torn_batch()
         return self._torn[channel.pchannel]
@@ -95,7 +95,7 @@ class StoreMarks:
         if reason := self.outdated_metadata() or next(filter(None, map(self.lost_end, self.channels)), ""):
             raise CorruptedError(reason)
         for channel in self.channels:
-            if (torn := self._torn_batch(channel)) is not None:
+            if (torn := self.torn_batch(channel)) is not None:
                 self._keep(channel, torn)
 
     def _keep(self, channel: ChannelFiles, torn: TornBatch) -> None:

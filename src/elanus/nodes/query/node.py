@@ -418,20 +418,21 @@ class QueryNode:
 
     async def release(self, segment_ids: tuple[int, ...], coordinator_term: int) -> None:
         self._terms.accept(coordinator_term)
+        self._unload(*segment_ids)
         for segment_id in segment_ids:
-            self._unload(segment_id)
             self._execution.masks.forget_segment(segment_id)
 
-    def _unload(self, segment_id: int) -> None:
-        segment, files = self._segments.pop(segment_id, None), self._files.pop(segment_id, None)
-        self._manifest_versions.pop(segment_id, None)
-        self._interims.forget(segment_id)
-        if segment is not None:
-            self._forget_plans(segment)
-            segment.plans = None
-            self._decoded.forget(segment)
-        if files is not None:
-            files.drop(files.all)
+    def _unload(self, *segment_ids: int) -> None:
+        for segment_id in segment_ids:
+            segment, files = self._segments.pop(segment_id, None), self._files.pop(segment_id, None)
+            self._manifest_versions.pop(segment_id, None)
+            self._interims.forget(segment_id)
+            if segment is not None:
+                self._forget_plans(segment)
+                segment.plans = None
+                self._decoded.forget(segment)
+            if files is not None:
+                files.drop(files.all)
         if self._is_cache_full:
             needed_bytes = sum(file.size_bytes for held in self._files.values() for file in held.all)
             self._is_cache_full = needed_bytes > self._file_cache.bytes_max

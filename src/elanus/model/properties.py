@@ -21,19 +21,19 @@ ROW_SECURITY_PROPERTY: Final = "rls.enabled"
 ROW_SECURITY_FORCED_PROPERTY: Final = "rls.force"
 ROW_SECURITY_PROPERTIES: Final = (ROW_SECURITY_PROPERTY, ROW_SECURITY_FORCED_PROPERTY)
 
-_OFF: Final = ("", "false", "f", "0")
+OFF_VALUES: Final = ("", "false", "f", "0")
 _UNSET: Final = ("",)
 REJECTED: Final[Mapping[str, tuple[str, ...]]] = {
-    "cipher.enabled": _OFF,
+    "cipher.enabled": OFF_VALUES,
     "cipher.ezID": _UNSET,
     "cipher.key": _UNSET,
     "collection.external_source": _UNSET,
-    "collection.insert.idempotency.enabled": _OFF,
+    "collection.insert.idempotency.enabled": OFF_VALUES,
     "collection.shardNum": _UNSET,
     "collection.shardSplitMode": ("", "manual"),
-    "namespace.enabled": _OFF,
+    "namespace.enabled": OFF_VALUES,
     "namespace.mode": _UNSET,
-    "namespace.sharding.enabled": _OFF,
+    "namespace.sharding.enabled": OFF_VALUES,
     "replicate.endTS": _UNSET,
     "replicate.id": _UNSET,
 }

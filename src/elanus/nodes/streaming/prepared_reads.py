@@ -145,7 +145,7 @@ class PreparedShardReader:
             return None
         key = call.plan_id, b"" if plan.vector is None else call.filter
         prepared: _PreparedShard | None = shard.bound_plans.peek(key)
-        if prepared is not None and not prepared.local.declined_turns:
+        if prepared is not None:
             return prepared
         read = with_arguments(plan, call, vchannel=shard.vchannel)
         parts: list[RemotePart] = []

@@ -8,7 +8,7 @@ from elanus.model.errors import (
     RequestError,
     UnsupportedError,
 )
-from elanus.model.properties import ROW_SECURITY_PROPERTIES
+from elanus.model.properties import OFF_VALUES, ROW_SECURITY_PROPERTIES
 from elanus.model.requests import (
     DatabaseReply,
     DatabaseRequest,
@@ -66,7 +66,7 @@ class DatabaseDdl:
 
 def _check_database_properties(request: DatabaseRequest) -> None:
     for key in ROW_SECURITY_PROPERTIES:
-        if request.properties.get(key, "").lower() not in ("", "false", "f", "0"):
+        if request.properties.get(key, "").lower() not in OFF_VALUES:
             raise BadParameterError(f"{key} is a property of collections, and a database cannot set it for them")
     check_any_properties(request.properties)
     for key, value in request.properties.items():

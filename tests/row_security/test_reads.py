@@ -46,7 +46,7 @@ FILTERS: Final = ("", "weight > 0.7", "id in [1, 2, 3, 4, 5, 6]", "id >= 0 or tr
 
 
 class Reader:
-    """Reads one collection as one principal, or as nobody."""
+    """Reads one collection as one principal, or without naming one."""
 
     def __init__(self, server: Server, collection: str, principal: str, filter: str) -> None:
         self.server, self.collection, self.principal, self.filter = server, collection, principal, filter
@@ -269,13 +269,13 @@ def test_every_read_equals_that_of_only_the_permitted_rows(seed: int) -> None:
         await server.add_policies(policies, READS)
         await server.protect()
         for number, principal in enumerate(rng.sample(PRINCIPALS, 2)):
-            tags, twin, filter = random_tags(rng), f"twin{number}", rng.choice(FILTERS) if number else ""
+            tags, reference, filter = random_tags(rng), f"reference{number}", rng.choice(FILTERS) if number else ""
             await server.set_tags(principal, **tags)
-            await server.create(twin, by_owner=by_owner, shards=shards)
-            await _fill(server, twin, [row for row in rows if permits(policies, row, principal, tags)])
+            await server.create(reference, by_owner=by_owner, shards=shards)
+            await _fill(server, reference, [row for row in rows if permits(policies, row, principal, tags)])
             for name, reads in READS_OF_ROWS.items():
                 for position, read in enumerate(reads):
-                    expected = await _outcome(read, Reader(server, twin, "", filter))
+                    expected = await _outcome(read, Reader(server, reference, "", filter))
                     context = name, position, [one.text for one in policies], principal, tags, filter
                     assert not isinstance(expected, str) or "IDs do not exist" in expected, (expected, context)
                     assert await _outcome(read, Reader(server, "c", principal, filter)) == expected, context

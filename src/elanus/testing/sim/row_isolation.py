@@ -42,7 +42,7 @@ PROXIES: Final = ("proxy-1", "proxy-2")
 PRINCIPALS: Final = ("ada", "bo")
 CONTESTED_KEYS: Final = range(3)
 SECRET_KEY: Final = 100
-"""A row of nobody, which `ada` sees by a tag until the change."""
+"""A row that no principal owns, which `ada` sees by a tag until the change."""
 TURNS: Final = 30
 CALL_S_MAX: Final = 2.0
 WATCHED_S: Final = 3.0

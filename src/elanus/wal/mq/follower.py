@@ -79,7 +79,7 @@ class BrokerFollower:
             if self._topic is None:
                 topic = await self._broker.topic(self._pchannel)
                 beginning = await topic.beginning()
-                if self._closed:  # nobody would close a reader that is opened now
+                if self._closed:  # `close` has run, so a reader opened now would leak
                     raise UnavailableError(f"{self._pchannel}: the follower was closed")
                 self._whole = not beginning.cut
                 self._counting = EntryAssembler(topic.name, CUT if beginning.cut else WHOLE)

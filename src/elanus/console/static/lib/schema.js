@@ -30,7 +30,7 @@ import { viewerOf } from "./principal.js";
  * @property {Field} key
  * @property {boolean} isDynamic
  * @property {boolean} isProtected Whether it has row-level security.
- * @property {boolean} isForced Whether nobody may skip its row policies.
+ * @property {boolean} isForced Whether `skipRls` is forbidden.
  * @property {any} described The response of `collections/describe`.
  */
 

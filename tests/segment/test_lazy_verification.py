@@ -198,3 +198,21 @@ def test_ivf_lists(kind: str, params: dict[str, Any], monkeypatch: pytest.Monkey
 
     expected = search(load(memoryview(file[0])))
     check_damage(file, lambda view, verifier: search(load_unverified(view, verifier.verify)), expected, 0.3)
+
+
+@pytest.mark.parametrize("strings", [False, True])
+@pytest.mark.parametrize("count", [1, 30])
+def test_rows_of_included_columns_are_read_without_decoding(strings: bool, count: int) -> None:
+    data, rows = segment_files(strings)[0], np.array(random.Random(count).sample(range(ROWS), count))
+    included = files.choose_included(data, primary_id=0)  # The keys serve as a column of each kind.
+    assert {100, files.TIMESTAMP_ID} <= included.keys() and 101 not in included
+    scalars = memoryview(encode_segment(data, schema_of(strings)).scalars)
+    file = checksummed(add_key_index(scalars, included[100], included))
+
+    def read(view: memoryview, verifier: BlockVerifier) -> Any:
+        opened = ScalarFile(view, file[1].key, verifier)
+        found = {one: opened.lazy_column(one, 8 * ROWS).take(rows).values.tolist() for one in included}
+        assert not opened.decoded_bytes
+        return found
+
+    check_damage(file, read, {one: Column(values).take(rows).values.tolist() for one, values in included.items()}, 0.2)

@@ -24,6 +24,7 @@ from elanus.model.errors import RequestError
 from elanus.model.reads import Hits, ShardRead
 from elanus.search.merging.reduce import concatenate_hits
 from elanus.segment.formats.block_column import BlockColumn
+from elanus.segment.formats.mapped_column import MappedColumn
 from elanus.segment.reader import SegmentReader
 
 SMALL_ROWS: Final = 64
@@ -53,6 +54,9 @@ def taken_bytes(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> 
         column, mean_bytes = reader.column(field_id), reader.value_bytes(field_id)
         if isinstance(column, BlockColumn) and mean_bytes > 8:  # Not a number.
             total += sum(_bytes_at(block, offsets, mean_bytes) for block, offsets in column.blocks_of(rows))
+        elif isinstance(column, MappedColumn) and column.offsets is not None:
+            column.verify_rows(rows)
+            total += _bytes_at(column.unverified, rows, mean_bytes)
         elif type(column) is Column:  # Other subclasses would load or build their values.
             total += _bytes_at(column, rows, mean_bytes)
         else:

@@ -27,7 +27,7 @@ import pyarrow.parquet as pq
 
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB, MIB
-from elanus.model.columns import Batch, Column, Rows, from_arrow, to_arrow
+from elanus.model.columns import STRING, Batch, Column, Rows, Values, from_arrow, to_arrow
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import RANGE_CHARACTERS_MAX, ValueRange
 from elanus.model.timestamp import TIMESTAMP_MAX
@@ -36,7 +36,7 @@ from elanus.segment.cache.small_file_cache import SMALL_BYTES, cache_small_files
 from elanus.segment.deletes import RowDeletes, Timestamps
 from elanus.segment.formats.block_column import DECODED_BYTE_US, BlockColumn, decode_us
 from elanus.segment.formats.key_index import KeyIndex, open_key_index
-from elanus.segment.formats.mapped_column import mapped_column
+from elanus.segment.formats.mapped_column import MappedColumn, mapped_column
 from elanus.segment.formats.text_files import CompressedTexts, chunk_bounds
 from elanus.segment.stacked_vectors import StackedVectors
 
@@ -57,6 +57,8 @@ WHOLE_BYTES_MAX: Final = 4 * MIB
 BLOCK_BYTES: Final = 256 * KIB
 """The decoded size of a block of a file's largest column."""
 BLOCK_ROWS_MAX: Final = 16384
+INCLUDED_ROW_BYTES_MAX: Final = 64
+"""An uncompressed copy of a wider column would cost too much disk."""
 CHUNKS_MAX: Final = 32768
 """Limits blocks times columns, and with that the footer, which is parsed when the file is opened."""
 
@@ -98,6 +100,22 @@ def scalar_bytes(data: SegmentData, schema: CollectionSchema) -> int:
     columns = data.batch.columns
     fields = [columns[field.field_id].nbytes for field in schema.fields if not field.data_type.is_vector]
     return sum(fields) + data.timestamps.nbytes + (0 if data.deleted_at is None else data.deleted_at.nbytes)
+
+
+def choose_included(data: SegmentData, primary_id: int) -> dict[int, Values]:
+    """Return the columns for the key index to include: large ones of numbers or short strings, without nulls."""
+    columns = dict(data.batch.columns)
+    if data.timestamps.min() < data.timestamps.max():  # Otherwise the manifest has them.
+        columns[TIMESTAMP_ID] = Column(data.timestamps)
+    return {
+        field_id: column.values
+        for field_id, column in columns.items()
+        if field_id != primary_id
+        and not isinstance(column, StackedVectors)
+        and WHOLE_BYTES_MAX < column.nbytes <= INCLUDED_ROW_BYTES_MAX * len(column)
+        and column.valid is None
+        and (column.values.ndim == 1 if isinstance(column.values, np.ndarray) else column.values.type == STRING)
+    }
 
 
 def _encode_scalars(columns: Mapping[str, tuple[int, pa.Array]]) -> pa.Buffer:
@@ -334,13 +352,14 @@ class ScalarFile:
             self._scalars = _scalars_of(data)
         except (pa.ArrowInvalid, OSError) as error:
             raise CorruptedError(f"{name}: not a scalar file: {error}") from error
-        self._data = data
         self._decoder = _Decoder(self._scalars.file, name, self._scalars.names, verifier)
         self._is_small = len(data) <= SMALL_BYTES
         self._whole_bytes = 0
         self._by_block: dict[int, BlockColumn] = {}
         self._block_ranges: dict[int, list[ValueRange | None]] = {}
         check_version(self._scalars.metadata, name)
+        self._key_index, self.included = open_key_index(memoryview(data), verifier)
+        """The columns that are mapped instead of decoded, by field id."""
         metadata = self._scalars.file.metadata
         self.block_bounds: Rows = np.cumsum(
             [0, *(metadata.row_group(one).num_rows for one in range(metadata.num_row_groups))]
@@ -366,6 +385,8 @@ class ScalarFile:
         column = self._scalars.columns.get(field_id)
         if column is not None:
             return column
+        if (included := self.included.get(field_id)) is not None:
+            return Column(included.values)
         if (by_block := self._by_block.get(field_id)) is not None:
             return by_block.whole()
         column = self._scalars.columns[field_id] = self._decoder.decode(field_id, None)
@@ -374,13 +395,15 @@ class ScalarFile:
 
     def key_index(self, primary_id: int, *, may_view: bool = True) -> KeyIndex:
         """Return the index of the key column: the stored one if there is one and the result `may_view` the file."""
-        stored = open_key_index(memoryview(self._data), self._decoder.verifier) if may_view else None
+        stored = self._key_index if may_view else None
         return stored or KeyIndex(self._scalars.columns.get(primary_id) or self._decoder.decode(primary_id, None))
 
     def lazy_column(self, field_id: int, size_bytes: int) -> Column:
         """Return the column of about `size_bytes`. If it is large, it decodes only the blocks that are read."""
         if (whole := self._scalars.columns.get(field_id)) is not None:
             return whole
+        if (included := self.included.get(field_id)) is not None:
+            return included.unverified if isinstance(included, MappedColumn) and included.is_verified else included
         column = self.block_column(field_id, size_bytes)
         return self.column(field_id) if column is None else column if column.cache.whole is None else column.cache.whole
 
@@ -396,12 +419,16 @@ class ScalarFile:
         return column
 
     def is_decoded(self, field_id: int) -> bool:
-        """Return whether the whole column is cached."""
+        """Return whether the whole column is cached, or mapped and verified."""
+        if (included := self.included.get(field_id)) is not None:
+            return not isinstance(included, MappedColumn) or included.is_verified
         column = self._by_block.get(field_id)
         return field_id in self._scalars.columns or (column is not None and column.cache.whole is not None)
 
     def decode_us(self, field_id: int, size_bytes: int, row_count: int) -> float:
         """Estimate the cost of decoding that taking this many rows of a column that is not decoded would cause."""
+        if isinstance(included := self.included.get(field_id), MappedColumn):
+            return included.verify_us(row_count)
         if size_bytes <= WHOLE_BYTES_MAX or len(self.block_bounds) <= 2:
             return DECODED_BYTE_US * size_bytes
         column = self._by_block.get(field_id)

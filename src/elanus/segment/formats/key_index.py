@@ -2,6 +2,7 @@
 
 A large segment stores both uncompressed in its scalar file, after the last row group, where Parquet readers do not
 look. They are searched in the mapping. A small segment, or one of an earlier release, decodes its key column instead.
+Like a covering index, it also includes the segment's large, narrow columns, so that reading a row decodes nothing.
 
 A binary search may cross blocks that are not verified. Its result is right all the same if the keys on both sides of
 it are intact, since it has compared those, so only they are verified.
@@ -10,7 +11,7 @@ it are intact, since it has compared those, so only they are verified.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import msgspec
@@ -33,50 +34,71 @@ BISECT_US: Final = 8.0
 """Cost of one binary search for a string in Python."""
 _BISECTED_KEYS_MAX: Final = 4
 """Up to this many strings, searching for each is cheaper than calling Arrow."""
-_TRAILER_BYTES_MAX: Final = 4 * KIB
+_TRAILER_BYTES: Final = 4 * KIB
+"""What is verified of the trailer. Its own checksum covers a longer one."""
+_NO_COLUMNS: Final[Mapping[int, Values]] = {}
 _NOTHING: Final = (np.empty(0, np.int64), np.empty(0, np.int64))
 
 
 class _Trailer(msgspec.Struct, frozen=True):
-    """Describes the arrays `filter` and either `keys` or `offsets` and `text`. Their offsets count from `start`."""
+    """Describes the arrays, whose offsets count from `start`.
+
+    They are `filter`, and either `keys` or `offsets` and `text`. Another column prefixes them with its field id.
+    """
 
     start: int
     has_duplicates: bool
     sections: dict[str, Section] = {}
+    field_ids: tuple[int, ...] = ()
 
 
-def add_key_index(scalars: Content, keys: Values) -> list[memoryview]:
-    """Return the buffers of a scalar file with the index of its sorted keys. It still needs its block checksums."""
+def add_key_index(scalars: Content, keys: Values, others: Mapping[int, Values] = _NO_COLUMNS) -> list[memoryview]:
+    """Return the buffers of a scalar file with the index of its sorted keys. It still needs its block checksums.
+
+    `others` are the numbers or strings of further columns, by field id.
+    """
     body, footer = split_footer(scalars)
-    if isinstance(keys, np.ndarray):
-        arrays = {"keys": keys}
-    else:
-        offsets, text = _string_buffers(keys)
-        arrays = {"offsets": offsets - offsets[0], "text": np.frombuffer(text, np.uint8)[offsets[0] : offsets[-1]]}
+    arrays = {**_to_arrays("", keys), "filter": build_filter(keys)}
+    for field_id, values in others.items():
+        arrays |= _to_arrays(f"{field_id}.", values)
     padding = -size_of(body) % ALIGNMENT
-    trailer = _Trailer(size_of(body) + padding, has_duplicates(keys))
-    index = write_arrays({**arrays, "filter": build_filter(keys)}, trailer, MAGIC)
-    return [*body, memoryview(bytes(padding)), *index, memoryview(footer)]
+    trailer = _Trailer(size_of(body) + padding, has_duplicates(keys), field_ids=tuple(others))
+    return [*body, memoryview(bytes(padding)), *write_arrays(arrays, trailer, MAGIC), memoryview(footer)]
 
 
-def open_key_index(data: memoryview, verifier: BlockVerifier | None) -> KeyIndex | None:
-    """Return the index in a scalar file, or None if it has none. Raises CorruptedError."""
+def _to_arrays(prefix: str, values: Values) -> dict[str, np.ndarray]:
+    if isinstance(values, np.ndarray):
+        return {f"{prefix}keys": values}
+    offsets, text = _string_buffers(values)
+    return {
+        f"{prefix}offsets": offsets - offsets[0],
+        f"{prefix}text": np.frombuffer(text, np.uint8)[offsets[0] : offsets[-1]],
+    }
+
+
+def open_key_index(data: memoryview, verifier: BlockVerifier | None) -> tuple[KeyIndex | None, dict[int, Column]]:
+    """Return the index in a scalar file, or None if it has none, and its other columns. Raises CorruptedError."""
     end = body_bytes(data)
     if verifier is not None:
-        verifier.verify(max(0, end - _TRAILER_BYTES_MAX), end)
+        verifier.verify(max(0, end - _TRAILER_BYTES), end)
     if not end or bytes(data[end - len(MAGIC) : end]) != MAGIC:
-        return None
+        return None, {}
     trailer = read_trailer_as(data[:end], _Trailer, MAGIC)
     arrays = {name: read_array(data[trailer.start : end], trailer, name) for name in trailer.sections}
-    keys = arrays.get("keys")
-    if keys is None:
-        offsets = arrays["offsets"]
+
+    def open_column(prefix: str) -> Column:
+        if (numbers := arrays.get(f"{prefix}keys")) is not None:
+            return mapped_column(numbers, verifier)
+        offsets, text = arrays[f"{prefix}offsets"], arrays[f"{prefix}text"]
         if verifier is not None:  # Arrow validates the first and the last offset.
             ends = verifier.offset_of(offsets) + np.array([0, offsets.nbytes - offsets.itemsize])
             verifier.verify_ranges(ends, ends + offsets.itemsize)
-        keys = pa.Array.from_buffers(STRING, len(offsets) - 1, [None, *map(pa.py_buffer, (offsets, arrays["text"]))])
+        buffers = [None, *map(pa.py_buffer, (offsets, text))]
+        return mapped_column(pa.Array.from_buffers(STRING, len(offsets) - 1, buffers), verifier)
+
     words = Column(arrays["filter"]) if verifier is None else MappedColumn(arrays["filter"], verifier)
-    return KeyIndex(mapped_column(keys, verifier), trailer.has_duplicates, words)
+    others = {field_id: open_column(f"{field_id}.") for field_id in trailer.field_ids}
+    return KeyIndex(open_column(""), trailer.has_duplicates, words), others
 
 
 class KeyIndex:

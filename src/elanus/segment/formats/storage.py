@@ -37,6 +37,7 @@ from elanus.segment.formats.files import (
     TIMESTAMP_ID,
     ScalarFile,
     SegmentData,
+    choose_included,
     encode_segment,
     encode_texts,
     open_texts,
@@ -86,7 +87,11 @@ async def write_segment(
     if keys.nbytes < STORED_BYTES_MIN:
         scalars = await write_mappable(runtime, objects, key, memoryview(files.scalars))
     else:
-        indexed = await runtime.compute.run_background(add_key_index, memoryview(files.scalars), keys.values)
+        indexed = await runtime.compute.run_background(
+            lambda: add_key_index(
+                memoryview(files.scalars), keys.values, choose_included(data, schema.primary.field_id)
+            )
+        )
         scalars = await write_with_block_checksums(runtime, objects, key, indexed)
     vectors = {
         field_id: await write_mappable(runtime, objects, paths.vector(directory, field_id), parts)

@@ -61,6 +61,8 @@ WIDTHS_TRIED: Final = (3, 6, 12)
 """Indexes into `WIDTH_FACTORS`: the largest factor of the first attempt and of each retry."""
 SCAN_EFFORT_SHARE: Final = 0.25
 """A graph search whose candidate list holds more than this share of the rows is slower than a scan, and not tried."""
+REACHED_SHARE: Final = 0.99
+"""The share of the true rows whose lists are searched to measure an IVF index's candidates."""
 SAMPLE_QUERIES: Final = 128
 """Number of sample queries of each kind."""
 SPREAD_ROWS: Final = 1024
@@ -300,16 +302,18 @@ def calibrate_probes(search: Search, sample: Sample, probes: Rows, coded_rows: i
     """Calibrate an IVF index like `calibrate`, but with about one search, or with none if its scores are exact.
 
     `probes` (q, largest rank) is the nprobe from which each query reaches the list of each of its true rows. A row is
-    found if its list is reached and it is among the candidates, and fewer lists only move it up among those.
+    found if its list is reached and it is among the candidates, and fewer lists only move it up among those. The
+    last few rows would make the search read nearly all lists, so they are taken to be candidates.
     """
     nprobe_max, points = int(probes.max()), []
+    searched = math.ceil(np.quantile(probes, REACHED_SHARE))
     found = np.empty((len(probes), 0), np.int64)
 
     def locate(rank: int, k: int, _effort: int) -> Rows:
         nonlocal found
         if found.shape[1] < k:
-            found = without_own_row(_search_sample(search, sample, k, nprobe_max), sample.own)
-        return sample.locate_truth(found[:, :k], rank)
+            found = without_own_row(_search_sample(search, sample, k, searched), sample.own)
+        return np.where(probes[:, :rank] > searched, 0, sample.locate_truth(found[:, :k], rank))
 
     def recall_at(is_candidate: Bools, nprobe: int) -> float:
         return sample.bound_recall(is_candidate & (probes[:, : is_candidate.shape[1]] <= nprobe))

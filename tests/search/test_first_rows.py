@@ -17,7 +17,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.search import key_order_scan, masks
 from elanus.search.execute import SegmentExecutor
-from elanus.search.plan import first_rows, queries
+from elanus.search.plan import first_rows, late_fetch, queries
 from elanus.search.plan.filtering import take_fields
 from elanus.segment.deletes import RowDeletes
 from elanus.segment.formats import files
@@ -128,7 +128,7 @@ def test_output_fields_are_fetched_for_the_result_alone(monkeypatch: pytest.Monk
         fetched.append(len(rows) * (PAYLOAD in field_ids))
         return take_fields(reader, field_ids, rows)
 
-    for module in (first_rows, queries):
+    for module in (late_fetch, queries):
         monkeypatch.setattr(module, "take_fields", count_payloads)
     assert segments.query("", (), 100).row_count == sum(fetched) == 100
     monkeypatch.setattr(first_rows, "SEGMENTS_MIN", 7)

@@ -42,6 +42,7 @@ from elanus.index.contract import BestRows, Bools, ExactIndex, RowMask, Rows, Se
 from elanus.index.inverted_index.sparse_index import as_scored
 from elanus.index.native.graph import KERNEL, KernelGraph, KernelSearch, KernelSearchable, Widths
 from elanus.index.profiling import SCAN, SQ8_SCAN, note_index_search, note_scan
+from elanus.index.rescoring import CodedVectors
 from elanus.index.scan.brute_force import (
     SHORT_FLOATS_MAX,
     SHORT_ROWS_MAX,
@@ -162,6 +163,15 @@ def estimate_us(
     return plan_vector_search(index, vectors, request, mask).cost_us
 
 
+def plan_estimates(codes: CodedVectors, request: VectorSearch, mask: RowMask | None) -> VectorSearchPlan:
+    """Plan a search for the candidates of the top k, which have estimated scores and are left to `rescoring`."""
+    index, k = codes.index, request.k
+    params = request.params if _is_nearly_all(mask) else index.params_for(k, k, request.params)
+    count = min(index.candidates(k, params), len(codes) if mask is None else mask.count)
+    plan = _plan_top_k(index, codes, replace(request, k=count), mask)
+    return VectorSearchPlan(plan.cost_us, lambda search: plan.run(replace(search, k=count)))
+
+
 def _search_complete(index: VectorIndex, mask: RowMask | None, request: VectorSearch) -> BestRows:
     """Search an exact index, which needs no post-filtering or rescoring."""
     note_index_search(index, len(request.queries), request.k, request.params)
@@ -245,6 +255,8 @@ def _search_whole(index: VectorIndex, vectors: Vectors | ScoredVectors, request:
 def _exact(vectors: Vectors | ScoredVectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
     """Return the top k passing rows by brute force, ignoring any range."""
     note_scan(SCAN, len(request.queries), vectors, mask)
+    if isinstance(vectors, CodedVectors):
+        return vectors.scan(request.queries, request.k, mask)
     if isinstance(vectors, Vectors):
         return search_exact(vectors, request.queries, request.k, request.metric, mask)
     return search_scored(vectors, request.queries, request.k, request.metric, mask, {})
@@ -253,8 +265,8 @@ def _exact(vectors: Vectors | ScoredVectors, mask: RowMask | None, request: Vect
 def nearest(
     index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch, width: int, params: SearchParams
 ) -> BestRows:
-    """Return the `width` nearest rows that the index finds, with exact scores."""
-    if index.scores_exactly:
+    """Return the `width` nearest rows that the index finds, with the scores of `vectors`."""
+    if index.scores_exactly or isinstance(vectors, CodedVectors):
         note_index_search(index, len(request.queries), width, params)
         return index.search(request.queries, width, None, params)
     count = min(index.row_count, index.candidates(width, params))
@@ -496,6 +508,8 @@ def _width(k: int, share: float) -> int:
 def _exact_us(vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None) -> float:
     if not isinstance(vectors, Vectors):
         return scored_cost_us(vectors, request.queries)
+    if isinstance(vectors, CodedVectors):
+        return vectors.scan_us(mask) * len(request.queries)
     passing = len(vectors) if mask is None else mask.count
     return cost_us(vectors, passing, len(request.queries))
 
@@ -507,7 +521,7 @@ def _index_us(
     count = index.candidates(reach.width, reach.params)
     if reach.is_calibrated and (2 * reach.width > index.row_count or count > index.row_count):
         return math.inf
-    if index.scores_exactly:
+    if index.scores_exactly or isinstance(vectors, CodedVectors):
         return index.cost_us(reach.width, reach.params) * len(request.queries)
     scoring = pairs_cost_us(vectors, count) if isinstance(vectors, Vectors) else 0.0
     return (index.cost_us(count, reach.params) + scoring) * len(request.queries)

@@ -18,6 +18,7 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.errors import check
+from elanus.base.platform import SYSTEM
 from elanus.index.contract import Floats, Rows
 from elanus.model.types import Metric
 
@@ -157,6 +158,17 @@ class Vectors:
     def widening_ns(self) -> float:
         """The extra nanoseconds to convert one value to float32."""
         return WIDENING_NS[self.values.dtype.kind][self.values.dtype.itemsize]
+
+    @property
+    def is_local(self) -> bool:
+        """Whether `take` needs nothing from the object store."""
+        return True
+
+    def prefetch(self, rows: Rows) -> None:
+        """Start reading these rows from disk, all at once and without those around them. `take` reads one by one."""
+        address, row_bytes = self.values.ctypes.data, self.values.strides[0]
+        for row in rows.tolist():
+            SYSTEM.prefetch_mapped(address + row * row_bytes, row_bytes)
 
     def block(self, start: int, stop: int) -> Floats:
         """Return rows [start, stop) as float32."""

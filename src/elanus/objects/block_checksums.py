@@ -19,6 +19,7 @@ import numpy.typing as npt
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB
+from elanus.base.platform import SYSTEM
 from elanus.model.segment import FileRef
 from elanus.objects.store import Content, buffers
 
@@ -84,6 +85,7 @@ class BlockVerifier:
     def __init__(self, key: str, body: memoryview, states: npt.NDArray[np.uint32]) -> None:
         self._key = key
         self._body = body
+        self._address: int = np.frombuffer(body, np.uint8).ctypes.data
         self._states = states
         self._pending = bytearray(b"\x01") * (len(states) - 1)
         self._is_pending = np.frombuffer(self._pending, np.bool_)
@@ -100,11 +102,17 @@ class BlockVerifier:
 
     def offset_of(self, array: npt.NDArray[Any]) -> int:
         """Return where in the file a view of it starts."""
-        return int(array.ctypes.data - np.frombuffer(self._body, np.uint8).ctypes.data)
+        return int(array.ctypes.data - self._address)
 
     def pending_bytes(self, start: int, stop: int) -> int:
         """Return about how many bytes `verify` would read."""
         return BLOCK_BYTES * self._pending.count(1, start // BLOCK_BYTES, -(-stop // BLOCK_BYTES))
+
+    def prefetch(self, start: int, stop: int) -> None:
+        """Start reading the bytes [start, stop) from disk, and the others that `verify` would read."""
+        if self.pending_bytes(start, stop):
+            start, stop = start - start % BLOCK_BYTES, min(stop + -stop % BLOCK_BYTES, len(self._body))
+        SYSTEM.prefetch_mapped(self._address + start, stop - start)
 
     def verify(self, start: int, stop: int) -> None:
         """Raise CorruptedError unless the blocks that hold the bytes [start, stop) are intact."""

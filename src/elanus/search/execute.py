@@ -14,6 +14,7 @@ from elanus.expr.row_policies import restrict
 from elanus.model.reads import ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.search.masks import MaskCache, MaskContext
+from elanus.search.plan.disk_searches import DiskSearchPlan, rescores_late
 from elanus.search.plan.drivers import Offloader
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.first_rows import FirstRowsPlan, fetches_late
@@ -35,6 +36,8 @@ class SegmentExecutor:
         self.offloader = Offloader(compute, threads)
         self.masks = MaskCache()
         self.masking = MaskContext(self.masks, rng)
+        self.vectors_exceed_memory = False
+        """Whether reading a vector probably reads the disk. The query node keeps it up to date."""
 
     def plan(
         self,
@@ -52,7 +55,8 @@ class SegmentExecutor:
         if schema.is_protected or read.policy:
             filter_ = restrict(filter_, read.policy, schema)
         if read.vector is not None:
-            return SegmentSearchPlan(
+            is_on_disk = self.vectors_exceed_memory and rescores_late(read.vector, len(readers))
+            return (DiskSearchPlan if is_on_disk else SegmentSearchPlan)(
                 readers,
                 read=read,
                 schema=schema,

@@ -122,6 +122,10 @@ class System(ABC):
         """Start reading a range that is needed soon."""
         return
 
+    def prefetch_mapped(self, address: int, length: int) -> None:
+        """Like `prefetch`, for a range of mapped memory."""
+        return
+
     # --- locks ------------------------------------------------------------------------------------------------------
     @abstractmethod
     def lock(self, descriptor: int, *, wait: bool, shared: bool = False) -> None:

@@ -46,6 +46,7 @@ def libc() -> Any:
     library = ctypes.CDLL(None, use_errno=True)
     library.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64)
     library.mmap.restype = ctypes.c_void_p
+    library.madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
     return library
 
 
@@ -139,6 +140,10 @@ class Posix(System):
         if libc().mmap(address, size, mmap.PROT_READ, mmap.MAP_SHARED | _MAP_FIXED, descriptor, 0) != address:
             raise last_error()
         return memoryview(region)
+
+    def prefetch_mapped(self, address: int, length: int) -> None:
+        offset = address % mmap.PAGESIZE
+        libc().madvise(address - offset, length + offset, mmap.MADV_WILLNEED)  # If it fails, the read is only slower.
 
     def free_bytes(self, path: str) -> int | None:
         volume = os.statvfs(path)

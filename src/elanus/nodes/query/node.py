@@ -70,7 +70,12 @@ from elanus.search.parallel import Lanes
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.searches import merged_on_node
 from elanus.segment.cache.column_cache import DecodedMemory
-from elanus.segment.cache.file_cache import CachedFile, CachedSegmentFiles, FileCache, FileNotResidentError
+from elanus.segment.cache.file_cache import (
+    NOT_RESIDENT,
+    CachedFile,
+    CachedSegmentFiles,
+    FileCache,
+)
 from elanus.segment.deletes import Deletes
 from elanus.segment.formats.storage import apply_deletes, fold_deletes, load_segment
 from elanus.segment.interim_index import build_interim_head
@@ -136,6 +141,8 @@ class QueryNode:
         self._is_cache_full = False
         self._decoded = DecodedMemory(process_bytes_max // DECODED_SHARE)
         self._process_bytes_max = process_bytes_max
+        self._vector_bytes = 0
+        """The size of the loaded segments' vector files."""
         self._interims = InterimMemory(process_bytes_max)
         runtime.memory.track(Consumer.CACHES, lambda: self._decoded.total_bytes, self._decoded.evict)
         execution.masks.set_budget(process_bytes_max)
@@ -181,6 +188,7 @@ class QueryNode:
                     raise UnavailableError(f"segment {segment_id} was released while it was being loaded")
                 self._segments[segment_id], self._manifest_versions[segment_id] = segment, load.manifest.version
                 if known is None:
+                    self._count_vectors(_vector_bytes(entry))
                     self._loaded_s.put(files.collection_id, self._runtime.clock.monotonic_s())
                 self._update_plan_caching(segment)
             finally:
@@ -269,6 +277,8 @@ class QueryNode:
         segment.scalar_indexes = tuple(BuiltScalar(one, near) for one, near in opened if is_scalar(one.resolved_type))
         segment.index_ids = index_ids
         self._forget_plans(segment)
+        if self._segments.get(entry.segment_id) is segment:
+            self._count_vectors(_vector_bytes(entry) - _vector_bytes(segment.entry))
         segment.entry = replace(segment.entry, indexes=entry.indexes, vectors=entry.vectors, texts=entry.texts)
         needed = {*entry.data_files, *(one.file for one in entry.indexes)}
         files.drop([file for file in files.all if file.ref not in needed])
@@ -428,6 +438,7 @@ class QueryNode:
             self._manifest_versions.pop(segment_id, None)
             self._interims.forget(segment_id)
             if segment is not None:
+                self._count_vectors(-_vector_bytes(segment.entry))
                 self._forget_plans(segment)
                 segment.plans = None
                 self._decoded.forget(segment)
@@ -494,7 +505,7 @@ class QueryNode:
         return await run_reads_singly(self, reads)
 
     async def _run_reads(self, read: SegmentRead) -> Sequence[Any]:
-        """Return one result for all segments, or one per segment if files may be evicted, so that few are pinned at
+        """Return one result for all segments, or one per segment if files are being evicted, so that few are pinned at
         once.
         """
         segments, visibility = self._ready(read), _visibility(read)
@@ -516,8 +527,8 @@ class QueryNode:
 
         if self._file_cache.is_limited:
             self._improve_soon()
-        elif not any(map(_TEXT_FILES, segments)):
-            with suppress(FileNotResidentError):  # a deferred index
+        if _share_one_plan(segments):
+            with suppress(*NOT_RESIDENT):  # a file that is opened on first use
                 found = await respond(segments, read.read, schema, visibility)
                 self._note_decoded(*segments)
                 return [found]
@@ -535,7 +546,7 @@ class QueryNode:
             segments = self._ready(read)
         except (SegmentNotFoundError, DeletesBehindError, SchemaChangedError):
             return None
-        if None in map(_PLANS, segments) or any(map(_TEXT_FILES, segments)):  # They may have to fetch a file first.
+        if not _share_one_plan(segments):
             return None
         plan = self._execution.plan(segments, shard_read, segments[0].schema, filter_, visibility)
         if (
@@ -581,13 +592,21 @@ class QueryNode:
             for segment in self._segments.values():
                 self._update_plan_caching(segment)
 
+    def _count_vectors(self, added_bytes: int) -> None:
+        """Account for vector files, and have searches planned again if the total has crossed the memory limit."""
+        self._vector_bytes += added_bytes
+        exceeds = 0 < self._process_bytes_max < self._vector_bytes
+        if exceeds != self._execution.vectors_exceed_memory:
+            self._execution.vectors_exceed_memory = exceeds
+            for segment in self._segments.values():
+                self._forget_plans(segment)
+
     def _can_hold_vectors(self, read: SegmentRead) -> bool:
         """Return whether an exact search can read the raw vectors without displacing what other reads use."""
-        raw_bytes = sum(file.size_bytes for one in self._segments.values() for file in one.entry.vectors.values())
         held = (self._files[one] for one in read.segment_ids if one in self._files)
         missing_bytes = sum(file.size_bytes for files in held for file in files.all if file.value is None)
         fits_cache = self._file_cache.resident_bytes + missing_bytes <= self._file_cache.bytes_max
-        return fits_cache and not 0 < self._process_bytes_max < RAW_VECTORS_SHARE * raw_bytes
+        return fits_cache and not 0 < self._process_bytes_max < RAW_VECTORS_SHARE * self._vector_bytes
 
     def _note_decoded(self, *segments: SealedSegment) -> None:
         """Account for the segments' decoded columns after a read, unless they were released meanwhile."""
@@ -632,6 +651,10 @@ class QueryNode:
         )
 
 
+def _vector_bytes(entry: SegmentEntry) -> int:
+    return sum(file.size_bytes for file in entry.vectors.values())
+
+
 def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]:
     """Return the warmup policy of each of the segment's files. Scalar fields, except texts, share one file."""
     sharing = (field for field in load.schema.fields if not field.data_type.is_vector)
@@ -642,6 +665,11 @@ def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]
     for field_id, texts in entry.texts.items():
         found |= {one.file: load.field_warmup.get(field_id, Warmup.DISABLE) for one in texts}
     return found | {one.file: load.index_warmup.get(one.index_id, Warmup.SYNC) for one in entry.indexes}
+
+
+def _share_one_plan(segments: Sequence[SealedSegment]) -> bool:
+    """Return whether the segments can be read together, because none is expected to fetch a file first."""
+    return None not in map(_PLANS, segments) and not any(map(_TEXT_FILES, segments))
 
 
 def _visibility(read: SegmentRead) -> Visibility:

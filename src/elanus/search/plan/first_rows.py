@@ -10,30 +10,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any
 
 import msgspec
-import numpy as np
 
-from elanus.base.runtime.offload import BYTE_US, LoopBudget
-from elanus.base.telemetry.profile import stage
+from elanus.base.runtime.offload import LoopBudget
 from elanus.expr import Filter
-from elanus.model.columns import Column, Rows, concatenate
+from elanus.model.columns import Rows
 from elanus.model.reads import OrderKey, QueryResult, ShardRead
 from elanus.search.field_order_scan import comes_after, first_value, last_value
 from elanus.search.merging.reduce import merging_us
 from elanus.search.plan.drivers import Steps
-from elanus.search.plan.filtering import SEGMENT_US, row_bytes, take_fields
+from elanus.search.plan.late_fetch import SEGMENTS_MIN, encode_locations, fetch_located
 from elanus.search.plan.queries import SegmentQueryPlan, first_rows, result_cost_us, rows_result
-from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
 from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
-
-SEGMENTS_MIN: Final = 3
-"""Fetching from fewer segments costs less than fetching after the merge."""
-_LOCATIONS_ID: Final = -2
-"""The id of a column that holds each row's segment position and row number."""
-_ROW_BITS: Final = 32
 
 
 def fetches_late(readers: Sequence[SegmentReader], read: ShardRead, filter_: Filter) -> bool:
@@ -82,35 +73,13 @@ class FirstRowsPlan(SegmentQueryPlan):
     def merge(self) -> Steps[None]:
         yield from super().merge() or ()
         (found,) = self.parts.values()
-        if not found.row_count:
-            return
-        locations = np.asarray(found.fields.pop(_LOCATIONS_ID).values)
-        field_ids = [one for one in self.read.output_field_ids if one not in found.fields]
-        order = np.argsort(locations)
-        positions, starts = np.unique(locations[order] >> _ROW_BITS, return_index=True)
-        rows = np.split(locations[order] & (1 << _ROW_BITS) - 1, starts[1:])
-        sources = [(self.readers[position], one) for position, one in zip(positions.tolist(), rows, strict=True)]
-        cost_us = sum(
-            SEGMENT_US + BYTE_US * len(one) * row_bytes(reader, field_ids) + reader.decode_us(field_ids, len(one))
-            for reader, one in sources
-        )
-        with stage("fetch", fields=len(self.read.output_field_ids)):
-            found.fields.update((yield cost_us, partial(self._take_outputs, sources, field_ids, np.argsort(order))))
+        if found.row_count:
+            yield from fetch_located(self.readers, self.read, found.fields)
 
     # --- steps, which run on any thread -----------------------------------------------------------------------------
     def _take_sort_keys(self, position: int, rows: Rows, field_ids: Sequence[int]) -> QueryResult:
         reader = self.readers[position]
         rows = first_rows(reader, rows, self.read)
         found = rows_result(reader, rows, field_ids, self.filter, self.visibility.timestamp)
-        found.fields[_LOCATIONS_ID] = Column(rows.astype(np.int64) | position << _ROW_BITS)
+        found.fields.update(encode_locations(position, rows))
         return found
-
-    def _take_outputs(
-        self, sources: Sequence[tuple[SegmentReader, Rows]], field_ids: Sequence[int], order: Rows
-    ) -> dict[int, Column]:
-        """Return the fields of these segments' rows, concatenated and then taken in `order`."""
-        if len(order) > SMALL_ROWS:
-            all_ids = self.read.output_field_ids
-            check_response_size(self.read, sum(taken_bytes(reader, all_ids, rows) for reader, rows in sources))
-        parts = [take_fields(reader, field_ids, rows) for reader, rows in sources]
-        return {field_id: concatenate([part[field_id] for part in parts]).take(order) for field_id in field_ids}

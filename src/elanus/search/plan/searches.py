@@ -34,6 +34,7 @@ from elanus.search.masks import among_elements, cache_mask, row_mask, uncached_m
 from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
 from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, take_fields, take_keys, without_nulls
+from elanus.search.plan.late_fetch import SEGMENTS_MIN, encode_locations, fetch_located
 from elanus.search.profiling import note_vector_search
 from elanus.search.ranking.boost import apply_boosts
 from elanus.search.ranking.function_chain import apply_chain
@@ -95,6 +96,9 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     params: dict[str, Any] = {}
     shape: tuple[object, ...] = ()
     """All that `_new_target` reads of the request."""
+    _early_ids: Sequence[int] = ()
+    """The output fields that each segment fetches. If they follow the merge instead, `_positions` is set."""
+    _positions: dict[SegmentReader, int] | None = None
     _is_rescored: bool = False
     _boosts: Sequence[Filter] = ()
     _floor: float = -np.inf
@@ -112,6 +116,13 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         self._is_rescored = rescored = vector.boosting is not None or vector.segment_chain is not None
         shape = vector.field_id, vector.metric, vector.k, len(queries), rescored, read.output_field_ids
         self.shape = shape, *params.items()
+        if read.output_field_ids and self._fetches_late():
+            self._positions = {reader: position for position, reader in enumerate(self.readers)}
+        else:
+            self._early_ids = read.output_field_ids
+
+    def _fetches_late(self) -> bool:
+        return len(self.readers) >= SEGMENTS_MIN and self.vector.is_plain
 
     def read_segment(self, position: int, budget: LoopBudget) -> Steps[None] | None:
         reader, filter_ = self.readers[position], self.filter
@@ -135,11 +146,13 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if mask is not None and not mask.count:
             return None
         reader = self.readers[position]
-        if (target := self._find_target(reader, mask, self._targets_of(reader, mask))) is None:
-            return None
+        target = self._find_target(reader, mask, self._targets_of(reader, mask))
+        return None if target is None else self._search_target(position, target, budget)
+
+    def _search_target(self, position: int, target: SearchTarget, budget: LoopBudget) -> Steps[None] | None:
         if target.kernel is not None and not target.may_repeat_keys and budget.covers(target.cost_us):
             nearest = target.kernel.run(VectorSearch(self.vector.queries, target.first_k, target.metric, self.params))
-            self.parts[position] = self._fetch_hits(reader, target, nearest)
+            self.parts[position] = self._fetch_hits(self.readers[position], target, nearest)
             return None
         return self._search(position, target) if target.passing else None
 
@@ -201,12 +214,15 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         return merge_searched(parts, replace(self.vector, node_chain=None))
 
     def merge(self) -> Steps[None] | None:
-        return None if len(self.parts) == 1 and self.vector.node_chain is None else self._merge()
+        is_merged = len(self.parts) == 1 and self.vector.node_chain is None and self._positions is None
+        return None if is_merged else self._merge()
 
     def _merge(self) -> Steps[None]:
         if parts := self.take_parts():
             with stage("reduce", parts=len(parts)):
-                self.parts[0] = yield merging_us(parts), partial(merged_on_node, parts, self.vector)
+                hits = self.parts[0] = yield merging_us(parts), partial(merged_on_node, parts, self.vector)
+            if self._positions is not None:
+                yield from fetch_located(self.readers, self.read, hits.fields)
         else:
             count, field_ids = len(self.vector.queries), self.read.output_field_ids
             self.parts[0] = without_hits(self.readers, count, field_ids, self.visibility.timestamp)
@@ -273,7 +289,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
 
     def _search_rows(self, reader: SegmentReader, target: SearchTarget, vector: VectorQuery) -> Steps[Hits]:
         """Return the top k hits of one segment."""
-        k, field_ids, queries = target.first_k, self.read.output_field_ids, vector.queries
+        k, field_ids, queries = target.first_k, self._early_ids, vector.queries
         while True:
             nearest = yield from self._find_nearest(reader, target, queries, k)
             if k == target.first_k and k * len(queries) > SMALL_ROWS and field_ids:
@@ -376,11 +392,15 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         if target.lists is not None:
             rows, elements = target.lists.rows_of(rows), rows
             elements = elements - target.lists.bounds[rows]
+        if self._positions is not None:
+            fields = encode_locations(self._positions[reader], rows)
+        else:
+            fields = take_fields(reader, self._early_ids, rows) if self._early_ids else {}
         return Hits(
             counts=counts,
             keys=take_keys(reader, rows),
             scores=scores,
-            fields=take_fields(reader, self.read.output_field_ids, rows) if self.read.output_field_ids else {},
+            fields=fields,
             elements=elements,
             read_timestamp=self.visibility.timestamp,
             searched_row_count=reader.row_count,

@@ -119,5 +119,9 @@ class LazyVectors(Vectors):
         fetched_ns = FETCHED_BYTE_NS * self._dtype.itemsize if self.column.file.value is None else 0.0
         return WIDENING_NS[self._dtype.kind][self._dtype.itemsize] + fetched_ns
 
+    @property
+    def is_local(self) -> bool:
+        return self.column.file.value is not None
+
     def take(self, rows: Rows) -> Floats:
         return as_float32(self.column.stored(rows))

@@ -150,5 +150,10 @@ class MappedVectors(Vectors):
         dtype = self.column.unverified.values.dtype
         return WIDENING_NS[dtype.kind][dtype.itemsize]
 
+    def prefetch(self, rows: Rows) -> None:
+        column = self.column
+        for start in (column.start + rows * column.row_bytes).tolist():
+            column.verifier.prefetch(start, start + column.row_bytes)
+
     def take(self, rows: Rows) -> Floats:
         return as_float32(np.asarray(self.column.take(rows).values))

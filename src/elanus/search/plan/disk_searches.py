@@ -1,0 +1,95 @@
+"""The plan of a search whose vectors do not fit in memory: it rescores candidates after the merge of all segments."""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from elanus.base.runtime.offload import LoopBudget
+from elanus.base.telemetry.profile import stage
+from elanus.index.contract import BestRows, RowMask, VectorIndex
+from elanus.index.effort import EFFORT, scaled_params
+from elanus.index.inverted_file.ivf import IvfIndex
+from elanus.index.planner import EXACT, VectorSearch, plan_estimates
+from elanus.index.rescoring import READ_ROW_US, CodedVectors, rescore
+from elanus.index.vectors import Vectors
+from elanus.model.reads import Hits, VectorQuery
+from elanus.search.plan.drivers import Steps
+from elanus.search.plan.filtering import SEGMENT_US
+from elanus.search.plan.searches import SearchTarget, SegmentSearchPlan
+from elanus.search.profiling import note_vector_search
+from elanus.segment.reader import SegmentReader
+
+HITS_MAX: Final = 1 << 18
+"""Beyond this many hits from all segments together, their candidates would take too much memory."""
+
+
+def rescores_late(vector: VectorQuery, segment_count: int) -> bool:
+    """Return whether `DiskSearchPlan` applies."""
+    is_top_k = vector.is_plain and vector.radius is None and not vector.params.get(EXACT)
+    return is_top_k and vector.k * len(vector.queries) * segment_count <= HITS_MAX
+
+
+class DiskSearchPlan(SegmentSearchPlan, kw_only=True):
+    """Searches the segments that have a quantized IVF index by their codes alone, and the others as usual."""
+
+    _candidates: dict[int, tuple[SearchTarget, Vectors, BestRows]] = {}
+
+    def _fetches_late(self) -> bool:
+        return True
+
+    def _new_target(self, reader: SegmentReader, index: VectorIndex | None, mask: RowMask | None) -> SearchTarget:
+        """Keep a target that reads the disk out of bound plans, which run on the event loop."""
+        target = super()._new_target(reader, index, mask)
+        return target if _codes_of(target) is None else replace(target, cost_us=math.inf)
+
+    def _search_target(self, position: int, target: SearchTarget, budget: LoopBudget) -> Steps[None] | None:
+        if (codes := _codes_of(target)) is None:
+            return super()._search_target(position, target, budget)
+        return self._estimate(position, target, codes)
+
+    def _estimate(self, position: int, target: SearchTarget, codes: CodedVectors) -> Steps[None]:
+        vector = self.vector
+        params = scaled_params(codes.index, vector.k, self.params) if EFFORT in self.params else self.params
+        request = VectorSearch(vector.queries, vector.k, target.metric, params)
+        with stage("vector_search", k=vector.k) as span:
+            if span is not None:
+                note_vector_search(span, self.readers[position], vector)
+            kernel = plan_estimates(codes, request, target.mask)
+            estimates = yield SEGMENT_US + kernel.cost_us, partial(kernel.run, request)
+        self._candidates[position] = target, codes.stored, estimates
+
+    def merge(self) -> Steps[None]:
+        if positions := sorted(self._candidates):
+            with stage("rescore", segments=len(positions)):
+                count = sum(estimates.rows.size for *_, estimates in self._candidates.values())
+                hits: Hits | None = yield READ_ROW_US * count, partial(self._rescore, positions)
+            if hits is not None:
+                self.parts[positions[0]] = hits
+            else:
+                for position in positions:
+                    yield from self._search(position, self._candidates[position][0])
+        yield from super().merge() or ()
+
+    def _rescore(self, positions: list[int]) -> Hits | None:
+        """Return these segments' merged hits, or None if repeated keys leave too few. Runs on any thread."""
+        vector, readers = self.vector, [self.readers[position] for position in positions]
+        targets, columns, estimates = zip(*map(self._candidates.__getitem__, positions), strict=True)
+        found = rescore(columns, estimates, vector.queries, vector.k, targets[0].metric)
+        parts = [self._fetch_hits(readers[at], targets[at], nearest) for at, nearest in found.items()]
+        if not parts or (hits := self.combine(parts)).counts.min() < min(vector.k, sum(one.passing for one in targets)):
+            return None
+        return replace(hits, searched_row_count=sum(reader.row_count for reader in readers))
+
+
+def _codes_of(target: SearchTarget) -> CodedVectors | None:
+    """Return the target's quantized vectors, if it has them and its original ones are on this machine."""
+    index, vectors = target.vector_index, target.vectors
+    if not isinstance(index, IvfIndex) or index.scores_exactly or index.metric is not target.metric:
+        return None
+    if not isinstance(vectors, Vectors) or not vectors.is_local or target.lists is not None or not target.passing:
+        return None
+    return CodedVectors(index, vectors)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import sys
 import time
-from collections import Counter
 from contextlib import ExitStack, closing
 from pathlib import Path
 from statistics import median
@@ -46,13 +45,13 @@ def measure(cluster: Cluster, call: Call) -> float:
         return median(calls_per_s(ports_of(cluster) * CONNECTIONS, call) for _ in range(ROUNDS))
 
 
-def wait_balanced(cluster: Cluster) -> None:
-    """Wait until every streaming node owns a shard. Raises TimeoutError."""
+def wait_balanced(cluster: Cluster, collection_id: int, insert: Call) -> None:
+    """Insert until every streaming node owns one of the collection's shards. Raises TimeoutError."""
     end_s = time.monotonic() + BALANCE_S_MAX
-    while len(Counter(shard["owner"] for shard in cluster.status()["shards"])) < COUNT:
+    while len({one["owner"] for one in cluster.status()["shards"] if f"_{collection_id}v" in one["vchannel"]}) < COUNT:
         if time.monotonic() > end_s:
             raise TimeoutError("the shards do not spread over the streaming nodes")
-        time.sleep(1)
+        calls_per_s(ports_of(cluster), insert)
 
 
 def calls_of(client: MilvusClient, port: int, vectors: np.ndarray) -> dict[str, Call]:
@@ -89,7 +88,7 @@ def main() -> int:
         for role in (COUNT - 1) * ROLES:
             cluster.add(role)
         calls = calls_of(client, port, vectors)
-        wait_balanced(cluster)
+        wait_balanced(cluster, client.describe_collection(INSERTED)["collection_id"], calls["single inserts"])
         client.load_collection(NAME, replica_number=COUNT)
         after = {name: measure(cluster, call) for name, call in calls.items()}
     print(f"| Per second | One of each role | {COUNT} of each | Ratio |\n|---|---|---|---|")

@@ -1,7 +1,8 @@
-"""The number of channels can rise but not fall, and planning follows what has changed."""
+"""The number of channels can rise but not fall, planning follows what has changed, and writes are spread."""
 
 from __future__ import annotations
 
+import random
 from typing import Any, cast
 
 import msgspec
@@ -13,6 +14,7 @@ from elanus.meta.catalog import run as run_transaction
 from elanus.meta.memory import open_memory
 from elanus.model.channel import pchannel_name
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
+from elanus.nodes.coordinator.balance import write_load
 from elanus.nodes.coordinator.balance.channel_count import ChannelCountError, resolve_channel_count
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.testing.client import Client, rows
@@ -92,3 +94,52 @@ def test_flush_of_one_shard_plans_only_that_shard(monkeypatch: pytest.MonkeyPatc
         assert await client.count() == 41
 
     play_cluster(scenario, ClusterOptions(compacts=False), check=check_all)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_spread_writes_never_raises_the_highest_load_and_is_stable_under_noise(seed: int) -> None:
+    rng, nodes = random.Random(seed), [1, 2, 3, 4]
+    rates = {f"c{number}": rng.choice([0.0, 100.0, 100.0, 400.0]) for number in range(8)}
+    before = {name: rng.choice(nodes[:2]) for name in rates}
+    after = write_load.spread_writes(before, nodes, rates)
+
+    def highest(owners: dict[str, int]) -> float:
+        return max(sum(rate for name, rate in rates.items() if owners[name] == node_id) for node_id in nodes)
+
+    assert highest(after) <= min(highest(before), sum(rates.values()) / len(nodes) + max(rates.values()))
+    assert all(after[name] == before[name] for name, rate in rates.items() if not rate)
+    noisy = {name: rate * rng.uniform(0.97, 1.03) for name, rate in rates.items()}
+    assert write_load.spread_writes(after, nodes, noisy) == after
+    assert write_load.spread_writes(before, nodes, dict.fromkeys(rates, 5.0)) == before
+
+
+def test_a_burst_is_no_write_load() -> None:
+    load = write_load.WriteLoad()
+    assert [load.update({("c", 1): count})["c"] for count in (0, 9000, 9000, 10_000, 12_000)] == [0, 0, 0, 0, 100]
+    assert load.update({("c", 2): 5}) == {"c": 200}
+
+
+@pytest.mark.slow
+def test_two_busy_channels_of_one_node_are_separated(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(write_load, "BUSY_UNITS_PER_S", 1.0)
+
+    async def scenario(world: ClusterWorld) -> None:
+        await world.sleep(5)
+        leader, clients = world.process.leader, dict[str, Client]()
+        owners = leader.channels.owners
+        busy = [name for name in owners if owners[name] == max(owners.values())][:2]
+        for number in range(20):
+            client = Client(cast("Any", world), f"c{number}")
+            await client.create(shard_count=1)
+            clients[leader._shard_channels()[-1][0]] = client
+            if clients.keys() >= set(busy):
+                break
+        assert owners[busy[0]] == owners[busy[1]]
+        for key in range(40):
+            for name in busy:
+                await clients[name].insert(rows([key]))
+            await world.sleep(1)
+        assert owners[busy[0]] != owners[busy[1]]
+        assert [await clients[name].count() for name in busy] == [40, 40]
+
+    play_cluster(scenario, ClusterOptions(pchannel_count=5), check=check_all)

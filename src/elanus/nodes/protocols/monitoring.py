@@ -55,6 +55,8 @@ class WalUsage(msgspec.Struct, frozen=True, kw_only=True):
 
     wal_bytes: dict[str, int] = {}
     shards: dict[str, ShardUsage] = {}
+    write_units: dict[str, int] = {}
+    """Each pchannel's writes since the node opened it."""
 
 
 class WalUsageSource(Protocol):

@@ -11,6 +11,7 @@ from elanus.model.channel import Position
 
 MARK_BYTES: Final = 16 * KIB
 """The resolution of `LogMeter`."""
+UNIT_BYTES: Final = 64 * KIB
 
 
 @dataclass(slots=True)
@@ -33,6 +34,7 @@ class LogMeter:
     def __init__(self) -> None:
         self.total_bytes = 0
         """Of all records since the channel was opened, replayed ones included."""
+        self._record_count = 0
         self.checked_bytes = 0
         """`total_bytes` when the flush policy last looked for the shards that pin the WAL."""
         self._truncated_bytes = 0
@@ -42,9 +44,15 @@ class LogMeter:
     def add(self, position: Position, size_bytes: int) -> None:
         """Count the next record."""
         self.total_bytes += size_bytes
+        self._record_count += 1
         if self.total_bytes >= MARK_BYTES + (self._totals[-1] if self._totals else self._truncated_bytes):
             self._positions.append(position)
             self._totals.append(self.total_bytes)
+
+    @property
+    def write_units(self) -> int:
+        """The work of all records so far: a unit for each, and another for every `UNIT_BYTES`."""
+        return self._record_count + self.total_bytes // UNIT_BYTES
 
     @property
     def retained_bytes(self) -> int:

@@ -12,11 +12,13 @@ from elanus.nodes.streaming.shard import Shard
 def wal_usage(channels: Iterable[Channel]) -> WalUsage:
     """Return the usage of these channels. A shard that pins no WAL has no unflushed data and is left out."""
     wal_bytes: dict[str, int] = {}
+    write_units: dict[str, int] = {}
     shards: dict[str, ShardUsage] = {}
     for channel in channels:
         wal_bytes[channel.pchannel] = channel.log_meter.retained_bytes
+        write_units[channel.pchannel] = channel.log_meter.write_units
         shards |= {name: _usage(channel, shard) for name, shard in channel.shards.items() if shard.pins_log}
-    return WalUsage(wal_bytes=wal_bytes, shards=shards)
+    return WalUsage(wal_bytes=wal_bytes, shards=shards, write_units=write_units)
 
 
 def _usage(channel: Channel, shard: Shard) -> ShardUsage:

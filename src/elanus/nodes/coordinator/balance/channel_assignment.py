@@ -22,12 +22,13 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import permutations
 from types import MappingProxyType
 from typing import Any, Final, TypeVar
 
-from elanus.base.errors import Action, ElanusError, UnavailableError
+from elanus.base.errors import Action, ElanusError, UnavailableError, suppress_transient
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.periodic import Loop, LoopSchedule
@@ -35,7 +36,8 @@ from elanus.meta.catalog import assign, elected, fetch_channel, run
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.cluster.protocol_version import WARM_HANDOVERS
-from elanus.nodes.coordinator.balance.streaming_probe import StreamingProbe
+from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S, StreamingProbe
+from elanus.nodes.coordinator.balance.write_load import MEASURE_S, WriteLoad, spread_writes
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.protocols.contracts import Streaming
 
@@ -175,7 +177,7 @@ class ChannelAssigner:
         self._shard_channels: Callable[[], Iterable[Sequence[str]]] = tuple
         self._lacks_views: Callable[[str, int], bool] = lambda *_: False
         self._balanced_over: set[int] = set()
-        """The nodes of the last plan. Channels are rebalanced only when these change, since a move stalls writes."""
+        """The nodes of the last plan. Shards are evened out only when these change, since a move delays writes."""
         self._copies: dict[str, int] = {}
         self._updating_followers: set[tuple[str, int]] = set()
         self._resigning: set[tuple[str, int]] = set()
@@ -276,6 +278,8 @@ class ChannelAssigner:
             loop.start(at_once=True)
         if self._adopts:
             self._reach.start()
+            context, balance = self._context, partial(self._balance_writes, WriteLoad())
+            Loop(context.runtime, "write load of channels", balance, LoopSchedule(MEASURE_S), context.events).start()
         for event in self._settled.values():
             await event.wait()
         if self._start_errors:
@@ -303,6 +307,25 @@ class ChannelAssigner:
         for loop in self._loops.values():
             loop.wake()
         self._reconcile_followers()
+
+    async def _balance_writes(self, load: WriteLoad) -> None:
+        """Measure the channels' writes, and spread them if every node reports and no other move is under way."""
+        streaming, counters, reporting = self._peers.streaming, dict[tuple[str, int], int](), set[int]()
+        if len(streaming) < 2 or not self._rebalances or self._context.protocol.active < WARM_HANDOVERS:
+            return
+
+        async def measure(node_id: int, node: Streaming) -> None:
+            with suppress(TimeoutError), suppress_transient():
+                usage = await self._context.runtime.tasks.timeout(PROBE_S, node.wal_usage())
+                counters.update({(name, node_id): count for name, count in usage.write_units.items()})
+                reporting.add(node_id)
+
+        await asyncio.gather(*(measure(node_id, node) for node_id, node in sorted(streaming.items())))
+        rates = load.update({key: count for key, count in counters.items() if self.owners.get(key[0]) == key[1]})
+        if rates and self._rebalances and reporting >= self._balanced_over and self._target == self.owners:
+            planned = spread_writes(self.owners, sorted(self._balanced_over), rates)
+            if planned != self._target:
+                self._plan(planned)
 
     async def _ping(self, node_id: int, node: Streaming) -> None:
         """Compare the channels that the node holds with the assignment.

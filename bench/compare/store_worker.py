@@ -32,14 +32,16 @@ RECALL_QUERIES_MIN = 100
 FIRST_EF = 64
 UNFLUSHED_ROWS = 500
 DELETED_ROWS = 50
+INGESTED_ROWS = 100
+INGEST_PERIOD_S = 0.05
 
 
 class Worker:
     """The methods that the benchmark calls."""
 
-    def __init__(self, name: str, work: str, directory: str, port: str, server_pid: str) -> None:
+    def __init__(self, name: str, work: str, directory: str, port: str, server_pid: str, list_count: str) -> None:
         self._work = Path(work)
-        self._store = STORES[name](directory, int(port))
+        self._store = STORES[name](directory, int(port), int(list_count))
         self._store.server_pid = int(server_pid)
         self._queries = np.load(self._work / "queries.npy")
         self._vectors = np.asarray(np.load(self._work / "vectors.npy", mmap_mode="r"))
@@ -123,6 +125,32 @@ class Worker:
 
         return self._turn(arguments, lambda values: self._store.search(*values))
 
+    def search_tenants(self, ef: int, tenant_count: int) -> list[float]:
+        """Time searches that each pass another value of the size."""
+        self._use(ef)
+
+        def search(number: int) -> None:
+            tenant = number * 7919 % tenant_count
+            self._store.search(self._queries[-1 - number % len(self._queries)], ef, [tenant, tenant + 1], False)
+
+        return self._turn(int, search)
+
+    def search_after_deletes(self, ef: int) -> list[float]:
+        """Time searches that each follow a delete of two rows. Only the wall time leaves the deletes out."""
+        self._use(ef)
+
+        def delete(number: int) -> Any:
+            self._store.delete([number * step % len(self._vectors) for step in (7919, 104_729)])
+            return self._queries[-1 - number % len(self._queries)]
+
+        return self._turn(delete, self._store.search, ef, None, False)
+
+    def ingest(self, seconds: float) -> None:
+        """Insert small batches at a fixed rate."""
+        for due_s in time.monotonic() + np.arange(0, seconds, INGEST_PERIOD_S):
+            time.sleep(max(0.0, due_s - time.monotonic()))
+            self._store.insert(self._rows(INGESTED_ROWS))
+
     def change(self) -> None:
         """Insert rows that stay unflushed and unindexed, and delete some others."""
         row_count = len(self._vectors)
@@ -135,6 +163,8 @@ class Worker:
         self._store.load()
         self._store.connect()
         self._next_key = first_key
+        _ = self._fields  # read before any clock starts
+        gc.freeze()
 
     def write_until(self, end_s: float) -> list[float]:
         """Insert single rows until this time of day. Return their number, the server's pid and both CPU times."""

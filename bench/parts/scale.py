@@ -35,6 +35,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pymilvus import DataType, MilvusClient
 
+from bench.support.memory_limit import in_cgroup
 from bench.support.server_process import Server, disk_mib, free_ports
 
 NAME = "scale"
@@ -94,16 +95,16 @@ class Run:
         self.save(figures=self.state["figures"] | {name: (value, 1000 * hold_s)})
         print(f"{self.rows:>12,}  {name:<50} {value:>10.2f}  hold {1000 * hold_s:.1f} ms", flush=True)
 
-    def start(self) -> None:
+    def start(self, cgroup: Path | None = None) -> None:
         """Start the server and connect."""
         (port,) = free_ports(1)
         settings = [f"memory.limit={self.options.memory}", "monitoring.recall_sample_ratio=0", *self.options.set]
         settings += ["compaction.enabled=false"] if self.options.segment_rows else []
         command = [sys.executable, "-m", "elanus", "serve", "--data", "data", "--host", "127.0.0.1"]
         command += ["--port", str(port), "--metrics-port", "0", "--processes", "1"]
-        self.server = Server(
-            [*command, *(f"--set={one}" for one in settings)], self.directory / "log", {}, self.directory
-        )
+        command += [f"--set={one}" for one in settings]
+        command = command if cgroup is None else in_cgroup(cgroup, command)
+        self.server = Server(command, self.directory / "log", {}, self.directory)
         self._uri = f"http://127.0.0.1:{port}"
         while True:
             with suppress(OSError):

@@ -32,10 +32,9 @@ import psutil  # type: ignore[import-untyped]
 
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.support.environment import CACHE, ROOT, virtual_environment
-from bench.support.server_process import Launch, die_with_parent
+from bench.support.server_process import die_with_parent
 from bench.support.workload import SEED, Dataset, K, load
-from bench.systems import postgres
-from bench.systems.servers import ELANUS
+from bench.systems.servers import ELANUS, MILVUS, POSTGRES
 from bench.systems.stores import STORES, Elanus
 
 RECALL_MIN = 0.95
@@ -55,6 +54,9 @@ CASES = {
     "changing": ("search, 1 % passes, a changing literal", "µs"),
     "fields": ("search, three fields", "µs"),
     "unflushed": ("search, unflushed rows and deletes", "µs"),
+    "tenant": ("search, another tenant each time", "µs"),
+    "deleted": ("search, each after a delete", "µs"),
+    "ingesting": ("search during ingestion", "µs"),
     "get": ("get by key", "µs"),
     "insert": ("insert one row", "µs"),
     "durable": ("insert one row, durably", "µs"),
@@ -64,6 +66,7 @@ CASES = {
     "open": ("import, open, first search", "s"),
 }
 SCALES = {"µs": 1e6, "ms": 1e3, "s": 1.0}
+SERVERS = {"elanus-tcp": ELANUS, "pymilvus-tcp": ELANUS, "milvus": MILVUS, "pgvector": POSTGRES}
 PEERS = ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite")
 RATIOS = (
     (
@@ -93,6 +96,7 @@ class Contender:
     work: Path
     port: int = 0
     server_pid: int = 0
+    list_count: int = 0
     efs: dict[str, tuple[int, float]] = field(default_factory=dict)
     """For each filter, the chosen `ef` and its recall."""
     times: dict[str, list[list[float]]] = field(default_factory=lambda: defaultdict(list))
@@ -103,7 +107,7 @@ class Contender:
     def worker(self, collection: str) -> Iterator[Callable[..., Any]]:
         """Start a process for one of the store's collections, and yield a function that calls a `Worker` method."""
         directory = self.work / f"{self.name}-{collection}"
-        words = map(str, (self.name, self.work, directory, self.port, self.server_pid))
+        words = map(str, (self.name, self.work, directory, self.port, self.server_pid, self.list_count))
         with subprocess.Popen(
             [self.python, "-m", "bench.compare.store_worker", *words],
             stdin=subprocess.PIPE,
@@ -155,10 +159,28 @@ def prepare_data(options: argparse.Namespace, work: Path) -> Dataset:
     else:
         data = load(options.data or (FULL_DATA if FULL_DATA.exists() else SAMPLE), options.rows)
         np.save(work / "vectors.npy", data.vectors)
+    write_data(data, work)
+    return replace(data, queries=data.queries[: RECALL_QUERIES // (4 if options.quick else 1)])
+
+
+def write_data(data: Dataset, work: Path) -> None:
+    """Write the queries and the scalar fields for the workers."""
     np.save(work / "queries.npy", data.queries)
     fields = zip(data.section, data.priority, data.size_kb.tolist(), strict=True)
     (work / "fields.json").write_text(json.dumps(list(fields)))
-    return replace(data, queries=data.queries[: RECALL_QUERIES // (4 if options.quick else 1)])
+
+
+def prepare_stores(names: Sequence[str], servers: ExitStack) -> tuple[Path, list[Contender]]:
+    """Return a new working directory and the stores, which last as long as `servers`."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the data directory is removed
+    if any(issubclass(STORES[name], Elanus) and not STORES[name].packages for name in names):
+        ELANUS.setup()
+        subprocess.run([sys.executable, "-m", "elanus.index.native"], check=True)  # compiles once per machine
+    CACHE.mkdir(parents=True, exist_ok=True)
+    work = Path(tempfile.mkdtemp(prefix="stores-", dir=CACHE))
+    work.chmod(0o755)  # PostgreSQL may run as another user
+    servers.callback(shutil.rmtree, work, ignore_errors=True)
+    return work, [prepare_store(name, work, servers) for name in names]
 
 
 def prepare_store(name: str, work: Path, servers: ExitStack) -> Contender:
@@ -168,16 +190,17 @@ def prepare_store(name: str, work: Path, servers: ExitStack) -> Contender:
         str(virtual_environment(f"store-{name}", *packages, "numpy") / "bin/python") if packages else sys.executable
     )
     contender = Contender(name, python, work)
-    if name == "pgvector" or name.endswith("-tcp"):
+    if (system := SERVERS.get(name)) is not None:
+        system.setup()
         directory = work / f"{name}-server"
         directory.mkdir()
-        launch: Launch = postgres.launch(directory) if name == "pgvector" else ELANUS.launch(directory)
-        if name != "pgvector":
+        launch = system.launch(directory)
+        if system is ELANUS:
             launch = replace(launch, command=(*launch.command, "--processes", "1"))
         server = servers.enter_context(launch.start())
         contender.port, contender.server_pid = launch.port, server.pid
         deadline_s = time.monotonic() + START_S_MAX
-        while not (postgres.Postgres if name == "pgvector" else ELANUS.client)(launch.port).answers():
+        while not system.client(launch.port).answers():
             server.check_alive()
             if time.monotonic() > deadline_s:
                 raise TimeoutError(f"the server of {name} does not answer")
@@ -307,7 +330,7 @@ def report(contenders: Sequence[Contender]) -> None:
 
     for clock, title in enumerate(("Wall time", "CPU time, with the server's")):
         rows = [[", ".join(CASES[case]), *(cell(own, case, clock) for own in times.values())] for case in CASES]
-        print_table([title, *times], rows)
+        print_table([title, *times], [row for row in rows if any(row[1:])])
     ratios = []
     for ours, references, cases in RATIOS:
         for case in cases:
@@ -333,6 +356,14 @@ def ratio(ours: Any, references: dict[str, Any], clock: int) -> str:
     return f"{median:.2f} ({low:.2f} to {high:.2f}) {best}"
 
 
+def report_failures(contenders: Sequence[Contender]) -> int:
+    """Name the stores that have failed, and return the exit code."""
+    failed = [one.name for one in contenders if one.has_failed]
+    if failed:
+        print(f"\nFailed: {', '.join(failed)}")
+    return 1 if failed else 0
+
+
 def main() -> int:
     """Run the comparison. Return 1 if a store failed."""
     parser = argparse.ArgumentParser(prog="python -m bench.parts.stores", description=__doc__)
@@ -346,26 +377,13 @@ def main() -> int:
     names = (options.stores or (LARGE_STORES if options.large else ",".join(STORES))).split(",")
     if unknown := set(names) - set(STORES):
         parser.error(f"unknown stores: {', '.join(sorted(unknown))}")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the data directory is removed
-    if any(issubclass(STORES[name], Elanus) and not STORES[name].packages for name in names):
-        ELANUS.setup()
-        subprocess.run([sys.executable, "-m", "elanus.index.native"], check=True)  # compiles once per machine
-    if "pgvector" in names:
-        postgres.setup()
     if options.core is not None:
         os.sched_setaffinity(0, {options.core})
-    CACHE.mkdir(parents=True, exist_ok=True)
-    work = Path(tempfile.mkdtemp(prefix="stores-", dir=CACHE))
-    work.chmod(0o755)  # PostgreSQL may run as another user
     with ExitStack() as servers:
-        servers.callback(shutil.rmtree, work, ignore_errors=True)
-        contenders = [prepare_store(name, work, servers) for name in names]
+        work, contenders = prepare_stores(names, servers)
         measure(contenders, prepare_data(options, work), 3 if options.quick else 9)
     report(contenders)
-    failed = [one.name for one in contenders if one.has_failed]
-    if failed:
-        print(f"\nFailed: {', '.join(failed)}")
-    return 1 if failed else 0
+    return report_failures(contenders)
 
 
 if __name__ == "__main__":

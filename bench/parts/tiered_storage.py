@@ -25,6 +25,8 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 from tests.support.services import BUCKET, s3_environment, start_etcd, start_minio
 
+from bench.support.memory_limit import create_cgroup, in_cgroup
+
 K: Final = 10
 PARTITIONS: Final = 8
 CENTRES: Final = 500
@@ -33,12 +35,9 @@ MIB: Final = 1 << 20
 BATCH_BYTES: Final = 8 * MIB
 PARAMS: Final = {"nprobe": 16, "ef": 64}
 RECALL_MIN: Final = 0.9
-ENTER: Final = 'echo $$ > "$0" && exec "$@"'
-"""A shell command that joins the cgroup and then runs the program."""
 LOAD_S_MAX: Final = 3600.0
 UNMAP_S_MAX: Final = 0.5
 """A thread that has finished a search may hold its files until it is scheduled again."""
-LIMITS: Final = ("memory.limit_in_bytes", "memory.max")
 LARGE: Final = "large"
 
 
@@ -83,26 +82,6 @@ class Truth:
 
 
 # --- the cluster ----------------------------------------------------------------------------------------------------
-def control_group(bytes_max: int) -> Path | None:
-    """Create a memory cgroup below this process's. Return None if that is not possible."""
-    for line in Path("/proc/self/cgroup").read_text().splitlines():
-        _, kinds, name = line.split(":", 2)
-        base = Path("/sys/fs/cgroup") / kinds / name.strip("/")
-        group = base / f"elanus-tiered-{os.getpid()}"
-        if kinds not in ("", "memory") or not base.is_dir():
-            continue
-        try:
-            group.mkdir()
-            limit = next(group / one for one in LIMITS if (group / one).exists())
-            limit.write_text(str(bytes_max))
-        except (OSError, StopIteration):
-            if group.is_dir():
-                group.rmdir()
-            continue
-        return group
-    return None
-
-
 class Watch:
     """A thread that tracks the cache's peak disk usage, including deleted files that stay mapped."""
 
@@ -168,7 +147,7 @@ def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
             "cluster.lease_s": 60,
             "cluster.cache_bytes_max": options.cache_mb * MIB,
         }
-        group = control_group(options.memory_mb * MIB) if options.memory_mb else None
+        group = create_cgroup(options.memory_mb * MIB) if options.memory_mb else None
         if group is not None:
             end.callback(group.rmdir)
         running: dict[str, subprocess.Popen[str]] = {}
@@ -177,7 +156,7 @@ def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
             words += ["--port", "0", "--metrics-port", "-1"]
             words += [word for name, value in settings.items() for word in ("--set", f"{name}={value}")]
             if role == "query" and group is not None:
-                words = ["sh", "-c", ENTER, str(group / "cgroup.procs"), *words]
+                words = in_cgroup(group, words)
             environment = os.environ | s3_environment(store.port)
             running[role] = subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=environment)
             end.callback(stop, running[role])

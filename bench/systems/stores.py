@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Sequence
+from datetime import timedelta
 from importlib import import_module
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple, TypeAlias
@@ -45,7 +46,10 @@ class Rows(NamedTuple):
 
 
 class Store:
-    """One collection, in `folder` or on the server at `port`."""
+    """One collection, in `folder` or on the server at `port`.
+
+    With a `list_count`, the servers and LanceDB build IVF_FLAT instead of HNSW, and `ef` is the number of probes.
+    """
 
     packages: ClassVar[tuple[str, ...]] = ()
     """What pip installs for it; nothing for those that run in the project's environment."""
@@ -57,7 +61,8 @@ class Store:
     lacks: ClassVar[tuple[str, ...]] = ()
     """The cases that it cannot run."""
 
-    def __init__(self, directory: str, port: int) -> None:
+    def __init__(self, directory: str, port: int, list_count: int = 0) -> None:
+        self.list_count = list_count
         self.folder, self.name, self.port = directory, Path(directory).name.replace("-", "_"), port
         self.server_pid = 0
         """Another process that does the store's work, if any."""
@@ -108,6 +113,7 @@ class Elanus(Store):
 
     module = "elanus"
     durability = "durable: the WAL is synced first"
+    scalar_index = "INVERTED"
 
     def connect(self) -> None:
         self.client = self.library.connect(self.folder)
@@ -141,8 +147,11 @@ class Elanus(Store):
     def index(self) -> None:
         self.client.flush(self.name)
         indexes = self.client.prepare_index_params()
-        indexes.add_index("vector", "HNSW", metric_type="COSINE", params={"M": M, "efConstruction": EF_CONSTRUCTION})
-        indexes.add_index(SIZE, "INVERTED")
+        params = {"nlist": self.list_count} if self.list_count else {"M": M, "efConstruction": EF_CONSTRUCTION}
+        indexes.add_index(
+            "vector", "IVF_FLAT" if self.list_count else "HNSW", "vector", metric_type="COSINE", params=params
+        )
+        indexes.add_index(SIZE, self.scalar_index, SIZE)
         self.client.create_index(self.name, indexes, sync=False)
         while any(self._is_pending(name) for name in ("vector", SIZE)):
             time.sleep(0.05)
@@ -154,7 +163,8 @@ class Elanus(Store):
 
     def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
         condition, fields = "" if sizes is None else condition_of(sizes), FIELDS if with_fields else None
-        hits = self.client.search(self.name, [query], condition, K, fields, {"params": {"ef": ef}})[0]
+        params = {"params": {"nprobe" if self.list_count else "ef": ef}}
+        hits = self.client.search(self.name, [query], condition, K, fields, params)[0]
         return [hit["entity"] for hit in hits] if with_fields else [hit["id"] for hit in hits]
 
     def get(self, key: int) -> Any:
@@ -167,7 +177,7 @@ class Elanus(Store):
 class ElanusServer(Elanus):
     """`elanus.connect` to a server, over TCP."""
 
-    lacks = ("open",)
+    lacks: ClassVar[tuple[str, ...]] = ("open",)
 
     def connect(self) -> None:
         self.client = self.library.connect(f"http://127.0.0.1:{self.port}")
@@ -180,6 +190,15 @@ class PlainClient(ElanusServer):
 
     def connect(self) -> None:
         self.client = self.library.MilvusClient(f"http://127.0.0.1:{self.port}")
+
+
+class Milvus(PlainClient):
+    """pymilvus on a Milvus server."""
+
+    packages = ("pymilvus==2.6.17",)
+    durability = "in its message queue; the syncs were not traced"
+    lacks = ("open", "durable")
+    scalar_index = "STL_SORT"
 
 
 class MilvusLite(Elanus):
@@ -366,7 +385,9 @@ class LanceDb(Store):
         pa = self.arrow
         kinds = (pa.int64(), pa.string(), pa.string(), pa.int64(), pa.list_(pa.float32(), dimension))
         schema = pa.schema(zip(("id", *FIELDS, "vector"), kinds, strict=True))
-        self.table = self.library.connect(self.folder).create_table("bench", schema=schema)
+        # Without an interval, it would never see what another process writes.
+        database = self.library.connect(self.folder, read_consistency_interval=timedelta(seconds=5))
+        self.table = database.create_table("bench", schema=schema)
 
     def insert(self, rows: Rows) -> None:
         vectors = self.arrow.FixedSizeListArray.from_arrays(rows.vectors.ravel(), rows.vectors.shape[1])
@@ -379,12 +400,14 @@ class LanceDb(Store):
     def index(self) -> None:
         self.table.optimize()
         graph = {"m": M, "ef_construction": EF_CONSTRUCTION}
-        self.table.create_index(metric="cosine", index_type="IVF_HNSW_SQ", num_partitions=1, **graph)
+        kind = "IVF_FLAT" if self.list_count else "IVF_HNSW_SQ"
+        self.table.create_index(metric="cosine", index_type=kind, num_partitions=self.list_count or 1, **graph)
         self.table.create_scalar_index(SIZE)
         self.table.create_scalar_index("id")
 
     def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
-        request = self.table.search(query).distance_type("cosine").ef(ef).limit(K)
+        request = self.table.search(query).distance_type("cosine").limit(K)
+        request = request.nprobes(ef) if self.list_count else request.ef(ef)
         request = request.select(["id", "_distance", *(FIELDS if with_fields else ())])
         found = (request if sizes is None else request.where(condition_of(sizes), prefilter=True)).to_arrow()
         return list((found if with_fields else found["id"]).to_pylist())
@@ -457,13 +480,15 @@ class Pgvector(Store):
         self.connection.execute(f"DELETE FROM {self.name} WHERE id = ANY(%s)", (keys,))
 
     def index(self) -> None:
-        graph = f"(vector vector_cosine_ops) WITH (m = {M}, ef_construction = {EF_CONSTRUCTION})"
-        self.connection.execute(f"CREATE INDEX ON {self.name} USING hnsw {graph}")
+        graph = f"hnsw (vector vector_cosine_ops) WITH (m = {M}, ef_construction = {EF_CONSTRUCTION})"
+        lists = f"ivfflat (vector vector_cosine_ops) WITH (lists = {self.list_count})"
+        self.connection.execute(f"CREATE INDEX ON {self.name} USING {lists if self.list_count else graph}")
         self.connection.execute(f"CREATE INDEX ON {self.name} ({SIZE})")
         self.connection.execute(f"VACUUM ANALYZE {self.name}")
 
     def set_ef(self, ef: int) -> None:
-        self.connection.execute(f"SET hnsw.ef_search = {ef}")
+        self.connection.execute(f"SET {'ivfflat.probes' if self.list_count else 'hnsw.ef_search'} = {ef}")
+        self.connection.execute("DISCARD PLANS")  # The setting decides between the indexes.
 
     def search(self, query: np.ndarray, ef: int, sizes: Sizes, with_fields: bool) -> list[Any]:
         columns = ", ".join(("id", *FIELDS)) if with_fields else "id"
@@ -490,5 +515,6 @@ STORES: dict[str, type[Store]] = {
     "faiss": Faiss,
     "elanus-tcp": ElanusServer,
     "pymilvus-tcp": PlainClient,
+    "milvus": Milvus,
     "pgvector": Pgvector,
 }

@@ -74,6 +74,15 @@ async def test_slow_replica_leaves_the_p99_alone_and_is_used_again_once_it_recov
 
 
 @with_replicas
+async def test_one_late_call_costs_a_replica_none_of_its_share(replicas: Replicas) -> None:
+    replicas.latency_s[1] = 30 * USUAL_S
+    await replicas.read_many(2)
+    replicas.latency_s[1] = USUAL_S
+    await replicas.read_many(100)
+    assert replicas.calls == {1: 50, 2: 50}
+
+
+@with_replicas
 async def test_all_reads_in_flight_at_a_paused_replica_are_rescued(replicas: Replicas) -> None:
     replicas.latency_s[1] = 1000
     assert max(await asyncio.gather(*[replicas.read() for _ in range(100)])) < 10 * USUAL_S

@@ -10,6 +10,7 @@ the caller's zone are busy, slow or gone.
 *Hedging.* A call that takes `LATE` times the usual latency is also sent to other nodes, and the first result counts. At
 most `HEDGE_SHARE` of the calls are hedged, so an overloaded cluster gets little extra work. A node that failed or was
 overtaken by a hedge is *suspect* until it responds again: it is avoided for a while, and its calls are hedged for free.
+Being overtaken once is no reason to avoid it, since every short hiccup would cost a replica's capacity for seconds.
 """
 
 from __future__ import annotations
@@ -150,7 +151,9 @@ class ReplicaChooser:
         async def at_others() -> list[T]:
             calls = [self._measure(one, partial(call, one, its), retriable) for one, its in self._divide(parts).items()]
             results = await asyncio.gather(*calls)
-            self._suspect(load)
+            if load.is_suspect:
+                self._avoid(load)
+            load.is_suspect = True
             return results
 
         if self._tasks is None:
@@ -181,24 +184,27 @@ class ReplicaChooser:
     ) -> T:
         load, begun_s = self._load(node_id), self._clock.monotonic_s()
         load.in_flight += 1
+        was_suspect = load.is_suspect
         try:
             result = await call()
         except retriable:
-            self._suspect(load)
+            self._avoid(load)
             raise
         except asyncio.CancelledError:
-            now_s = self._clock.monotonic_s()  # The call would have taken at least this long.
-            load.latency_s, load.measured_s = max(load.recent_latency_s(now_s), now_s - begun_s), now_s
+            if was_suspect:
+                now_s = self._clock.monotonic_s()  # The call would have taken at least this long.
+                load.latency_s, load.measured_s = max(load.recent_latency_s(now_s), now_s - begun_s), now_s
             raise
         finally:
             load.in_flight -= 1
         now_s = self._clock.monotonic_s()
-        load.latency_s, load.measured_s = _smooth(load.recent_latency_s(now_s), now_s - begun_s), now_s
+        recent_s = load.recent_latency_s(now_s) or self._usual_s  # A first call also connects, and says little.
+        load.latency_s, load.measured_s = _smooth(recent_s, now_s - begun_s), now_s
         load.is_suspect = False
         self._usual_s = _smooth(self._usual_s, now_s - begun_s)
         return result
 
-    def _suspect(self, load: _NodeLoad) -> None:
+    def _avoid(self, load: _NodeLoad) -> None:
         load.is_suspect, load.avoided_until_s = True, self._clock.monotonic_s() + AVOID_S
 
     def _load(self, node_id: int) -> _NodeLoad:

@@ -62,11 +62,17 @@ def scans_in_field_order(segment: SealedSegment, read: ShardRead, filter_: Filte
 
 
 def scan_in_field_order(
-    segment: SealedSegment, filter_: Filter, read: ShardRead, visibility: Visibility, masking: MaskContext
+    segment: SealedSegment,
+    filter_: Filter,
+    read: ShardRead,
+    visibility: Visibility,
+    masking: MaskContext,
+    last: Any = None,
 ) -> Steps[Rows | None]:
     """Return the first `read.limit` visible matching rows in `read.order`, as ascending row numbers.
 
-    Returns None if the statistics do not narrow the segment down to a few blocks."""
+    Rows whose first sort key comes after `last` may be missing. Returns None if the statistics do not narrow the
+    segment down to a few blocks."""
     leading, bounds = read.order[0], segment.block_bounds
     firsts = [first_value(one, leading) for one in segment.block_ranges(leading.field_id)]
     if None in firsts:
@@ -87,7 +93,7 @@ def scan_in_field_order(
         row_count = (stop - start) * segment.row_count // len(blocks)
         cost_us = row_us * row_count + segment.decode_us(field_ids, stop - start)
         best, cutoff = yield cost_us, partial(scan, best, blocks[start:stop])
-        if comes_after(firsts[blocks[stop]], cutoff, leading):
+        if any(comes_after(firsts[blocks[stop]], one, leading) for one in (cutoff, last)):
             return np.sort(best)
         start, stop = stop, 2 * stop
     return None

@@ -56,7 +56,7 @@ class FirstRowsPlan(SegmentQueryPlan):
 
     def _locate(self, position: int) -> Steps[None]:
         reader, read = self.readers[position], self.read
-        rows = yield from self.find_rows(reader, None if read.order else self._cutoff)
+        rows = yield from self.find_rows(reader, self._cutoff)
         if not len(rows):
             return
         field_ids = tuple(key.field_id for key in read.order)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
 import numpy as np
 
@@ -25,7 +26,6 @@ from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, ta
 from elanus.search.sizing import SMALL_ROWS, check_response_size, taken_bytes
 from elanus.segment.formats.files import TIMESTAMP_ID
 from elanus.segment.growing import GrowingReader
-from elanus.segment.pk_index import Key
 from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
@@ -88,9 +88,9 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             return no_groups(self.schema, self.read.aggregation, self.visibility.timestamp)
         return QueryResult(row_count=0, read_timestamp=self.visibility.timestamp)
 
-    def find_rows(self, reader: SegmentReader, key_max: Key | None = None) -> Steps[Rows]:
+    def find_rows(self, reader: SegmentReader, cutoff: Any = None) -> Steps[Rows]:
         """Return the visible rows that match, in ascending order. Those that cannot be among the first `read.limit`,
-        or whose key is above `key_max`, may be missing."""
+        or whose first sort key comes after `cutoff`, may be missing."""
         read, filter_, visibility, masking = self.read, self.filter, self.visibility, self.masking
         if isinstance(reader, GrowingReader):
             self.hold_columns(reader)
@@ -103,10 +103,10 @@ class SegmentQueryPlan(FilteredPlan[QueryResult]):
             )
             return looked_up
         if scans_in_key_order(read, filter_) or probes_in_key_order(reader, read, filter_, masking.cache):
-            scan = scan_in_key_order(reader, filter_, read.limit, visibility, masking, key_max)
+            scan = scan_in_key_order(reader, filter_, read.limit, visibility, masking, cutoff)
             rows = yield from _record_scan("key order scan", scan)
         elif isinstance(reader, SealedSegment) and scans_in_field_order(reader, read, filter_, masking.cache):
-            scan = scan_in_field_order(reader, filter_, read, visibility, masking)
+            scan = scan_in_field_order(reader, filter_, read, visibility, masking, cutoff)
             rows = yield from _record_scan("field order scan", scan)
         if rows is not None:
             return rows

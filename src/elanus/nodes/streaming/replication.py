@@ -85,7 +85,7 @@ class OwnerFollower:
         self._connect = peers.connect
         self._position = channel.confirmed = channel.applied
         self._owner: Replication | None = None
-        self._looked_up_s = self._retry_at_s = float("-inf")
+        self._looked_up_s = float("-inf")
         self._is_streaming = True
         self._wal: Follower | None = None
 
@@ -109,8 +109,6 @@ class OwnerFollower:
                 return records
 
     async def at_end(self) -> bool:
-        if (confirmed := self._channel.confirmed) is not None and self._position < confirmed:
-            return False  # Asking the store would only slow the catching up.
         wal = self._log.follow(self._channel.pchannel, self._position)
         try:
             return await wal.at_end()
@@ -150,15 +148,10 @@ class OwnerFollower:
         return [(position, memoryview(record)) for position, record in zip(tail.positions, tail.records, strict=True)]
 
     async def _wait_for_owner(self) -> Records:
-        """Ask the owner every `RETRY_S`, however often a record from the WAL interrupts this."""
-        clock = self._runtime.clock
-        while True:
-            if (pause_s := self._retry_at_s - clock.monotonic_s()) > 0:
-                await clock.sleep(pause_s)
-            if (records := await self._read_owner(0.0)) is not None:
-                self._is_streaming = True
-                return records
-            self._retry_at_s = clock.monotonic_s() + RETRY_S
+        while (records := await self._read_owner(0.0)) is None:
+            await self._runtime.clock.sleep(RETRY_S)
+        self._is_streaming = True
+        return records
 
     async def _read_wal(self) -> Records:
         if self._wal is None or self._wal.position != self._position:

@@ -71,9 +71,7 @@ def test_faiss_signal_polling_can_be_disabled() -> None:
 )
 @pytest.mark.sampled(2)
 def test_threads_share_a_build(case: IndexCase) -> None:
-    registry.build(case.resolved, case.data.buildable, 2)
-    assert share_of_others(case, 1) < SHARE_MIN
-    shares = []
-    while len(shares) < BUILDS_MAX and (not shares or max(shares) <= SHARE_MIN):
-        shares.append(share_of_others(case, 2))
-    assert max(shares) > SHARE_MIN, shares
+    registry.build(case.resolved, case.data.buildable, 1)
+    # Threads of earlier work, such as spinning OpenMP workers, only ever add to the share, so the lowest one counts.
+    assert any(share_of_others(case, 1) < SHARE_MIN for _ in range(BUILDS_MAX))
+    assert any(share_of_others(case, 2) > SHARE_MIN for _ in range(BUILDS_MAX))

@@ -44,6 +44,7 @@ CALL_S_MAX = 120.0
 PAUSE_S = 25.0
 FAILOVER_S = 20.0
 JOIN_S = 15.0
+DRAIN_S_MAX = 120.0
 OUTAGE_S = 45.0
 BASELINE_S = 10.0
 STEADY_S = 3.0
@@ -89,7 +90,7 @@ class Cluster:
             while len(self.of(role)) < count:
                 self.add(role)
             for surplus in self.of(role)[count:]:
-                surplus.stop()
+                surplus.stop(DRAIN_S_MAX)
 
     def status(self) -> Any:
         """Return the output of `elanus status --json`."""
@@ -219,7 +220,7 @@ def join(cluster: Cluster, process: RoleProcess) -> None:
 
 
 def drain(cluster: Cluster, process: RoleProcess) -> None:
-    assert process.stop() == 0, process.said()[-2000:]
+    assert process.stop(DRAIN_S_MAX) == 0, process.said()[-2000:]
 
 
 def interrupt(service: Service) -> None:

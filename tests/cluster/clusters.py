@@ -99,11 +99,11 @@ class RoleProcess:
             if self.process.stdout is not None:
                 self.process.stdout.close()
 
-    def stop(self) -> int:
+    def stop(self, timeout_s: float = STOP_S_MAX) -> int:
         """Send SIGTERM and return the exit code."""
         assert self.process is not None
         self.process.terminate()
-        return self.process.wait(STOP_S_MAX)
+        return self.process.wait(timeout_s)
 
     def restart(self) -> None:
         """Restart the process and wait until it is ready."""

@@ -21,6 +21,7 @@ from elanus.testing.client import Client, rows
 from elanus.testing.sim.bucket import BucketClient
 from elanus.testing.sim.scenario import VirtualCluster, simulate
 from elanus.wal.object_store.log import ObjectWriter
+from elanus.wal.object_store.reader import Slots
 from tests.testing.sim.outages import BOUNDED, client_via, leader, other, owner, slowest_s, streaming
 from tests.testing.sim.timeouts import answered
 
@@ -219,3 +220,35 @@ def test_rule_holds_and_its_mutant_is_detected(name: str, monkeypatch: pytest.Mo
     monkeypatch.setattr(*mutation)
     with pytest.raises(AssertionError, match=failure):
         simulate(scenario)
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_new_follower_catches_up_with_one_request_for_each_object(
+    monkeypatch: pytest.MonkeyPatch, is_overtaken: bool
+) -> None:
+    """A follower that reads slowly enough is overtaken by the idle shard's flush, and starts over at once."""
+    count, requests, get, read = 150, list[str](), Slots.get, WalTail.read
+
+    async def get_slowly(self: Slots, key: Any) -> Any:
+        requests.append("store")
+        await asyncio.sleep(0.04 if is_overtaken else 0.01)
+        return await get(self, key)
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        client = client_via(cluster)
+        await cluster.sleep(1)
+        await client.create()
+        for key in range(count):
+            await client.insert(rows([key]))
+        monkeypatch.setattr("elanus.wal.object_store.reader.READ_AHEAD_SLOTS", 2)
+        monkeypatch.setattr(Slots, "get", get_slowly)
+        monkeypatch.setattr(WalTail, "read", lambda *arguments: requests.append("owner") or read(*arguments))
+        active = cluster.shape.processes[leader(cluster)].coordinator.leader
+        ((pchannel,),) = active._shard_channels()
+        monkeypatch.setattr(active.catalog, "replicas_by_channel", lambda: {pchannel: 2})
+        active.channels.want_copies({pchannel: 2})
+        await cluster.sleep(5)
+        assert active.channels.followers[pchannel]
+        assert len(requests) < count if is_overtaken else count <= len(requests) < 1.2 * count
+
+    simulate(scenario)

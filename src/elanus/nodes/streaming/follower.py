@@ -94,6 +94,7 @@ class ChannelFollower:
         try:
             end_s = self._runtime.clock.monotonic_s() + CATCH_UP_S_MAX
             while not await self._follower.at_end():
+                self._check_following()
                 if self._runtime.clock.monotonic_s() > end_s:
                     raise UnavailableError(f"{self._channel.pchannel}: this follower lags behind")
                 await self._runtime.clock.sleep(POLL_S)
@@ -112,9 +113,12 @@ class ChannelFollower:
 
     async def _reached(self, position: Position) -> None:
         while self._channel.applied < position:
-            if self._is_stopped:
-                raise UnavailableError(f"{self._channel.pchannel} is no longer followed here")
+            self._check_following()
             await self._moved.wait()
+
+    def _check_following(self) -> None:
+        if self._is_stopped:
+            raise UnavailableError(f"{self._channel.pchannel} is no longer followed here")
 
     def _notify_waiters(self) -> None:
         moved, self._moved = self._moved, asyncio.Event()

@@ -84,6 +84,8 @@ class OwnerFollower:
         self._channel = channel
         self._connect = peers.connect
         self._position = channel.confirmed = channel.applied
+        self._catch_up_to = channel.applied
+        """Where the owner was when it last lacked the records that this follower needs. The WAL is read up to there."""
         self._owner: Replication | None = None
         self._looked_up_s = float("-inf")
         self._is_streaming = True
@@ -95,7 +97,10 @@ class OwnerFollower:
 
     async def next(self) -> Records:
         while True:
-            if self._is_streaming:
+            records: Records | None
+            if self._position < self._catch_up_to:
+                records = await self._read_wal()
+            elif self._is_streaming:
                 await self.close()
                 records = await self._read_owner(POLL_S)
                 self._is_streaming = records is not None
@@ -109,6 +114,8 @@ class OwnerFollower:
                 return records
 
     async def at_end(self) -> bool:
+        if self._position < self._catch_up_to:
+            return False
         wal = self._log.follow(self._channel.pchannel, self._position)
         try:
             return await wal.at_end()
@@ -133,7 +140,7 @@ class OwnerFollower:
         return index
 
     async def _read_owner(self, wait_s: float) -> Records | None:
-        """Return the owner's next records, or None if it cannot supply them."""
+        """Return the owner's next records, which are none if it no longer has them, or None if it is silent."""
         try:
             request = (await self._find_owner()).read_tail(self._channel.pchannel, self._position, wait_s)
             tail = await self._runtime.tasks.timeout(wait_s + SILENT_S, request)
@@ -142,8 +149,8 @@ class OwnerFollower:
             return None
         self._confirm(tail.applied)
         if tail.is_behind:
-            return None
-        if wait_s and not tail.records:
+            self._catch_up_to = tail.applied
+        elif wait_s and not tail.records:
             await self._look_up_owner(OWNER_RECHECK_S)
         return [(position, memoryview(record)) for position, record in zip(tail.positions, tail.records, strict=True)]
 

@@ -9,14 +9,15 @@ import pytest
 
 from elanus.index import registry
 from elanus.index.calibrate import RANKS, RECALL, calibrate, offset_of, sample_dense
-from elanus.index.contract import BestRows, Floats, ResolvedIndex, SearchParams
+from elanus.index.contract import BestRows, Effort, Floats, ResolvedIndex, SearchParams
 from elanus.index.duplicates import find_originals
 from elanus.index.file import read_trailer
-from elanus.index.inverted_file.ivf import IvfType
+from elanus.index.inverted_file.ivf import NPROBE_MARGIN, IvfType
 from elanus.index.scan.brute_force import search_exact
 from elanus.index.vectors import Vectors, normalize
 from elanus.model.types import Metric
 from elanus.testing.conformance.datasets import clustered
+from elanus.testing.conformance.distributions import CORPUS
 
 
 def test_originals_are_the_first_rows_with_equal_vectors() -> None:
@@ -74,3 +75,21 @@ def test_ivf_gets_a_sufficient_nprobe_with_at_most_one_search(
         return sample.bound_recall(sample.locate_truth(found, point.rank) < found.shape[1])
 
     assert recall_at(point.value // 2) < RECALL <= recall_at(point.value)
+
+
+def calibrate_ivf(vectors: Floats, similar: tuple[Effort, ...] = ()) -> tuple[Effort, ...]:
+    resolved = ResolvedIndex("IVF_SQ8", Metric.L2, {"nlist": 64}, needs_file=True, similar_efforts=similar)
+    return registry.read_reusable_efforts(resolved, registry.build(resolved, vectors, 1))
+
+
+def test_a_calibration_is_reused_only_where_it_suffices() -> None:
+    kinds = [one for one in CORPUS if one.metric is Metric.L2 and one.is_foreseeable]
+    firsts, seconds = zip(*(np.split(one.draw(4000, 1, 16).buildable, 2) for one in kinds), strict=True)
+    offered, reused_count = list(map(calibrate_ivf, firsts)), 0
+    for vectors in seconds:
+        own = calibrate_ivf(vectors)
+        for similar in offered:
+            points = calibrate_ivf(vectors, similar)
+            reused_count += points == similar != own
+            assert all(one.value * NPROBE_MARGIN >= needed.value for one, needed in zip(points, own, strict=True))
+    assert 2 <= reused_count < len(kinds) ** 2 / 2

@@ -36,9 +36,8 @@ import numpy as np
 
 from elanus.base.runtime.core_reservation import LONG_WORK
 from elanus.base.runtime.thread_pools import run_in_threads
-from elanus.index.contract import BestRows, Bools, Floats, Rows
+from elanus.index.contract import BestRows, Bools, Effort, Floats, Rows
 from elanus.index.duplicates import find_originals
-from elanus.index.file import Effort
 from elanus.index.scan.brute_force import score_all, search_exact
 from elanus.index.scan.faiss_kernels import thread_limit, threads_set
 from elanus.index.vectors import Vectors, normalize, prepare
@@ -65,6 +64,9 @@ REACHED_SHARE: Final = 0.99
 """The share of the true rows whose lists are searched to measure an IVF index's candidates."""
 SAMPLE_QUERIES: Final = 128
 """Number of sample queries of each kind."""
+SPOT_CHECK_QUERIES: Final = 16
+SPOT_CHECK_RATIO_MAX: Final = 1.5
+"""How far a spot check may differ from the points that it confirms. So few queries overestimate them by about 1.2."""
 SPREAD_ROWS: Final = 1024
 """The rows that estimate the data's mean and covariance."""
 SAMPLE_SEED: Final = 1905
@@ -172,15 +174,15 @@ def _ranks_of_truth(found: Rows, truth: Rows) -> Rows:
     return out
 
 
-def sample_rows(count: int) -> tuple[Rows, Rows]:
+def sample_rows(count: int, query_count: int = SAMPLE_QUERIES) -> tuple[Rows, Rows]:
     """Return evenly spaced rows, and a distant partner row for each."""
-    rows = np.linspace(0, count - 1, min(SAMPLE_QUERIES, count)).astype(np.int64)
+    rows = np.linspace(0, count - 1, min(query_count, count)).astype(np.int64)
     return rows, (rows * 7919 + count // 2) % max(count, 1)
 
 
-def sample_dense(vectors: Floats, metric: Metric) -> Sample:
+def sample_dense(vectors: Floats, metric: Metric, query_count: int = SAMPLE_QUERIES) -> Sample:
     """Build the synthetic queries for vectors of shape (n, dim), and find their true neighbours."""
-    column, rows = Vectors(vectors), sample_rows(len(vectors))[0]
+    column, rows = Vectors(vectors), sample_rows(len(vectors), query_count)[0]
     if len(vectors) <= RANKS[0]:
         return Sample(vectors[rows], rows, {})
     rows = rows[np.unique(find_originals(vectors[rows]))]  # A frequent vector would be a frequent, easy query.
@@ -323,6 +325,15 @@ def calibrate_probes(search: Search, sample: Sample, probes: Rows, coded_rows: i
         is_candidate = locate(rank, width, 0) < width if 0 < width <= coded_rows else np.ones((len(probes), rank), bool)
         points.append(Effort(rank, bisect_left(range(nprobe_max), RECALL, key=partial(recall_at, is_candidate)), width))
     return tuple(reversed(points))
+
+
+def reuse_or_calibrate(similar: tuple[Effort, ...], measure: Callable[[int], tuple[Effort, ...]]) -> tuple[Effort, ...]:
+    """Return another segment's points if a spot check confirms them, or else measure. `measure` takes a query count."""
+    if similar and len(spot := measure(SPOT_CHECK_QUERIES)) == len(similar):
+        both = np.array([[(point.value, point.candidates) for point in points] for points in (spot, similar)])
+        if (both.max(axis=0) <= SPOT_CHECK_RATIO_MAX * both.min(axis=0)).all():
+            return similar
+    return measure(SAMPLE_QUERIES)
 
 
 def _search_sample(search: Search, sample: Sample, k: int, effort: int) -> Rows:

@@ -116,6 +116,17 @@ class RowMask:
         return self.keep.nonzero()[0]
 
 
+class Effort(msgspec.Struct, frozen=True):
+    """A calibration point: the search parameter `value` that finds the `rank` nearest rows in the top `candidates`.
+
+    `candidates` is 0 if the index's scores are exact, so that `rank` rows are enough.
+    """
+
+    rank: int
+    value: int
+    candidates: int = 0
+
+
 class ResolvedIndex(msgspec.Struct, frozen=True):
     """The concrete index for a definition, with AUTOINDEX resolved and defaults filled in.
 
@@ -126,6 +137,8 @@ class ResolvedIndex(msgspec.Struct, frozen=True):
     metric: Metric | None
     params: dict[str, Setting]
     needs_file: bool
+    similar_efforts: tuple[Effort, ...] = ()
+    """The calibration of this index on a segment of about the same size, which a build may reuse."""
 
 
 class VectorIndex(Protocol):

@@ -22,7 +22,7 @@ import numpy.typing as npt
 
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import MIB
-from elanus.index.contract import Floats
+from elanus.index.contract import Effort, Floats
 from elanus.index.parameters import Setting
 from elanus.index.scan.faiss_kernels import library
 from elanus.model.types import Metric
@@ -40,17 +40,6 @@ _MARK_BYTES: Final = 4
 _GRAPH_OVER_FLOATS: Final = b"IHNf"
 _ROW_COUNT_AT: Final = slice(8, 8 + _COUNT_BYTES)
 """The row count's location in a serialized empty flat index, after type and dimension. The float count comes last."""
-
-
-class Effort(msgspec.Struct, frozen=True):
-    """A calibration point: the search parameter `value` that finds the `rank` nearest rows in the top `candidates`.
-
-    `candidates` is 0 if the index's scores are exact, so that `rank` rows are enough.
-    """
-
-    rank: int
-    value: int
-    candidates: int = 0
 
 
 class Section(msgspec.Struct, frozen=True):

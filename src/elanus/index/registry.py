@@ -20,6 +20,7 @@ from elanus.index.columns.vector_arrays import BINARY_LIST_METRICS, LIST_METRICS
 from elanus.index.contract import (
     Bools,
     DiskIndexType,
+    Effort,
     FileIndexType,
     IndexType,
     ResolvedIndex,
@@ -281,6 +282,14 @@ def streamed_build_bytes(resolved: ResolvedIndex, field: FieldSchema, row_count:
     if not isinstance(kind, IvfType) or field.data_type is not DataType.FLOAT_VECTOR or field.nullable:
         return None
     return kind.build_bytes(row_count, field.dimension, resolved.params)
+
+
+def read_reusable_efforts(resolved: ResolvedIndex, parts: Sequence[memoryview]) -> tuple[Effort, ...]:
+    """Return what a file from `build` offers the next build as `ResolvedIndex.similar_efforts`."""
+    if not isinstance(_BY_FILE.get(resolved.index_type), IvfType):
+        return ()
+    trailer = read_trailer(parts[-1])
+    return trailer.efforts if all(point.candidates < trailer.row_count for point in trailer.efforts) else ()
 
 
 def answers_alone(index_type: str) -> bool:

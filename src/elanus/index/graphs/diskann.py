@@ -31,10 +31,10 @@ from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.calibrate import POINTS_VERSION, calibrate, effort_for, in_threads, sample_dense
 from elanus.index.compiled.beam import BeamState, step
 from elanus.index.compiled.vamana import Adjacency
-from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, Effort, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, LIST_TYPES, Declaration
 from elanus.index.errors import IndexParameterError, SearchParameterError
-from elanus.index.file import Effort, Trailer, read_array, read_trailer, write_arrays
+from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
 from elanus.index.graphs.diskann_build import (
     DistinctVectors,
     augment_for_inner_product,

@@ -35,11 +35,10 @@ from elanus.index.calibrate import (
     in_threads,
     sample_dense,
 )
-from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, Effort, Floats, ResolvedIndex, RowMask, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, LIST_TYPES, Declaration
 from elanus.index.errors import SearchParameterError
 from elanus.index.file import (
-    Effort,
     Trailer,
     append_array,
     map_faiss,

@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -28,11 +29,12 @@ from elanus.index.calibrate import (
     candidates_for,
     draw_rows,
     effort_for,
+    reuse_or_calibrate,
     sample_dense,
 )
-from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, Effort, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, Declaration
-from elanus.index.file import Effort, Trailer, map_faiss, read_trailer, write
+from elanus.index.file import Trailer, map_faiss, read_trailer, write
 from elanus.index.inverted_file.list_ranges import UnverifiedLists
 from elanus.index.parameters import IntegerParameter, Parameter, Setting
 from elanus.index.progress import report_progress
@@ -128,8 +130,8 @@ class IvfType(Declaration):
         trailer = Trailer(self.name, metric, len(values), values.shape[1], params)
         with threads_set(threads):
             index = self._fill(values, trailer)
-            trailer = msgspec.structs.replace(trailer, efforts=self._efforts(index, values, trailer))
-        return write(index, trailer)
+            efforts = reuse_or_calibrate(resolved.similar_efforts, partial(self._calibrate, index, values, trailer))
+        return write(index, msgspec.structs.replace(trailer, efforts=efforts))
 
     def load(self, data: memoryview) -> VectorIndex:
         return IvfIndex(self, data)
@@ -151,13 +153,13 @@ class IvfType(Declaration):
             index.add(prepare(values[start : start + step], metric))
         return index
 
-    def _efforts(self, index: Any, values: Floats, trailer: Trailer) -> Any:
+    def _calibrate(self, index: Any, values: Floats, trailer: Trailer, query_count: int) -> tuple[Effort, ...]:
         coded = len(values) if self.is_coded(trailer.params) else 0
 
         def search(queries: np.ndarray, k: int, nprobe: int) -> BestRows:
             return BestRows(*index.search(queries, k, params=self.search_parameters_of(nprobe, None, {})))
 
-        sample = sample_dense(values, trailer.metric)
+        sample = sample_dense(values, trailer.metric, query_count)
         return calibrate_probes(search, sample, _probes_needed(index, sample), coded) if sample.truths else ()
 
 

@@ -19,9 +19,9 @@ from elanus.base.limits import KIB
 from elanus.index.calibrate import POINTS_VERSION, calibrate, in_threads
 from elanus.index.columns.binary import sample_bits
 from elanus.index.compiled.bits import BitLists, BitSearchOptions, nearest_bits
-from elanus.index.contract import BestRows, Bytes, ResolvedIndex, RowMask, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, Bytes, Effort, ResolvedIndex, RowMask, SearchParams, VectorIndex
 from elanus.index.declaration import Declaration
-from elanus.index.file import Effort, Trailer, read_array, read_trailer, write_arrays
+from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
 from elanus.index.inverted_file.ivf import NLIST, NPROBE, NPROBE_DEFAULT, TRAIN_SEED, Probes
 from elanus.index.scan.brute_force import empty_best_rows
 from elanus.index.scan.faiss_kernels import library, threads_set

@@ -10,18 +10,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
+from msgspec.structs import replace
 
 from elanus.base.errors import check
+from elanus.base.lru import LruCache
 from elanus.base.process.malloc_tuning import release_memory
 from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.index.columns.vector_arrays import MultiVectors
-from elanus.index.contract import Bytes, ResolvedIndex
+from elanus.index.contract import Bytes, Effort, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
 from elanus.index.progress import BuildProgress
 from elanus.index.registry import (
@@ -30,6 +33,7 @@ from elanus.index.registry import (
     file_version,
     find_index_type,
     has_plain_lists,
+    read_reusable_efforts,
     resolve,
     streamed_build_bytes,
 )
@@ -69,6 +73,8 @@ from elanus.segment.merge import OrderedRows, merged_rows
 from elanus.segment.reader import missing_column
 from elanus.segment.sealed import SealedSegment
 
+CALIBRATIONS_MAX: Final = 256
+
 
 class DataNode:
     """Implements `contracts.Data`."""
@@ -89,6 +95,8 @@ class DataNode:
         self._memory = TaskMemory(runtime.clock, runtime.memory)
         self._importer = Importer(runtime, objects, self._services, self._memory, threads)
         self._builds: dict[BuildProgress, BuildTask] = {}
+        self._calibrations = LruCache[tuple[int, int], tuple[Effort, ...]](CALIBRATIONS_MAX)
+        """The latest, by index id and the binary magnitude of the row count."""
 
     def built_rows(self) -> dict[int, int]:
         """Return, by index id, about how many rows the running builds have indexed."""
@@ -150,8 +158,10 @@ class DataNode:
             vectors, non_null = await self._own_vectors(file)
         else:
             vectors, non_null = await self._stored_vectors(file, field)
-        compute = self._runtime.compute
+        compute, key = self._runtime.compute, (task.definition.index_id, task.entry.row_count.bit_length())
+        resolved = replace(resolved, similar_efforts=self._calibrations.get(key) or ())
         parts = await compute.run_background(progress.run, build, resolved, vectors, self._threads, non_null)
+        self._calibrations.put(key, read_reusable_efforts(resolved, parts))
         if isinstance(vectors, MultiVectors):
             non_null = vectors.non_null
         return parts, non_null is not None

@@ -70,12 +70,7 @@ from elanus.search.parallel import Lanes
 from elanus.search.plan.filtering import FilteredPlan
 from elanus.search.plan.searches import merged_on_node
 from elanus.segment.cache.column_cache import DecodedMemory
-from elanus.segment.cache.file_cache import (
-    NOT_RESIDENT,
-    CachedFile,
-    CachedSegmentFiles,
-    FileCache,
-)
+from elanus.segment.cache.file_cache import NOT_RESIDENT, CachedFile, CachedSegmentFiles, FileCache
 from elanus.segment.deletes import Deletes
 from elanus.segment.formats.storage import apply_deletes, fold_deletes, load_segment
 from elanus.segment.interim_index import build_interim_head

@@ -309,9 +309,10 @@ class ChannelAssigner:
         self._reconcile_followers()
 
     async def _balance_writes(self, load: WriteLoad) -> None:
-        """Measure the channels' writes, and spread them if every node reports and no other move is under way."""
+        """Measure the channels' writes, and spread them if every node reports and no other move is in progress."""
         streaming, counters, reporting = self._peers.streaming, dict[tuple[str, int], int](), set[int]()
         if len(streaming) < 2 or not self._rebalances or self._context.protocol.active < WARM_HANDOVERS:
+            load.update({})  # The next reading would span more than one interval.
             return
 
         async def measure(node_id: int, node: Streaming) -> None:

@@ -30,7 +30,7 @@ TIER := extended and not soak
 
 .PHONY: help setup lock demo serve lint types check check-console check-workflows test-console screenshots test properties ci test-long test-extended test-drills test-timed \
 	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest \
-	test-older-client test-versions test-integrations test-cluster test-brokers test-windows test-kubernetes docs docs-reference bench sim sim-hunt clean
+	test-older-client test-versions test-integrations test-cluster test-brokers test-windows test-kubernetes docs docs-reference bench bench-docs sim sim-hunt clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -163,6 +163,11 @@ screenshots: $(READY_DEV) ## Renew the console's pictures in docs/images; ARGS="
 
 bench: $(READY_DEV) ## Compare speed, recall and memory with Milvus, PostgreSQL, Weaviate and others
 	@$(PY) -m bench$(if $(PART),.parts.$(PART)) $(ARGS)
+
+bench-docs: $(READY_DEV) ## Measure all figures of the manual and the README again; resumes; needs root, an idle machine and hours
+	@sh tools/cluster_services.sh
+	@.venv/bin/uv pip install --quiet --python $(PY) --extra bench --requirements pyproject.toml
+	@$(PY) -m bench.publish $(ARGS)
 
 sim: $(READY_DEV) ## Replay one simulated run with its timeline: make sim SEED=7 (SHAPE=standalone for one process)
 	@$(PY) -m elanus.testing.sim --shape $(SHAPE) replay $(SEED) $(ARGS)

@@ -46,7 +46,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--out", type=Path, default=ROOT / "bench" / "results", help="directory for the results (%(default)s)"
     )
-    parser.add_argument("--docs", action="store_true", help="measure nothing: write the latest results into the docs")
+    parser.add_argument("--chart", type=Path, help="also print the manual's table, and draw its chart into this file")
     options = parser.parse_args(arguments)
     lacking = _lacking()
     options.notes = [] if options.systems else [f"left out: {why}" for why in lacking.values()]
@@ -166,9 +166,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _say("needs Linux: memory is read from /proc/<pid>/smaps_rollup")
         return 2
     options = _options(arguments)
-    if options.docs:
-        page.write(options.out)
-        return 0
     signal.signal(signal.SIGTERM, _stop)
     data = load(options.data, _rows(options), QUICK_HELD_OUT if options.quick else HELD_OUT)
     work = _work_folder()
@@ -187,7 +184,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         shutil.rmtree(work, ignore_errors=True)
     by_name = {each.name: each for each in measured}
     requested = report.goals(by_name["elanus"], by_name.get("milvus"), seen) if "elanus" in by_name else ()
-    _write(report.Report(report.heading(data, measured, notes), tuple(measured), tuple(seen), requested), options.out)
+    found = report.Report(report.heading(data, measured, notes), tuple(measured), tuple(seen), requested)
+    _write(found, options.out)
+    if options.chart:
+        page.publish(found, options.chart)
     return 1 if any(each.fault for each in measured) else 0
 
 

@@ -5,7 +5,7 @@
 The cluster has default settings, two coordinators, streaming nodes and query nodes, one data node and one proxy, on
 etcd and MinIO. One collection has four shards and two replicas. Three pymilvus clients make Bounded searches, Strong
 searches and single-row inserts. A cell is a client's longest time without a success, less that of a run without a
-fault. The exit code is 1 if a goal is missed, a call fails that must not, or the rows are wrong afterwards.
+fault. The exit code is 1 if the rows are wrong afterwards, and 3 if a goal is missed or a call fails that must not.
 
 Run it on an idle machine: the processes share its cores, so other work lengthens every gap.
 """
@@ -34,6 +34,8 @@ import numpy as np
 from pymilvus import DataType, MilvusClient
 from tests.cluster.clusters import RoleProcess
 from tests.support.services import BUCKET, Service, free_port, s3_environment, start_etcd, start_minio
+
+from bench.support.results import GOAL_MISSED, print_table
 
 COUNTS = {"streaming": 2, "query": 2, "data": 1, "coordinator": 2, "proxy": 1}
 NAME = "items"
@@ -198,7 +200,7 @@ class Load:
             stored.update(row["id"] for row in query(output_fields=["id"]))
             count += query(output_fields=["count(*)"])[0]["count(*)"]  # A query returns a repeated key only once.
         lost, repeated = len(self._acknowledged - stored), count - len(stored)
-        print(f"\n{len(self._acknowledged):,} acknowledged rows: {lost} lost, {repeated} repeated")
+        print_table(["Acknowledged rows", "Lost", "Repeated"], [[f"{len(self._acknowledged):,}", lost, repeated]])
         return not lost and not repeated
 
 
@@ -336,7 +338,9 @@ def main() -> int:
         print(f"Without a fault, the longest gaps are {', '.join(f'{one:.2f} s' for one in baseline_s)}.\n")
         print(f"| Event | {' | '.join(STREAMS)} | Shards and segments moved | Goal |\n{'|---' * 6}|", flush=True)
         outcomes = [measure(name, cluster, load, baseline_s) for name in args.events or EVENTS]
-        return 0 if load.verify() and all(outcomes) else 1
+        if not load.verify():
+            return 1
+        return 0 if all(outcomes) else GOAL_MISSED
 
 
 if __name__ == "__main__":

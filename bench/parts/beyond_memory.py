@@ -2,7 +2,7 @@
 
 Ten million vectors of 768 dimensions are inserted. The server is then restarted in a cgroup of 300 MB per million rows,
 page cache included, where it builds IVF_RABITQ and is searched by pymilvus. No query repeats after the page cache was
-emptied. A run resumes after the last step that it finished. The exit code is 1 if no `nprobe` meets the goal.
+emptied. A run resumes after the last step that it finished. The exit code is 3 if no `nprobe` meets the goal.
 
 A vector is derived from a random Debian package. Each of its halves is a random blend of two embeddings out of that
 package's 64 nearest. Queries are derived in the same way from held-out packages, whose own embedding is in both halves.
@@ -28,6 +28,7 @@ import elanus
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.parts.scale import NAME, Run
 from bench.support.memory_limit import create_cgroup, evict_files
+from bench.support.results import GOAL_MISSED
 from bench.support.server_process import disk_mib
 from bench.support.workload import Floats, Ints, K, load
 
@@ -193,7 +194,7 @@ def main() -> int:
                     outcomes.append(search(run, queries, nprobe))
     finally:
         cgroup.rmdir()
-    return 0 if any(outcomes) else 1
+    return 0 if any(outcomes) else GOAL_MISSED
 
 
 if __name__ == "__main__":

@@ -13,7 +13,6 @@ import asyncio
 import gc
 import os
 import re
-import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -26,6 +25,7 @@ import pyarrow as pa
 import pyarrow.parquet
 
 from bench.support.environment import require
+from bench.support.results import GOAL_MISSED, print_row, print_table
 
 K = 10
 TERM_COUNTS = (2, 3, 5, 10)
@@ -177,7 +177,8 @@ async def measure(count: int, directory: str) -> bool:
         began_s = time.process_time()
         systems[name] = tantivy(texts, tempfile.mkdtemp(dir=directory)) if name == "tantivy" else bm25s(texts)
         made_s[name] = time.process_time() - began_s
-    sys.stdout.write(f"{count} documents: " + _figures({n: count / s for n, s in made_s.items()}, "documents/s") + "\n")
+    print_table([f"{count:,} documents", *systems])
+    print_row("Documents indexed per second", *(f"{count / made_s[name]:,.0f}" for name in systems))
     # Keep the other systems' objects out of garbage collections during Elanus's queries.
     gc.collect()
     gc.freeze()
@@ -188,16 +189,10 @@ async def measure(count: int, directory: str) -> bool:
             # tantivy stores each length in one byte, so its scores are off by a few percent.
             np.testing.assert_allclose(await ours(one), await systems["tantivy"](one), rtol=0.1)
         ms = await _cpu_ms(systems, request)
-        sys.stdout.write(
-            f"  {terms:2} terms: {_figures({name: 1000 / value for name, value in ms.items()}, 'queries/s')}\n"
-        )
+        print_row(f"Queries/s, {terms} terms", *(f"{1000 / ms[name]:,.0f}" for name in systems))
         met &= ms["elanus"] <= ms["tantivy"]
     await stop()
     return met
-
-
-def _figures(values: dict[str, float], unit: str) -> str:
-    return ", ".join(f"{name} {value:,.0f}" for name, value in values.items()) + f" {unit}"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -210,7 +205,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     for count in options.rows:
         with tempfile.TemporaryDirectory(prefix="bench-texts-") as directory:
             met &= asyncio.run(measure(count, str(Path(directory))))
-    return 0 if met else 1
+    return 0 if met else GOAL_MISSED
 
 
 if __name__ == "__main__":

@@ -28,7 +28,10 @@ from typing import Any
 
 import numpy as np
 
+from bench.support.results import print_row, print_table
+
 BATCH = 1000
+ROLES = ("proxy", "streaming", "query", "data", "coordinator")
 CLIENTS = 2
 
 
@@ -123,9 +126,7 @@ def _all(target: object, calls: list[tuple[object, ...]]) -> float:
 
 
 def _row(name: str, rate: float, unit: str, count: int, before: dict[str, float], after: dict[str, float]) -> None:
-    costs = "  ".join(f"{role} {1e6 * (after[role] - before[role]) / count:8.1f}" for role in sorted(after))
-    sys.stdout.write(f"{name:24}{rate:9.0f} {unit:9} CPU us each: {costs}\n")
-    sys.stdout.flush()
+    print_row(name, f"{rate:,.0f} {unit}", *(f"{1e6 * (after[role] - before[role]) / count:,.1f}" for role in ROLES))
 
 
 def measure(query: int, streaming: int, options: argparse.Namespace) -> None:
@@ -140,7 +141,7 @@ def measure(query: int, streaming: int, options: argparse.Namespace) -> None:
         params = client.prepare_index_params()
         params.add_index("vector", index_type="FLAT", metric_type="L2")
         client.create_collection("a", schema=schema, index_params=params, num_shards=2, consistency_level="Bounded")
-        name = f"{query} query {streaming} streaming"
+        name = f"{query} query, {streaming} streaming"
         before = cluster.cpu_s()
         share = options.rows // CLIENTS
         seconds = _all(
@@ -165,6 +166,7 @@ def main() -> None:
     parser.add_argument("--dim", type=int, default=256)
     parser.add_argument("--seconds", type=float, default=8.0)
     options = parser.parse_args()
+    print_table(["Nodes", "Throughput", *(f"{role}, µs each" for role in ROLES)])
     for query, streaming in ((1, 1), (2, 1), (1, 2), (2, 2)):
         measure(query, streaming, options)
 

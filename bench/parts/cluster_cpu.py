@@ -4,7 +4,7 @@
 
 The cluster has one process per role, on etcd and MinIO. Both hold the same rows in one shard, indexed by HNSW, and are
 called in alternating rounds, because a machine's speed drifts. No query vector or key repeats within a round. *All*
-includes the coordinator and the data node. The exit code is 1 if a search by one caller misses the goal.
+includes the coordinator and the data node. The exit code is 3 if a search by one caller misses the goal.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from pymilvus import MilvusClient
 from bench.parts.availability import Cluster
 from bench.parts.search_cpu import PLAIN_DIM
 from bench.support.raw_calls import DIM, NAME, ROWS, fill, start
+from bench.support.results import GOAL_MISSED
 
 ROLES: Final = ("proxy", "streaming", "query", "coordinator", "data")
 RATIO_MAX: Final = 2.0
@@ -110,7 +111,7 @@ def main() -> int:
             cells = " | ".join(f"{one:.0f}" for one in (*np.median(costs[:, :4], axis=0), np.median(totals)))
             print(f"| {name} | {callers} | {cells} | {ratio:.2f} ({low:.2f} to {high:.2f}) |", flush=True)
             is_missed |= name == "search" and callers == 1 and ratio > RATIO_MAX
-    return int(is_missed)
+    return GOAL_MISSED if is_missed else 0
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
 A server gets one large collection and many small ones. Headless Chromium then opens every view, and the time until it
 shows its data is measured, along with the server's CPU time and the number of REST calls. Last, searches run with the
-overview alternately open and closed. The exit code is 1 if a figure exceeds its bound. Use an idle machine.
+overview alternately open and closed. The exit code is 3 if a figure exceeds its bound. Use an idle machine.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from tests.console.browser import Tab, chromium
 from tests.support.servers import LocalServer
 
 import elanus
+from bench.support.results import GOAL_MISSED, print_row, print_table
 
 VIEW_S_MAX = 1.0
 MAP_S_MAX = 15.0
@@ -153,12 +154,14 @@ def run(server: LocalServer, provided: argparse.Namespace) -> list[str]:
         meter.measure("map of 50,000", partial(tab.open, f"{BIG}/map?size=50000"), MAP_S_MAX)
         tab.page.locator(".categories button").first.wait_for()
         frame_ms = tab.page.evaluate(PAN)
-        print(f"\nA frame while panning, without a GPU: {frame_ms:.0f} ms", flush=True)
+        print_table(["", ""], [["A frame while panning the map", f"{frame_ms:.0f} ms"]])
         meter.check("a frame", frame_ms, FRAME_MS_MAX)
         ratio = latency_ratio(tab, client, provided.dimension)
-        print(f"Search latency with the overview open, relative to none: {ratio:.3f}")
+        print_row("Search latency with the overview open, relative to none", f"{ratio:.3f}")
         meter.check("search latency", ratio, LATENCY_RATIO_MAX)
-        return meter.exceeded + tab.errors
+        if tab.errors:
+            sys.exit("\n".join(tab.errors))
+        return meter.exceeded
 
 
 def main() -> None:
@@ -174,7 +177,8 @@ def main() -> None:
             problems = run(server.wait_ready(), provided)
         finally:
             server.kill()
-    sys.exit("\n".join(problems) or 0)
+    print(*problems, sep="\n", file=sys.stderr)
+    sys.exit(GOAL_MISSED if problems else 0)
 
 
 if __name__ == "__main__":

@@ -21,6 +21,7 @@ from typing import Any
 import numpy as np
 
 from bench.support.environment import CACHE, ROOT
+from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.server_process import resident
 
 K = 10
@@ -172,7 +173,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.write(json.dumps(_child("build", options), indent=1) + "\n")
     found = _child("search", options)
     sys.stdout.write(json.dumps(found, indent=1) + "\n")
-    return 0 if found["recall_at_10"] >= 0.95 and found["growth_share"] <= 0.25 else 1
+    print_table(["Vectors, MiB", "Memory growth, MiB", "Reads per query", "Mean, ms", "Recall@10"])
+    cells = (f"{found[name]:,.1f}" for name in ("data_mib", "growth_mib", "reads_by_query", "mean_ms"))
+    print_row(*cells, f"{found['recall_at_10']:.3f}")
+    return 0 if found["recall_at_10"] >= 0.95 and found["growth_share"] <= 0.25 else GOAL_MISSED
 
 
 if __name__ == "__main__":

@@ -23,6 +23,7 @@ from pymilvus import DataType, MilvusClient
 from pymilvus.bulk_writer import bulk_import, get_import_progress
 
 from bench.support.environment import ROOT
+from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.server_process import Server, own_memory_mib
 from bench.systems.bare_faiss import bare_graph
 from bench.systems.client import CALL_S_MAX, EF_CONSTRUCTION, M, first_answer
@@ -142,25 +143,23 @@ def main() -> int:
     parser.add_argument("--ways", nargs="+", choices=list(WAYS), default=list(WAYS))
     parser.add_argument("--index", action="store_true", help="wait for HNSW, and build the bare graph, too")
     options = parser.parse_args()
-    heads = ("rows", "rows/s", "ready after s", "command MiB", "server MiB")
+    print_table(["Import", "Rows", "Rows/s", "Ready after, s", "Command, MiB", "Server, MiB"])
     is_bounded = True
     for way in options.ways:
-        print(f"{way:<8}" + "".join(f"{head:>14}" for head in heads))
         costs = []
         for rows in options.rows:
             with TemporaryDirectory(dir=ROOT / "bench") as directory:
                 cost = measure(Path(directory), way, rows, options.dimension, index=options.index)
             costs.append(cost)
-            rate, memory = rows / cost.import_s, f"{cost.command_mib:>14,.0f}{cost.server_mib:>14,.0f}"
-            print(f"{'':<8}{rows:>14,}{rate:>14,.0f}{cost.ready_s:>14.1f}{memory}", flush=True)
+            figures = (rows, rows / cost.import_s, cost.ready_s, cost.command_mib, cost.server_mib)
+            print_row(way, *(f"{one:,.0f}" for one in figures))
         limit = EXCESS_MAX * options.rows[-1] / options.rows[0]
         longer, larger = (costs[-1][at] / costs[0][at] for at in (0, 3))
-        print(f"{longer:.1f} times as long, {larger:.1f} times as much memory (at most {limit:.0f})")
         is_bounded &= max(longer, larger) <= limit
     if options.index:
         vectors = np.random.default_rng(7).standard_normal((options.rows[-1], options.dimension), np.float32)
         print(f"the bare graph of {options.rows[-1]:,} rows: {bare_graph(vectors)[1]:.1f} s")
-    return 0 if is_bounded else 1
+    return 0 if is_bounded else GOAL_MISSED
 
 
 if __name__ == "__main__":

@@ -28,6 +28,7 @@ import numpy as np
 
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.support.environment import INSTALL, ROOT
+from bench.support.results import print_row, print_table
 from bench.support.workload import Bools, Dataset, K, load
 from elanus.index import registry
 from elanus.index.columns.binary import BinaryVectors
@@ -42,6 +43,7 @@ T = TypeVar("T")
 
 faiss: Any = library()
 CORES = len(os.sched_getaffinity(0))
+RECALL_MIN = 0.95
 ROWS = 30_000
 QUERIES = 300
 SHARES = (0.01, 0.1)
@@ -295,27 +297,22 @@ def _bare(entry: Entry, world: World, found: Figures) -> None:
         point.bare_recall = world.recall(rows, worst)
 
 
-def table(found: list[Figures], rows: int, dimension: int) -> str:
-    """Format one line per set of search parameters. An index's first line adds its build and filter results."""
-    lines = [
-        f"{rows} rows x {dimension}, one thread, one query a call, k = {K}, CPU time; x = q/s over bare faiss's",
-        f"{'index':<13}{'effort':<34}{'recall':>7}{'q/s':>8}{'bare':>7}{'q/s':>8}{'x':>6}"
-        f"{'build s':>9}{'bare':>7}{'disk B/row':>11}{'mem B/row':>10}   filtered: share recall q/s",
-    ]
+def report(found: list[Figures]) -> None:
+    """Print each index at its lowest effort that reaches `RECALL_MIN`, or else at its highest. The JSON has all."""
+    print_table(
+        ["Index", "Search parameters", "Recall@10", "Queries/s", "Ratio to faiss", "Build, s (faiss)", "Bytes per row"]
+    )
     for one in found:
-        for position, point in enumerate(one.points):
-            effort = " ".join(f"{name}={value:g}" for name, value in point.params.items())
-            line = f"{one.name if not position else '':<13}{effort:<34}{point.recall:>7.3f}{point.rate:>8.0f}"
-            if point.bare_rate is not None:
-                line += f"{point.bare_recall:>7.3f}{point.bare_rate:>8.0f}{point.ratio:>6.2f}"
-            else:
-                line += f"{'-':>7}{'-':>8}{'-':>6}"
-            if not position:
-                bare = "-" if one.bare_build_s is None else f"{one.bare_build_s:.1f}"
-                line += f"{one.build_s:>9.1f}{bare:>7}{one.disk_bytes_per_row:>11.0f}{one.memory_bytes_per_row:>10.0f}"
-                line += "   " + "; ".join(f"{s} {r:.3f} {q:.0f}" for s, (r, q) in one.filtered.items())
-            lines.append(line)
-    return "\n".join(lines) + "\n"
+        point = next((point for point in one.points if point.recall >= RECALL_MIN), one.points[-1])
+        print_row(
+            one.name,
+            ", ".join(f"`{name}` {value:g}" for name, value in point.params.items()),
+            f"{point.recall:.3f}",
+            f"{point.rate:,.0f}",
+            "" if point.bare_rate is None else f"{point.ratio:.2f}",
+            f"{one.build_s:.1f}" + ("" if one.bare_build_s is None else f" ({one.bare_build_s:.1f})"),
+            f"{one.disk_bytes_per_row:,.0f}",
+        )
 
 
 def draw(found: list[Figures], path: Path, heading: str) -> bool:
@@ -351,6 +348,7 @@ class Choice(NamedTuple):
 
     names: frozenset[str]
     out: Path
+    chart: Path
     data: Dataset
     worlds: dict[bool, World]
 
@@ -369,12 +367,13 @@ def choice(prog: str, description: str) -> Choice:
     parser.add_argument("--rows", type=int, default=ROWS)
     parser.add_argument("--indexes", default="", help="comma-separated choice; all by default")
     parser.add_argument("--out", type=Path, default=ROOT / "bench" / "results")
+    parser.add_argument("--chart", type=Path, help="default: indexes.png in the results directory")
     options = parser.parse_args()
     data = load(FULL_DATA if FULL_DATA.exists() else SAMPLE, options.rows)
     options.out.mkdir(parents=True, exist_ok=True)
     names = frozenset(name for name in options.indexes.split(",") if name)
     worlds = {is_binary: World(data, is_binary) for is_binary in (False, True)}
-    return Choice(names, options.out, data, worlds)
+    return Choice(names, options.out, options.chart or options.out / "indexes.png", data, worlds)
 
 
 def earlier(retained: Path, kind: type[T]) -> list[T]:
@@ -393,10 +392,8 @@ def main() -> int:
         figures[entry.name] = measure(entry, chosen.world(entry))
         retained.write_bytes(msgspec.json.format(msgspec.json.encode(list(figures.values()))))
     found = [figures[entry.name] for entry in entries() if entry.name in figures]
-    page = table(found, len(vectors), int(vectors.shape[1]))
-    sys.stdout.write(page)
-    (chosen.out / "indexes.txt").write_text(page)
-    if not draw(found, chosen.out / "indexes.png", page.partition("\n")[0]):
+    report(found)
+    if not draw(found, chosen.chart, f"{len(vectors):,} rows of {vectors.shape[1]} dimensions, one query per call"):
         sys.stderr.write(f"bench: no plot: matplotlib is not installed: {INSTALL}\n")
     return 0
 

@@ -2,7 +2,7 @@
 
 One server is filled with FEW collections of 50 rows, measured, filled up to MANY, and measured again. Each time it
 measures creating one more collection (create, index, load, insert), a flush, a search, and a restart. Costs are the
-server's CPU time, so a busy machine changes them little. The exit code is 1 if a ratio exceeds its bound. Linux only.
+server's CPU time, so a busy machine changes them little. The exit code is 3 if a ratio exceeds its bound. Linux only.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import NamedTuple
 import numpy as np
 from pymilvus import DataType, MilvusClient
 
+from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.server_process import Server, free_ports
 
 DIMENSION, ROW_COUNT = 8, 50
@@ -141,10 +142,10 @@ def main() -> int:
             subject.stop()
     restart_max = RESTART_SLACK * arguments.many / arguments.few
     bounds = Costs(CALL_RATIO_MAX, CALL_RATIO_MAX, CALL_RATIO_MAX, restart_max, restart_max)
-    print(f"{'CPU ms':14}{arguments.few:>10}{arguments.many:>10}{'ratio':>8}{'at most':>9}")
-    for name, few, many, bound in zip(Costs._fields, *measured, bounds, strict=True):
-        print(f"{name.replace('_', ' '):14}{few:10.1f}{many:10.1f}{many / few:8.2f}{bound:9.1f}")
-    return int(any(many > bound * few for few, many, bound in zip(*measured, bounds, strict=True)))
+    print_table(["CPU ms", f"{arguments.few:,} collections", f"{arguments.many:,} collections", "Ratio"])
+    for name, few, many in zip(Costs._fields, *measured, strict=True):
+        print_row(name.replace("_", " "), f"{few:,.1f}", f"{many:,.1f}", f"{many / few:.2f}")
+    return GOAL_MISSED if any(many > bound * few for few, many, bound in zip(*measured, bounds, strict=True)) else 0
 
 
 if __name__ == "__main__":

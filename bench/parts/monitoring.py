@@ -22,6 +22,7 @@ import numpy as np
 import prometheus_client
 
 from bench.support.raw_calls import DIM, NAME, search_call
+from bench.support.results import print_row, print_table
 from elanus.app.config.monitoring import MonitoringSettings
 from elanus.app.config.settings import ServerSettings, Settings, StorageSettings
 from elanus.app.server.metrics import ServerMetrics
@@ -72,11 +73,11 @@ async def search_cost(server: Standalone, settings: Settings) -> None:
             times_us[turn, position] = 1e6 * (time.process_time() - began_s)
     assert metrics.client_requests()["Search"].errors == 0
     search_us = np.median(times_us[:, 0])
-    print(f"search without metrics: {search_us:.0f} us")
-    for name, with_it, without in (("call counters", 1, 0), ("observer", 2, 1), ("both", 2, 0)):
+    print_row("A search without metrics", f"{search_us:.0f} µs")
+    for name, with_it, without in (("counters by method", 1, 0), ("counters by collection", 2, 1), ("both", 2, 0)):
         added_us = np.median((times_us[:, with_it] - times_us[:, without]).reshape(BLOCKS, -1), axis=1)
         error_us = 2 * added_us.std(ddof=1) / BLOCKS**0.5
-        print(f"{name}: {added_us.mean():.1f} us (2 s.e. {error_us:.1f}), {100 * added_us.mean() / search_us:.1f} %")
+        print_row(f"Added by {name}", f"{added_us.mean():.1f} ± {error_us:.1f} µs")
 
 
 async def report_cost(server: Standalone, count: int) -> None:
@@ -94,20 +95,21 @@ async def report_cost(server: Standalone, count: int) -> None:
         page = server.metrics()
         reports_ms.append(1000 * (reported_s - began_s))
         scrapes_ms.append(1000 * (time.process_time() - reported_s))
-    print(f"{count} collections: status {np.median(reports_ms):.0f} ms, scrape {np.median(scrapes_ms):.0f} ms", end="")
-    print(f" for {len(page.splitlines())} lines")
+    print_row(f"A status report of {count:,} collections", f"{np.median(reports_ms):.0f} ms")
+    print_row(f"A scrape of their {len(page.splitlines()):,} lines", f"{np.median(scrapes_ms):.0f} ms")
 
 
 def histogram_cost() -> None:
     """Print the cost of one observation, here and in the standard client."""
     standard = prometheus_client.Histogram("seconds", "", buckets=SECONDS_BUCKETS, registry=None)
-    for name, observe in (("own", Histogram(SECONDS_BUCKETS).observe), ("prometheus_client", standard.observe)):
+    for name, observe in (("Elanus", Histogram(SECONDS_BUCKETS).observe), ("prometheus_client", standard.observe)):
         timer = timeit.Timer("observe(0.0003)", timer=time.process_time, globals={"observe": observe})
-        print(f"histogram, {name}: {min(timer.repeat(5, 20_000)) / 20_000 * 1e6:.2f} us")
+        print_row(f"A histogram update in {name}", f"{min(timer.repeat(5, 20_000)) / 20_000 * 1e6:.2f} µs")
 
 
 async def main() -> None:
     """Measure and print."""
+    print_table(["", "CPU time"])
     histogram_cost()
     with TemporaryDirectory() as directory:
         settings = Settings(

@@ -19,6 +19,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from bench.support.results import print_row, print_table
 from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET
@@ -191,15 +192,15 @@ def main() -> None:
             await step()
             return 1000 * (time.process_time() - begun_s)
 
-        print(f"{args.nodes} query nodes, {args.segments:,} segments, replicas: {args.replicas}")
-        print(f"the first load: {await cpu_ms(cluster.settle):,.0f} ms, on {cluster.loading_nodes_max} nodes at once")
+        print_table([f"{args.nodes} query nodes, {args.segments:,} segments", "CPU ms"])
+        print_row("The first load", f"{await cpu_ms(cluster.settle):,.0f}")
         flushes = []
         for _ in range(9):
             cluster.flush()
             flushes.append(await cpu_ms(cluster.reconcile))
-        print(f"a round after one flush: {statistics.median(flushes):.1f} ms (median of 9; at most {max(flushes):.1f})")
+        print_row("A round after one flush", f"{statistics.median(flushes):.1f}")
         del cluster.query[1]
-        print(f"a round after a node is lost: {await cpu_ms(cluster.reconcile):,.0f} ms")
+        print_row("A round after a node is lost", f"{await cpu_ms(cluster.reconcile):,.0f}")
 
     run(measure)
 

@@ -22,6 +22,7 @@ import numpy as np
 import pyarrow.parquet as pq
 
 from bench.compare.cli import FULL_DATA, SAMPLE
+from bench.support.results import print_row, print_table
 from elanus.model.recall import RecallSums
 from elanus.model.requests import CollectionRequest, IndexRequest, SearchRequest
 from elanus.model.schema import FieldSchema
@@ -85,7 +86,7 @@ class Experiment:
             await self._world.sleep(0.001)
         self._proxy.recall.sampling = RecallSampling(0.0)
 
-    async def interval(self, params: dict[str, int]) -> str:
+    async def interval(self, params: dict[str, int]) -> list[str]:
         """Measure the reported interval."""
         recalls = await self._recalls(params)
         draws = [np.random.default_rng(seed).integers(len(recalls), size=SAMPLES) for seed in range(RUNS)]
@@ -95,16 +96,12 @@ class Experiment:
         bounds = [RecallSums(0, SAMPLES, recalls[one].sum(), (recalls[one] ** 2).sum()).interval() for one in draws[1:]]
         bounds.append((live.low, live.high))
         held = sum(low <= recalls.mean() <= high for low, high in bounds)
-        return (
-            f"{params}: true {recalls.mean():.4f}, reported {live.recall:.4f} of {live.samples} samples "
-            f"(their true mean {recalls[draws[0]].mean():.4f}), "
-            f"at most ±{max(high - low for low, high in bounds) / 2:.4f}, holds the truth in {held} of {RUNS} runs"
-        )
+        return [f"±{max(high - low for low, high in bounds) / 2:.3f}", f"{held} of {RUNS}"]
 
     async def targets(self, knob: str, learning: np.ndarray) -> list[str]:
         """Measure the recall and the cost of each target."""
         await self._sampled(learning, {"target_recall": TARGETS[0]})
-        lines, known = [], dict[int, float]()
+        cells, known = [], dict[int, float]()
 
         async def meets(value: int, target: float) -> bool:
             if value not in known:
@@ -122,10 +119,8 @@ class Experiment:
             recall, ratio = (await self._recalls(request)).mean(), await self._cost_ratio(request, {knob: high})
             profile = (await self._proxy.explain(self._request(self._held_out[:1], request))).profile
             chosen = [one.details.get("params", {}).get(knob, "scan") for one in profile.named("vector_search")]
-            lines.append(
-                f"target {target}: recall {recall:.4f} by {knob} {chosen}, {ratio:.2f} x the cost of {knob} {high}"
-            )
-        return lines
+            cells.append(f"{'a scan' if set(chosen) == {'scan'} else format(recall, '.3f')}, {ratio:.2f}×")
+        return cells
 
     async def _cost_ratio(self, *settings: dict[str, Any]) -> float:
         seconds = np.zeros((ROUNDS, 2))
@@ -157,9 +152,8 @@ async def run_case(name: str, vectors: np.ndarray, provided: argparse.Namespace,
     await client.load()
     for filter in FILTERS:
         experiment = Experiment(world, rows, held_out, filter)
-        print(f"{name}, {len(rows):,} rows, filter {filter!r}\n  {await experiment.interval(params)}", flush=True)
-        if provided.learn:
-            print(*(f"  {line}" for line in await experiment.targets(knob, learning)), sep="\n", flush=True)
+        cells = await experiment.interval(params) + (await experiment.targets(knob, learning) if provided.learn else [])
+        print_row(f"{name}, filtered" if filter else name, *cells)
 
 
 def main() -> None:
@@ -173,6 +167,7 @@ def main() -> None:
     column = pq.read_table(provided.data, columns=["embedding"])["embedding"].combine_chunks()
     vectors = np.random.default_rng(0).permutation(np.asarray(column.flatten(), np.float32).reshape(len(column), -1))
     vectors /= np.linalg.norm(vectors, axis=1, keepdims=True)
+    print_table(["Index", "Interval", "Holds the truth", *(f"Target {one}" for one in TARGETS if provided.learn)])
     for name in provided.cases:
         play(partial(run_case, name, vectors, provided), Options(growing_bytes_max=1 << 30))
 

@@ -12,8 +12,7 @@ from collections.abc import Callable
 
 import numpy as np
 
-from bench.compare.page import put
-from bench.support.environment import ROOT
+from bench.support.results import print_row, print_table
 from elanus.index import registry
 from elanus.index.autoindex import HNSW_PARAMS
 from elanus.index.contract import BestRows, ResolvedIndex, RowMask, SearchParams
@@ -26,7 +25,6 @@ from elanus.testing.conformance.distributions import CORPUS, Distribution
 from elanus.testing.conformance.filtered_search import K
 from elanus.testing.conformance.recall import build_faiss_graph
 
-COMMAND = "python -m bench.parts.recall_corpus --docs"
 ROWS, QUERIES, DIMENSION = 20_000, 500, 64
 ROUNDS = 3
 HEADER = ["Distribution", "Default", "Filtered", f"`ef` {EF_MIN_DEFAULT}", f"faiss, `ef` {EF_MIN_DEFAULT}"]
@@ -78,20 +76,14 @@ def compare(one: Distribution, row_count: int) -> list[str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    choice = parser.add_mutually_exclusive_group()
-    choice.add_argument("--rows", type=int, default=ROWS)
-    choice.add_argument("--docs", action="store_true", help="also write the table into docs/reference/benchmarks.md")
+    parser.add_argument("--rows", type=int, default=ROWS)
     options = parser.parse_args()
     if not KERNEL.wait():
         raise SystemExit("the graph kernel cannot be compiled here")
     initialize_thread(1)
-    lines = [f"| {' | '.join(HEADER)} | Build, s (faiss) |", "|---" * (len(HEADER) + 1) + "|"]
-    print(*lines, sep="\n")
+    print_table([*HEADER, "Build, s (faiss)"])
     for one in CORPUS:
-        lines.append(f"| {' | '.join(compare(one, options.rows))} |")
-        print(lines[-1], flush=True)
-    if options.docs:
-        put(ROOT / "docs" / "reference" / "benchmarks.md", "\n".join(lines), COMMAND)
+        print_row(*compare(one, options.rows))
 
 
 if __name__ == "__main__":

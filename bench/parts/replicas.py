@@ -2,7 +2,7 @@
 
 A cluster has first one proxy, streaming node and query node, and then four of each, with as many replicas. As in
 `processes`, each of them is limited to a tenth of a core, so that a small machine imitates several. Searches read one
-shard, and inserts go to a collection with a shard for each of the four streaming nodes. The exit code is 1 if a goal is
+shard, and inserts go to a collection with a shard for each of the four streaming nodes. The exit code is 3 if a goal is
 missed.
 """
 
@@ -23,6 +23,7 @@ from bench.parts.availability import Cluster
 from bench.parts.processes import CONNECTIONS, ROUNDS, SHARE, calls_per_s, held
 from bench.parts.search_cpu import plain_vectors
 from bench.support.raw_calls import INSERTED, NAME, Call, fill, insert_call, rows_of, search_call, varied
+from bench.support.results import GOAL_MISSED
 
 ROLES: Final = ("streaming", "query", "proxy")
 COUNT: Final = 4
@@ -94,7 +95,7 @@ def main() -> int:
     print(f"| Per second | One of each role | {COUNT} of each | Ratio |\n|---|---|---|---|")
     for name in calls:
         print(f"| {name} | {before[name]:.0f} | {after[name]:.0f} | {after[name] / before[name]:.2f} |")
-    return int(any(after[name] < RATIO_MIN * before[name] for name in ("searches", "single inserts")))
+    return GOAL_MISSED if any(after[name] < RATIO_MIN * before[name] for name in ("searches", "single inserts")) else 0
 
 
 if __name__ == "__main__":

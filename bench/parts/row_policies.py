@@ -17,6 +17,7 @@ from pymilvus import MilvusClient
 from bench.parts.search_cpu import ROUNDS, measured, plain_vectors
 from bench.support.client_process import ClientProcess
 from bench.support.raw_calls import NAME, fill, search_call, start, varied
+from bench.support.results import print_row, print_table
 
 TENANTS: Final[dict[str, list[Any]]] = {"source": [0, 1, 2], "title": [f"x{7 * number}" for number in range(2000)]}
 """For each field that a policy compares, the tenants' values."""
@@ -32,7 +33,7 @@ def main() -> None:
         admin = stack.enter_context(closing(MilvusClient(f"http://127.0.0.1:{protected[1]}")))
         admin.alter_collection_properties(NAME, {"rls.enabled": "true"})
         client = stack.enter_context(ClientProcess())
-        print("Server CPU, ms a search   policy  filter   ratio (quartiles)")
+        print_table(["Tenants", "Policy, ms", "Filter, ms", "Ratio (quartiles)"])
         for field, values in TENANTS.items():
             admin.drop_row_policy(NAME, "own")
             admin.create_row_policy(NAME, "own", "permissive", "search", f"{field} == $current_principal_tags['own']")
@@ -44,8 +45,8 @@ def main() -> None:
             sides = ((*protected, by_policy), (*plain, by_filter))
             policy_ms, filter_ms = np.array([[measured(client, *one, 1)[0] for one in sides] for _ in range(ROUNDS)]).T
             low, middle, high = np.percentile(policy_ms / filter_ms, (25, 50, 75))
-            shown = f"{np.median(policy_ms):8.2f}{np.median(filter_ms):8.2f}"
-            print(f"{len(values):5} tenants{'':11}{shown}   {middle:.2f} ({low:.2f} to {high:.2f})", flush=True)
+            medians = (f"{np.median(one):.2f}" for one in (policy_ms, filter_ms))
+            print_row(f"{len(values):,}", *medians, f"{middle:.2f} ({low:.2f} to {high:.2f})")
 
 
 if __name__ == "__main__":

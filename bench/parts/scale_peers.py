@@ -20,6 +20,7 @@ import numpy as np
 
 from bench.parts import stores
 from bench.parts.stores import CASES, SCALES, Contender, choose_ef, in_turns
+from bench.support.results import print_table
 from bench.support.workload import Dataset
 
 NAMES: Final = "elanus-tcp,pymilvus-tcp,milvus,lancedb,pgvector"
@@ -93,7 +94,7 @@ def main() -> int:
         [f"`nprobe` (recall), {tuned}", *("{} ({:.3f})".format(*one.efs[tuned]) for one in finished)]
         for tuned in ("plain", "tenant")
     ]
-    stores.print_table(["Wall time", *(one.name for one in finished)], rows)
+    print_table(["Wall time", *(one.name for one in finished)], rows)
     return stores.report_failures(contenders)
 
 

@@ -32,6 +32,7 @@ import psutil  # type: ignore[import-untyped]
 
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.support.environment import CACHE, ROOT, virtual_environment
+from bench.support.results import print_table
 from bench.support.server_process import die_with_parent
 from bench.support.workload import SEED, Dataset, K, load
 from bench.systems.servers import ELANUS, MILVUS, POSTGRES
@@ -310,14 +311,6 @@ def measure(contenders: Sequence[Contender], data: Dataset, rounds: int) -> None
         in_turns(served, rounds, "writers", lambda one: write_concurrently(writers(one.name)))
     print(f"{len(data.vectors):,} rows of {data.vectors.shape[1]} dimensions from {data.source}; ", end="")
     print(f"the filters pass {data.mask.mean():.1%} and {few.mask.mean():.1%}; load {os.getloadavg()[0]:.1f}")
-
-
-def print_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Print a Markdown table."""
-    widths = [max(map(len, column)) for column in zip(header, *rows, strict=True)]
-    print()
-    for row in (header, ["-" * width for width in widths], *rows):
-        print("| " + " | ".join(map(str.ljust, row, widths)) + " |")
 
 
 def report(contenders: Sequence[Contender]) -> None:

@@ -1,0 +1,146 @@
+"""Measures the figures of the benchmarks page, its charts and the README's table: `make bench-docs` (as root; hours).
+
+The page is both the plan and the progress. A block from `<!-- python -m COMMAND -->` to `<!-- end BUILD -->` holds the
+tables that the command printed on that build. Blocks of the current build are skipped, so an interrupted run resumes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import platform
+import re
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import psutil  # type: ignore[import-untyped]
+
+from bench.support.environment import ROOT
+from bench.support.results import GOAL_MISSED, find_tables, format_table, read_row
+
+PAGE: Final = ROOT / "docs" / "reference" / "benchmarks.md"
+BLOCK: Final = re.compile(r"<!-- python -m (?P<command>[^\n]+) -->\n.*?<!-- end ?(?P<build>\w*) -->", re.DOTALL)
+SOURCE: Final = ("src", "pyproject.toml")
+IDLE_PERCENT_MAX: Final = 10.0
+IDLE_WAIT_S_MAX: Final = 300.0
+
+_SERVERS: Final = ("Servers", "Elanus", ("Milvus", "PostgreSQL", "Weaviate"))
+_EMBEDDED: Final = ("Embedded stores", "elanus", ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite"))
+_LARGE: Final = ("Two million rows", "elanus-tcp", ("milvus", "lancedb", "pgvector"))
+HEADLINES: Final = {
+    "Server with pymilvus, 60,000 rows: search, ms": ("single search p50, ms", *_SERVERS),
+    "… with a filter, ms": ("filtered search p50, ms", *_SERVERS),
+    "… insert, index and load, s": ("first insert to indexed and loaded, s", *_SERVERS),
+    "Embedded, 60,000 rows: search, µs": ("search, µs", *_EMBEDDED),
+    "… get by key, µs": ("get by key, µs", *_EMBEDDED),
+    "… durable insert, µs": ("insert one row, durably, µs", *_EMBEDDED),
+    "Server with `elanus.connect`, 2 million rows: search, µs": ("search, µs", *_LARGE),
+    "… during ingestion, µs": ("search during ingestion, µs", *_LARGE),
+}
+"""For each row of the README: the page's row and section, our column, and how those of the other systems begin."""
+
+
+def find_build() -> str:
+    """Return the last commit that changed the package. Exits if it has uncommitted changes."""
+
+    def run_git(*words: str) -> str:
+        return subprocess.check_output(["git", *words, "--", *SOURCE], cwd=ROOT, text=True)
+
+    if run_git("status", "--porcelain"):
+        raise SystemExit("bench: commit your changes to the package first, so that the figures can name their build")
+    return run_git("log", "-1", "--format=%H")[:8]
+
+
+def wait_idle() -> None:
+    """Wait until the machine is idle. Exits if it stays busy."""
+    end_s = time.monotonic() + IDLE_WAIT_S_MAX
+    while (percent := psutil.cpu_percent(2.0)) > IDLE_PERCENT_MAX:
+        if time.monotonic() > end_s:
+            raise SystemExit(f"bench: other work uses {percent:.0f} % of the CPU: stop it, and run this again")
+
+
+def measure(command: str) -> list[str]:
+    """Run a benchmark, and return its tables, or none if it failed."""
+    print(f"\nbench: python -m {command}", flush=True)
+    lines = []
+    with subprocess.Popen([sys.executable, "-m", *command.split()], cwd=ROOT, stdout=subprocess.PIPE, text=True) as run:
+        for line in run.stdout or ():
+            print(line, end="", flush=True)
+            lines.append(line)
+    return find_tables("".join(lines)) if run.returncode in (0, GOAL_MISSED) else []
+
+
+def write_block(page: Path, name: str, text: str, build: str = "") -> None:
+    """Replace the text of the page's block of this name."""
+    begin, end = f"<!-- {name} -->", f"<!-- end {build} -->" if build else "<!-- end -->"
+    pattern = re.compile(rf"{re.escape(begin)}\n.*?<!-- end ?\w* -->", re.DOTALL)
+    after, count = pattern.subn(lambda _: f"{begin}\n{text}\n{end}", page.read_text(encoding="utf-8"))
+    if count != 1:
+        raise ValueError(f"{page} has {count} blocks that begin with {begin}, not one")
+    page.write_text(after, encoding="utf-8")
+
+
+def update_blocks(page: Path, build: str, selection: str = "") -> list[str]:
+    """Measure the blocks of other builds whose commands match the selection, and return the commands that failed."""
+    failed = []
+    for command, measured in BLOCK.findall(page.read_text(encoding="utf-8")):
+        if measured != build and re.search(selection, command):
+            wait_idle()
+            if tables := measure(command):
+                write_block(page, f"python -m {command}", "\n\n".join((f"`python -m {command}`", *tables)), build)
+                write_block(page, "build", describe_build(page, build))
+            else:
+                failed.append(command)
+    return failed
+
+
+def read_sections(page: Path) -> dict[str, str]:
+    """Return the page's sections by their titles."""
+    return dict(one.split("\n", 1) for one in page.read_text(encoding="utf-8").split("\n## ")[1:])
+
+
+def describe_build(page: Path, build: str) -> str:
+    """Return the line that names the build and the machine, and any sections that are older."""
+    model = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
+    line = (
+        f"Measured on build `{build}`: {model[1] if model else platform.machine()}, {os.cpu_count()} cores, "
+        f"{psutil.virtual_memory().total / 2**30:.0f} GiB, Python {platform.python_version()}."
+    )
+    sections = read_sections(page).items()
+    older = [title for title, text in sections if any(one["build"] != build for one in BLOCK.finditer(text))]
+    return f"{line} These sections are from earlier builds: {', '.join(older)}." if older else line
+
+
+def list_headlines(page: Path) -> Iterator[tuple[str, ...]]:
+    """Yield the README's rows: our figure, that of the fastest other system, and their ratio."""
+    sections = read_sections(page)
+    for title, (label, section, ours, others) in HEADLINES.items():
+        cells = read_row(sections[section], label)
+        values = {name: float(cell.replace(",", "")) for name, cell in cells.items() if cell}
+        best = min((name for name in values if name.startswith(others)), key=values.__getitem__)
+        ratio = values[ours] / values[best]
+        verdict = f"{ratio:.1f}× slower" if ratio > 1 else f"{1 / ratio:.1f}× faster"
+        yield title, cells[ours], f"{cells[best]} ({best})", "level" if verdict.startswith("1.0×") else verdict
+
+
+def format_headlines(page: Path) -> str:
+    """Return the README's table."""
+    return format_table(("", "Elanus", "The fastest other system", "Elanus is"), list_headlines(page))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("selection", nargs="?", default="", help="a regular expression that the commands must match")
+    options = parser.parse_args()
+    if failed := update_blocks(PAGE, find_build(), options.selection):
+        raise SystemExit(f"bench: these failed, and keep their earlier figures: {'; '.join(failed)}")
+    if not options.selection:
+        write_block(ROOT / "README.md", "make bench-docs", format_headlines(PAGE))
+
+
+if __name__ == "__main__":
+    main()

@@ -15,7 +15,7 @@ from elanus.base import compat
 if TYPE_CHECKING:
     from elanus.exchange import read, write
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 __all__ = ["__version__", "address", "connect", "connect_async", "read", "stop", "write"]
 
 compat.install()

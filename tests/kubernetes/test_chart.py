@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from elanus import __version__
 from elanus.nodes.cluster.protocol_version import NEWEST_VERSION
 from tests.cluster.strict_load import StrictLoad
 from tests.kubernetes.guest import (
@@ -45,12 +46,12 @@ PAUSE_S = 3.0
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]:
-    """Run Kubernetes with the images `elanus:0.1.0`, of this checkout, and `elanus:next`."""
+    """Run Kubernetes with an image of this checkout, tagged with its version, and `elanus:next`."""
     assert (HOME / "disk.img").exists(), "run `make test-kubernetes`, which builds the guest"
     with kubernetes() as running:
         if "elanus:next" not in running.ssh("ctr -n k8s.io images list -q"):
             directory = tmp_path_factory.mktemp("images")
-            archive = build_archive(directory, {"0.1.0": PACKAGE, "next": next_release(directory / "source")})
+            archive = build_archive(directory, {__version__: PACKAGE, "next": next_release(directory / "source")})
             running.ssh("ctr -n k8s.io images import -", archive)
         yield running
 

@@ -3,5 +3,5 @@ name: elanus
 description: A Milvus-compatible vector database, as one standalone pod or as a cluster with one Deployment per role
 type: application
 version: 0.2.0
-appVersion: "0.1.0"
+appVersion: "0.2.0"
 kubeVersion: ">=1.25.0-0"

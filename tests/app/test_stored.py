@@ -1,14 +1,15 @@
 """Stores and backups of released formats open whole.
 
-`stored/N.tar.gz` is the data directory of a server of format version N that was killed after `fill`: some rows are
-flushed, indexed, deleted and replaced, and others are only in the WAL. `stored/backup-N.tar.gz` holds a backup of such
-a store. Version 2 also has what `fill_version_2` adds.
+`stored/N.tar.*` is the data directory of a server of format version N that was killed after `fill`: some rows are
+flushed, indexed, deleted and replaced, and others are only in the WAL. `stored/backup-N.tar.*` holds a backup of such
+a store. Version 2 also has what `fill_version_2` adds, and version 3 what `fill_version_3` adds.
 """
 
 from __future__ import annotations
 
 import shutil
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from tests.wire.rest.rest_client import RestClient
 
 STORED = Path(__file__).parent / "stored"
 DELETED = {*range(0, 60, 6), 1, 2, 61}
+LARGE_ROWS = 20_000
 REPLACED = set(range(1, 60, 10))
 
 
@@ -89,10 +91,31 @@ def fill_version_2(address: str) -> None:
     rest.data("users/grant_role", userName="reader", roleName="readers")
 
 
+def large_row(number: int) -> dict[str, Any]:
+    return {"id": f"{number:08}", "owner": str(number % 2) * 50, "vector": [number % 4, 0]}
+
+
+def fill_version_3(client: MilvusClient) -> None:
+    """Add a row policy, and a segment that has a key index, block checksums and a deletion vector."""
+    schema = client.create_schema()
+    schema.add_field("id", DataType.VARCHAR, max_length=8, is_primary=True)
+    schema.add_field("owner", DataType.VARCHAR, max_length=50)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
+    index = client.prepare_index_params("vector", index_type="FLAT", metric_type="L2")
+    client.create_collection("large", schema=schema, index_params=index)
+    client.insert("large", list(map(large_row, range(LARGE_ROWS))))
+    client.flush("large")
+    client.delete("large", ids=[large_row(3)["id"]])
+    client.flush("large")
+    client.alter_collection_properties("large", {"rls.enabled": "true"})
+    client.create_row_policy("large", "own", "permissive", "query", "owner == $current_principal")
+
+
 def start(directory: Path, example: str) -> LocalServer:
     """Start a server on a stored example, or on a new store into which a stored backup is restored."""
     is_backup = example.startswith("backup")
-    shutil.unpack_archive(STORED / f"{example}.tar.gz", directory / ("backup" if is_backup else "store"))
+    (archive,) = STORED.glob(f"{example}.tar.*")
+    shutil.unpack_archive(archive, directory / ("backup" if is_backup else "store"))
     server = LocalServer(directory / "store").wait_ready()
     if (
         is_backup
@@ -137,8 +160,20 @@ def test_text_fields_snapshots_and_users_of_version_2_open(tmp_path: Path, examp
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("example", ["3", pytest.param("backup-3", marks=pytest.mark.extended)])
+def test_large_segments_and_row_policies_of_version_3_open(tmp_path: Path, example: str) -> None:
+    server = start(tmp_path, example)
+    try:
+        query = partial(MilvusClient(server.uri).query, "large", rls_principal=large_row(1)["owner"])
+        assert list(query(ids=[large_row(number)["id"] for number in range(6)])) == [large_row(1), large_row(5)]
+        assert list(query(output_fields=["count(*)"])) == [{"count(*)": LARGE_ROWS // 2 - 1}]
+    finally:
+        server.kill()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "example", ["1", "2", "new", *(pytest.param(name, marks=pytest.mark.extended) for name in ("backup-1", "backup-2"))]
+    "example", [*"123", "new", *(pytest.param(f"backup-{version}", marks=pytest.mark.extended) for version in "123")]
 )
 def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]

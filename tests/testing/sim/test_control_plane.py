@@ -41,6 +41,18 @@ def test_writes_go_on_without_a_coordinator() -> None:
     simulate(scenario)
 
 
+def test_reads_do_not_wait_for_a_paused_coordinator_that_has_a_successor() -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        client = client_via(cluster)
+        await cluster.sleep(1)
+        await client.create()
+        await client.insert(rows([1]))
+        cluster.pause(leader(cluster))
+        assert await slowest_s(cluster, client.ids, 15) < 0.3
+
+    simulate(scenario)
+
+
 async def expiring_rows_get_the_current_time(cluster: VirtualCluster) -> None:
     client = client_via(cluster)
     await cluster.sleep(1)

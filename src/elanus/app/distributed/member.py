@@ -121,7 +121,8 @@ class ClusterProcess:
             )
 
     def _active(self, retry_timeout_s: float) -> Coordinator:
-        return active_coordinator(self._context.runtime.clock, self._context.meta, self._transport, retry_timeout_s)
+        runtime = self._context.runtime
+        return active_coordinator(runtime.clock, self._context.meta, self._transport, retry_timeout_s, runtime.tasks)
 
     def _replication_peers(self) -> ReplicationPeers | None:
         """Return None for a WAL on a broker, which pushes records to its followers itself."""

@@ -9,6 +9,9 @@ record and retries the call until a deadline, if that is safe:
    complete it. Only calls that `nodes.protocols.call_traits` marks as repeatable are retried; for others the outcome is
    unknown.
 
+A paused coordinator fails no call. So while a repeatable call is late, the client rereads the record, and takes the
+reply to be lost once there is a successor.
+
 In a deployment with a single coordinator, it is called directly. It may step down and briefly afterwards regain
 leadership; `sole_coordinator` makes calls wait for that.
 """
@@ -16,10 +19,14 @@ leadership; `sole_coordinator` makes calls wait for that.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, cast
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple, cast
 
-from elanus.base.errors import FencedError, OutcomeUnknownError, ReplyLostError, UnavailableError
-from elanus.base.runtime.interfaces import Clock
+from elanus.base.errors import ElanusError, FencedError, OutcomeUnknownError, ReplyLostError, UnavailableError
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.interfaces import Clock, Tasks
+from elanus.base.runtime.race import Race
 from elanus.meta.catalog import fetch
 from elanus.meta.records import ELECTION, Election
 from elanus.meta.store import MetaStore
@@ -30,21 +37,31 @@ from elanus.nodes.protocols.transport import NotOfferedError, Transport
 
 RETRY_DEADLINE_S: Final = 5.0
 PAUSE_S: Final = 0.1
+LATE_S: Final = 0.05
+RECHECK_S_MAX: Final = 1.0
 
 
 class NotLeadingError(UnavailableError):
     """The call reached a coordinator that is not, or is no longer, the leader. Nothing was done."""
 
 
+class _Leader(NamedTuple):
+    address: str
+    client: Coordinator
+
+
 class _LeaderClient:
     """Implements `contracts.Coordinator` by forwarding each call to the leader, with retries."""
 
-    def __init__(self, clock: Clock, meta: MetaStore, transport: Transport, retry_timeout_s: float) -> None:
+    def __init__(
+        self, clock: Clock, meta: MetaStore, transport: Transport, retry_timeout_s: float, tasks: Tasks | None
+    ) -> None:
         self._clock = clock
+        self._tasks = tasks
         self._meta = meta
         self._transport = transport
         self._retry_deadline_s = retry_timeout_s
-        self._found: Coordinator | None = None
+        self._found: _Leader | None = None
         for name, method in methods(Coordinator).items():
             setattr(self, name, self._call(name, method.traits))
 
@@ -56,7 +73,8 @@ class _LeaderClient:
                 try:
                     if found is None:
                         found = self._found = await self._find()
-                    return await getattr(found, name)(*positional, **named)
+                    request = partial(getattr(found.client, name), *positional, **named)
+                    return await (self._call_while_leading(found, request) if traits.is_idempotent else request())
                 except UnavailableError as error:
                     leader_is_older = cached is None and isinstance(error, NotOfferedError)
                     if leader_is_older or self._clock.monotonic_s() >= end_s:
@@ -70,18 +88,41 @@ class _LeaderClient:
 
         return call
 
-    async def _find(self) -> Coordinator:
+    async def _call_while_leading(self, leader: _Leader, request: Callable[[], Awaitable[Any]]) -> Any:
+        if self._tasks is None:
+            return await request()
+        with Race[Any](self._tasks) as race:
+            race.start(request)
+            if not await race.finishes_within(LATE_S):
+                race.start(partial(self._watch_election, leader.address))
+            return await race.next()
+
+    async def _watch_election(self, address: str) -> None:
+        """Raise ReplyLostError once another coordinator leads."""
+        backoff = Backoff(None, PAUSE_S, RECHECK_S_MAX)
+        while True:
+            with suppress(ElanusError):  # The call's own reply decides.
+                if (await self._find()).address != address:
+                    break
+            await self._clock.sleep(backoff.next_s())
+        raise ReplyLostError(f"no reply from {address}, which is no longer the active coordinator")
+
+    async def _find(self) -> _Leader:
         stored = await fetch(self._meta, Election, ELECTION)
         if stored is None or not stored.record.address:
             raise UnavailableError("no coordinator is active now")
-        return self._transport.connect(stored.record.address, Coordinator)
+        return _Leader(stored.record.address, self._transport.connect(stored.record.address, Coordinator))
 
 
 def active_coordinator(
-    clock: Clock, meta: MetaStore, transport: Transport, retry_timeout_s: float = RETRY_DEADLINE_S
+    clock: Clock,
+    meta: MetaStore,
+    transport: Transport,
+    retry_timeout_s: float = RETRY_DEADLINE_S,
+    tasks: Tasks | None = None,
 ) -> Coordinator:
-    """Return a client that follows the active coordinator across failovers."""
-    return cast("Coordinator", _LeaderClient(clock, meta, transport, retry_timeout_s))
+    """Return a client that follows the active coordinator across failovers. Noticing a pause needs `tasks`."""
+    return cast("Coordinator", _LeaderClient(clock, meta, transport, retry_timeout_s, tasks))
 
 
 class _SoleCoordinatorClient:

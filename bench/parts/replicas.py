@@ -20,10 +20,11 @@ import numpy as np
 from pymilvus import MilvusClient
 
 from bench.parts.availability import Cluster
+from bench.parts.cluster_cpu import cpu_s
 from bench.parts.processes import CONNECTIONS, ROUNDS, SHARE, calls_per_s, held
 from bench.parts.search_cpu import plain_vectors
 from bench.support.raw_calls import INSERTED, NAME, Call, fill, insert_call, rows_of, search_call, varied
-from bench.support.results import GOAL_MISSED
+from bench.support.results import GOAL_MISSED, print_row, print_table
 
 ROLES: Final = ("streaming", "query", "proxy")
 COUNT: Final = 4
@@ -37,13 +38,19 @@ def ports_of(cluster: Cluster) -> list[int]:
     return [int(proxy.address.rpartition(":")[2]) for proxy in cluster.of("proxy")]
 
 
-def measure(cluster: Cluster, call: Call) -> float:
-    """Return the calls per second through all proxies, while every node is limited."""
+def measure(cluster: Cluster, call: Call) -> list[float]:
+    """Return the calls per second through all proxies while every node is limited, and each role's CPU µs per call."""
+
+    def read_cpu_s() -> np.ndarray:
+        return np.array([sum(cpu_s(node.process.pid) for node in cluster.of(role)) for role in ROLES])
+
     with ExitStack() as groups:
         for node in (one for role in ROLES for one in cluster.of(role)):
             assert node.process is not None
             groups.enter_context(held(f"elanus-bench-{node.name}", node.process.pid, SHARE))
-        return median(calls_per_s(ports_of(cluster) * CONNECTIONS, call) for _ in range(ROUNDS))
+        begun_s, before = time.monotonic(), read_cpu_s()
+        rate = median(calls_per_s(ports_of(cluster) * CONNECTIONS, call) for _ in range(ROUNDS))
+        return [rate, *(1e6 * (read_cpu_s() - before) / (time.monotonic() - begun_s) / rate)]
 
 
 def wait_balanced(cluster: Cluster, collection_id: int, insert: Call) -> None:
@@ -92,10 +99,11 @@ def main() -> int:
         wait_balanced(cluster, client.describe_collection(INSERTED)["collection_id"], calls["single inserts"])
         client.load_collection(NAME, replica_number=COUNT)
         after = {name: measure(cluster, call) for name, call in calls.items()}
-    print(f"| Per second | One of each role | {COUNT} of each | Ratio |\n|---|---|---|---|")
-    for name in calls:
-        print(f"| {name} | {before[name]:.0f} | {after[name]:.0f} | {after[name] / before[name]:.2f} |")
-    return GOAL_MISSED if any(after[name] < RATIO_MIN * before[name] for name in ("searches", "single inserts")) else 0
+    ratios = {name: after[name][0] / before[name][0] for name in calls}
+    print_table([f"1 → {COUNT} of each role", "Per second", *(f"{role}, CPU µs each" for role in ROLES), "Ratio"])
+    for name, ratio in ratios.items():
+        print_row(name, *map("{:,.0f} → {:,.0f}".format, before[name], after[name]), f"{ratio:.2f}")
+    return GOAL_MISSED if min(ratios["searches"], ratios["single inserts"]) < RATIO_MIN else 0
 
 
 if __name__ == "__main__":

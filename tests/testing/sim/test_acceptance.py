@@ -20,7 +20,7 @@ SWITCHED_OFF: dict[str, Callable[[], AbstractContextManager[None]]] = {
     "data-of-any-number-count": lambda: rule(any_number),
     "the-broker-is-believed": trusting_broker_acks,
 }
-SEEDS = 8
+SEEDS = 40
 
 
 def with_copies(seed: int) -> Plan:

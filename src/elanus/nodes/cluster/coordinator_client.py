@@ -26,7 +26,7 @@ from typing import Any, Final, NamedTuple, cast
 from elanus.base.errors import ElanusError, FencedError, OutcomeUnknownError, ReplyLostError, UnavailableError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Clock, Tasks
-from elanus.base.runtime.race import Race
+from elanus.base.runtime.race import hedge
 from elanus.meta.catalog import fetch
 from elanus.meta.records import ELECTION, Election
 from elanus.meta.store import MetaStore
@@ -91,11 +91,7 @@ class _LeaderClient:
     async def _call_while_leading(self, leader: _Leader, request: Callable[[], Awaitable[Any]]) -> Any:
         if self._tasks is None:
             return await request()
-        with Race[Any](self._tasks) as race:
-            race.start(request)
-            if not await race.finishes_within(LATE_S):
-                race.start(partial(self._watch_election, leader.address))
-            return await race.next()
+        return await hedge(self._tasks, (request, partial(self._watch_election, leader.address)), LATE_S, retriable=())
 
     async def _watch_election(self, address: str) -> None:
         """Raise ReplyLostError once another coordinator leads."""

@@ -37,7 +37,7 @@ from elanus.base.errors import (
 from elanus.base.process.memory_budget import MemoryFullError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Clock, Tasks
-from elanus.base.runtime.race import Race
+from elanus.base.runtime.race import hedge
 from elanus.model.errors import (
     ChannelNotAvailableError,
     CollectionNotFoundError,
@@ -309,11 +309,8 @@ class ShardRouter:
                 await self._clock.sleep(OWNER_POLL_S)
             raise ReplyLostError(f"no reply from node {shard.node_id}, which no longer owns {shard.vchannel}")
 
-        with Race[WriteReply](self._tasks) as race:
-            race.start(partial(self.node(shard).write, write))
-            if not await race.finishes_within(OWNER_POLL_S):
-                race.start(watch_owner)
-            return await race.next()
+        send = partial(self.node(shard).write, write)
+        return await hedge(self._tasks, (send, watch_owner), OWNER_POLL_S, retriable=())
 
 
 class Retries:

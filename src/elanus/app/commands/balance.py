@@ -82,7 +82,7 @@ async def drain(cluster: ClusterConnection, node_id: int, *, undo: bool, wait_s:
 
 
 def _coordinator(cluster: ClusterConnection) -> BalanceControl:
-    return active_coordinator(cluster.runtime.clock, cluster.meta, cluster.transport)
+    return active_coordinator(cluster.runtime.clock, cluster.meta, cluster.transport, tasks=cluster.runtime.tasks)
 
 
 def _text(report: BalanceReport) -> str:

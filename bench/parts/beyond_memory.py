@@ -41,7 +41,7 @@ MEMORY_BYTES_MIN: Final = 1_500_000_000
 """What a build of one segment needs, however few there are."""
 SETTINGS: Final = ("segment.flush_bytes_max=1073741824", "segment.growing_bytes_max=3221225472")
 BUILD: Final = {"nlist": 1024, "refine": True}
-REFINE_K: Final = 4
+REFINE_K: Final = 2
 RECALL_MIN: Final = 0.95
 MEDIAN_MS_MAX: Final = 35.0
 
@@ -164,7 +164,7 @@ def main() -> int:
     """Insert, build and search."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", type=int, default=10_000_000)
-    parser.add_argument("--nprobe", type=int, nargs="+", default=[4, 8, 16, 32])
+    parser.add_argument("--nprobe", type=int, nargs="+", default=[8, 12, 16, 32])
     parser.add_argument("--data", type=Path, default=FULL_DATA if FULL_DATA.exists() else SAMPLE)
     parser.add_argument("--directory", type=Path, help="keep the store and figures here, and resume from them")
     parser.set_defaults(scenario="", segment_rows=0, memory="12G", set=SETTINGS)

@@ -96,10 +96,11 @@ def main() -> int:
         for role in (COUNT - 1) * ROLES:
             cluster.add(role)
         calls = calls_of(client, port, vectors)
-        wait_balanced(cluster, client.describe_collection(INSERTED)["collection_id"], calls["single inserts"])
         client.load_collection(NAME, replica_number=COUNT)
-        after = {name: measure(cluster, call) for name, call in calls.items()}
-    ratios = {name: after[name][0] / before[name][0] for name in calls}
+        after = {"searches": measure(cluster, calls.pop("searches"))}  # As above, before inserts leave background work.
+        wait_balanced(cluster, client.describe_collection(INSERTED)["collection_id"], calls["single inserts"])
+        after |= {name: measure(cluster, call) for name, call in calls.items()}
+    ratios = {name: after[name][0] / before[name][0] for name in before}
     print_table([f"1 → {COUNT} of each role", "Per second", *(f"{role}, CPU µs each" for role in ROLES), "Ratio"])
     for name, ratio in ratios.items():
         print_row(name, *map("{:,.0f} → {:,.0f}".format, before[name], after[name]), f"{ratio:.2f}")

@@ -35,7 +35,7 @@ from pymilvus import DataType, MilvusClient
 from tests.cluster.clusters import RoleProcess
 from tests.support.services import BUCKET, Service, free_port, s3_environment, start_etcd, start_minio
 
-from bench.support.results import GOAL_MISSED, print_table
+from bench.support.results import GOAL_MISSED, print_row, print_table
 
 COUNTS = {"streaming": 2, "query": 2, "data": 1, "coordinator": 2, "proxy": 1}
 NAME = "items"
@@ -301,7 +301,7 @@ def measure(name: str, cluster: Cluster, load: Load, baseline_s: list[float]) ->
         for gap_s, failed in zip(gaps_s, failures, strict=True)
     ]
     moved = len(_locations(cluster.status()) - _locations(before))
-    print(f"| {name} | {' | '.join(cells)} | {moved} | {'met' if is_met else 'MISSED'} |", flush=True)
+    print_row(name, *cells, moved, "met" if is_met else "MISSED")
     for message in sorted(set(itertools.chain(*failures)))[:3]:
         print(f"  {message}", file=sys.stderr)
     return is_met
@@ -335,8 +335,8 @@ def main() -> int:
         since_s = time.monotonic()
         time.sleep(BASELINE_S)
         baseline_s = [stream.gap_s(since_s) for stream in load.streams.values()]
-        print(f"Without a fault, the longest gaps are {', '.join(f'{one:.2f} s' for one in baseline_s)}.\n")
-        print(f"| Event | {' | '.join(STREAMS)} | Shards and segments moved | Goal |\n{'|---' * 6}|", flush=True)
+        print(f"Without a fault, the longest gaps are {', '.join(f'{one:.2f} s' for one in baseline_s)}.")
+        print_table(["Event", *STREAMS, "Shards and segments moved", "Goal"])
         outcomes = [measure(name, cluster, load, baseline_s) for name in args.events or EVENTS]
         if not load.verify():
             return 1

@@ -28,7 +28,7 @@ import elanus
 from bench.compare.cli import FULL_DATA, SAMPLE
 from bench.parts.scale import NAME, Run
 from bench.support.memory_limit import create_cgroup, evict_files
-from bench.support.results import GOAL_MISSED
+from bench.support.results import GOAL_MISSED, print_row, print_table
 from bench.support.server_process import disk_mib
 from bench.support.workload import Floats, Ints, K, load
 
@@ -155,8 +155,8 @@ def search(run: Run, queries: Floats, nprobe: int) -> bool:
     requests, read_bytes = (count_reads(run.directory) - before) / len(found)
     recall = np.mean([len(keys.intersection(true)) / K for keys, true in zip(found, run.state["truth"], strict=True)])
     median_ms, p99_ms = np.percentile(times_ms, (50, 99))
-    cells = f"{recall:.3f} | {median_ms:.1f} | {p99_ms:.1f} | {requests:.0f} | {read_bytes / 1e6:.1f} | {first_s:.1f}"
-    print(f"| {nprobe} | {cells} |", flush=True)
+    figures = (median_ms, p99_ms, requests, read_bytes / 1e6, first_s)
+    print_row(nprobe, f"{recall:.3f}", *(f"{one:.1f}" for one in figures))
     return bool(recall >= RECALL_MIN and median_ms < MEDIAN_MS_MAX)
 
 
@@ -184,11 +184,10 @@ def main() -> int:
             if not run.has_finished("index and load"):
                 with serving(run, cgroup):
                     build(run)
-            print(f"\n| {run.rows:,} rows in {limit_bytes / 1e9:.1f} GB | |\n|---|---:|")
+            print_table([f"{run.rows:,} rows in {limit_bytes / 1e9:.1f} GB", ""])
             for name, (value, _) in run.state["figures"].items():
-                print(f"| {name} | {value:,.0f} |")
-            print("\n| `nprobe` | Recall@10 | Median, ms | p99, ms | Disk reads | MB read | Cold start, s |")
-            print("|---:" * 7 + "|")
+                print_row(name, f"{value:,.0f}")
+            print_table(["`nprobe`", "Recall@10", "Median, ms", "p99, ms", "Disk reads", "MB read", "Cold start, s"])
             for nprobe in options.nprobe:
                 with serving(run, cgroup):
                     outcomes.append(search(run, queries, nprobe))

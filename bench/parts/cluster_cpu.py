@@ -26,7 +26,7 @@ from pymilvus import MilvusClient
 from bench.parts.availability import Cluster
 from bench.parts.search_cpu import PLAIN_DIM
 from bench.support.raw_calls import DIM, NAME, ROWS, fill, start
-from bench.support.results import GOAL_MISSED
+from bench.support.results import GOAL_MISSED, print_row, print_table
 
 ROLES: Final = ("proxy", "streaming", "query", "coordinator", "data")
 RATIO_MAX: Final = 2.0
@@ -98,8 +98,7 @@ def main() -> int:
         pids = [process.pid for role in ROLES if (process := processes[role].process) is not None]
         together = Deployment(int(processes["proxy"].address.rpartition(":")[2]), pids, stack)
         time.sleep(SETTLE_S)
-        print("| CPU µs per call | callers | standalone | proxy | streaming | query | all | ratio (quartiles) |")
-        print("|---|---|---|---|---|---|---|---|")
+        print_table(["CPU µs per call", "Callers", "Standalone", *ROLES[:3], "All", "Ratio (quartiles)"])
         for name, callers in product(options.calls, map(int, options.callers.split(","))):
             rounds = [
                 np.concatenate([one.measure(CALLS[name], callers) for one in (alone, together)])
@@ -108,8 +107,8 @@ def main() -> int:
             costs = np.array(rounds[1:])  # (rounds, 1 + roles); the first round warms up
             totals = costs[:, 1:].sum(axis=1)
             low, ratio, high = np.percentile(totals / costs[:, 0], (25, 50, 75))
-            cells = " | ".join(f"{one:.0f}" for one in (*np.median(costs[:, :4], axis=0), np.median(totals)))
-            print(f"| {name} | {callers} | {cells} | {ratio:.2f} ({low:.2f} to {high:.2f}) |", flush=True)
+            cells = (f"{one:,.0f}" for one in (*np.median(costs[:, :4], axis=0), np.median(totals)))
+            print_row(name, callers, *cells, f"{ratio:.2f} ({low:.2f} to {high:.2f})")
             is_missed |= name == "search" and callers == 1 and ratio > RATIO_MAX
     return GOAL_MISSED if is_missed else 0
 

@@ -110,7 +110,7 @@ class Meter:
         self._tab.settle()
         took_s = time.perf_counter() - start_s
         assert not self._tab.page.locator(".notice.bad, .empty .icon-warning").count(), f"{name} shows an error"
-        print(f"| {name} | {took_s:.2f} | {self.cpu_s() - cpu_s:.2f} | {self._calls} |", flush=True)
+        print_row(name, f"{took_s:.2f}", f"{self.cpu_s() - cpu_s:.2f}", self._calls)
         self.check(name, took_s, bound_s)
 
     def check(self, name: str, value: float, bound: float) -> None:
@@ -146,7 +146,7 @@ def run(server: LocalServer, provided: argparse.Namespace) -> list[str]:
         tab = Tab(browser, server.uri)
         tab.open("/import")
         meter = Meter(tab, psutil.Process(server.process.pid))
-        print("| View | Seconds | Server CPU seconds | Calls |\n|---|---|---|---|")
+        print_table(["View", "Seconds", "Server CPU seconds", "Calls"])
         for name, view in VIEWS.items():
             meter.measure(name, partial(tab.open, view), VIEW_S_MAX)
             if name.startswith("data"):

@@ -30,6 +30,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from bench.support.environment import CACHE, import_from, virtual_environment
+from bench.support.results import print_row, print_table
 from bench.support.workload import TIE_EPSILON, K, load
 
 M, EF_CONSTRUCTION = 16, 200
@@ -320,14 +321,14 @@ def enter(name: str, directory: Path, options: argparse.Namespace) -> Contender:
 def report(contenders: dict[str, Contender]) -> None:
     """Print a Markdown table. A ratio is the median over the rounds of Elanus's time divided by the system's."""
     timed = [f"µs at {recall} (Elanus / it)" for recall in RECALLS]
-    rows = [["System", "Build, CPU s", "Build peak, MiB", "File, MiB", *timed], ["---"] * (4 + len(RECALLS))]
+    print_table(["System", "Build, CPU s", "Build peak, MiB", "File, MiB", *timed])
     for name, one in contenders.items():
-        rows.append([name, f"{one.built['cpu_s']:.1f}", f"{one.built['peak_mib']:.0f}", f"{one.size_bytes / MIB:.0f}"])
+        cells = [f"{one.built['cpu_s']:.1f}", f"{one.built['peak_mib']:.0f}", f"{one.size_bytes / MIB:.0f}"]
         for recall, times in one.times.items():
             ours = contenders["elanus"].times[recall] if "elanus" in contenders else []
             ratio = f" ({np.median(np.divide(ours, times)):.2f})" if ours and times else ""
-            rows[-1].append(f"{np.median(times):.0f}{ratio}" if times else "not reached")
-    print("", *(f"| {' | '.join(row)} |" for row in rows), sep="\n")
+            cells.append(f"{np.median(times):.0f}{ratio}" if times else "not reached")
+        print_row(name, *cells)
 
 
 def main() -> int:

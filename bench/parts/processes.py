@@ -25,6 +25,7 @@ import psutil  # type: ignore[import-untyped]
 
 from bench.parts.search_cpu import SUCCESS
 from bench.support.raw_calls import DIM, ROWS, Call, fill, search_call, sender
+from bench.support.results import print_row, print_table
 from bench.support.server_process import Server, free_ports
 from bench.systems.client import first_answer
 from bench.systems.milvus import Milvus
@@ -58,7 +59,7 @@ def main() -> None:
                         groups.enter_context(held(f"elanus-bench-{number}", pid, SHARE))
                     rates[count].append(calls_per_s([port] * CONNECTIONS * count, call))
                     memory[count].append(server.pss_mib())
-    print_table({count: median(found) for count, found in rates.items()}, {k: median(v) for k, v in memory.items()})
+    report({count: median(found) for count, found in rates.items()}, {k: median(v) for k, v in memory.items()})
 
 
 @contextmanager
@@ -132,22 +133,11 @@ def calls_per_s(ports: Sequence[int], call: Call) -> float:
     return done / seconds
 
 
-def print_table(rates: dict[int, float], memory: dict[int, float]) -> None:
+def report(rates: dict[int, float], memory: dict[int, float]) -> None:
     """Print the results as a Markdown table."""
-    lines: Sequence[str] = [
-        f"| processes, each {SHARE:.0%} of a core | searches a second | each adds | memory, MiB | each adds |",
-        "|---|---|---|---|---|",
-        *(
-            f"| {count} | {rates[count]:.0f} | {_more(rates, count) / rates[1]:.2f} | {memory[count]:.0f} "
-            f"| {_more(memory, count):.0f} |"
-            for count in rates
-        ),
-    ]
-    sys.stdout.write("\n".join(lines) + "\n")
-
-
-def _more(values: dict[int, float], count: int) -> float:
-    return values[count] - values.get(count - 1, 0.0)
+    print_table(["Processes", "Searches/s", "Relative throughput", "Memory, MiB"])
+    for count, rate in rates.items():
+        print_row(count, f"{rate:,.0f}", f"{rate / rates[1]:.2f}", f"{memory[count]:.0f}")
 
 
 if __name__ == "__main__":

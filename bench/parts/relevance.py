@@ -16,7 +16,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import re
-import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -27,6 +26,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from bench.compare.cli import FULL_DATA, SAMPLE
+from bench.support.results import print_row, print_table
 from elanus.model.columns import Column
 from elanus.model.requests import (
     CreateCollectionRequest,
@@ -176,17 +176,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
     relevances = np.column_stack((relevances[judged], np.zeros(len(judged))))
     with tempfile.TemporaryDirectory(prefix="bench-relevance-") as directory:
         found = asyncio.run(answers(packages, questions.take(judged), directory))
-    lines = [
-        f"{len(packages):,} packages of {packages_file}, {len(judged)} questions",
-        "",
-        "| search by | nDCG@10 | standard error | questions without a relevant hit |",
-        "|---|---|---|---|",
-    ]
+    print(f"{len(packages):,} packages of {packages_file}, {len(judged)} questions")
+    print_table(["Search", "nDCG@10", "Standard error", "Questions without a relevant hit"])
     for name, hits in found.items():
         each = ndcg(relevances, hits)
         error = each.std(ddof=1) / np.sqrt(len(each))
-        lines.append(f"| {name} | {each.mean():.3f} | {error:.3f} | {np.count_nonzero(each == 0)} |")
-    sys.stdout.write("\n".join(lines) + "\n")
+        print_row(name, f"{each.mean():.3f}", f"{error:.3f}", np.count_nonzero(each == 0))
 
 
 if __name__ == "__main__":

@@ -36,6 +36,7 @@ import pyarrow.parquet as pq
 from pymilvus import DataType, MilvusClient
 
 from bench.support.memory_limit import in_cgroup
+from bench.support.results import print_row, print_table
 from bench.support.server_process import Server, disk_mib, free_ports
 
 NAME = "scale"
@@ -342,15 +343,16 @@ SCENARIOS = dict.fromkeys(("int", "uuid", "tenants"), measure_requests)
 SCENARIOS |= {"narrow": measure_narrow, "upsert": measure_upsert}
 
 
-def print_table(figures: dict[int, dict[str, tuple[float, float]]]) -> None:
+def report(figures: dict[int, dict[str, tuple[float, float]]]) -> None:
     """Print the figures by size, their growth from the first size to the last, and the longest hold."""
-    print("\n| |", " | ".join(f"{rows:,} rows" for rows in figures), "| Ratio | Longest hold, ms |")
-    print("|---|" + "---:|" * (len(figures) + 2))
+    ratio_column = ["Ratio"] if len(figures) > 1 else []
+    print_table(["", *(f"{rows:,} rows" for rows in figures), *ratio_column, "Longest hold, ms"])
     for name in next(iter(figures.values())):
         values, holds = zip(*(one[name] for one in figures.values()), strict=True)
-        ratio = f"{values[-1] / values[0]:.1f}" if values[0] else ""
-        cells = [*(f"{value:,.2f}" for value in values), ratio, f"{max(holds):.0f}" if max(holds) else ""]
-        print(f"| {name} |", " | ".join(cells), "|")
+        cells = [f"{value:,.2f}".removesuffix(".00") for value in values]
+        if ratio_column:
+            cells.append(f"{values[-1] / values[0]:.1f}" if values[0] else "")
+        print_row(name, *cells, f"{max(holds):.0f}" if max(holds) else "")
 
 
 def main() -> None:
@@ -376,7 +378,7 @@ def main() -> None:
                     run.stop()
                 run.save(is_finished=True)
             figures[rows] = run.state["figures"]
-    print_table(figures)
+    report(figures)
 
 
 if __name__ == "__main__":

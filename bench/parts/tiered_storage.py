@@ -26,6 +26,7 @@ import numpy as np
 from tests.support.services import BUCKET, s3_environment, start_etcd, start_minio
 
 from bench.support.memory_limit import create_cgroup, in_cgroup
+from bench.support.results import print_row, print_table
 
 K: Final = 10
 PARTITIONS: Final = 8
@@ -291,9 +292,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     holds = True
     with cluster(options) as running:
         print(f"{options.mb} MiB, {options.index}; cache {options.cache_mb} MiB, memory: {running.limit}")
-        print("| searched | p50 | worst | recall |\n|---|---|---|---|", flush=True)
+        print_table(["Search", "p50, ms", "Slowest, ms", "Recall"])
         for what, (p50_ms, worst_ms, recall) in scenarios(running, options):
-            print(f"| {what} | {p50_ms:.1f} ms | {worst_ms:.0f} ms | {recall:.3f} |", flush=True)
+            print_row(what, f"{p50_ms:,.1f}", f"{worst_ms:,.0f}", f"{recall:.3f}")
             holds &= recall >= RECALL_MIN
         lives = running.query_node.poll() is None
         most_mb = running.watch.most_bytes / MIB

@@ -22,6 +22,7 @@ import numpy as np
 from tests.support.services import BUCKET, Broker, Radosgw, free_port, s3_environment
 
 from bench.parts.object_wal import confirmed, rate, timed
+from bench.support.results import print_row, print_table
 from elanus.app.config.store_urls import open_log, open_objects
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
@@ -59,20 +60,20 @@ async def recover(log: SharedLog, count: int) -> None:
     assert len(found) == count, f"{len(found)} of {count} batches were found"
 
 
-async def measure(runtime: Runtime, url: str, objects: ObjectStore, options: argparse.Namespace) -> str:
-    """Measure one WAL and return its table row."""
+async def measure(runtime: Runtime, url: str, objects: ObjectStore, options: argparse.Namespace) -> None:
+    """Measure one WAL and print its table row."""
     log = open_log(runtime, url, objects)
     p50_ms, p99_ms = np.percentile(await acknowledgements_ms(log, options.batches), [50, 99])
     rows = await rows_a_second(log, options.seconds)
     recovery_s = await timed(recover(open_log(runtime, url, objects), options.batches))
-    return f"| `{url.partition(':')[0]}://` | {p50_ms:.1f} ms | {p99_ms:.1f} ms | {rows:,.0f} | {recovery_s:.1f} s |"
+    print_row(f"`{url.partition(':')[0]}://`", f"{p50_ms:.1f}", f"{p99_ms:.1f}", f"{rows:,.0f}", f"{recovery_s:.1f}")
 
 
 async def run(urls: Sequence[str], options: argparse.Namespace) -> None:
     runtime = real_runtime(lambda name, error: print(f"{name}: {error!r}"))
     objects = await open_objects(runtime, options.store, os.environ)
     for url in urls:
-        print(await measure(runtime, url, objects, options), flush=True)
+        await measure(runtime, url, objects, options)
     await runtime.stop_tasks()
     runtime.close()
 
@@ -106,7 +107,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     options = parser.parse_args(arguments)
     if bool(options.url) != bool(options.store):
         parser.error("name logs and --store, or neither")
-    print("| log | acknowledged, p50 | p99 | rows/s | recovery |\n|---|---|---|---|---|", flush=True)
+    print_table(["WAL", "Small write p50, ms", "p99, ms", "Rows/s", "Recovery, s"])
     if options.url:
         asyncio.run(run(options.url, options))
         return

@@ -1,8 +1,4 @@
-"""Mutants for the simulator: each disables one durability rule by breaking one component.
-
-`MUTANTS` gives each mutant's deployment shape, its construction, and the number of seeds within which it must be
-detected.
-"""
+"""Mutants for the simulator: each disables one durability rule by breaking one component."""
 
 from __future__ import annotations
 
@@ -46,11 +42,10 @@ from tests.nodes import test_mutants as broken
 
 @dataclass(frozen=True)
 class Mutant:
-    """A mutant that must be detected within `seeds` seeds. `harder` adjusts each plan to exercise the rule often."""
+    """A deployment with one rule disabled. `harder` adjusts each plan to exercise the rule often."""
 
     shape: str
     make: MakeShape
-    seeds: int
     harder: Callable[[Plan], Plan] = lambda plan: plan
 
     def plan(self, seed: int) -> Plan:
@@ -58,14 +53,14 @@ class Mutant:
         return self.harder(plan_of(seed, self.shape))
 
 
-def alone(kind: MakeRoles, seeds: int, harder: Callable[[Plan], Plan] = lambda plan: plan) -> Mutant:
+def alone(kind: MakeRoles, harder: Callable[[Plan], Plan] = lambda plan: plan) -> Mutant:
     """Return a mutant of the standalone server."""
-    return Mutant("standalone", make_standalone(kind), seeds, harder)
+    return Mutant("standalone", make_standalone(kind), harder)
 
 
-def many(kind: MakeRoles, seeds: int, harder: Callable[[Plan], Plan] = lambda plan: plan) -> Mutant:
+def many(kind: MakeRoles, harder: Callable[[Plan], Plan] = lambda plan: plan) -> Mutant:
     """Return a mutant of a cluster."""
-    return Mutant("cluster", make_cluster(kind), seeds, harder)
+    return Mutant("cluster", make_cluster(kind), harder)
 
 
 def with_more(emphasis: str, *kinds: str, roles: Sequence[str]) -> Callable[[Plan], Plan]:
@@ -492,49 +487,47 @@ def stores(kind: type[EtcdMetaStore]) -> type[Roles]:
 
 # --- the table ------------------------------------------------------------------------------------------------------
 MUTANTS: dict[str, Mutant] = {
-    "acknowledged-before-the-sync": alone(broken.Unsynced, 4),
-    "growing-released-before-the-swap": alone(broken.shards(broken.HastyShard), 32, with_more("flush", roles=())),
-    "delete-lost-at-segment-load": alone(broken.nodes(query=broken.Forgetful), 16, with_more("flush", roles=())),
-    "checkpoint-ahead-of-the-data": alone(broken.nodes(broken.RunningAhead), 8),
-    "duplicate-replay": alone(broken.nodes(Replaying), 6),
-    "unguarded-partial-upsert": many(broken.nodes(Careless), 8, with_more("patch", "delay", roles=("streaming",))),
-    "unguarded-conditional-upsert": Mutant("rivals", make_cluster(broken.nodes(Careless)), 4),
-    "unique-within-a-partition": Mutant("unique", make_cluster(broken.nodes(Parochial)), 2),
-    "restore-without-its-time": Mutant("history", make_cluster(TimelessRoles), 2),
-    "guarded-in-one-batch-with-its-rival": Mutant("rivals", make_cluster(broken.nodes(Joining)), 16),
-    "collected-while-still-named": alone(broken.Sweeping, 4),
-    "one-timestamp-per-batch": alone(broken.nodes(broken.Stamping), 4),
-    "delete-without-its-scope": alone(broken.shards(broken.UnscopedShard), 8),
-    "deletes-claimed-and-not-applied": alone(broken.nodes(query=broken.Deaf), 4),
-    "read-before-its-deletes": alone(broken.nodes(query=broken.Blind), 4),
-    "read-at-another-time": alone(broken.nodes(query=broken.Timeless), 4),
-    "compaction-claims-later-deletes": alone(broken.nodes(data=broken.Boastful), 4),
-    "purge-within-the-retention": alone(broken.nodes(data=broken.Purging), 4),
-    "compaction-of-more-than-its-inputs": alone(broken.nodes(data=broken.Doubling), 4),
-    "resolved-without-scoped-deletes": alone(broken.nodes(data=Overlooking), 16, with_more("flush", roles=())),
-    "resolved-without-earlier-vectors": alone(broken.nodes(data=Replacing), 16, with_more("flush", roles=())),
-    "loaded-without-deletion-vectors": alone(broken.nodes(query=Skipping), 16, with_more("flush", roles=())),
-    "merged-and-not-indexed-anew": alone(backgrounds(Inheriting), 8, with_indexes("compact")),
-    "merge-claims-the-deletes-of-its-commit": alone(backgrounds(Claiming), 32, with_indexes("flush")),
-    "collected-by-age-alone": many(collectors(Aging), 2),
-    "collected-while-the-manifest-before-names-it": many(collectors(Hasty), 2),
-    "stamps-below-the-floor": many(broken.nodes(SinkingNode), 4),
-    "fence-that-does-not-fence": many(UnfencedRoles, 8),
-    "strong-read-without-evidence": many(broken.nodes(Trusting), 8, with_lagging_followers),
+    "acknowledged-before-the-sync": alone(broken.Unsynced),
+    "growing-released-before-the-swap": alone(broken.shards(broken.HastyShard), with_more("flush", roles=())),
+    "delete-lost-at-segment-load": alone(broken.nodes(query=broken.Forgetful), with_more("flush", roles=())),
+    "checkpoint-ahead-of-the-data": alone(broken.nodes(broken.RunningAhead)),
+    "duplicate-replay": alone(broken.nodes(Replaying)),
+    "unguarded-partial-upsert": many(broken.nodes(Careless), with_more("patch", "delay", roles=("streaming",))),
+    "unguarded-conditional-upsert": Mutant("rivals", make_cluster(broken.nodes(Careless))),
+    "unique-within-a-partition": Mutant("unique", make_cluster(broken.nodes(Parochial))),
+    "restore-without-its-time": Mutant("history", make_cluster(TimelessRoles)),
+    "guarded-in-one-batch-with-its-rival": Mutant("rivals", make_cluster(broken.nodes(Joining))),
+    "collected-while-still-named": alone(broken.Sweeping),
+    "one-timestamp-per-batch": alone(broken.nodes(broken.Stamping)),
+    "delete-without-its-scope": alone(broken.shards(broken.UnscopedShard)),
+    "deletes-claimed-and-not-applied": alone(broken.nodes(query=broken.Deaf)),
+    "read-before-its-deletes": alone(broken.nodes(query=broken.Blind)),
+    "read-at-another-time": alone(broken.nodes(query=broken.Timeless)),
+    "compaction-claims-later-deletes": alone(broken.nodes(data=broken.Boastful)),
+    "purge-within-the-retention": alone(broken.nodes(data=broken.Purging)),
+    "compaction-of-more-than-its-inputs": alone(broken.nodes(data=broken.Doubling)),
+    "resolved-without-scoped-deletes": alone(broken.nodes(data=Overlooking), with_more("flush", roles=())),
+    "resolved-without-earlier-vectors": alone(broken.nodes(data=Replacing), with_more("flush", roles=())),
+    "loaded-without-deletion-vectors": alone(broken.nodes(query=Skipping), with_more("flush", roles=())),
+    "merged-and-not-indexed-anew": alone(backgrounds(Inheriting), with_indexes("compact")),
+    "merge-claims-the-deletes-of-its-commit": alone(backgrounds(Claiming), with_indexes("flush")),
+    "collected-by-age-alone": many(collectors(Aging)),
+    "collected-while-the-manifest-before-names-it": many(collectors(Hasty)),
+    "stamps-below-the-floor": many(broken.nodes(SinkingNode)),
+    "fence-that-does-not-fence": many(UnfencedRoles),
+    "strong-read-without-evidence": many(broken.nodes(Trusting), with_lagging_followers),
     "flush-without-its-precondition": many(
-        broken.nodes(Unconditioned), 8, with_more("flush", "meta_lost", roles=("streaming",))
+        broken.nodes(Unconditioned), with_more("flush", "meta_lost", roles=("streaming",))
     ),
-    "flush-without-its-term": many(broken.nodes(Unowned), 8, with_more("flush", roles=())),
-    "coordinator-without-its-guard": many(UnguardedRoles, 24),
+    "flush-without-its-term": many(broken.nodes(Unowned), with_more("flush", roles=())),
+    "coordinator-without-its-guard": many(UnguardedRoles),
     "refused-for-want-of-space-and-not-read-back": many(
-        stores(Believing), 4, with_more("flush", "meta_full", roles=("streaming", "coordinator"))
+        stores(Believing), with_more("flush", "meta_full", roles=("streaming", "coordinator"))
     ),
     "transaction-sent-again-without-its-receipt": many(
-        stores(Signed), 8, with_more("flush", "meta_full", roles=("streaming", "coordinator"))
+        stores(Signed), with_more("flush", "meta_full", roles=("streaming", "coordinator"))
     ),
-    "term-confirmed-by-a-member-alone": many(
-        stores(Local), 8, with_little("balance", "meta_alone", "streaming", "crash")
-    ),
-    "token-kept-over-a-restart-of-etcd": many(stores(LoyalStore), 4, with_little("", "meta_restart", "streaming")),
-    "write-sent-again-after-an-unknown-outcome": many(ResendingRoles, 16, with_little("insert", "loss", "proxy")),
+    "term-confirmed-by-a-member-alone": many(stores(Local), with_little("balance", "meta_alone", "streaming", "crash")),
+    "token-kept-over-a-restart-of-etcd": many(stores(LoyalStore), with_little("", "meta_restart", "streaming")),
+    "write-sent-again-after-an-unknown-outcome": many(ResendingRoles, with_little("insert", "loss", "proxy")),
 }

@@ -23,6 +23,6 @@ def test_nothing_is_lost_under_constant_eviction(monkeypatch: pytest.MonkeyPatch
         give_back(cache, file)
 
     monkeypatch.setattr(OverwritingCache, "give_back", noted)
-    cluster = many(CachingRoles, 1, with_indexes("flush"))
+    cluster = many(CachingRoles, with_indexes("flush"))
     assert play(cluster.plan(1), cluster.make).failure == ""
     assert len(left) > 100

@@ -9,6 +9,8 @@ import pytest
 from elanus.testing.sim.run import play
 from tests.testing.sim.mutants import MUTANTS
 
+SEEDS_MAX = 64
+"""Any change of timing reshuffles the runs. A mutant that one seed in seven detects escapes these once in 20,000."""
 SOON_S = 40.0
 """Most runs that finish at all do so within this time."""
 
@@ -16,7 +18,7 @@ SOON_S = 40.0
 def found(name: str) -> str:
     """Return the failure of the first seed that detects the mutant, or ''."""
     mutant = MUTANTS[name]
-    for seed in range(1, mutant.seeds + 1):
+    for seed in range(1, SEEDS_MAX + 1):
         outcome = play(mutant.plan(seed), mutant.make, SOON_S)
         if outcome.failure.startswith("stuck"):  # No guarantee was violated; the run may only be slow.
             outcome = play(mutant.plan(seed), mutant.make)
@@ -31,7 +33,7 @@ def found(name: str) -> str:
 @pytest.mark.sampled(6)
 def test_disabled_rule_is_detected(name: str, record_property: pytest.RecordProperty) -> None:
     output = found(name)
-    assert output, f"{name} was not found in {MUTANTS[name].seeds} seeds"
+    assert output, f"{name} was not found in {SEEDS_MAX} seeds"
     assert "TypeError" not in output, f"the mutant no longer fits what it changes: {output}"
     record_property(name, output)
     print(f"\n{name}: {output[:140]}")

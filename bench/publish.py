@@ -19,7 +19,7 @@ from typing import Final
 
 import psutil  # type: ignore[import-untyped]
 
-from bench.support.environment import ROOT
+from bench.support.environment import ROOT, compile_kernel
 from bench.support.results import GOAL_MISSED, find_tables, format_table, read_row
 
 PAGE: Final = ROOT / "docs" / "reference" / "benchmarks.md"
@@ -136,6 +136,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("selection", nargs="?", default="", help="a regular expression that the commands must match")
     options = parser.parse_args()
+    compile_kernel()
     if failed := update_blocks(PAGE, find_build(), options.selection):
         raise SystemExit(f"bench: these failed, and keep their earlier figures: {'; '.join(failed)}")
     if not options.selection:

@@ -25,6 +25,7 @@ from pymilvus import MilvusClient
 
 from bench.parts.availability import Cluster
 from bench.parts.search_cpu import PLAIN_DIM
+from bench.support.environment import compile_kernel
 from bench.support.raw_calls import DIM, NAME, ROWS, fill, start
 from bench.support.results import GOAL_MISSED, print_row, print_table
 
@@ -89,6 +90,7 @@ def main() -> int:
     options = parser.parse_args()
     if not set(options.calls) <= set(CALLS):
         parser.error(f"a call is one of: {', '.join(CALLS)}")
+    compile_kernel()
     is_missed = False
     with ExitStack() as stack:
         server, port = start(stack, None)

@@ -23,6 +23,7 @@ from bench.parts.availability import Cluster
 from bench.parts.cluster_cpu import cpu_s
 from bench.parts.processes import CONNECTIONS, ROUNDS, SHARE, calls_per_s, held
 from bench.parts.search_cpu import plain_vectors
+from bench.support.environment import compile_kernel
 from bench.support.raw_calls import INSERTED, NAME, Call, fill, insert_call, rows_of, search_call, varied
 from bench.support.results import GOAL_MISSED, print_row, print_table
 
@@ -82,6 +83,7 @@ def calls_of(client: MilvusClient, port: int, vectors: np.ndarray) -> dict[str, 
 
 def main() -> int:
     """Measure and print."""
+    compile_kernel()
     vectors = plain_vectors()
     with ExitStack() as stack:
         cluster = Cluster(Path(stack.enter_context(TemporaryDirectory(prefix="elanus-replicas-"))), stack)

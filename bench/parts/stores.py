@@ -31,7 +31,7 @@ import numpy as np
 import psutil  # type: ignore[import-untyped]
 
 from bench.compare.cli import FULL_DATA, SAMPLE
-from bench.support.environment import CACHE, ROOT, virtual_environment
+from bench.support.environment import CACHE, ROOT, compile_kernel, virtual_environment
 from bench.support.results import print_table
 from bench.support.server_process import die_with_parent
 from bench.support.workload import SEED, Dataset, K, load
@@ -176,7 +176,7 @@ def prepare_stores(names: Sequence[str], servers: ExitStack) -> tuple[Path, list
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the data directory is removed
     if any(issubclass(STORES[name], Elanus) and not STORES[name].packages for name in names):
         ELANUS.setup()
-        subprocess.run([sys.executable, "-m", "elanus.index.native"], check=True)  # compiles once per machine
+        compile_kernel()
     CACHE.mkdir(parents=True, exist_ok=True)
     work = Path(tempfile.mkdtemp(prefix="stores-", dir=CACHE))
     work.chmod(0o755)  # PostgreSQL may run as another user

@@ -106,3 +106,12 @@ def enter() -> None:
         return
     python = str(virtual_environment("bench", *requirements) / "bin/python")
     os.execve(python, [python, "-m", "bench", *sys.argv[1:]], {**os.environ, SERVER_PYTHON: sys.executable})
+
+
+def compile_kernel() -> None:
+    """Compile the HNSW kernel, once per machine, for all processes that this one starts.
+
+    Otherwise each node with a cache directory of its own would compile it during the measurement.
+    """
+    os.environ["NUMBA_CACHE_DIR"] = str(CACHE / "kernels")
+    subprocess.run([sys.executable, "-m", "elanus.index.native"], stdout=subprocess.DEVNULL, check=True)

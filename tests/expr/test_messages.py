@@ -79,6 +79,7 @@ def test_error_suggests_valid_syntax(words: str, accepted: str, refused: str) ->
         ("n == '1'", "write numbers without quotes"),
         ("name == 1", "write strings in quotes"),
         ("ok == 'true'", "true and false without quotes"),
+        ("ok < true", "compare them with == or !="),
         ("name == x", "quote a string literal"),
         ("n == 1 And ok == true", "in lower case"),
         ("`n` == 1", "names without quotes"),

@@ -71,6 +71,7 @@ _BY_REASON: Final = [
         ),
         (r"between (?:Int\d+|Float|Double) and VarChar", "write numbers without quotes"),
         (r"between VarChar and (?:Int\d+|Float|Double)", "write strings in quotes"),
+        (r"between Bool and Bool", "booleans have no order: compare them with == or !="),
         (
             r"between (?:Bool and|\w+ and Bool)",
             "write true and false without quotes, and compare them only with booleans",

@@ -6,8 +6,10 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Generic, Self, TypeVar
 
+from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Job, Tasks
 from elanus.base.runtime.tasks import create_detached_future, settle
 
@@ -36,18 +38,9 @@ class Race(Generic[T]):
 
     async def _run(self, attempt: Callable[[], Awaitable[T]]) -> None:
         outcome: asyncio.Future[T] = create_detached_future()
-        try:
-            settle(outcome, await attempt())
-        except Exception as error:
-            settle(outcome, error)
+        await _settle_by_attempt(outcome, attempt)
         self._outcomes.append(outcome)
         self._has_outcome.set()
-
-    async def finishes_within(self, seconds: float) -> bool:
-        """Wait up to `seconds` for an attempt to end, and return whether one did."""
-        with suppress(TimeoutError):
-            await self._tasks.timeout(seconds, self._has_outcome.wait())
-        return bool(self._outcomes)
 
     async def next(self) -> T:
         """Return the result of the next attempt that ends, or raise its error."""
@@ -55,6 +48,13 @@ class Race(Generic[T]):
         if len(self._outcomes) == 1:
             self._has_outcome.clear()
         return self._outcomes.popleft().result()
+
+
+async def _settle_by_attempt(outcome: asyncio.Future[T], attempt: Callable[[], Awaitable[T]]) -> None:
+    try:
+        settle(outcome, await attempt())
+    except Exception as error:
+        settle(outcome, error)
 
 
 async def hedge(
@@ -68,18 +68,64 @@ async def hedge(
 
     `may_hedge` is asked every `delay_s` while the first is late. Return the first result. Any other error is raised at
     once. If both attempts fail, the earlier error is raised.
+
+    The first attempt runs in the caller's task, so one that is on time costs only a timer.
     """
     first, second = attempts
-    with Race[T](tasks) as race:
-        race.start(first)
-        is_hedged = False
-        while not is_hedged and not await race.finishes_within(delay_s):
-            is_hedged = may_hedge()
-        if is_hedged:
-            race.start(second)
+    return await _Hedge(tasks, second, delay_s, retriable, may_hedge).run(first)
+
+
+@dataclass(slots=True)
+class _Hedge(Generic[T]):
+    """One call of `hedge`. A decisive outcome of the second attempt interrupts the first by expiring its timeout."""
+
+    tasks: Tasks
+    second: Callable[[], Awaitable[T]]
+    delay_s: float
+    retriable: tuple[type[Exception], ...]
+    may_hedge: Callable[[], bool]
+    _timer: asyncio.TimerHandle = field(init=False)
+    _first_timeout: asyncio.Timeout | None = None
+    """None unless the first attempt is running."""
+    _second_job: Job | None = None
+    _second_outcome: asyncio.Future[T] | None = None
+
+    async def run(self, first: Callable[[], Awaitable[T]]) -> T:
+        timeout = asyncio.timeout(None)
         try:
-            return await race.next()
-        except retriable:
-            with suppress(*retriable):
-                return await (race.next() if is_hedged else second())
+            async with timeout:
+                self._first_timeout = timeout
+                self._start_timer()
+                try:
+                    return await first()
+                finally:
+                    self._first_timeout = None
+                    self._timer.cancel()
+        except Exception as error:
+            if not (timeout.expired() or isinstance(error, self.retriable)):
+                raise
+            if self._second_outcome is not None and self._second_outcome.done():
+                return self._second_outcome.result()
+            with suppress(*self.retriable):
+                return await (self._second_outcome or self.second())
             raise
+        finally:
+            if self._second_job is not None:
+                self._second_job.cancel()
+
+    def _start_timer(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(self.delay_s, self._on_late)
+
+    def _on_late(self) -> None:
+        if not self.may_hedge():
+            self._start_timer()
+            return
+        outcome: asyncio.Future[T] = create_detached_future()
+        with suppress(UnavailableError):  # The scope of `tasks` has ended, so the first attempt goes on alone.
+            self._second_job = self.tasks.spawn(self._run_second(outcome), name="hedge")
+            self._second_outcome = outcome
+
+    async def _run_second(self, outcome: asyncio.Future[T]) -> None:
+        await _settle_by_attempt(outcome, self.second)
+        if self._first_timeout is not None and not isinstance(outcome.exception(), self.retriable):
+            self._first_timeout.reschedule(asyncio.get_running_loop().time())

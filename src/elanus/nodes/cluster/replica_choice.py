@@ -16,9 +16,11 @@ Being overtaken once is no reason to avoid it, since every short hiccup would co
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain, count
 from typing import Final, NamedTuple, TypeVar
 
 from elanus.base.runtime.interfaces import Clock, Tasks
@@ -46,6 +48,9 @@ _HEDGES: Final = METRICS.counter(
 )
 
 
+NodeCall = Callable[[int, tuple[int, ...]], Awaitable[T]]
+"""Asks a node for some parts of a read."""
+Errors = tuple[type[Exception], ...]
 IsRemote = Callable[[int], bool]
 """Returns whether a node is in another zone than this process."""
 
@@ -95,32 +100,30 @@ class ReplicaChooser:
 
     def choose(self, candidates: Sequence[Sequence[int]]) -> list[int]:
         """Return a node for each part of one request, from that part's candidates. Parts share nodes if they can."""
-        if all(len(nodes) == 1 for nodes in candidates):
+        if max(map(len, candidates), default=1) == 1:
             return [nodes[0] for nodes in candidates]
         self._turn += 1
-        rank = self._rank({node_id for nodes in candidates for node_id in nodes})
-        return [min(nodes, key=rank.__getitem__) for nodes in candidates]
+        return self._pick_best(candidates)
 
-    def _rank(self, node_ids: Iterable[int]) -> dict[int, int]:
-        """Number the nodes, best first."""
+    def _pick_best(self, candidates: Sequence[Sequence[int]]) -> list[int]:
+        """Rank all candidates, and return each part's best."""
         now_s = self._clock.monotonic_s()
-        keys = {}
-        for node_id in sorted(node_ids):
+        keys = []
+        for node_id in set(chain(*candidates)):
             load = self._loads.get(node_id) or _NodeLoad()
             cost = load.cost(now_s) * (REMOTE if self._is_remote(node_id) else 1.0)
-            keys[node_id] = (node_id not in self._members, now_s < load.avoided_until_s, cost)
-        is_gone, is_avoided, cost = min(keys.values())
-        best = [node_id for node_id, key in keys.items() if key < (is_gone, is_avoided, SIMILAR * cost)]
-        first = self._turn % len(best)
-        others = sorted(keys.keys() - best, key=lambda node_id: (keys[node_id], node_id))
-        return {node_id: rank for rank, node_id in enumerate((*best[first:], *best[:first], *others))}
+            keys.append((node_id not in self._members, now_s < load.avoided_until_s, cost, node_id))
+        keys.sort()
+        is_gone, is_avoided, cost, _ = keys[0]
+        best_count = bisect_left(keys, (is_gone, is_avoided, SIMILAR * cost))
+        order = [key[-1] for key in keys]
+        best, first = sorted(order[:best_count]), self._turn % best_count
+        if len(candidates) == 1:
+            return [best[first]]
+        rank = dict(zip((*best[first:], *best[:first], *order[best_count:]), count()))
+        return [min(nodes, key=rank.__getitem__) for nodes in candidates]
 
-    async def read_all(
-        self,
-        candidates: Sequence[Sequence[int]],
-        call: Callable[[int, tuple[int, ...]], Awaitable[T]],
-        retriable: tuple[type[Exception], ...],
-    ) -> list[T]:
+    async def read_all(self, candidates: Sequence[Sequence[int]], call: NodeCall[T], retriable: Errors) -> list[T]:
         """Run `choose`, and then `read` on each chosen node. `call` gets the positions of its parts in `candidates`."""
         chosen: dict[int, tuple[int, ...]] = {}
         for position, node_id in enumerate(self.choose(candidates)):
@@ -130,12 +133,7 @@ class ReplicaChooser:
             return await reads[0]
         return [result for results in await asyncio.gather(*reads) for result in results]
 
-    async def read(
-        self,
-        parts: Parts,
-        call: Callable[[int, tuple[int, ...]], Awaitable[T]],
-        retriable: tuple[type[Exception], ...],
-    ) -> list[T]:
+    async def read(self, parts: Parts, call: NodeCall[T], retriable: Errors) -> list[T]:
         """Return the result of `call` for the parts, or the results of calls that divide them among other nodes.
 
         Other nodes are called if the chosen one is late or raises a `retriable` error. `call` must be read-only.
@@ -143,50 +141,42 @@ class ReplicaChooser:
         node_id, ids, nodes_of = parts
         if len(nodes_of(ids[0])) == 1:
             return [await call(node_id, ids)]
-        load = self._load(node_id)
-
-        async def at_chosen() -> list[T]:
-            return [await self._measure(node_id, partial(call, node_id, ids), retriable)]
-
-        async def at_others() -> list[T]:
-            calls = [self._measure(one, partial(call, one, its), retriable) for one, its in self._divide(parts).items()]
-            results = await asyncio.gather(*calls)
-            if load.is_suspect:
-                self._avoid(load)
-            load.is_suspect = True
-            return results
-
+        at_chosen = partial(self._measure, node_id, ids, call, retriable)
         if self._tasks is None:
             return await at_chosen()
         self._hedges_left = min(HEDGE_BURST, self._hedges_left + HEDGE_SHARE)
         delay_s = max(HEDGE_DELAY_S_MIN, LATE * (self._usual_s or FIRST_LATENCY_S))
-        return await hedge(self._tasks, (at_chosen, at_others), delay_s, retriable, partial(self._may_hedge, load))
+        attempts = at_chosen, partial(self._read_elsewhere, parts, call, retriable)
+        return await hedge(self._tasks, attempts, delay_s, retriable, partial(self._may_hedge, node_id))
 
-    def _divide(self, parts: Parts) -> dict[int, tuple[int, ...]]:
-        """Assign the parts to other nodes. A part that no other node has stays."""
+    async def _read_elsewhere(self, parts: Parts, call: NodeCall[T], retriable: Errors) -> list[T]:
+        """Divide the parts among other nodes, and mark theirs as overtaken. A part that no other node has stays."""
         others = [[one for one in parts.nodes_of(id_) if one != parts.node_id] or [parts.node_id] for id_ in parts.ids]
-        rank = self._rank({node_id for nodes in others for node_id in nodes})
         by_node: dict[int, list[int]] = {}
-        for id_, nodes in zip(parts.ids, others, strict=True):
-            by_node.setdefault(min(nodes, key=rank.__getitem__), []).append(id_)
-        return {node_id: tuple(ids) for node_id, ids in by_node.items()}
+        for id_, node_id in zip(parts.ids, self._pick_best(others), strict=True):
+            by_node.setdefault(node_id, []).append(id_)
+        calls = [self._measure(node_id, tuple(ids), call, retriable) for node_id, ids in by_node.items()]
+        results = list(chain(*await asyncio.gather(*calls)))
+        load = self._load(parts.node_id)
+        if load.is_suspect:
+            self._avoid(load)
+        load.is_suspect = True
+        return results
 
-    def _may_hedge(self, load: _NodeLoad) -> bool:
-        if not load.is_suspect:
+    def _may_hedge(self, node_id: int) -> bool:
+        if not self._load(node_id).is_suspect:
             if self._hedges_left < 1:
                 return False
             self._hedges_left -= 1
         _HEDGES.of().inc()
         return True
 
-    async def _measure(
-        self, node_id: int, call: Callable[[], Awaitable[T]], retriable: tuple[type[Exception], ...]
-    ) -> T:
+    async def _measure(self, node_id: int, ids: tuple[int, ...], call: NodeCall[T], retriable: Errors) -> list[T]:
         load, begun_s = self._load(node_id), self._clock.monotonic_s()
         load.in_flight += 1
         was_suspect = load.is_suspect
         try:
-            result = await call()
+            result = await call(node_id, ids)
         except retriable:
             self._avoid(load)
             raise
@@ -202,7 +192,7 @@ class ReplicaChooser:
         load.latency_s, load.measured_s = _smooth(recent_s, now_s - begun_s), now_s
         load.is_suspect = False
         self._usual_s = _smooth(self._usual_s, now_s - begun_s)
-        return result
+        return [result]
 
     def _avoid(self, load: _NodeLoad) -> None:
         load.is_suspect, load.avoided_until_s = True, self._clock.monotonic_s() + AVOID_S

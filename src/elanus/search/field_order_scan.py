@@ -12,11 +12,10 @@ from typing import Any, Final
 import numpy as np
 
 from elanus.expr import Filter, effort
-from elanus.expr.binding.bound_tree import cost
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import OrderKey, ShardRead
 from elanus.model.segment import ValueRange
-from elanus.search.masks import COMPARISON_US, MaskCache, MaskContext, cached_mask, matching_among
+from elanus.search.masks import COMPARISON_US, MaskCache, MaskContext, cached_mask, filter_row_us, matching_among
 from elanus.search.merging.order_by import ordered_rows
 from elanus.search.plan.drivers import Steps
 from elanus.segment.reader import Visibility
@@ -86,7 +85,7 @@ def scan_in_field_order(
         first = ordered_rows(columns, read.order, rows, read.limit)
         return rows[first], last_value(columns[0].take(first[-1:]), leading) if len(first) == read.limit else None
 
-    row_us = COMPARISON_US * (_ROW_COST + (0 if filter_.root is None else cost(filter_.root)))
+    row_us = COMPARISON_US * _ROW_COST + filter_row_us(segment, filter_)
     field_ids = tuple({key.field_id for key in read.order} | filter_.field_ids)
     best, start, stop = np.empty(0, np.int64), 0, 1
     while stop * SCANNED_SHARE <= len(blocks):

@@ -20,7 +20,7 @@ from elanus.expr.binding.bound_tree import cost
 from elanus.expr.evaluate import LISTED_ROWS_MIN
 from elanus.model.columns import Rows
 from elanus.model.reads import ShardRead
-from elanus.search.masks import COMPARISON_US, MaskCache, MaskContext, cached_mask, matching_among
+from elanus.search.masks import MaskCache, MaskContext, cached_mask, filter_row_us, matching_among
 from elanus.search.merging.reduce import key_ranks
 from elanus.search.plan.drivers import Steps
 from elanus.segment.pk_index import Key, KeyBound
@@ -80,7 +80,7 @@ def scan_in_key_order(
 
     found, missing, field_ids = list[Rows](), limit, tuple(filter_.field_ids)
     while (budget := budget - count) >= 0:
-        cost_us = count * (HIT_US + COMPARISON_US * row_cost) + reader.decode_us(field_ids, 1)
+        cost_us = count * (HIT_US + filter_row_us(reader, filter_)) + reader.decode_us(field_ids, 1)
         rows, key_count, last = yield cost_us, partial(scan, start, count)
         found.append(rows)
         missing -= key_count

@@ -19,12 +19,14 @@ import numpy as np
 from elanus.base.chunked_numpy import distinct
 from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Random
+from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.expr import Filter, Source, effort, element_mask, evaluate, select_rows
-from elanus.expr.binding.bound_tree import And, cost
+from elanus.expr.binding.bound_tree import And, Tree, cost, operands
 from elanus.expr.evaluate import LISTED_ROWS_MIN, LISTED_SHARE
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema
+from elanus.model.types import DataType
 from elanus.search.pruning import RangeStatistics
 from elanus.search.ttl import LiveRowCache
 from elanus.segment.growing import GrowingReader
@@ -39,6 +41,10 @@ CACHE_ENTRIES_MAX: Final = 4096
 PLANS_PER_MASK_MAX: Final = 8
 COMPARISON_US: Final = 0.001
 """Cost per row of one numeric comparison."""
+_VARIABLE_SIZE_TYPES: Final = (DataType.VARCHAR, DataType.TEXT, DataType.JSON, DataType.ARRAY, DataType.GEOMETRY)
+_USUAL_VALUE_BYTES: Final = 256
+"""`bound_tree.cost` holds for values up to this size. Each further byte costs `_EXCESS_BYTE_US`."""
+_EXCESS_BYTE_US: Final = 0.005
 CANDIDATE_SHARE: Final = 16
 """A filter is evaluated on single blocks if their statistics leave at most one in this many."""
 _UNESTIMATED_US_MAX: Final = 200.0
@@ -298,11 +304,37 @@ class UncachedMask(NamedTuple):
 
     def cost_us(self, filter_: Filter) -> float:
         """Estimate the cost of `compute`, including the columns that it has to decode."""
-        decode_us, row_count = self.reader.decode_us, self.source.row_count
-        scan_us = 0.0 if filter_.root is None else COMPARISON_US * cost(filter_.root) * row_count
-        if scan_us <= _UNESTIMATED_US_MAX and not decode_us(tuple(filter_.field_ids), row_count):
+        if filter_.root is None:
+            return 0.0
+        reader, row_count = self.reader, self.source.row_count
+        variable_ids = _find_variable_size_fields(filter_.root)
+
+        def read_us(field_id: int, count: int) -> float:
+            excess_us = _excess_us(reader, field_id) if field_id in variable_ids else 0.0
+            return reader.decode_us((field_id,), count) + count * excess_us
+
+        scan_us = COMPARISON_US * cost(filter_.root) * row_count
+        if scan_us <= _UNESTIMATED_US_MAX and not any(read_us(one, row_count) for one in filter_.field_ids):
             return scan_us
-        return COMPARISON_US * effort(filter_, self.source, lambda one, count: decode_us((one,), count) / COMPARISON_US)
+        return COMPARISON_US * effort(filter_, self.source, lambda one, count: read_us(one, count) / COMPARISON_US)
+
+
+def filter_row_us(reader: SegmentReader, filter_: Filter) -> float:
+    """Estimate the cost of evaluating the filter on one decoded row."""
+    if filter_.root is None:
+        return 0.0
+    excess_us = sum(_excess_us(reader, one) for one in _find_variable_size_fields(filter_.root))
+    return COMPARISON_US * cost(filter_.root) + excess_us
+
+
+def _find_variable_size_fields(tree: Tree) -> set[int]:
+    return {one.field_id for one in operands(tree) if one.data_type in _VARIABLE_SIZE_TYPES}
+
+
+def _excess_us(reader: SegmentReader, field_id: int) -> float:
+    if reader.decode_us((field_id,), 1) > INLINE_US_MAX:
+        return 0.0  # The step needs a thread anyway, and measuring the column could decode it here.
+    return _EXCESS_BYTE_US * max(0.0, reader.value_bytes(field_id) - _USUAL_VALUE_BYTES)
 
 
 def uncached_mask(reader: SegmentReader, filter_: Filter, cache: MaskCache) -> UncachedMask | None:

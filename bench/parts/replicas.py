@@ -1,9 +1,9 @@
 """How throughput grows with a cluster's nodes: `make bench PART=replicas` (Linux, as root; needs etcd and MinIO).
 
-A cluster has first one proxy, streaming node and query node, and then four of each, with as many replicas. As in
-`processes`, each of them is limited to a tenth of a core, so that a small machine imitates several. Searches read one
-shard, and inserts go to a collection with a shard for each of the four streaming nodes. The exit code is 3 if a goal is
-missed.
+One cluster has one proxy, streaming node and query node, and another has four of each, with as many replicas. They
+take turns, so that a slowdown of the machine affects both. As in `processes`, each node is limited to a tenth of a
+core, so that a small machine imitates several. Searches read one shard, and inserts go to a collection with a shard for
+each of the four streaming nodes. The exit code is 3 if a goal is missed.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import sys
 import time
 from contextlib import ExitStack, closing
 from pathlib import Path
-from statistics import median
 from tempfile import TemporaryDirectory
 from typing import Final
 
@@ -21,7 +20,7 @@ from pymilvus import MilvusClient
 
 from bench.parts.availability import Cluster
 from bench.parts.cluster_cpu import cpu_s
-from bench.parts.processes import CONNECTIONS, ROUNDS, SHARE, calls_per_s, held
+from bench.parts.processes import CONNECTIONS, SHARE, calls_per_s, held
 from bench.parts.search_cpu import plain_vectors
 from bench.support.environment import compile_kernel
 from bench.support.raw_calls import INSERTED, NAME, Call, fill, insert_call, rows_of, search_call, varied
@@ -29,6 +28,7 @@ from bench.support.results import GOAL_MISSED, print_row, print_table
 
 ROLES: Final = ("streaming", "query", "proxy")
 COUNT: Final = 4
+ROUNDS: Final = 5
 RATIO_MIN: Final = 3.4
 INSERT_ROWS: Final = 20
 BALANCE_S_MAX: Final = 120.0
@@ -50,14 +50,14 @@ def measure(cluster: Cluster, call: Call) -> list[float]:
             assert node.process is not None
             groups.enter_context(held(f"elanus-bench-{node.name}", node.process.pid, SHARE))
         begun_s, before = time.monotonic(), read_cpu_s()
-        rate = median(calls_per_s(ports_of(cluster) * CONNECTIONS, call) for _ in range(ROUNDS))
+        rate = calls_per_s(ports_of(cluster) * CONNECTIONS, call)
         return [rate, *(1e6 * (read_cpu_s() - before) / (time.monotonic() - begun_s) / rate)]
 
 
 def wait_balanced(cluster: Cluster, collection_id: int, insert: Call) -> None:
     """Insert until every streaming node owns one of the collection's shards. Raises TimeoutError."""
-    end_s = time.monotonic() + BALANCE_S_MAX
-    while len({one["owner"] for one in cluster.status()["shards"] if f"_{collection_id}v" in one["vchannel"]}) < COUNT:
+    end_s, count = time.monotonic() + BALANCE_S_MAX, len(cluster.of("streaming"))
+    while len({one["owner"] for one in cluster.status()["shards"] if f"_{collection_id}v" in one["vchannel"]}) < count:
         if time.monotonic() > end_s:
             raise TimeoutError("the shards do not spread over the streaming nodes")
         calls_per_s(ports_of(cluster), insert)
@@ -81,31 +81,35 @@ def calls_of(client: MilvusClient, port: int, vectors: np.ndarray) -> dict[str, 
     }
 
 
+def start_cluster(count: int, stack: ExitStack) -> tuple[Cluster, dict[str, Call]]:
+    """Start and fill a cluster with `count` nodes of each role. Return it and the calls to measure."""
+    cluster = Cluster(Path(stack.enter_context(TemporaryDirectory(prefix="elanus-replicas-"))), stack)
+    for role in ("data", "coordinator", *(count * ROLES)):
+        cluster.add(role)
+    port, vectors = ports_of(cluster)[0], plain_vectors()
+    fill(port, vectors)
+    with closing(MilvusClient(f"http://127.0.0.1:{port}")) as client:
+        client.release_collection(NAME)
+        client.load_collection(NAME, replica_number=count)
+        calls = calls_of(client, port, vectors)
+        wait_balanced(cluster, client.describe_collection(INSERTED)["collection_id"], calls["single inserts"])
+    return cluster, calls
+
+
 def main() -> int:
     """Measure and print."""
     compile_kernel()
-    vectors = plain_vectors()
+    ratios = {}
     with ExitStack() as stack:
-        cluster = Cluster(Path(stack.enter_context(TemporaryDirectory(prefix="elanus-replicas-"))), stack)
-        for role in ("data", "coordinator", *ROLES):
-            cluster.add(role)
-        (port,) = ports_of(cluster)
-        fill(port, vectors)
-        client = stack.enter_context(closing(MilvusClient(f"http://127.0.0.1:{port}")))
-        calls = calls_of(client, port, vectors)
-        before = {name: measure(cluster, call) for name, call in calls.items()}
-        client.release_collection(NAME)
-        for role in (COUNT - 1) * ROLES:
-            cluster.add(role)
-        calls = calls_of(client, port, vectors)
-        client.load_collection(NAME, replica_number=COUNT)
-        after = {"searches": measure(cluster, calls.pop("searches"))}  # As above, before inserts leave background work.
-        wait_balanced(cluster, client.describe_collection(INSERTED)["collection_id"], calls["single inserts"])
-        after |= {name: measure(cluster, call) for name, call in calls.items()}
-    ratios = {name: after[name][0] / before[name][0] for name in before}
-    print_table([f"1 → {COUNT} of each role", "Per second", *(f"{role}, CPU µs each" for role in ROLES), "Ratio"])
-    for name, ratio in ratios.items():
-        print_row(name, *map("{:,.0f} → {:,.0f}".format, before[name], after[name]), f"{ratio:.2f}")
+        clusters = [start_cluster(count, stack) for count in (1, COUNT)]
+        costs = (f"{role}, CPU µs each" for role in ROLES)
+        print_table([f"1 → {COUNT} of each role", "Per second", *costs, "Ratio (range)"])
+        for name in clusters[0][1]:
+            # (rounds, clusters, 1 + roles)
+            rounds = np.array([[measure(cluster, calls[name]) for cluster, calls in clusters] for _ in range(ROUNDS)])
+            low, ratios[name], high = np.percentile(rounds[:, 1, 0] / rounds[:, 0, 0], (0, 50, 100))
+            cells = map("{:,.0f} → {:,.0f}".format, *np.median(rounds, axis=0))
+            print_row(name, *cells, f"{ratios[name]:.2f} ({low:.2f} to {high:.2f})")
     return GOAL_MISSED if min(ratios["searches"], ratios["single inserts"]) < RATIO_MIN else 0
 
 

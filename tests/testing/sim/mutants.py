@@ -97,10 +97,10 @@ def _everywhere(
 
 def _with(plan: Plan, emphasis: str, faults: Sequence[Fault]) -> Plan:
     load = msgspec.structs.replace(plan.load, emphasis=emphasis)
-    return msgspec.structs.replace(plan, load=load, faults=tuple(sorted(faults, key=_moment)))
+    return msgspec.structs.replace(plan, load=load, faults=tuple(sorted(faults, key=_start_s)))
 
 
-def _moment(fault: Fault) -> float:
+def _start_s(fault: Fault) -> float:
     return fault.at_s
 
 

@@ -11,7 +11,7 @@ from typing import Generic, Self, TypeVar
 
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Job, Tasks
-from elanus.base.runtime.tasks import create_detached_future, settle
+from elanus.base.runtime.tasks import create_detached_future, settle_by
 
 T = TypeVar("T")
 
@@ -38,7 +38,7 @@ class Race(Generic[T]):
 
     async def _run(self, attempt: Callable[[], Awaitable[T]]) -> None:
         outcome: asyncio.Future[T] = create_detached_future()
-        await _settle_by_attempt(outcome, attempt)
+        await settle_by(outcome, attempt())
         self._outcomes.append(outcome)
         self._has_outcome.set()
 
@@ -48,13 +48,6 @@ class Race(Generic[T]):
         if len(self._outcomes) == 1:
             self._has_outcome.clear()
         return self._outcomes.popleft().result()
-
-
-async def _settle_by_attempt(outcome: asyncio.Future[T], attempt: Callable[[], Awaitable[T]]) -> None:
-    try:
-        settle(outcome, await attempt())
-    except Exception as error:
-        settle(outcome, error)
 
 
 async def hedge(
@@ -126,6 +119,6 @@ class _Hedge(Generic[T]):
             self._second_outcome = outcome
 
     async def _run_second(self, outcome: asyncio.Future[T]) -> None:
-        await _settle_by_attempt(outcome, self.second)
+        await settle_by(outcome, self.second())
         if self._first_timeout is not None and not isinstance(outcome.exception(), self.retriable):
             self._first_timeout.reschedule(asyncio.get_running_loop().time())

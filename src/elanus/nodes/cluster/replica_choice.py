@@ -150,7 +150,7 @@ class ReplicaChooser:
         return await hedge(self._tasks, attempts, delay_s, retriable, partial(self._may_hedge, node_id))
 
     async def _read_elsewhere(self, parts: Parts, call: NodeCall[T], retriable: Errors) -> list[T]:
-        """Divide the parts among other nodes, and mark theirs as overtaken. A part that no other node has stays."""
+        """Read each part from another node, if one has it, and then mark the chosen node as suspect."""
         others = [[one for one in parts.nodes_of(id_) if one != parts.node_id] or [parts.node_id] for id_ in parts.ids]
         by_node: dict[int, list[int]] = {}
         for id_, node_id in zip(parts.ids, self._pick_best(others), strict=True):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import queue
 import random
+import socket
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
@@ -215,6 +217,15 @@ def test_no_call_fails_when_connections_are_retired_under_latency() -> None:
         with grpc.insecure_channel(f"127.0.0.1:{port}") as channel, ThreadPoolExecutor(3) as pool:
             messages = [b"%d" % number for number in range(120)]
             assert list(pool.map(channel.unary_unary(ECHO), messages)) == messages
+
+
+def test_connection_does_not_age_before_its_preface() -> None:
+    with sites.serving() as served:
+        served.server.limit_age(0.01, lambda: 0.5)
+        with socket.create_connection(("127.0.0.1", served.port), timeout=20) as client:
+            time.sleep(0.1)
+            client.sendall(frames.PREFACE)
+            assert client.recv(4)[3:] == bytes([frames.SETTINGS])
 
 
 @pytest.mark.parametrize("size", [0, 1024])

@@ -24,7 +24,7 @@ class ProtocolDetector(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._timer = self._host.loop.call_later(GREETING_S_MAX, self._transport.abort)
-        self._host.began(self)
+        self._host.begin_handshake(self)
 
     def data_received(self, data: bytes) -> None:
         """Switch protocols once the bytes either match or rule out the HTTP/2 preface."""

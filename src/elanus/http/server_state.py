@@ -46,6 +46,10 @@ class ServerState:
         self.age_s_max: Callable[[], float] | None = None
         self.now_s: Callable[[], float] | None = None
 
+    def begin_handshake(self, connection: Connection) -> None:
+        """Register a connection that has no protocol yet. It does not age, since it cannot be retired gracefully."""
+        self.connections[connection] = None
+
     def began(self, connection: Connection) -> None:
         """Register a connection and schedule its retirement."""
         timer = None if self.age_s_max is None else self.loop.call_later(self.age_s_max(), connection.retire)

@@ -66,7 +66,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._below = cast("asyncio.Transport", transport)
         self._timer = self._host.loop.call_later(GREETING_S_MAX, self._below.abort)
-        self._host.began(self)
+        self._host.begin_handshake(self)
 
     def data_received(self, data: bytes) -> None:
         """Advance the handshake or decrypt the data. Plaintext clients are rejected."""

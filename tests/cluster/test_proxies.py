@@ -150,18 +150,18 @@ def test_killing_processes_that_share_a_port_fails_no_call(guarded: Guarded) -> 
         while not all(serves(one, address) for one in processes):
             clients.append(guarded.root(address, **OWN_CONNECTION))
 
-        ends = Event()
-        with ThreadPoolExecutor(len(clients)) as threads:
-            busy = [threads.submit(write_and_read, client, number, ends) for number, client in enumerate(clients)]
-            try:
-                for victim in processes[:2]:
+        # pymilvus does not retry a reconnection, so all clients finish theirs before the next process is killed.
+        for victim in processes[:2]:
+            ends = Event()
+            with ThreadPoolExecutor(len(clients)) as threads:
+                busy = [threads.submit(write_and_read, client, number, ends) for number, client in enumerate(clients)]
+                try:
                     victim.kill()
                     again, another = announced(proxy)
-                    assert again == address
-                    metrics_port = another or metrics_port
-            finally:
-                ends.set()
-        assert all(one.result() for one in busy)
+                finally:
+                    ends.set()
+            assert again == address and all(one.result() for one in busy)
+            metrics_port = another or metrics_port
 
         assert names_by_rest(address, guarded.context) >= {"shelves"}
         page, end_s = "", time.monotonic() + READY_S_MAX

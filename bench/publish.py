@@ -36,6 +36,7 @@ HEADLINES: Final = {
     "… with a filter, ms": ("filtered search p50, ms", *_SERVERS),
     "… insert, index and load, s": ("first insert to indexed and loaded, s", *_SERVERS),
     "Embedded, 60,000 rows: search, µs": ("search, µs", *_EMBEDDED),
+    "… with a filter that 1 % pass, µs": ("search, 1 % passes, µs", *_EMBEDDED),
     "… get by key, µs": ("get by key, µs", *_EMBEDDED),
     "… durable insert, µs": ("insert one row, durably, µs", *_EMBEDDED),
     "Server with `elanus.connect`, 2 million rows: search, µs": ("search, µs", *_LARGE),

@@ -35,6 +35,7 @@ from elanus.app.server.embedded_jobs import SILENT_CPU_S_MAX, STALL_S, ProgressW
 from elanus.base.errors import ElanusError, InUseError, StorageError
 from elanus.base.process.directory_lock import DirectoryLock
 from elanus.exchange import bulk_import, file_readers
+from tests.support.directories import find_files
 
 pytestmark = pytest.mark.slow
 
@@ -139,7 +140,7 @@ def test_helper_indexes_a_long_wal_before_it_exits(folder: Path, monkeypatch: py
     pid = helper_pid(folder)
     client.close()
     assert eventually(lambda: is_gone(pid))
-    assert len(list(folder.rglob("index-*"))) == len(list(folder.rglob("vector-*"))) == 1
+    assert len(find_files(folder, "index-*")) == len(find_files(folder, "vector-*")) == 1
 
 
 def test_helper_does_not_bring_a_removed_directory_back(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -212,12 +213,12 @@ def test_a_fork_shares_its_files_and_survives_its_source(folder: Path) -> None:
     assert eventually(lambda: client.describe_index("rows2000", "vector")["state"] == "Finished")
     client.delete("rows2000", ids=[0])
     main(["fork", "rows2000", "notes", "--from", str(folder)])
-    files = [path for pattern in ("vector-*", "index-*") for path in folder.rglob(pattern)]
+    files = [path for pattern in ("vector-*", "index-*") for path in find_files(folder, pattern)]
     assert len(files) == 4 and len({path.stat().st_ino for path in files}) == 2
     with pytest.raises(SystemExit):
         main(["fork", "rows2000", "notes", "--from", str(folder)])
     client.drop_collection("rows2000")
-    assert eventually(lambda: len(list(folder.rglob("vector-*"))) == 1), "a snapshot was left behind"
+    assert eventually(lambda: len(find_files(folder, "vector-*")) == 1), "a snapshot was left behind"
     client.load_collection("notes")
     assert count(client) == 1999
     client.close()
@@ -228,7 +229,7 @@ def test_a_fork_shares_its_files_and_survives_its_source(folder: Path) -> None:
 @pytest.mark.soak
 def test_a_fork_of_a_gigabyte_adds_under_a_twentieth_to_the_disk(folder: Path) -> None:
     def stored_bytes() -> int:
-        return sum({(one := path.stat()).st_ino: one.st_size for path in (folder / "objects").rglob("*")}.values())
+        return sum({(one := path.stat()).st_ino: one.st_size for path in find_files(folder / "objects")}.values())
 
     row_count, step, rng = 260_000, 10_000, np.random.default_rng(1)
     client = elanus.connect(folder)
@@ -246,7 +247,7 @@ def test_a_fork_of_a_gigabyte_adds_under_a_twentieth_to_the_disk(folder: Path) -
     print(f"{time.monotonic() - started_s:.2f} s; {before:,} bytes, then {stored_bytes():,}")
     assert before > 10**9 and stored_bytes() < 1.05 * before
     client.drop_collection("source")
-    assert eventually(lambda: len({path.parents[3] for path in folder.rglob("vector-*")}) == 1)
+    assert eventually(lambda: len({path.parents[3] for path in find_files(folder, "vector-*")}) == 1)
     client.load_collection("notes")
     assert count(client) == row_count
     assert client.search("notes", vectors[-1:], limit=1)[0].ids == [row_count - 1]

@@ -15,6 +15,7 @@ import numpy as np
 import pytest
 from pymilvus import MilvusClient
 
+from tests.support.directories import find_files
 from tests.support.servers import BUSY, LocalServer
 
 CLIENTS = 5
@@ -94,9 +95,7 @@ def wait_empty(server: LocalServer) -> None:
     client.close()
     directory = server.folder / "objects" / "collection"
     until = time.monotonic() + EMPTY_S_MAX
-    while left := [
-        path for path in directory.rglob("*") if path.is_file() and path.relative_to(directory).parts[0] != stays
-    ]:
+    while left := [path for path in find_files(directory) if path.relative_to(directory).parts[0] != stays]:
         assert time.monotonic() < until, f"{len(left)} files are left: {left[:3]}"
         time.sleep(0.2)
 

@@ -20,6 +20,7 @@ from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry
 from elanus.model.types import DataType as FieldType
 from elanus.nodes.coordinator.jobs.compaction_policy import add_index, needs_index
 from elanus.segment.memory_estimate import footprint
+from tests.support.directories import find_files
 from tests.support.filled import create, create_index, fill, normal_vectors
 from tests.support.packages import example, install, python_path
 from tests.support.servers import LocalServer
@@ -115,7 +116,7 @@ def test_other_release_rebuilds_index_file_and_rejects_a_damaged_one(
         finally:
             client.close()
             server.stop()
-        keys.append(max(data.rglob("index-*.hyperplanes*"), key=lambda path: path.stat().st_mtime))
+        keys.append(max(find_files(data, "index-*.hyperplanes*"), key=lambda path: path.stat().st_mtime))
     assert keys[0] != keys[1]
     _without_the_package(package, data)
     install(package, {"elanus_hyperplanes": second}, names)

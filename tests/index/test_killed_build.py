@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from pymilvus import MilvusClient
 
+from tests.support.directories import find_files
 from tests.support.filled import create, create_index, fill, normal_vectors
 from tests.support.servers import LocalServer
 
@@ -58,4 +59,4 @@ def test_a_build_survives_a_kill(tmp_path: Path, index_type: str) -> None:
 
 
 def _index_files(directory: Path) -> list[Path]:
-    return [path for path in (directory / "data" / "objects").rglob("index-*") if path.is_file()]
+    return find_files(directory / "data" / "objects", "index-*")

@@ -152,7 +152,7 @@ def main() -> int:
                 cost = measure(Path(directory), way, rows, options.dimension, index=options.index)
             costs.append(cost)
             figures = (rows, rows / cost.import_s, cost.ready_s, cost.command_mib, cost.server_mib)
-            print_row(way, *(f"{one:,.0f}" for one in figures))
+            print_row(way, *("" if np.isnan(one) else f"{one:,.0f}" for one in figures))
         limit = EXCESS_MAX * options.rows[-1] / options.rows[0]
         longer, larger = (costs[-1][at] / costs[0][at] for at in (0, 3))
         is_bounded &= max(longer, larger) <= limit

@@ -47,9 +47,6 @@ def draw(report: Report, path: Path, chosen: Sequence[tuple[str, str]] = PANELS)
     figure, panels = pyplot.subplots(deep, 4, figsize=(16, 3 * deep))
     for panel, (field, title) in zip(panels.flat, chosen, strict=True):
         _bars(panel, report, field, title)
-    versions = report.heading.versions
-    named = ", ".join(f"{name} {number}" for name, number in versions.items())
-    figure.suptitle(f"{named}\n{report.heading.machine}", fontsize=9)
     figure.tight_layout()
     figure.savefig(path, dpi=110)
     pyplot.close(figure)
@@ -65,7 +62,7 @@ def _bars(panel: Any, report: Report, field: str, title: str) -> None:
         return
     names, values = zip(*shown, strict=True)
     bars = panel.bar(names, values, color=[COLOURS[name] for name in names])
-    panel.bar_label(bars, fmt="%.3g", fontsize=7)
+    panel.bar_label(bars, [f"{value:,.0f}" if value >= 100 else f"{value:.3g}" for value in values], fontsize=7)
     panel.margins(y=0.12)
     if max(values) > 20 * min(values):
         panel.set_yscale("log")

@@ -71,11 +71,12 @@ def test_slow_link_is_distinguished_from_dead_one(server: SlowS3) -> None:
 
 
 def test_reads_that_share_a_link_do_not_starve_one_another(server: SlowS3) -> None:
-    datas = [content(128 * KIB + number) for number in range(32)]
+    """Each read outlasts both timeouts, but gets a chunk every 0.125 s, which is a quarter of the idle timeout."""
+    datas = [content(768 * KIB + number) for number in range(32)]
 
     async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         await asyncio.gather(*(store.put(f"a/{number}", data) for number, data in enumerate(datas)))
-        server.limit(bytes_per_s=4 * MIB)
+        server.limit(bytes_per_s=16 * MIB)
         assert await asyncio.gather(*(store.get(f"a/{number}") for number in range(32))) == datas
 
     play(server, scenario)

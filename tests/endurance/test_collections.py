@@ -77,7 +77,7 @@ def play(directory: Path, seconds: float) -> None:
         for thread in threads:
             thread.join()
         output = server.errors()
-        print(f"\ncollection drill: {storm.rounds.total()} lives, {len(storm.faults)} faults")
+        print(f"\ncollection stress test: {storm.rounds.total()} lifecycles, {len(storm.faults)} faults")
         assert not storm.faults, storm.faults
         assert server.is_alive and " task.failed" not in output and "call.failed" not in output, output[-2000:]
         assert server.stop() == 0

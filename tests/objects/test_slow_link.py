@@ -25,7 +25,7 @@ from tests.objects.slow_s3 import SlowS3, slow_s3
 pytest.importorskip("obstore", reason="needs obstore: pip install 'elanus[cluster]'")
 pytestmark = pytest.mark.slow
 
-PATIENCE = StoreTimeouts(attempt_s=0.5, calls_s=1.0)
+TIMEOUTS = StoreTimeouts(attempt_s=0.5, calls_s=1.0)
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def play(server: SlowS3, scenario: Callable[[Runtime, RemoteObjectStore], Awaita
         failures: list[object] = []
         runtime = real_runtime(lambda *failure: failures.append(failure))
         try:
-            store = await open_remote(runtime, server.location, PATIENCE)
+            store = await open_remote(runtime, server.location, TIMEOUTS)
             await asyncio.wait_for(scenario(runtime, store), 60)
         finally:
             await runtime.stop_tasks()

@@ -509,7 +509,7 @@ MUTANTS: dict[str, Mutant] = {
     "resolved-without-scoped-deletes": alone(broken.nodes(data=Overlooking), with_more("flush", roles=())),
     "resolved-without-earlier-vectors": alone(broken.nodes(data=Replacing), with_more("flush", roles=())),
     "loaded-without-deletion-vectors": alone(broken.nodes(query=Skipping), with_more("flush", roles=())),
-    "merged-and-not-indexed-anew": alone(backgrounds(Inheriting), with_indexes("compact")),
+    "merged-and-not-reindexed": alone(backgrounds(Inheriting), with_indexes("compact")),
     "merge-claims-the-deletes-of-its-commit": alone(backgrounds(Claiming), with_indexes("flush")),
     "collected-by-age-alone": many(collectors(Aging)),
     "collected-while-the-manifest-before-names-it": many(collectors(Hasty)),

@@ -171,16 +171,12 @@ def signatures() -> Iterator[str]:
                 yield from (f"{module.__name__}:{name}.{one}" for one in members if not one.startswith("_"))
 
 
-def top_level_names(source: Path) -> Iterator[str]:
+def top_level_names() -> Iterator[str]:
     """Yield one line per module: its name, then its public functions and classes."""
-    for file in sorted(source.rglob("*.py")):
-        if file.stem != "__main__":
-            body = ast.parse(file.read_text(encoding="utf-8")).body
-            defined = [
-                one.name for one in body if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
-            ]
-            module = ".".join(file.relative_to(source.parent).with_suffix("").parts).removesuffix(".__init__")
-            yield " ".join([module, *dict.fromkeys(name for name in defined if not name.startswith("_"))])
+    for module in map(import_module, module_names()):
+        body = ast.parse(Path(inspect.getfile(module)).read_text(encoding="utf-8")).body
+        defined = [one.name for one in body if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)]
+        yield " ".join([module.__name__, *dict.fromkeys(name for name in defined if not name.startswith("_"))])
 
 
 def extend(file: Path, lines: Iterable[str]) -> None:
@@ -435,7 +431,7 @@ def main() -> None:
             file.writelines(dict.fromkeys(f"{one.alias}\n" for one in breaks if one.alias))
         print("\n".join(f"added {one.alias}" if one.alias else f"BROKEN {one.problem}" for one in breaks))
     else:
-        extend(TESTS / "released_names.txt", top_level_names(SOURCE))
+        extend(TESTS / "released_names.txt", top_level_names())
         extend(TESTS / "released.txt", [*commands(), *setting_defaults(), *routes()])
         record_signatures(signatures())
 

@@ -62,14 +62,16 @@ def test_acknowledged_writes_survive_restarts(elanus_server: ElanusServer) -> No
 def test_injected_faults_lose_no_acknowledged_write(elanus_server: ElanusServer) -> None:
     client = MilvusClient(elanus_server.uri)
     client.create_collection("c", dimension=2, consistency_level="Strong")
-    elanus_server.meet(delayed=0.2, delay_s=0.05, refused=0.05, reply_lost=0.1, seed=3)
-    acknowledged, failed = set(), 0
+    acknowledged = set()
     for row in rows(40):
+        elanus_server.meet(delayed=0.2, delay_s=0.05, refused=0.05, reply_lost=0.1, seed=row["id"])
         try:
             client.upsert("c", [row], timeout=5)
             acknowledged.add(row["id"])
         except MilvusException:
-            failed += 1
+            # Otherwise all remaining writes would fail at once, within gRPC's reconnection backoff.
+            elanus_server.calm()
+            queried_once_reconnected(client)
     elanus_server.calm()
     found = {row["id"] for row in queried_once_reconnected(client)}
     client.close()

@@ -120,19 +120,28 @@ def was_forked(asking: socket.socket) -> bool:
         if not request:
             return False
         if os.fork() == 0:
-            asking.close()
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             output, errors, telling = descriptors
             process = os.fork()
             if process:
                 os.close(output)
                 os.close(errors)
+                threading.Thread(target=_kill_on_hangup, args=(process, asking), daemon=True).start()
                 _watch(process, telling)
+            asking.close()
             os.close(telling)
             _become(request, output, errors)
             return True
         for descriptor in descriptors:
             os.close(descriptor)
+
+
+def _kill_on_hangup(process: int, requests: socket.socket) -> None:
+    """Kill the process when the tests exit. It has its own session, so a signal to `make test` does not reach it."""
+    hangup = select.poll()
+    hangup.register(requests, select.POLLHUP)
+    hangup.poll()
+    os.kill(process, signal.SIGKILL)
 
 
 def _watch(process: int, telling: int) -> NoReturn:

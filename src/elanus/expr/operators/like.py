@@ -1,6 +1,6 @@
 r"""LIKE patterns and regular expressions: classified once, then matched by Arrow's string kernels.
 
-Milvus 2.6 treats a backslash in two ways. A pure prefix, suffix or infix pattern (`a%`, `%a`, `%a%`) is plain text in
+Milvus 2.6 treats a backslash in two ways. A pattern of the form `a`, `a%`, `%a` or `%a%` is plain text in
 which only `\%` and `\_` are escapes. Any other pattern goes to the general engine, where a backslash escapes the next
 character and a trailing backslash is dropped. `_` matches one byte, so a two-byte character needs two.
 
@@ -72,18 +72,18 @@ class LikePattern(msgspec.Struct, frozen=True):
 
 def compile_like(pattern: str) -> LikePattern:
     """Classify a LIKE pattern. Raises FilterError if it is too complex for the regex engine."""
-    if pattern == "":
-        return LikePattern(LikeShape.EQUAL, "")
     if pattern in ("%", "%%"):
         return LikePattern(LikeShape.ALL)
-    leading = pattern[0] == "%"
-    trailing = len(pattern) > 1 and pattern[-1] == "%" and _backslashes(pattern[:-1]) % 2 == 0
-    if leading or trailing:
-        body = pattern[1 if leading else 0 : -1 if trailing else None]
-        if not _has_wildcard(body):
-            shape = LikeShape.INFIX if leading and trailing else LikeShape.SUFFIX if leading else LikeShape.PREFIX
-            return LikePattern(shape, _SIMPLE_ESCAPE.sub(r"\1", body))
-    return _general(pattern)
+    leading = pattern.startswith("%")
+    trailing = pattern.endswith("%") and _backslashes(pattern[:-1]) % 2 == 0
+    body = pattern[1 if leading else 0 : -1 if trailing else None]
+    if _has_wildcard(body):
+        return _general(pattern)
+    if leading:
+        shape = LikeShape.INFIX if trailing else LikeShape.SUFFIX
+    else:
+        shape = LikeShape.PREFIX if trailing else LikeShape.EQUAL
+    return LikePattern(shape, _SIMPLE_ESCAPE.sub(r"\1", body))
 
 
 def compile_regex(pattern: str) -> LikePattern:

@@ -18,7 +18,7 @@ import subprocess
 import sys
 import threading
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from typing import IO, NoReturn
@@ -112,7 +112,7 @@ def _loaded() -> tuple[socket.socket, subprocess.Popen[bytes]]:
 
 
 # --- inside the fork server ---
-def was_forked(asking: socket.socket) -> bool:
+def was_forked(asking: socket.socket, die_with_parent: Callable[[], None]) -> bool:
     """Fork once per request. Return True in each child, and False in the server when the socket closes."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     while True:
@@ -120,28 +120,21 @@ def was_forked(asking: socket.socket) -> bool:
         if not request:
             return False
         if os.fork() == 0:
+            die_with_parent()  # A signal to `make test` does not reach other sessions.
+            asking.close()
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             output, errors, telling = descriptors
             process = os.fork()
             if process:
                 os.close(output)
                 os.close(errors)
-                threading.Thread(target=_kill_on_hangup, args=(process, asking), daemon=True).start()
                 _watch(process, telling)
-            asking.close()
+            die_with_parent()
             os.close(telling)
             _become(request, output, errors)
             return True
         for descriptor in descriptors:
             os.close(descriptor)
-
-
-def _kill_on_hangup(process: int, requests: socket.socket) -> None:
-    """Kill the process when the tests exit. It has its own session, so a signal to `make test` does not reach it."""
-    hangup = select.poll()
-    hangup.register(requests, select.POLLHUP)
-    hangup.poll()
-    os.kill(process, signal.SIGKILL)
 
 
 def _watch(process: int, telling: int) -> NoReturn:
@@ -176,6 +169,7 @@ if __name__ == "__main__":
     from elanus.app.commands import cluster
     from elanus.app.config import settings
     from elanus.app.server import embedded_server
+    from elanus.base.process.parent_death import end_with_parent
     from elanus.index.scan import faiss_kernels
     from elanus.wire.proto.messages import messages
 
@@ -185,7 +179,7 @@ if __name__ == "__main__":
     messages()
     gc.collect()
     gc.freeze()
-    if was_forked(socket.socket(fileno=int(sys.argv[1]))):
+    if was_forked(socket.socket(fileno=int(sys.argv[1])), end_with_parent(signal.SIGKILL)):
         if sys.argv[1] == HELPER:
             embedded_server.main(*sys.argv[2:])
         else:

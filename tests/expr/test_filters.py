@@ -210,7 +210,7 @@ def test_memo_is_by_schema_object() -> None:
     assert parse_filter("", SCHEMA).root is None
 
 
-MOMENTS = [
+INTERVAL_CASES = [
     ("2025-01-31T10:00:00", "P1M", "2025-03-03T10:00:00"),
     ("2024-01-31T10:00:00", "P1M", "2024-03-02T10:00:00"),
     ("2025-03-31T10:00:00", "-P1M", "2025-03-03T10:00:00"),
@@ -220,10 +220,10 @@ MOMENTS = [
 ]
 
 
-@pytest.mark.parametrize(("moment", "interval", "expected"), MOMENTS)
-def test_intervals_follow_the_calendar(moment: str, interval: str, expected: str) -> None:
+@pytest.mark.parametrize(("timestamp", "interval", "expected"), INTERVAL_CASES)
+def test_intervals_follow_the_calendar(timestamp: str, interval: str, expected: str) -> None:
     """Months overflow into the next one, parts of seconds are dropped, and a NULL counts as the epoch."""
-    values = np.array([moment, "1970-01-01"], "M8[us]").astype(np.int64)
+    values = np.array([timestamp, "1970-01-01"], "M8[us]").astype(np.int64)
     source = Columns({113: Column(values, np.array([True, False]))})
     sign, length = ("-", interval[1:]) if interval[0] == "-" else ("+", interval)
     text = f"ts {sign} INTERVAL '{length}' == ISO '{expected}Z'"

@@ -32,7 +32,7 @@ from elanus.meta.store import MetaStore, Put, Transaction, has_value
 
 OLDEST_VERSION: Final = 1
 """The newest version of the previous release. Version 0 is that of the releases that state none."""
-NEWEST_VERSION: Final = 2
+NEWEST_VERSION: Final = 3
 """Raise it in a release that adds a call or format for which the previous release has no fallback."""
 
 PRUNES_DIRECTORIES: Final = 1

@@ -30,7 +30,7 @@ from elanus.meta.catalog import create_or_replace, fetch, fetch_all, replace, ru
 from elanus.meta.records import NODES, PROTOCOL_VERSION, NodeRecord, ProtocolVersion, encode
 from elanus.meta.store import MetaStore, Put, Transaction, has_value
 
-OLDEST_VERSION: Final = 1
+OLDEST_VERSION: Final = 2
 """The newest version of the previous release. Version 0 is that of the releases that state none."""
 NEWEST_VERSION: Final = 3
 """Raise it in a release that adds a call or format for which the previous release has no fallback."""

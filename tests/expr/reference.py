@@ -532,9 +532,19 @@ def regex(draw: st.DrawFn) -> Case:
 def bitwise(draw: st.DrawFn) -> Case:
     """`(field & 6) == 2` over integer fields and array elements."""
     target = draw(st.sampled_from(["i8", "i64", "pk", "ai[0]"]))
-    symbol = draw(st.sampled_from("&|^"))
-    constant, value, operator = draw(INT64), draw(st.one_of(SMALL, INT64)), draw(OPERATORS)
-    apply: Callable[[int, int], int] = {"&": operators.and_, "|": operators.or_, "^": operators.xor}[symbol]
+    operations: dict[str, Callable[[int, int], int]] = {
+        "&": operators.and_,
+        "|": operators.or_,
+        "^": operators.xor,
+        "<<": lambda number, bits: (number * 2**bits + 2**63) % 2**64 - 2**63,
+        ">>": lambda number, bits: number // 2**bits,
+        "~": lambda number, _: -number - 1,
+    }
+    symbol = draw(st.sampled_from(list(operations)))
+    apply = operations[symbol]
+    is_shift = symbol in ("<<", ">>")
+    constant = draw(st.integers(0, 63) if is_shift else INT64)
+    value, operator = draw(st.one_of(SMALL, INT64)), draw(OPERATORS)
 
     def truth(row: Row) -> Truth:
         stored_value = row[target.partition("[")[0]]
@@ -548,9 +558,12 @@ def bitwise(draw: st.DrawFn) -> Case:
                 return None
         return COMPARE[operator](apply(stored_value, constant), value)
 
-    inner = (
-        f"{target} {symbol} {literal(constant)}" if draw(st.booleans()) else f"{literal(constant)} {symbol} {target}"
-    )
+    if symbol == "~":
+        inner = f"~{target}"
+    elif is_shift or draw(st.booleans()):
+        inner = f"{target} {symbol} {literal(constant)}"
+    else:
+        inner = f"{literal(constant)} {symbol} {target}"
     return Case(f"({inner}) {operator} {literal(value)}", truth)
 
 

@@ -140,6 +140,17 @@ BINARY = vector(DataType.BINARY_VECTOR)
             "STL_SORT are only supported on numeric, varchar or timestamptz field, got JSON",
         ),
         ({"index_type": "Trie"}, scalar(DataType.INT64), "TRIE are only supported on varchar field"),
+        ({"index_type": "FMINDEX"}, scalar(DataType.INT64), "FMINDEX can only be created on VARCHAR field"),
+        (
+            {"index_type": "FMINDEX", "fm_sa_sample_rate": "3"},
+            scalar(DataType.VARCHAR),
+            "Out of range in json: param 'fm_sa_sample_rate' (3) should be in range [4, 256]",
+        ),
+        (
+            {"index_type": "FMINDEX", "fm_block_bytes": "24"},
+            scalar(DataType.VARCHAR),
+            "fm_block_bytes must be a power of two, got 24",
+        ),
         ({"index_type": "NGRAM"}, scalar(DataType.VARCHAR), "Ngram index must specify both min_gram and max_gram"),
         (
             {"index_type": "NGRAM", "min_gram": "2.5", "max_gram": "3"},

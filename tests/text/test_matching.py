@@ -197,7 +197,7 @@ SCHEMA = schema_of(enable_analyzer="true", enable_match="True")
         ("phrase_match(text, 'a', a)", '"slop" expression passed: a'),
         ("phrase_match(text, 'a', 4294967296)", '"slop" exceeds the range of "uint32"'),
         ("text_match_fuzzy(text, 'a')", "it takes 2 and max_edit_distance=<integer>"),
-        ("text_match_fuzzy(text, 'a', max_edit_distance=3)", "max_edit_distance should be in [0, 2], got 3"),
+        ("text_match_fuzzy(text, 'a', Max_Edit_Distance=3)", "max_edit_distance should be in [0, 2], got 3"),
         ("text_match_fuzzy(text, 'a', max_edit_distance=-1)", "max_edit_distance should be in [0, 2], got -1"),
         ("text_match_fuzzy(text, 'a', max_edit_distance=0.5)", "max_edit_distance should be a const integer"),
         pytest.param(

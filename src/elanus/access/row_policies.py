@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
 from typing import Any, Final
 
 import msgspec
@@ -102,6 +103,8 @@ def _is_number(value: Any) -> bool:
 def convert_exactly(value: Any, field: FieldSchema) -> Any:
     """Return the value as the type of the field, or of its elements. Return None if that would change it."""
     kind = field.element_type if field.data_type is DataType.ARRAY else field.data_type
+    if kind is DataType.TIMESTAMPTZ:
+        return _format_instant(value)
     if not kind.is_number:
         return value if type(value) is (str if kind.is_string else bool) else None
     if not _is_number(value):
@@ -112,6 +115,15 @@ def convert_exactly(value: Any, field: FieldSchema) -> Any:
     with np.errstate(over="ignore"):
         stored = float(np.array(value, NUMPY_DTYPES[kind]))
     return stored if stored == value else None
+
+
+def _format_instant(value: Any) -> str | None:
+    """Return an ISO 8601 time in UTC, or None if `value` is none or has no offset."""
+    try:
+        instant = datetime.fromisoformat(value)
+        return None if instant.tzinfo is None else instant.astimezone(UTC).isoformat()
+    except (TypeError, ValueError, OverflowError):
+        return None
 
 
 # --- conditions -----------------------------------------------------------------------------------------------------

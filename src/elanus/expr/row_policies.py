@@ -43,6 +43,9 @@ _FUNCTIONS: Final = {
     "array_contains": (RowOperator.CONTAINS_ANY, False),
     "array_contains_any": (RowOperator.CONTAINS_ANY, True),
     "array_contains_all": (RowOperator.CONTAINS_ALL, True),
+    "json_contains": (RowOperator.CONTAINS_ANY, False),
+    "json_contains_any": (RowOperator.CONTAINS_ANY, True),
+    "json_contains_all": (RowOperator.CONTAINS_ALL, True),
 }
 """Each function's operator, and whether it takes a list."""
 _FORMS: Final = (
@@ -116,7 +119,7 @@ def _field_of(test: _Test, schema: CollectionSchema) -> FieldSchema:
         raise FilterError("a policy tests a top-level field of the schema, not a dynamic field, path or expression")
     is_array = field.data_type is DataType.ARRAY
     kind = field.element_type if is_array else field.data_type
-    if not (kind.is_number or kind in (DataType.VARCHAR, DataType.BOOL)):
+    if not (kind.is_number or kind in (DataType.VARCHAR, DataType.BOOL, DataType.TIMESTAMPTZ)):
         raise FilterError(f"a policy cannot test the {field.data_type.label} field {field.name}")
     if is_array == (test.operator is RowOperator.IN):
         raise FilterError(f"{field.name} is {'an array: use array_contains' if is_array else 'no array: use == or in'}")
@@ -127,6 +130,8 @@ def _literals(node: nodes.Node, *, takes_list: bool) -> list[Any]:
     match node:
         case nodes.Literal() if not takes_list:
             return [node.value]
+        case nodes.TimeLiteral() if not takes_list:
+            return [node.text]
         case nodes.Unary(operator="-", operand=nodes.Literal(value=int() | float() as value)) if not takes_list:
             return [-value]
         case nodes.ListLiteral() if takes_list:
@@ -142,6 +147,8 @@ def _typed(literal: Any, field: FieldSchema) -> Any:
         with np.errstate(over="ignore"):
             literal = float(np.float32(literal))
     value = convert_exactly(literal, field)
+    if value is None and field.data_type is DataType.TIMESTAMPTZ:
+        raise FilterError(f"{literal!r} is not a time with an offset, such as ISO '2026-01-31T12:00:00Z'")
     if value is None:
         raise FilterError(f"{literal!r} is not a value of the field {field.name}")
     return value
@@ -189,6 +196,9 @@ def _passes(predicate: RowPredicate, schema: CollectionSchema) -> Tree:
         return negate(_is_null(field, schema)) if holds else Always(False)
     if predicate.operator is not RowOperator.IN:
         tree = _tree(f"{predicate.operator}({field.name}, {{value}})", schema, value=values)
+    elif field.data_type is DataType.TIMESTAMPTZ:
+        # A template cannot hold a time. `convert_exactly` has formatted these, so they contain no quote.
+        tree = disjunction([_tree(f"{field.name} == ISO '{instant}'", schema) for instant in values])
     elif len(values) == 1:
         tree = _tree(f"{field.name} == {{value}}", schema, value=values[0])
     else:

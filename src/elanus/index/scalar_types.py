@@ -13,6 +13,7 @@ from typing import ClassVar, Final
 from elanus.index.contract import ResolvedIndex
 from elanus.index.declaration import Declaration
 from elanus.index.errors import IndexParameterError
+from elanus.index.parameters import IntegerParameter
 from elanus.index.scalars.contract import IndexedValues, ScalarIndex
 from elanus.index.scalars.extract import JSON_TYPES, LIST_PREFIX, Cast, column_values, path_values
 from elanus.index.scalars.file import is_of_documents
@@ -150,6 +151,31 @@ class Ngram(ScalarType):
         return GramIndex(data)
 
 
+class FmIndex(ScalarType):
+    """FMINDEX: Milvus's substring index, served by n-grams. Its parameters are validated and have no effect."""
+
+    name = "FMINDEX"
+    _gram_lengths: ClassVar = (3, 3)
+    _sample_rate: ClassVar = IntegerParameter("fm_sa_sample_rate", 4, 256)
+    _block_bytes: ClassVar = IntegerParameter("fm_block_bytes", 8, 128)
+
+    def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
+        if field.data_type is not DataType.VARCHAR:
+            raise IndexParameterError("FMINDEX can only be created on VARCHAR field")
+        if self._sample_rate.name in params:
+            self._sample_rate.parse(params[self._sample_rate.name])
+        if self._block_bytes.name in params:
+            block_bytes = self._block_bytes.parse(params[self._block_bytes.name])
+            if block_bytes.bit_count() != 1:
+                raise IndexParameterError(f"fm_block_bytes must be a power of two, got {block_bytes}")
+
+    def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
+        return gram_file(self.name, indexed_values(definition, field, column), self._gram_lengths)
+
+    def load(self, data: memoryview) -> ScalarIndex:
+        return GramIndex(data)
+
+
 class RTree(ScalarType):
     """RTREE: for geometry fields."""
 
@@ -184,7 +210,7 @@ class TextMatchIndexType(ScalarType):
         return TextMatchIndex(data)
 
 
-SCALAR_TYPES: Final = (Inverted(), Bitmap(), Sorted(), Trie(), Ngram(), RTree(), TextMatchIndexType())
+SCALAR_TYPES: Final = (Inverted(), Bitmap(), Sorted(), Trie(), Ngram(), FmIndex(), RTree(), TextMatchIndexType())
 _BY_NAME: Final = {one.name: one for one in SCALAR_TYPES}
 
 

@@ -53,7 +53,6 @@ from elanus.model.types import DataType
 
 DEPTH_MAX: Final = 180
 
-_SHIFTS: Final = ("<<", ">>")
 _BLANKS: Final = re.compile(r"""("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')|\s+""")
 
 
@@ -162,7 +161,7 @@ class _Binder:
         if node.operator == "not":
             return self._not(term)
         if node.operator == "~":
-            raise FilterError(f"BNOT is not supported: {self.source(node)}")
+            return type_rules.arithmetic(term, "^", Constant(-1), self.source(node))
         if not isinstance(term, Constant) or term.is_template or not is_number(term.value):
             raise FilterError(f"unary operator {node.operator} can only be applied on numbers: {self.source(node)}")
         if node.operator == "+":
@@ -212,8 +211,6 @@ class _Binder:
         raise FilterError(f"'{operator}' can only be used between boolean expressions")
 
     def _binary(self, node: parse_tree.Binary) -> Term:
-        if node.operator in _SHIFTS:
-            raise FilterError(f"shift is not supported: {self.source(node)}")
         left, right = self.term(node.left), self.term(node.right)
         # Messages show the text of constants only.
         shown = self.source(node) if isinstance(left, Constant) or node.operator not in COMPARISONS else ""

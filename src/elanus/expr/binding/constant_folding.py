@@ -25,8 +25,16 @@ COMPARISONS: Final[dict[str, Callable[[Any, Any], Any]]] = {
 }
 FLIPPED: Final = {"==": "==", "!=": "!=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 ARITHMETIC_NAMES: Final = {"+": "add", "-": "subtract", "*": "multiply", "/": "divide", "%": "modulo"}
-BITWISE: Final[dict[str, Callable[[Any, Any], Any]]] = {"&": operator.and_, "|": operator.or_, "^": operator.xor}
-"""Bitwise operators, defined for integers only."""
+BITWISE: Final[dict[str, Callable[[Any, Any], Any]]] = {
+    "&": operator.and_,
+    "|": operator.or_,
+    "^": operator.xor,
+    "<<": operator.lshift,
+    ">>": operator.rshift,
+}
+"""Bitwise operators, defined for integers only. `>>` keeps the sign."""
+SHIFTS: Final = ("<<", ">>")
+SHIFT_BITS_MAX: Final = 63
 
 
 def wrap(value: int) -> int:
@@ -101,7 +109,7 @@ def fold_comparison(left: Any, symbol: str, right: Any, text: str) -> bool:
 def fold_arithmetic(left: Any, symbol: str, right: Any) -> int | float:
     """Evaluate an arithmetic operation between two constants."""
     if symbol in BITWISE:
-        return int(BITWISE[symbol](bits_of(left), bits_of(right)))
+        return wrap(BITWISE[symbol](bits_of(left), check_bitwise_operand(symbol, right)))
     if not is_number(left) or not is_number(right):
         name = ARITHMETIC_NAMES.get(symbol, "power")
         raise FilterError(f"'{name}' can only be used between integer or floating or json field expressions")
@@ -121,6 +129,14 @@ def bits_of(value: object) -> int:
     if not isinstance(value, int) or isinstance(value, bool):
         raise FilterError("bitwise operations can only apply on integer types")
     return value
+
+
+def check_bitwise_operand(symbol: str, value: object) -> int:
+    """Return the right operand of a bitwise operator. Raises FilterError if the operator does not take it."""
+    operand = bits_of(value)
+    if symbol in SHIFTS and not 0 <= operand <= SHIFT_BITS_MAX:
+        raise FilterError(f"shift amount must be in range [0, {SHIFT_BITS_MAX}], got {operand}")
+    return operand
 
 
 def _divide(left: int | float, right: int | float) -> int | float:

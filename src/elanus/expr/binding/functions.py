@@ -88,7 +88,7 @@ class _Function(NamedTuple):
 
     def takes(self, node: parse_tree.Call) -> bool:
         """Return whether the call matches the signature."""
-        option = fold_keyword_case(node.option_name)
+        option = node.option_name.lower()
         counts = range(self.argument_count, self.argument_count + self.further_count + 1)
         return len(node.arguments) in counts and (option == self.option or (self.is_optional and not option))
 

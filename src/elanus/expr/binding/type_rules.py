@@ -25,8 +25,9 @@ from elanus.expr.binding.constant_folding import (
     ARITHMETIC_NAMES,
     BITWISE,
     FLIPPED,
-    bits_of,
+    SHIFTS,
     cast,
+    check_bitwise_operand,
     fold_arithmetic,
     fold_comparison,
     format_constant,
@@ -151,7 +152,7 @@ def cast_number(value: object, kind: DataType, names: tuple[str, str]) -> Any:
 
 
 def arithmetic(left: Term, symbol: str, right: Term, text: str) -> Term:
-    """Bind `left symbol right` for `+ - * / % ** & | ^`."""
+    """Bind `left symbol right` for `+ - * / % ** & | ^ << >>`."""
     if isinstance(left, Constant) and isinstance(right, Constant):
         _refuse_templates(left, right, symbol)
         return Constant(fold_arithmetic(left.value, symbol, right.value))
@@ -180,11 +181,15 @@ def arithmetic(left: Term, symbol: str, right: Term, text: str) -> Term:
 
 
 def _bitwise(left: Term, symbol: str, right: Term) -> Term:
+    if symbol in SHIFTS and not isinstance(right, Constant):
+        raise FilterError("shift amount must be a constant")
     if isinstance(left, Constant):
         left, right = right, left
+    if isinstance(left, ArithmeticTerm):
+        raise FilterError("complicated arithmetic operations are not supported")
     if not isinstance(left, Operand) or not isinstance(right, Constant) or not left.value_type.is_integer:
         raise FilterError("bitwise operations can only apply on integer types")
-    return ArithmeticTerm(left, symbol, bits_of(right.value))
+    return ArithmeticTerm(left, symbol, check_bitwise_operand(symbol, right.value))
 
 
 def _shift(left: Term, symbol: str, interval: Interval) -> Term:

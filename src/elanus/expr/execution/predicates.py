@@ -378,7 +378,7 @@ def _apply(values: npt.NDArray[Any], symbol: str, constant: Any) -> npt.NDArray[
                 return np.asarray(np.subtract(values, constant))
             case "*":
                 return np.asarray(np.multiply(values, constant))
-            case "&" | "|" | "^":
+            case "&" | "|" | "^" | "<<" | ">>":
                 return np.asarray(BITWISE[symbol](values, constant))
             case "%":
                 return np.asarray(np.fmod(values, constant))

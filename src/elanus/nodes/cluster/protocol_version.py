@@ -29,6 +29,7 @@ from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import create_or_replace, fetch, fetch_all, replace, run
 from elanus.meta.records import NODES, PROTOCOL_VERSION, NodeRecord, ProtocolVersion, encode
 from elanus.meta.store import MetaStore, Put, Transaction, has_value
+from elanus.model.errors import RequestError
 
 OLDEST_VERSION: Final = 2
 """The newest version of the previous release. Version 0 is that of the releases that state none."""
@@ -63,6 +64,12 @@ STAGES_OUTPUTS: Final = 2
 """From this version, a backfill stores its embeddings before it rewrites a segment."""
 ENFORCES_ROW_POLICIES: Final = 2
 """From this version, a collection can have row-level security."""
+BUILDS_FMINDEX: Final = 3
+"""From this version, every node knows the index type FMINDEX."""
+TWO_PHASE_IMPORTS: Final = 3
+"""From this version, every coordinator lets an import with `auto_commit=false` wait for its commit."""
+STORES_API_KEYS: Final = 3
+"""From this version, every coordinator keeps users' API keys when it rewrites the policy."""
 
 
 class IncompatibleReleaseError(ElanusError):
@@ -79,6 +86,14 @@ class ClusterProtocol:
     oldest: int = OLDEST_VERSION
     newest: int = NEWEST_VERSION
     active: int = NEWEST_VERSION
+
+    def require(self, version: int, feature: str) -> None:
+        """Raise RequestError while a node that does not know `feature` may join the cluster."""
+        if self.active < version:
+            raise RequestError(
+                f"{feature} needs protocol version {version}: upgrade every node, and wait until "
+                "cluster.rollback_window_s has passed"
+            )
 
 
 async def admission(meta: MetaStore, protocol: ClusterProtocol) -> tuple[int, Transaction]:

@@ -25,6 +25,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import FieldSchema
 from elanus.model.types import IndexStatus
+from elanus.nodes.cluster.protocol_version import BUILDS_FMINDEX
 from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.jobs.backfills import pending_rows
 from elanus.nodes.coordinator.leader import Leader
@@ -49,6 +50,8 @@ class IndexService(Service):
                 raise RequestError(f"cannot create index on non-exist field: {request.field}")
             name = request.index_name or index_name(record, field)
             definition = IndexDefinition(0, name, field.field_id, request.field, request.params)
+            if request.params.get("index_type", "").upper() == "FMINDEX":
+                leader.context.protocol.require(BUILDS_FMINDEX, "FMINDEX")
             if is_same_index(record, definition):
                 await self.leader.confirm()
                 return

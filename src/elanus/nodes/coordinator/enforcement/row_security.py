@@ -5,7 +5,7 @@ from __future__ import annotations
 from elanus.access.row_policies import check_name, check_principal, condition_of, no_policy_error
 from elanus.meta.catalog import fetch
 from elanus.meta.records import Collection, PrincipalTags, principal_key
-from elanus.model.errors import NotPermittedError, RequestError
+from elanus.model.errors import NotPermittedError
 from elanus.model.imports import ImportRequest
 from elanus.model.properties import ROW_SECURITY_FORCED_PROPERTY, is_enabled
 from elanus.model.row_policies import RowAccessDeniedError, RowAction, Tags
@@ -15,11 +15,7 @@ from elanus.nodes.coordinator.leader import Leader
 
 def require_row_security(leader: Leader) -> None:
     """Raise RequestError while a node of an earlier release, which would ignore policies, may join the cluster."""
-    if leader.context.protocol.active < ENFORCES_ROW_POLICIES:
-        raise RequestError(
-            f"row-level security needs protocol version {ENFORCES_ROW_POLICIES}: upgrade every node, and wait until "
-            "cluster.rollback_window_s has passed"
-        )
+    leader.context.protocol.require(ENFORCES_ROW_POLICIES, "row-level security")
 
 
 async def principal_tags_of(leader: Leader, collection_id: int, principal: str) -> Tags:

@@ -9,7 +9,10 @@ from typing import Any
 import pytest
 from tools.list_protocol import breaks, listing
 
-GATED: tuple[str, ...] = ()
+GATED: tuple[str, ...] = (
+    "elanus.meta.records.ImportJob.state",
+    "elanus.model.imports.ImportJobReply.state",
+)
 """Prefixes of the changes that occur only under a newer protocol version, such as a new member of an enum or union."""
 
 

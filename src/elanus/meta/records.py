@@ -461,6 +461,8 @@ class ImportJob(CatalogRecord, frozen=True, kw_only=True):
     idempotency_key: str = ""
     policy: bytes = b""
     """See `ImportTask.policy`."""
+    prepared_ms: int = 0
+    """When the job began to wait for its commit."""
 
     @property
     def key(self) -> str:

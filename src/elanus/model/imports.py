@@ -21,6 +21,8 @@ Groups = tuple[tuple[str, ...], ...]
 """File groups. Each is either one file of rows or one array file per field."""
 WAIT_FOR_INDEX: Final = "wait_for_index"
 """An Elanus-specific option: `false` makes the rows visible before their indexes are built."""
+AUTO_COMMIT: Final = "auto_commit"
+"""The option whose value `false` keeps the rows invisible until the client commits the job."""
 _TIME: Final = re.compile(r"(\d++(?:\.\d*+)?|\.\d++)(ns|us|ms|s|m|h)", re.ASCII)
 _UNITS: Final = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 
@@ -30,6 +32,7 @@ class ImportState(StrEnum):
 
     PENDING = "Pending"
     IMPORTING = "Importing"
+    UNCOMMITTED = "Uncommitted"
     COMPLETED = "Completed"
     FAILED = "Failed"
 
@@ -121,6 +124,11 @@ class ImportedSegment(msgspec.Struct, frozen=True):
 
     vchannel: str
     entry: SegmentEntry
+
+
+def needs_commit(options: Mapping[str, str]) -> bool:
+    """Return whether a job with these options waits for its client's commit."""
+    return options.get(AUTO_COMMIT, "").lower() == "false"
 
 
 def timeout_s_of(options: Mapping[str, str]) -> float:

@@ -30,6 +30,7 @@ from elanus.model.requests import CollectionRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import IndexFile, Manifest
 from elanus.model.types import DataType
+from elanus.nodes.coordinator.jobs import imports as import_jobs
 from elanus.nodes.data import imports
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask
@@ -398,3 +399,96 @@ def test_small_segments_are_merged_before_they_are_indexed(monkeypatch: pytest.M
         await _check_no_leftovers(world)
 
     _play(scenario)
+
+
+async def _prepare(world: World) -> ImportJobsRequest:
+    """Import 30 rows with `auto_commit=false`, and return the job once it waits for its commit."""
+    await _put(world, "a.json", rows(range(30)))
+    job_id = await _begin(world, "a.json", options={"auto_commit": "false"})
+    while (await _job(world, job_id)).state is not ImportState.UNCOMMITTED:
+        await world.sleep(0.1)
+    return ImportJobsRequest(job_id=job_id)
+
+
+def test_uncommitted_rows_stay_invisible_across_a_crash() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=2)
+        job = await _prepare(world)
+        await client.delete_ids([3])
+        await world.crash()
+        await world.sleep(20)
+        assert await client.count() == 0
+        await world.proxy.commit_import(job)
+        await world.proxy.commit_import(job)
+        await _ended(world, job.job_id)
+        assert await client.count() == 29
+        await refused(world.proxy.abort_import(job), ImportFailedError, "is completed")
+
+    _play(scenario)
+
+
+def test_uncommitted_job_expires(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(import_jobs, "UNCOMMITTED_MS_MAX", 5000)
+
+    async def scenario(world: World) -> None:
+        await Client(world).create()
+        job = await _prepare(world)
+        await world.sleep(7)
+        await refused(world.proxy.commit_import(job), ImportFailedError, "not committed within")
+        await _check_no_leftovers(world)
+
+    _play(scenario)
+
+
+def test_abort_cancels_a_running_task(monkeypatch: pytest.MonkeyPatch) -> None:
+    import_files = imports.Importer.import_files
+
+    async def write_and_hang(*arguments: Any) -> None:
+        await import_files(*arguments)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(imports.Importer, "import_files", write_and_hang)
+
+    async def scenario(world: World) -> None:
+        await Client(world).create()
+        await _put(world, "a.json", rows(range(30)))
+        job = ImportJobsRequest(job_id=await _begin(world, "a.json"))
+        await world.sleep(2)
+        await refused(world.proxy.commit_import(job), ImportFailedError, "commits itself")
+        await world.proxy.abort_import(job)
+        await world.proxy.abort_import(job)
+        assert "aborted" in (await _job(world, job.job_id)).reason
+        await _check_no_leftovers(world)
+
+    _play(scenario)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_commit_abort_and_crash_race_to_all_rows_or_none(seed: int) -> None:
+    rng = random.Random(seed)
+
+    async def scenario(world: World) -> None:
+        async def later(call: Any, *arguments: Any) -> Any:
+            await world.sleep(rng.randrange(20) / 10)
+            for _ in range(rng.randrange(40)):
+                await asyncio.sleep(0)
+            try:
+                return await asyncio.wait_for(call(*arguments), 30)
+            except (ElanusError, TimeoutError) as error:  # A crashed process never replies.
+                return error
+
+        client = Client(world)
+        await client.create(shard_count=2)
+        job = await _prepare(world)
+        proxy = world.proxy
+        commit_error, abort_error, _ = await asyncio.gather(
+            later(proxy.commit_import, job), later(proxy.abort_import, job), later(world.crash)
+        )
+        await outcome(rng.choice([world.proxy.commit_import, world.proxy.abort_import])(job))
+        is_completed = (await _ended(world, job.job_id)).state is ImportState.COMPLETED
+        assert (abort_error if is_completed else commit_error) is not None, "the losing request was acknowledged"
+        assert await client.count() == (30 if is_completed else 0)
+        await _check_no_leftovers(world)
+
+    _play(scenario, seed)

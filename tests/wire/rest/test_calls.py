@@ -94,7 +94,7 @@ def test_imports(rest: RestClient) -> None:
     (listed,) = rest.data("jobs/import/list", collectionName="filled")["records"]
     assert listed == {key: job[key] for key in ("jobId", "collectionName", "state", "progress", "reason")}
     assert rest.ask("jobs/import/describe", jobId="7")["code"] == 2100
-    for path in ("jobs/import/commit", "jobs/import/abort", "jobs/external_collection/refresh"):
+    for path in ("jobs/external_collection/list", "jobs/external_collection/refresh"):
         assert rest.ask(path, jobId=job_id)["code"] == 10
 
 

@@ -54,6 +54,16 @@ class ImportJobs(Protocol):
         """Start an import and return the job id. All later writes are newer than the imported rows."""
         ...
 
+    @idempotent
+    async def commit_import(self, request: ImportJobsRequest) -> None:
+        """Publish the rows of the uncommitted job `request.job_id`."""
+        ...
+
+    @idempotent
+    async def abort_import(self, request: ImportJobsRequest) -> None:
+        """End the job `request.job_id`, and discard its rows."""
+        ...
+
     @reads
     async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]:
         """List import jobs, newest first."""

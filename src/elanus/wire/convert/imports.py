@@ -17,6 +17,7 @@ STATES: Final = {
     ImportState.PENDING: 0,
     ImportState.FAILED: 1,
     ImportState.IMPORTING: 2,
+    ImportState.UNCOMMITTED: 2,  # The gRPC enum has no such state.
     ImportState.COMPLETED: 6,
 }
 

@@ -419,6 +419,8 @@ ADMINISTRATION: Final[Mapping[str, tuple[type, RestHandler]]] = {
     "jobs/import/create": (imports.ImportBody, imports.create),
     "jobs/import/list": (b.AliasesBody, imports.list_jobs),
     "jobs/import/describe": (imports.ImportJobBody, imports.describe),
+    "jobs/import/commit": (imports.ImportJobBody, imports.commit),
+    "jobs/import/abort": (imports.ImportJobBody, imports.abort),
     "collections/add_function": (
         NewFunctionBody,
         exchange(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Final
 
 from elanus.base.parse_int import parse_int64
 from elanus.model.errors import ImportFailedError
@@ -12,6 +12,14 @@ from elanus.wire.convert.imports import with_principal
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import RestCaller
 from elanus.wire.rest.schemas import text
+from elanus.wire.rpc_spec import internal_call, needs
+
+_COMMIT: Final = internal_call(
+    "CommitImport", needs("Import"), lambda frontend, request: frontend.commit_import(request), mutates=True
+)
+_ABORT: Final = internal_call(
+    "AbortImport", needs("Import"), lambda frontend, request: frontend.abort_import(request), mutates=True
+)
 
 
 class ImportBody(b.CollectionBody, frozen=True, kw_only=True):
@@ -46,12 +54,25 @@ async def list_jobs(caller: RestCaller, body: b.AliasesBody) -> Any:
     return {"records": [_summary(reply) for reply in replies]}
 
 
-async def describe(caller: RestCaller, body: ImportJobBody) -> Any:
+def _parse_job(caller: RestCaller, body: ImportJobBody) -> ImportJobsRequest:
     job_id = parse_int64(body.job_id)
     if not job_id:
         raise ImportFailedError(f"import job does not exist, jobID={body.job_id}")
-    request = ImportJobsRequest(database=caller.database_of(body), job_id=job_id)
-    (reply,) = await caller.perform("GetImportState", request)
+    return ImportJobsRequest(database=caller.database_of(body), job_id=job_id)
+
+
+async def commit(caller: RestCaller, body: ImportJobBody) -> Any:
+    await caller.make(_COMMIT, _parse_job(caller, body))
+    return {}
+
+
+async def abort(caller: RestCaller, body: ImportJobBody) -> Any:
+    await caller.make(_ABORT, _parse_job(caller, body))
+    return {}
+
+
+async def describe(caller: RestCaller, body: ImportJobBody) -> Any:
+    (reply,) = await caller.perform("GetImportState", _parse_job(caller, body))
     counted = {"importedRows": reply.row_count, "totalRows": reply.row_count, "fileSize": reply.size_bytes}
     progress = {"state": reply.state.value, "progress": reply.progress, "completeTime": _time(reply.ended_ms)}
     own = progress | counted if len(reply.groups) == 1 else progress  # Only job totals are known.

@@ -92,8 +92,6 @@ def _refusing(what: str) -> tuple[type, RestHandler]:
 
 _EXTERNAL: Final = _refusing("external collections (jobs/import/create brings files into ordinary ones)")
 UNSERVED: Final[Mapping[str, tuple[type, RestHandler]]] = {
-    "jobs/import/commit": _refusing("committing an import (each does so itself once all its rows are there)"),
-    "jobs/import/abort": _refusing("aborting an import (the option timeout of jobs/import/create ends one)"),
     "jobs/external_collection/refresh": _EXTERNAL,
     "jobs/external_collection/describe": _EXTERNAL,
     "jobs/external_collection/list": _EXTERNAL,

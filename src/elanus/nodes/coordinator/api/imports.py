@@ -5,9 +5,10 @@ from __future__ import annotations
 from elanus.base.errors import OutcomeUnknownError
 from elanus.meta.records import Collection, ImportJob
 from elanus.model.errors import ImportFailedError, PartitionNotFoundError
-from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest
+from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest, needs_commit
 from elanus.model.properties import UNIQUE_KEYS_PROPERTY, is_enabled
 from elanus.model.schema import DEFAULT_PARTITION
+from elanus.nodes.cluster.protocol_version import TWO_PHASE_IMPORTS
 from elanus.nodes.coordinator.api.base import Service, confirmed, run_shielded
 from elanus.nodes.coordinator.enforcement.row_security import import_condition
 from elanus.rows.routing import numbered_partitions
@@ -19,6 +20,8 @@ class BulkImport(Service):
 
     async def begin_import(self, request: ImportRequest) -> int:
         """Start an import job and return its id."""
+        if needs_commit(request.options):
+            self.leader.context.protocol.require(TWO_PHASE_IMPORTS, "an import with auto_commit=false")
         new_id = (await self.leader.ids.allocate(1)).first
         job_id = await run_shielded(self.leader, self._begin(request, new_id), "begin_import")
         await self.leader.imports.wait_marked(job_id)
@@ -61,6 +64,14 @@ class BulkImport(Service):
                 leader.step_down()  # The next leader resumes the job if it was stored.
                 raise
             return job_id
+
+    @confirmed
+    async def commit_import(self, request: ImportJobsRequest) -> None:
+        await run_shielded(self.leader, self.leader.imports.commit(request.job_id or 0), "commit_import")
+
+    @confirmed
+    async def abort_import(self, request: ImportJobsRequest) -> None:
+        await run_shielded(self.leader, self.leader.imports.abort(request.job_id or 0), "abort_import")
 
     @confirmed
     async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]:

@@ -9,25 +9,31 @@ so it resumes from there after any crash:
    manifests; without it the group is redone.
 3. The segments are indexed, unless the request opts out of waiting for indexes. Small ones are merged first, since
    compaction would otherwise merge them afterwards and index their rows again.
-4. One commit publishes them in all shards and ends the job. It is reported as completed once reads of a loaded
+4. With `auto_commit=false`, the job is stored as uncommitted, and waits for its client.
+5. One commit publishes them in all shards and ends the job. It is reported as completed once reads of a loaded
    collection can see the rows.
 
 An invalid file fails the job, leaving nothing behind. Transient errors are retried.
+
+Only a job's own task changes its record. A client's commit or abort is a request to that task, and returns once the
+record shows how the job ended. So a request that a crash loses was never acknowledged.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
-from typing import Final
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError, OutcomeUnknownError, TooLargeError
 from elanus.base.limits import GIB, REASON_LENGTH_MAX
 from elanus.base.runtime.error_isolation import isolate_errors
-from elanus.base.runtime.tasks import gather_all
+from elanus.base.runtime.interfaces import Job
+from elanus.base.runtime.tasks import create_detached_future, gather_all, settle_by
 from elanus.index.errors import IndexBuildError
 from elanus.meta.catalog import StoredRecord, create, elected, fetch, fetch_all, remove, replace, run
 from elanus.meta.manifests import EditRefusal, ShardEdit
@@ -42,6 +48,7 @@ from elanus.model.imports import (
     ImportShard,
     ImportState,
     ImportTask,
+    needs_commit,
     timeout_s_of,
 )
 from elanus.model.index import IndexDefinition
@@ -59,6 +66,8 @@ from elanus.nodes.coordinator.metadata.ddl_log import DdlLog
 from elanus.nodes.protocols.contracts import CompactTask, Data
 from elanus.nodes.task_cost import build_s, merge_s
 
+T = TypeVar("T")
+
 JOBS_MAX: Final = 1024
 """Maximum number of unfinished jobs."""
 FILE_BYTES_MAX: Final = 16 * GIB
@@ -70,6 +79,18 @@ RETRY_S: Final = 1.0
 CHECK_S: Final = 0.1
 SERVED_S_MAX: Final = 600.0
 """How long a job waits for its rows to be loaded."""
+UNCOMMITTED_MS_MAX: Final = 24 * 3600 * 1000
+"""How long a job waits for its commit. An open import keeps its shards' delete files from being dropped."""
+ABORTED: Final = "the import was aborted by a client"
+
+
+@dataclass(slots=True)
+class _JobControl:
+    """What clients have requested of an unfinished job, and the data node tasks that an abort cancels."""
+
+    wants_commit: bool = False
+    wants_abort: bool = False
+    tasks: list[Job] = field(default_factory=list)
 
 
 class ImportJobRunner:
@@ -99,6 +120,7 @@ class ImportJobRunner:
         """Events that are set once a job's timestamps are assigned."""
         self._loading: set[int] = set()
         """Committed jobs whose rows are still being loaded."""
+        self._controls: dict[int, _JobControl] = {}
 
     async def start(self, *, resumes: bool = True) -> None:
         """Load the jobs of earlier leaders, and resume the unfinished ones if `resumes`."""
@@ -156,6 +178,41 @@ class ImportJobRunner:
             await run(self._context.meta, remove(stored), (self._guard,))
             del self._jobs[stored.record.job_id]
 
+    # --- clients' requests ------------------------------------------------------------------------------------------
+    async def commit(self, job_id: int) -> None:
+        """Publish an uncommitted job's rows. Raises ImportFailedError if the job is not ready, or has failed."""
+        job = self._find_job(job_id)
+        if not needs_commit(job.options):
+            raise ImportFailedError(f"import job {job_id} commits itself; only one with auto_commit=false waits")
+        if job.state is ImportState.UNCOMMITTED:
+            self._controls[job_id].wants_commit = True
+        elif not job.state.is_over:
+            raise ImportFailedError(f"import job {job_id} is still running; commit it once its state is Uncommitted")
+        job = await self._wait_ended(job_id)
+        if job.state is ImportState.FAILED:
+            raise ImportFailedError(f"import job {job_id} has failed and cannot be committed: {job.reason}")
+
+    async def abort(self, job_id: int) -> None:
+        """End a job without its rows. Raises ImportFailedError if they have been published."""
+        if not self._find_job(job_id).state.is_over:
+            control = self._controls[job_id]
+            control.wants_abort = True
+            for task in control.tasks:
+                task.cancel()
+        job = await self._wait_ended(job_id)
+        if job.state is ImportState.COMPLETED:
+            raise ImportFailedError(f"import job {job_id} is completed and cannot be aborted; delete its rows instead")
+
+    def _find_job(self, job_id: int) -> ImportJob:
+        if job_id not in self._jobs:
+            raise ImportFailedError(f"import job does not exist, jobID={job_id}")
+        return self._jobs[job_id].record
+
+    async def _wait_ended(self, job_id: int) -> ImportJob:
+        while not self._find_job(job_id).state.is_over:
+            await self._runtime.clock.sleep(CHECK_S)
+        return self._find_job(job_id)
+
     # --- status -----------------------------------------------------------------------------------------------------
     def replies(self) -> list[ImportJobReply]:
         """Describe all known jobs, oldest first."""
@@ -171,6 +228,9 @@ class ImportJobRunner:
             state = ImportState.IMPORTING if is_marked else ImportState.PENDING
             progress = 99 if job.job_id in self._loading else 10 + 60 * done // len(job.groups)
             row_count = row_count or sum(entry.row_count for one in opens for entry in one.segments)
+        if job.state is ImportState.UNCOMMITTED:
+            state = job.state
+            progress = 99
         return ImportJobReply(
             database=job.database,
             job_id=job.job_id,
@@ -194,6 +254,7 @@ class ImportJobRunner:
 
     # --- running a job ----------------------------------------------------------------------------------------------
     def _spawn(self, job_id: int) -> None:
+        self._controls[job_id] = _JobControl()
         self._runtime.tasks.spawn(self._run_job(job_id), name=f"import {job_id}")
 
     async def _run_job(self, job_id: int) -> None:
@@ -217,6 +278,20 @@ class ImportJobRunner:
                 is_outdated = True
                 await self._runtime.clock.sleep(RETRY_S)
         self._notify_marked(job_id)
+        del self._controls[job_id]
+
+    async def _run_abortable(self, job: ImportJob, call: Coroutine[Any, Any, T]) -> T:
+        """Await a data node task, or its wait for a slot. Raises ImportFailedError if an abort cancels it."""
+        tasks = self._controls[job.job_id].tasks
+        outcome: asyncio.Future[T] = create_detached_future()
+        task = self._runtime.tasks.spawn(settle_by(outcome, call), name=f"task of import {job.job_id}")
+        tasks.append(task)
+        await task.wait()
+        tasks.remove(task)
+        if not outcome.done():
+            call.close()  # It may never have started.
+            raise ImportFailedError(ABORTED)
+        return outcome.result()
 
     async def _refresh(self, job_id: int) -> None:
         stored = await fetch(self._context.meta, ImportJob, import_key(job_id))
@@ -232,6 +307,10 @@ class ImportJobRunner:
 
     async def _advance(self, job_id: int) -> None:
         job = self._jobs[job_id].record
+        if job.state is ImportState.UNCOMMITTED:
+            await self._wait_for_commit(job)
+            await self._publish(job)
+            return
         collection = self._existing(job)
         await self._mark(collection, job_id)
         self._notify_marked(job_id)
@@ -242,9 +321,12 @@ class ImportJobRunner:
             with suppress(TooLargeError):  # Compaction splits such work.
                 await self._merge_small_segments(job)
             await self._index(job)
-        await self._publish(job)
+        await (self._prepare(job) if needs_commit(job.options) else self._publish(job))
 
     def _existing(self, job: ImportJob) -> Collection:
+        """Return the job's collection. Raises ImportFailedError if the job must not go on."""
+        if self._controls[job.job_id].wants_abort:
+            raise ImportFailedError(ABORTED)
         stored = self._catalog.collections.get(job.collection_id)
         if stored is None or stored.record.state is not CollectionState.CREATED:
             raise ImportFailedError(f"collection {job.collection} was dropped")
@@ -313,7 +395,7 @@ class ImportJobRunner:
             )
 
         vchannels = self._existing(job).vchannels
-        made = await self._workers.run(vchannels[0], GROUP_S, begin, vchannels[1:])
+        made = await self._run_abortable(job, self._workers.run(vchannels[0], GROUP_S, begin, vchannels[1:]))
         try:
             await self._commit(import_edits.add_group_edits(job.job_id, group, vchannels, made))
         except ImportFailedError:
@@ -356,7 +438,7 @@ class ImportJobRunner:
                 )
             )
 
-        outputs = await self._workers.run(inputs.vchannel, merge_s(inputs.segments), begin)
+        outputs = await self._run_abortable(job, self._workers.run(inputs.vchannel, merge_s(inputs.segments), begin))
         edit = import_edits.merged(job.job_id, inputs.vchannel, inputs.segments, outputs)
         is_refused = isinstance(await self._manifests.commit((edit,), (self._guard,)), EditRefusal)
         # The collector may not have seen the inputs in any manifest. It spares what is still referenced.
@@ -388,7 +470,7 @@ class ImportJobRunner:
         field = self._existing(job).schema.field_by_id(definition.field_id)
         estimated_s = 0.0 if field is None else build_s(entry, field)
         try:
-            file = await self._workers.build(vchannel, estimated_s, definition, newest)
+            file = await self._run_abortable(job, self._workers.build(vchannel, estimated_s, definition, newest))
         except (IndexBuildError, TooLargeError) as error:
             self._context.events.warning("import.not_indexed", job=job.job_id, error=error.message)
             return
@@ -396,6 +478,20 @@ class ImportJobRunner:
             await self._commit([import_edits.indexed(job.job_id, vchannel, entry.segment_id, file)])
 
     # --- completion -------------------------------------------------------------------------------------------------
+    async def _prepare(self, job: ImportJob) -> None:
+        """Store that only the client's commit is missing."""
+        prepared = msgspec.structs.replace(job, state=ImportState.UNCOMMITTED, prepared_ms=self._runtime.clock.now_ms())
+        await self._commit([], replace(self._jobs[job.job_id], prepared))
+        await self._refresh(job.job_id)
+
+    async def _wait_for_commit(self, job: ImportJob) -> None:
+        """Wait until a client commits the job. Raises ImportFailedError if it is aborted or expires first."""
+        while not self._controls[job.job_id].wants_commit:
+            self._existing(job)
+            if self._runtime.clock.now_ms() > job.prepared_ms + UNCOMMITTED_MS_MAX:
+                raise ImportFailedError("the import was not committed within a day")
+            await self._runtime.clock.sleep(RETRY_S)
+
     async def _publish(self, job: ImportJob) -> None:
         """Publish all rows and wait until they are served."""
         collection = self._existing(job)

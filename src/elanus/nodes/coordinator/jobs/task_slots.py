@@ -87,7 +87,7 @@ class TaskSlots:
             except (UnavailableError, ReplyLostError) as error:
                 self._abandon_attempt((vchannel, *others), token)
                 self._events.warning("task.node_failed", node=node_id, error=error.message)
-            except ElanusError:
+            except (ElanusError, asyncio.CancelledError):
                 self._abandon_attempt((vchannel, *others), token)
                 raise
             finally:

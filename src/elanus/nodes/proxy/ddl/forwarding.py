@@ -50,6 +50,8 @@ FORWARDED: Final[Mapping[str, tuple[Step, ...]]] = {
     "compaction_tasks": _ON_COLLECTION,
     "begin_import": (check_import,),
     "import_jobs": (_check_optional_collection,),
+    "commit_import": (),
+    "abort_import": (),
     # Row-level security
     "put_row_policy": _ON_COLLECTION,
     "drop_row_policy": _ON_COLLECTION,

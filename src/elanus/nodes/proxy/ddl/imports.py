@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from elanus.model.errors import BadParameterError, ImportFailedError, UnsupportedError
-from elanus.model.imports import WAIT_FOR_INDEX, ImportRequest, timeout_s_of
+from elanus.model.imports import AUTO_COMMIT, WAIT_FOR_INDEX, ImportRequest, timeout_s_of
 from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
 from elanus.objects import paths
 from elanus.rows.files import kind_of
@@ -15,9 +15,8 @@ FILES_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 512 * 1024
 """Maximum total size of a request's file names and options."""
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 256
-SERVED_OPTIONS: Final = frozenset(("timeout", "sep", "nullkey", WAIT_FOR_INDEX))
+SERVED_OPTIONS: Final = frozenset(("timeout", "sep", "nullkey", AUTO_COMMIT, WAIT_FOR_INDEX))
 IDLE_OPTIONS: Final = {
-    "auto_commit": "true",
     "backup": "false",
     "l0_import": "false",
     "skip_disk_quota_check": "false",
@@ -59,6 +58,8 @@ def _check_options(request: ImportRequest) -> None:
             raise UnsupportedError(f"the import option {name}={value}")
     if request.options.get(WAIT_FOR_INDEX, "true") not in ("true", "false"):
         raise ImportFailedError(f"the import option {WAIT_FOR_INDEX} must be true or false")
+    if request.options.get(AUTO_COMMIT, "true").lower() not in ("true", "false"):
+        raise ImportFailedError(f"the import option {AUTO_COMMIT} must be true or false")
     timeout_s_of(request.options)  # rejects an invalid duration
     separator = request.options.get("sep", ",")
     if len(separator) != 1 or not separator.isascii() or separator in '"\r\n\0':

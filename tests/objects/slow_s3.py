@@ -43,6 +43,8 @@ class SlowS3(ThreadingHTTPServer):
         self.overwrites = False
         """Whether multipart uploads overwrite existing keys, as on some gateways."""
         self.on_cut: Callable[[], None] = lambda: None
+        self.refusal: Callable[[BaseHTTPRequestHandler], tuple[int, str] | None] = lambda _: None
+        """Returns the status and error code with which to refuse a request."""
         self.requests: list[str] = []
         self.sent_bytes = 0
         self.limit()
@@ -87,6 +89,18 @@ class _Handler(BaseHTTPRequestHandler):
             super().handle_one_request()
         except (Cut, OSError):
             self.close_connection = True
+
+    def parse_request(self) -> bool:
+        if not super().parse_request():
+            return False
+        if (refusal := self.server.refusal(self)) is None:
+            return True
+        status, code = refusal
+        self._key()
+        self._body()
+        body = f'<?xml version="1.0"?>\n<Error><Code>{code}</Code><Message>The reason.</Message></Error>'
+        self._answer(status, b"" if self.command == "HEAD" else body.encode())
+        return False
 
     def _key(self) -> tuple[str, dict[str, str]]:
         parts = urlsplit(self.path)

@@ -11,8 +11,9 @@ continues as long as it makes progress.
 A read's timeout restarts with every chunk received, which distinguishes a slow link from a dead one. A put reports no
 progress, so its timeout is the time that its bytes take at an adaptive minimum throughput (`_MinimumThroughput`).
 
-Each error is classified as a conflict, a permanent failure or a retryable failure. At most `REQUESTS_MAX`
-requests are in flight; the rest wait.
+Each error is classified as a conflict, a permanent failure or a retryable failure (`remote_errors`). Two refusals of S3
+change how requests are sent instead: Object Lock needs checksums, and some compatible stores lack batch deletes. At
+most `REQUESTS_MAX` requests are in flight; the rest wait.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import timedelta
+from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -31,6 +33,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.objects import paths
 from elanus.objects.multipart import PART_BYTES, PART_RETRIES_MAX, PARTS_AT_ONCE, CopiesUnsafeError, MultipartUploader
+from elanus.objects.remote_errors import ErrorReply, parse_error_reply
 from elanus.objects.store import (
     Content,
     ObjectExistsError,
@@ -167,7 +170,7 @@ class RemoteObjectStore:
         parts = list(buffers(data))
         content = parts[0] if len(parts) == 1 else parts
 
-        async def whole() -> None:
+        async def send() -> None:
             put = self._library.put_async(self._store, key, content, mode="create", use_multipart=False)
             began_s = self._runtime.clock.monotonic_s()
             try:
@@ -177,7 +180,8 @@ class RemoteObjectStore:
                 raise
             self._pace.arrived(size, self._runtime.clock.monotonic_s() - began_s)
 
-        attempt: Callable[[], Awaitable[None]]
+        whole = self._with_fallback(send, lambda reply: reply.may_need_checksum, checksum_algorithm="SHA256")
+        may_be_stored = False
         attempt, in_parts = whole, self._in_parts(key, parts, size)
         retry_timeout_s = self._timeouts.calls_s + size / self._pace.bytes_per_s
         pauses = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
@@ -197,7 +201,12 @@ class RemoteObjectStore:
                 failure = taken.message
             except ObjectNotFoundError:
                 raise StoreRefusesError(f"{self._name}: there is no such bucket") from None
+            except StoreRefusesError as refusal:
+                if may_be_stored:
+                    raise StorageError(f"object {key} may or may not be stored: {refusal.message}") from None
+                raise
             except _TransientFailure as unknown:
+                may_be_stored = True
                 attempt, failure = in_parts or whole, unknown.message
             if self._runtime.clock.monotonic_s() >= deadline_s:
                 raise StorageError(f"{self._name}: object {key} may or may not be stored: {failure}")
@@ -246,15 +255,18 @@ class RemoteObjectStore:
         return b""
 
     async def list(self, prefix: str) -> _Keys:
-        """List the keys with `prefix`. Costs one request per thousand keys in the prefix's directory."""
+        return sorted(await self.list_sizes(prefix))
+
+    async def list_sizes(self, prefix: str) -> dict[str, int]:
+        """List the objects with `prefix`. Costs one request per thousand keys in the prefix's directory."""
         directory, what = prefix.rpartition("/")[0], f"the list of {prefix}"
 
-        async def attempt() -> _Keys:
+        async def attempt() -> dict[str, int]:
             listing = self._library.list(self._store, directory or None, chunk_size=_LIST_ENTRIES)
-            found: _Keys = []
+            sizes: dict[str, int] = {}
             while (entries := await self._in_time(what, _next(listing))) is not None:
-                found += (entry["path"] for entry in entries if entry["path"].startswith(prefix))
-            return sorted(found)
+                sizes |= {entry["path"]: entry["size"] for entry in entries if entry["path"].startswith(prefix)}
+            return sizes
 
         return await self._retry(what, attempt)
 
@@ -262,9 +274,11 @@ class RemoteObjectStore:
 
         check_key(key)
 
-        async def attempt() -> None:
+        async def send() -> None:
             await self._in_time(key, self._library.delete_async(self._store, key))
 
+        # obstore sends even a single delete as a batch.
+        attempt = self._with_fallback(send, lambda reply: reply.may_be_unsupported, disable_bulk_delete=True)
         try:
             await self._retry(key, attempt)
         except ObjectNotFoundError:
@@ -318,6 +332,33 @@ class RemoteObjectStore:
         return None
 
     # --- calls ------------------------------------------------------------------------------------------------------
+    def _with_fallback(
+        self, send: Callable[[], Awaitable[None]], applies: Callable[[ErrorReply], bool], **options: Any
+    ) -> Callable[[], Awaitable[None]]:
+        """Return an attempt that, after a refusal of S3 that `applies`, turns `options` on for good and resends."""
+
+        async def attempt() -> None:
+            may_fall_back = self._location.scheme == "s3" and options.keys().isdisjoint(self._location.options)
+            try:
+                await send()
+            except self._library.exceptions.BaseError as error:
+                if not (may_fall_back and applies(parse_error_reply(error)) and self._try_options(options)):
+                    raise
+                await send()
+
+        return attempt
+
+    def _try_options(self, options: Mapping[str, Any]) -> bool:
+        """Reconnect with more options. Return False if the installed obstore does not know them."""
+        location = msgspec.structs.replace(self._location, options={**self._location.options, **options})
+        if location != self._location:  # A concurrent request may have been first.
+            try:
+                _, self._store = connect_library(location)
+            except StoreRefusesError:
+                return False
+            self._location, self._sender = location, None
+        return True
+
     async def _read(self, key: str, received: _ResumableRead) -> bytes:
         """Read the requested bytes, resuming as often as needed."""
 
@@ -364,7 +405,9 @@ class RemoteObjectStore:
         async with self._request_slots:
             try:
                 return await attempt()
-            except FileNotFoundError:
+            except FileNotFoundError as error:
+                if parse_error_reply(error).lacks_bucket:
+                    raise self._classify_failure(key, error) from None
                 raise ObjectNotFoundError(f"object {key} not found") from None
             except self._library.exceptions.BaseError as error:
                 raise self._classify_failure(key, error) from None
@@ -383,16 +426,16 @@ class RemoteObjectStore:
 
     def _classify_failure(self, key: str, error: Exception) -> StorageError | ObjectExistsError:
         kinds = self._library.exceptions
-        words = str(error).partition("\n")[0][:300]
         if isinstance(error, kinds.AlreadyExistsError | kinds.PreconditionError):
             return ObjectExistsError(f"object {key} exists")
-        if isinstance(error, kinds.PermissionDeniedError | kinds.UnauthenticatedError) or "NoSuchBucket" in str(error):
-            return StoreRefusesError(f"{self._name} refuses: {words}")
-        if isinstance(error, kinds.InvalidPathError | kinds.NotSupportedError):
-            return StorageError(f"{self._name}: {words}")
-        if " 416 " in words or "StartTooLarge" in str(error):
+        reply = parse_error_reply(error)
+        if reply.status == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE or "StartTooLarge" in str(error):
             return _RangeError(f"object {key} has no such range")
-        return _TransientFailure(f"{self._name}: {words}")
+        if reply.is_permanent or isinstance(error, kinds.PermissionDeniedError | kinds.UnauthenticatedError):
+            return StoreRefusesError(f"{self._name} refuses the request for {key}: {reply.describe()}")
+        if isinstance(error, kinds.InvalidPathError | kinds.NotSupportedError):
+            return StorageError(f"{self._name}: {reply.describe()}")
+        return _TransientFailure(f"{self._name}: {reply.describe()}")
 
     async def _holds(self, key: str, parts: Sequence[memoryview], size: int) -> bool | None:
         """Return whether the object holds exactly these bytes, or None if it does not exist."""

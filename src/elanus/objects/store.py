@@ -178,6 +178,34 @@ async def delete_all(store: ObjectStore, keys: Sequence[str]) -> None:
 
 
 @runtime_checkable
+class SizeListingStore(Protocol):
+    """An `ObjectStore` whose listings include sizes."""
+
+    async def list_sizes(self, prefix: str) -> dict[str, int]:
+        """Return the size in bytes of each object whose key starts with `prefix`."""
+        ...
+
+
+async def list_sizes(store: ObjectStore, prefix: str) -> dict[str, int]:
+    """Return the size in bytes of each object whose key starts with `prefix`."""
+    if isinstance(store, SizeListingStore):
+        return await store.list_sizes(prefix)
+    return await stat_sizes(store, await store.list(prefix))
+
+
+async def stat_sizes(store: ObjectStore, keys: Sequence[str]) -> dict[str, int]:
+    """Return the size in bytes of each of these objects that exists."""
+    sizes: dict[str, int] = {}
+
+    async def stat(key: str) -> None:
+        if (info := await store.stat(key)) is not None:
+            sizes[key] = info.size_bytes
+
+    await run_concurrently([partial(stat, key) for key in keys])
+    return sizes
+
+
+@runtime_checkable
 class CopyingStore(Protocol):
     """An `ObjectStore` that may copy an object without moving its bytes through this process."""
 

@@ -37,7 +37,12 @@ class StoreUrlError(ElanusError):
 
 
 async def open_objects(
-    runtime: Runtime, url: str, environment: Mapping[str, str], *, may_prune: Callable[[], bool] = lambda: True
+    runtime: Runtime,
+    url: str,
+    environment: Mapping[str, str],
+    *,
+    may_prune: Callable[[], bool] = lambda: True,
+    needs_deletes: bool = True,
 ) -> ObjectStore:
     """Open and probe the object store at a URL. Raises StoreUrlError, StorageError or UnsafeStoreError."""
     parts = split_url(url)
@@ -48,14 +53,14 @@ async def open_objects(
         store = await open_remote(runtime, await remote_location(runtime, url, environment))
     else:
         raise StoreUrlError(f"{url}: an object store is s3://, az://, gs:// or file://")
-    await probe(store, paths.probe(runtime.random.token()))
+    await probe(store, paths.probe(runtime.random.token()), needs_deletes=needs_deletes)
     return store
 
 
 async def open_location(runtime: Runtime, environment: Mapping[str, str], url: str, *, writes: bool) -> ObjectStore:
     """Like `open_objects`, for an external location. Unless `writes` is set, it is not probed and may be read-only."""
     if writes:
-        return await open_objects(runtime, url, environment)
+        return await open_objects(runtime, url, environment, needs_deletes=False)
     parts = split_url(url)
     if parts.scheme == "file":
         return PosixObjectStore(runtime, path_of(parts))

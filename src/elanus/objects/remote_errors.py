@@ -1,0 +1,100 @@
+"""Parses a remote object store's error reply out of obstore's message, and decides whether a retry can help."""
+
+from __future__ import annotations
+
+import re
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+MESSAGE_LENGTH_MAX: Final = 300
+_STATUS: Final = re.compile(r"status(?: code:)? (\d{3}) ")
+_CODE: Final = re.compile(r"(?:<Code>|\(code: )([\w.]+)")
+_MESSAGE: Final = re.compile(r"<Message>([^<\n]+)")
+
+_TRANSIENT_STATUSES: Final = frozenset((408, 409, 425, 429, 499))
+"""The client errors that may pass."""
+_TRANSIENT_CODES: Final = frozenset(
+    (
+        "BadDigest",
+        "IDPCommunicationError",
+        "IncompleteBody",
+        "KMS.ThrottlingException",
+        "Md5Mismatch",
+        "RequestTimeout",
+        "Throttling",
+        "ThrottlingException",
+        "XAmzContentSHA256Mismatch",
+    )
+)
+"""Errors with status 400 that are caused by the link or by load."""
+_REGION: Final = "set AWS_REGION to the bucket's region"
+_KEYS: Final = "check the access key and its secret"
+_PERMISSIONS: Final = "check the permissions of these credentials, and the bucket's policy"
+_REMEDIES: Final = {
+    "AccessDenied": _PERMISSIONS,
+    "AuthenticationFailed": _KEYS,
+    "AuthorizationHeaderMalformed": _REGION,
+    "AuthorizationPermissionMismatch": _PERMISSIONS,
+    "ContainerNotFound": "create the container, or correct its name",
+    "ExpiredToken": "renew the session's credentials",
+    "InvalidAccessKeyId": _KEYS,
+    "InvalidObjectState": "restore the object from its archive storage class",
+    "InvalidToken": "check AWS_SESSION_TOKEN",
+    "NoSuchBucket": "create the bucket, or correct its name",
+    "PermanentRedirect": _REGION,
+    "RequestTimeTooSkewed": "correct this machine's clock",
+    "SignatureDoesNotMatch": _KEYS,
+}
+"""What to do about each permanent error."""
+
+
+class ErrorReply(NamedTuple):
+    """A failed request. `status` is 0 and `code` is empty if the store did not send them."""
+
+    status: int
+    code: str
+    message: str
+
+    @property
+    def is_permanent(self) -> bool:
+        """Whether the store did nothing, and will answer a retry in the same way."""
+        if self.code in _TRANSIENT_CODES or self.status in _TRANSIENT_STATUSES:
+            return False
+        is_client_error = HTTPStatus.BAD_REQUEST <= self.status < HTTPStatus.INTERNAL_SERVER_ERROR
+        return is_client_error or self.status == HTTPStatus.NOT_IMPLEMENTED or self.code in _REMEDIES
+
+    @property
+    def lacks_bucket(self) -> bool:
+        return self.code in ("NoSuchBucket", "ContainerNotFound")
+
+    @property
+    def may_need_checksum(self) -> bool:
+        """Whether this is how S3 refuses a put without a checksum under Object Lock."""
+        return self.code in ("InvalidRequest", "MissingContentMD5")
+
+    @property
+    def may_be_unsupported(self) -> bool:
+        """Whether this is how S3-compatible stores refuse a call that they lack."""
+        statuses = (HTTPStatus.BAD_REQUEST, HTTPStatus.METHOD_NOT_ALLOWED, HTTPStatus.NOT_IMPLEMENTED)
+        return self.status in statuses and self.is_permanent and self.code not in _REMEDIES
+
+    def describe(self) -> str:
+        """Return the reason on one line, with its remedy if one is known."""
+        reason = ": ".join(part for part in (self.code, self.message) if part)
+        return f"{reason}; {_REMEDIES[self.code]}" if self.code in _REMEDIES else reason
+
+
+def parse_error_reply(error: Exception) -> ErrorReply:
+    """Parse an error of obstore, which has the status and the body only in its message."""
+    text = str(error).partition("\n\nDebug source:")[0]
+    if "redirect without LOCATION" in text:
+        return ErrorReply(HTTPStatus.MOVED_PERMANENTLY, "PermanentRedirect", "the bucket is in another region")
+    status, code, message = (_first_group(pattern, text) for pattern in (_STATUS, _CODE, _MESSAGE))
+    if not message and not code:
+        message = " ".join(text.split())
+    return ErrorReply(int(status or 0), code, message[:MESSAGE_LENGTH_MAX].rstrip("."))
+
+
+def _first_group(pattern: re.Pattern[str], text: str) -> str:
+    match = pattern.search(text)
+    return match[1] if match else ""

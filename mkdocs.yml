@@ -70,6 +70,7 @@ nav:
           - guides/production.md
           - guides/backup.md
           - guides/security.md
+          - guides/audit.md
           - guides/sizing.md
           - guides/quotas.md
           - guides/deployment.md

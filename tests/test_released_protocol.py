@@ -10,6 +10,7 @@ import pytest
 from tools.list_protocol import breaks, listing
 
 GATED: tuple[str, ...] = (
+    "Coordinator.change_policy.request",
     "elanus.meta.records.ImportJob.state",
     "elanus.model.imports.ImportJobReply.state",
 )

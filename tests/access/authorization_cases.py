@@ -6,6 +6,7 @@ One is the server's; the other is a reference that reads the protocol's own opti
 
 from __future__ import annotations
 
+import dataclasses
 from functools import cache
 from types import SimpleNamespace
 from typing import Any, Final, cast
@@ -19,6 +20,7 @@ from elanus.model.errors import CallerError
 from elanus.model.requests import CollectionRequest
 from elanus.wire.auth.authorize import AccessGate
 from elanus.wire.proto.messages import messages
+from elanus.wire.rest.imports import ABORT, COMMIT
 from elanus.wire.rpc_table import CALLS
 from tests.access.test_authorize import allows
 
@@ -162,12 +164,18 @@ class Known:
 RIGHTS: Final = Authorizer(POLICY)
 
 
+IMPORT_JOB_CALLS: Final = {call.name: call for call in (COMMIT, ABORT)}
+"""Only REST has them. Their request is that of GetImportState."""
 GATE: Final = AccessGate(Known(), cast("Any", None))
 
 
 def decision(name: str, user: str, database: str = "") -> bool:
     """Return the authorization decision, which never has to wait here."""
-    call = CALLS[name]
+    if name in IMPORT_JOB_CALLS:
+        call = dataclasses.replace(CALLS["GetImportState"], need=IMPORT_JOB_CALLS[name].need)
+        name = call.name
+    else:
+        call = CALLS[name]
     request = call.decode(request_of(name).SerializeToString(), database)
     try:
         GATE.check(user, call, request).send(None)

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
 from typing import Final, NamedTuple
 
-from elanus.access.policy import ADMIN, ANY, PUBLIC, ROOT, Grant, Policy, User
+from elanus.access.identity import Identity
+from elanus.access.policy import ADMIN, ANY, PUBLIC, ROOT, ApiKey, Grant, Policy, User
 from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel, expand_privilege
 
 
@@ -37,22 +38,35 @@ class Authorizer:
         by_role: dict[str, list[Grant]] = {}
         for grant in policy.grants:
             by_role.setdefault(grant.role, []).append(grant)
-        roles = {name: _role(grants, meaning) for name, grants in by_role.items()}
+        self._roles = {name: _role(grants, meaning) for name, grants in by_role.items()}
+        self._public = self._roles.pop(PUBLIC, _NOTHING)
         self._users = {user.name: user for user in policy.users}
-        self._own = {
-            user.name: tuple(roles[name] for name in user.roles if name in roles and name != PUBLIC)
-            for user in policy.users
-        }
-        self._public = roles.get(PUBLIC, _NOTHING)
-        self._superusers = frozenset((ROOT, *(user.name for user in policy.users if ADMIN in user.roles)))
+        self._keys = {key.key_id: (user.name, key) for user in policy.users for key in user.keys}
 
     def user(self, name: str) -> User | None:
         return self._users.get(name)
 
+    def find_key(self, key_id: str) -> tuple[str, ApiKey | None]:
+        """Return the name of an API key's user and the key, or "" and None."""
+        return self._keys.get(key_id, ("", None))
+
+    def _role_names(self, user: str) -> tuple[str, ...] | None:
+        """Return the roles that were given to a user, or None if the user is unknown."""
+        if isinstance(user, Identity) and user.roles is not None:
+            return user.roles
+        known = self._users.get(user)
+        return None if known is None else known.roles
+
+    def _own_roles(self, user: str) -> list[_Role]:
+        return [self._roles.get(name, _NOTHING) for name in self._role_names(user) or ()]
+
     def has_role(self, user: str, role: str) -> bool:
         """Return whether the user has the role. Every user has `public`."""
-        known = self._users.get(user)
-        return known is not None and role in (PUBLIC, *known.roles)
+        names = self._role_names(user)
+        return names is not None and (role == PUBLIC or role in names)
+
+    def is_superuser(self, user: str) -> bool:
+        return user == ROOT or self.has_role(user, ADMIN)
 
     def allows(self, user: str, privilege: str, database: str, object_name: str) -> bool:
         """Return whether the user has the privilege on the object.
@@ -60,12 +74,12 @@ class Authorizer:
         `object_name` is the collection's name with any alias resolved, the user's name for user privileges, or `*` for
         calls about no single object.
         """
-        if user in self._superusers:
+        if self.is_superuser(user):
             return True
-        if user not in self._users:
+        if not self.has_role(user, PUBLIC):
             return False
         scopes = ((database, object_name), (database, ANY), (ANY, object_name), (ANY, ANY))
-        for role in (*self._own[user], self._public):
+        for role in (*self._own_roles(user), self._public):
             for scope in scopes:
                 if privilege in role.privileges.get(scope, ()):
                     return True
@@ -73,16 +87,16 @@ class Authorizer:
 
     def sees_collection(self, user: str, database: str, name: str) -> bool:
         """Return whether the collection is visible to the user in listings."""
-        if user in self._superusers:
+        if self.is_superuser(user):
             return True
         scopes = ((database, name), (database, ANY), (ANY, name), (ANY, ANY))
-        return any(not role.collections.isdisjoint(scopes) for role in self._own.get(user, ()))
+        return any(not role.collections.isdisjoint(scopes) for role in self._own_roles(user))
 
     def sees_database(self, user: str, database: str) -> bool:
         """Return whether the database is visible to the user in listings."""
-        if user in self._superusers:
+        if self.is_superuser(user):
             return True
-        return any(not role.databases.isdisjoint((database, ANY)) for role in self._own.get(user, ()))
+        return any(not role.databases.isdisjoint((database, ANY)) for role in self._own_roles(user))
 
 
 def _role(grants: Iterable[Grant], meaning: Callable[[str, str], _ExpandedGrant]) -> _Role:

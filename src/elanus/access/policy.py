@@ -12,6 +12,16 @@ ADMIN = "admin"
 PUBLIC = "public"
 
 
+class ApiKey(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A stored API key. `digest` is the SHA-256 of its token. `expires_ms` is 0 if it never expires."""
+
+    key_id: str
+    digest: str
+    description: str = ""
+    created_ms: int = 0
+    expires_ms: int = 0
+
+
 class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A user. `password_hash` is a bcrypt hash in Milvus's format."""
 
@@ -21,6 +31,7 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     description: str = ""
     created_ms: int = 0
     modified_ms: int = 0
+    keys: tuple[ApiKey, ...] = ()
 
     def __repr__(self) -> str:
         return f"User({self.name!r})"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from elanus.access.api_keys import AddKey, RevokeKey
 from elanus.access.changes import (
     DEFAULT_ROLES,
     ChangePassword,
@@ -75,6 +76,8 @@ PolicyChange = (
     | ChangeGroup
     | RestorePolicy
     | DescribeRole
+    | AddKey
+    | RevokeKey
 )
 """Any change to the RBAC policy. Other releases identify each type by its position, so only append to this union."""
 
@@ -89,4 +92,4 @@ def revokes_access(change: PolicyChange) -> bool:
         return change.revokes
     if isinstance(change, ChangeGroup):
         return change.removes
-    return isinstance(change, ChangePassword | DropUser | DropRole | TakeRole | DropGroup)
+    return isinstance(change, ChangePassword | DropUser | DropRole | TakeRole | DropGroup | RevokeKey)

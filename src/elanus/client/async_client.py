@@ -14,7 +14,7 @@ from pymilvus import AsyncMilvusClient
 
 from elanus.client import rest
 from elanus.client.async_transport import AsyncConnectionPool
-from elanus.client.binding import Binding
+from elanus.client.binding import Binding, TokenSource, take_token_source
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import AsyncExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
@@ -28,8 +28,8 @@ _CONNECTS_LAZILY: Final = iscoroutinefunction(AsyncMilvusClient._get_connection)
 class _Connections(Binding):
     """A binding with its direct connections, and the view of the handler that uses them."""
 
-    def __init__(self, handler: Any, embedded: EmbeddedServer | None) -> None:
-        super().__init__(handler, embedded)
+    def __init__(self, handler: Any, embedded: EmbeddedServer | None, token_source: TokenSource | None) -> None:
+        super().__init__(handler, embedded, token_source)
         self.pool = AsyncConnectionPool(self.connector)
         self.view = view_of(handler, AsyncDirectStub(self.pool.call, self.route, self.grpc_stub))
 
@@ -62,6 +62,7 @@ class AsyncElanusClient(AsyncExplainCalls, AsyncMilvusClient):
     def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:
         """Connect as `AsyncMilvusClient` does. `embedded` is as for `ElanusClient`, and is closed with the client."""
         self._embedded = embedded
+        self._token_source = take_token_source(options)
         self._has_own_channel = options.get("channel") is not None
         self._connections: _Connections | None = None
         super().__init__(*args, **options)
@@ -109,9 +110,10 @@ class AsyncElanusClient(AsyncExplainCalls, AsyncMilvusClient):
             if connections is not None:
                 connections.pool.close()
             verify_client(self, handler)
-            self._connections = connections = _Connections(handler, self._embedded)
+            self._connections = connections = _Connections(handler, self._embedded, self._token_source)
             if self._has_own_channel:
                 connections.connector.next_probe_s = inf
+        connections.renew_token()
         return connections
 
     def _get_connection(self) -> Any:

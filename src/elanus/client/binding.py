@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from pymilvus import MilvusException
 
@@ -12,7 +13,7 @@ from elanus.base.lru import LruCache
 from elanus.client.connector import Connector
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.fast_path import FastCall, FastPath
-from elanus.client.internals import SharedCaches, database_of, endpoint_of, stub_name
+from elanus.client.internals import SharedCaches, database_of, endpoint_of, replace_authorization, stub_name
 from elanus.client.routes import Route
 from elanus.client.stubs import Metadata, is_timeout
 from elanus.client.vectors import BAD_VALUE
@@ -22,11 +23,24 @@ HEADER_CHARACTERS_MAX: Final = 16 * 1024
 _UNSENT: Final = "client-request-unixmsec"
 """The server ignores it, and caches heads that do not change."""
 
+TokenSource: TypeAlias = Callable[[], str]
+"""Returns the token that is valid now."""
+
+
+def take_token_source(options: dict[str, Any]) -> TokenSource | None:
+    """Return a client's `token` if it is a function, and leave its first result in the options."""
+    source: TokenSource | str | None = options.get("token")
+    if not callable(source):
+        return None
+    options.update(token=source(), dedicated=True)  # Other clients must not share a handler whose login changes.
+    return source
+
 
 class Binding:
     """Valid while the handler keeps its address and login."""
 
-    def __init__(self, handler: Any, embedded: EmbeddedServer | None) -> None:
+    def __init__(self, handler: Any, embedded: EmbeddedServer | None, token_source: TokenSource | None = None) -> None:
+        self._token_source = token_source
         self._handler = handler
         self._state: dict[str, Any] = vars(handler)
         self._stub_name = stub_name(handler)
@@ -46,12 +60,24 @@ class Binding:
             self._checked_stub = stub
         return True
 
+    def renew_token(self) -> None:
+        """Switch gRPC, direct and REST calls to the token source's current token, if there is a source."""
+        if self._token_source is None:
+            return
+        authorization = b64encode(self._token_source().encode()).decode()
+        if authorization != self._endpoint.authorization:
+            replace_authorization(self._handler, authorization)
+            self.connector.endpoint = replace(self.connector.endpoint, authorization=authorization)
+            self._fast_paths = LruCache(DATABASES_MAX)
+            self._endpoint = replace(self._endpoint, authorization=authorization)
+
     def grpc_stub(self) -> Any:
         """Return the handler's own stub."""
         return self._state[self._stub_name]
 
     def route(self, method: str, metadata: Metadata) -> Route | None:
         """Return the route for a call with this gRPC metadata, or None if the call is left to gRPC."""
+        self.renew_token()  # An iterator calls its handler without the client.
         return None if self.connector.is_declined() else self._route(method, metadata)
 
     def _route(self, method: str, metadata: Metadata) -> Route | None:

@@ -61,6 +61,7 @@ def create_client(*args: Any, **options: Any) -> Any:
             return module.ElanusClient(*args, **options)
         except IncompatiblePymilvusError as error:
             _fall_back("sync_client", error)
+    _refuse_token_source(options)
     return PlainClient(*args, **options)
 
 
@@ -74,6 +75,7 @@ async def create_async_client(*args: Any, **options: Any) -> Any:
             _fall_back("async_client", error)
         else:
             return client
+    _refuse_token_source(options)
     client = AsyncPlainClient(*args, **options)
     await client.connect()
     return client
@@ -100,6 +102,12 @@ def _fall_back(name: str, error: BaseException) -> None:
             RuntimeWarning,
             stacklevel=2,
         )
+
+
+def _refuse_token_source(options: Mapping[str, Any]) -> None:
+    if callable(options.get("token")):
+        message = f"with pymilvus {pymilvus.__version__}, token must be a string: upgrade Elanus to pass a function"
+        raise MilvusException(UnsupportedError.code, message)
 
 
 def _refuse(path: str) -> NoReturn:

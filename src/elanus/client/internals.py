@@ -17,7 +17,9 @@ import pymilvus
 from pymilvus import AsyncMilvusClient, MilvusClient
 from pymilvus.client import ts_utils
 from pymilvus.client.async_grpc_handler import AsyncGrpcHandler
+from pymilvus.client.async_interceptor import async_header_adder_interceptor
 from pymilvus.client.grpc_handler import GrpcHandler
+from pymilvus.client.interceptor import header_adder_interceptor
 from pymilvus.client.prepare import Prepare
 
 from elanus.client.endpoint import Endpoint, IncompatiblePymilvusError, TlsSettings
@@ -102,6 +104,17 @@ def endpoint_of(handler: Any) -> Endpoint:
         _tls_of(*_tls_files_of(handler)) if state["_secure"] else None,
         bool(((state["_grpc_options"] if _HAS_GRPC_OPTIONS else None) or {}).get("grpc.enable_http_proxy", True)),
     )
+
+
+def replace_authorization(handler: Any, authorization: str) -> None:
+    """Make the gRPC calls of a handler that has a login send this header from now on."""
+    if isinstance(handler, AsyncGrpcHandler):
+        interceptor = vars(handler)["_async_authorization_interceptor"]
+        replacement = async_header_adder_interceptor(["authorization"], [authorization])
+    else:
+        interceptor = vars(handler)["_authorization_interceptor"]
+        replacement = header_adder_interceptor(["authorization"], [authorization])
+    vars(interceptor)["_fn"] = vars(replacement)["_fn"]
 
 
 def _tls_of(server: str, authority: str, certificate: str, key: str, server_name: str) -> TlsSettings:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from pymilvus import MilvusClient
 
 from elanus.client import rest
-from elanus.client.binding import Binding
+from elanus.client.binding import Binding, TokenSource, take_token_source
 from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import ExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
@@ -23,8 +23,8 @@ from elanus.client.transport import ConnectionPool
 class _Connections(Binding):
     """A binding with its direct connections, and the view of the handler that uses them."""
 
-    def __init__(self, handler: Any, embedded: EmbeddedServer | None) -> None:
-        super().__init__(handler, embedded)
+    def __init__(self, handler: Any, embedded: EmbeddedServer | None, token_source: TokenSource | None) -> None:
+        super().__init__(handler, embedded, token_source)
         self.pool = ConnectionPool(self.connector)
         self.view = view_of(handler, DirectStub(self.pool.call, self.route, self.grpc_stub))
 
@@ -57,6 +57,7 @@ class ElanusClient(ExplainCalls, MilvusClient):
     def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:
         """Connect as `MilvusClient` does. `embedded` is the server process, if the client has to keep it running."""
         self._embedded = embedded
+        self._token_source = take_token_source(options)
         self._has_own_channel = embedded is None and options.get("channel") is not None
         self._connections: _Connections | None = None
         super().__init__(*args, **options)
@@ -85,9 +86,10 @@ class ElanusClient(ExplainCalls, MilvusClient):
         handler, connections = MilvusClient._get_connection(self), self._connections
         if connections is None or not connections.is_for(handler):
             verify_client(self, handler)
-            self._connections = connections = _Connections(handler, self._embedded)
+            self._connections = connections = _Connections(handler, self._embedded, self._token_source)
             if self._has_own_channel:
                 connections.connector.next_probe_s = inf
+        connections.renew_token()
         return connections
 
     def _get_connection(self) -> Any:

@@ -21,7 +21,7 @@ from elanus.base.limits import MIB, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX
 from elanus.model.caller import Caller
-from elanus.model.errors import BadParameterError, CallerError, ReadTimeoutError, RequestError
+from elanus.model.errors import BadParameterError, CallerError, NotAuthenticatedError, ReadTimeoutError, RequestError
 from elanus.model.requests import MutationReply, OutgoingField, QueryReply, SearchReply
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
@@ -30,6 +30,7 @@ from elanus.wire.proto.messages import messages
 from elanus.wire.rpc_spec import Call
 from elanus.wire.rpc_table import CALLS
 from elanus.wire.status import INTERNAL_CODE, in_response, internal_status, status_field, status_of
+from elanus.wire.telemetry.audit import AuditLog
 from elanus.wire.telemetry.observer import EndedRequest, RequestObserver
 
 T = TypeVar("T")
@@ -79,7 +80,9 @@ class RpcDispatcher:
         gate: Gate | None = None,
         observer: RequestObserver | None = None,
         check_write: CheckWrite | None = None,
+        audit: AuditLog | None = None,
     ) -> None:
+        self.audit = audit
         self._check_write = check_write
         self.gate = gate
         self.observer = observer
@@ -100,9 +103,14 @@ class RpcDispatcher:
         """Names of the calls that the installed message definitions include."""
         return tuple(self._status_numbers)
 
-    async def identify(self, caller: Caller) -> str:
-        """Return the authenticated user, or "" without access control. Raises CallerError."""
-        return "" if self.gate is None else await self.gate.identify(caller)
+    async def identify(self, caller: Caller, route: str = "") -> str:
+        """Return the authenticated user of a route, or "" without access control. Raises CallerError."""
+        try:
+            return "" if self.gate is None else await self.gate.identify(caller)
+        except NotAuthenticatedError:
+            if self.audit is not None:
+                self.audit.record_failed_login(caller, route)
+            raise
 
     def handle_bytes(self, name: str, data: bytes, caller: Caller) -> Coroutine[Any, Any, bytes | None]:
         """Return the encoded response, or None if the request cannot be parsed.
@@ -136,16 +144,20 @@ class RpcDispatcher:
         name, observer, started_s, code = call.name, self.observer, self._monotonic_s(), 0
         if observer is not None and observer.is_alert and observer.may_profile(name, request):
             return None
+        failure: Exception | None = None
         try:
             if (reply := self._frontend.read_inline(call.quota, request, encode_rows is not None)) is None:
                 return None
             response: bytes | None = call.encode(request, reply) if encode_rows is None else encode_rows(reply)
         except Exception as error:
             reply, code, response = None, _code_of(error), self._encode_error(call, request, error)
+            failure = error
+        if self.audit is not None:
+            self.audit.record_end(caller, user, call, request, reply, failure)
         seconds = self._monotonic_s() - started_s
         self._observe(name, code, seconds)
         if observer is not None and observer.count(name, request, reply, code, seconds):
-            observer.report(EndedRequest(name, caller, user, request, code, seconds, None))
+            observer.report(EndedRequest(name, caller, str(user), request, code, seconds, None))
         return response
 
     def handle_call(self, caller: Caller, call: Call, request: Any) -> Coroutine[Any, Any, Any]:
@@ -159,7 +171,7 @@ class RpcDispatcher:
         started_s = self._monotonic_s()
         try:
             if self.gate is not None:
-                user = await self.gate.identify(caller)
+                user = await self.identify(caller, name)
             if data is not None and request is None:
                 is_small = _DECODED_BYTE_US * len(data) <= INLINE_US_MAX
                 request = (
@@ -169,7 +181,7 @@ class RpcDispatcher:
                 )
             if call.mutates and self._check_write is not None:
                 self._check_write(name, caller)
-            handling = self._run_handler(call, request, user)
+            handling = self._run_handler(caller, call, request, user)
             if observer is not None and observer.is_alert and (recording := observer.begin(name, request, caller)):
                 handling = recording.run(handling)
             if data is None:
@@ -191,17 +203,27 @@ class RpcDispatcher:
             seconds = self._monotonic_s() - started_s
             self._observe(name, code, seconds)
             if observer is not None and (observer.count(name, request, reply, code, seconds) or recording):
-                observer.report(EndedRequest(name, caller, user, request, code, seconds, recording))
+                observer.report(EndedRequest(name, caller, str(user), request, code, seconds, recording))
 
-    async def _run_handler(self, call: Call, request: Any, user: str) -> Any:
-        """Check privileges and quota, run the call, and return the filtered reply."""
-        if self.gate is not None:
-            request = await self.gate.check(user, call, request)
-            if call.sign is not None:
-                request = call.sign(request, user)
-        if call.quota is not Quota.NONE:
-            await self._frontend.admit(call.quota, request)
-        reply = await call.handle(self._frontend, request)
+    async def _run_handler(self, caller: Caller, call: Call, request: Any, user: str) -> Any:
+        """Check privileges and quota, run and audit the call, and return the filtered reply."""
+        audit = self.audit
+        try:
+            if self.gate is not None:
+                request = await self.gate.check(user, call, request)
+                if call.sign is not None:
+                    request = call.sign(request, str(user))
+            if call.quota is not Quota.NONE:
+                await self._frontend.admit(call.quota, request)
+            if audit is not None and call.mutates:
+                await audit.record_start(caller, user, call, request)
+            reply = await call.handle(self._frontend, request)
+        except BaseException as error:
+            if audit is not None:
+                audit.record_end(caller, user, call, request, None, error)
+            raise
+        if audit is not None:
+            audit.record_end(caller, user, call, request, reply, None)
         return reply if self.gate is None else self.gate.seen(user, call, reply)
 
     def _encode_error(self, call: Call, request: Any, error: Exception) -> bytes | None:

@@ -11,12 +11,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from elanus.access.identity import Identity
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import INLINE_US_MAX, run_or_offload
 from elanus.model.caller import Caller
-from elanus.model.errors import BadParameterError
+from elanus.model.errors import BadParameterError, CallerError
 from elanus.model.statements import STATEMENT_BYTES_MAX
+from elanus.wire.auth.authorize import fix_principal
 from elanus.wire.convert.statements import BAD_ARGUMENTS, CODECS, decode_arguments
 from elanus.wire.dispatch import RpcDispatcher
 from elanus.wire.rpc_table import CALLS
@@ -51,8 +53,11 @@ class Statement:
         try:
             if gate is not None and gate.epoch() != self._epoch:
                 return None
-            request = self._bind(self._authorized, decode_arguments(arguments))
-        except (UnavailableError, *BAD_ARGUMENTS):
+            if isinstance(self._user, Identity) and self._user.expires_ms <= self._runtime.clock.now_ms():
+                self._epoch = None
+                return None
+            request = fix_principal(self._user, self._bind(self._authorized, decode_arguments(arguments)))
+        except (UnavailableError, CallerError, *BAD_ARGUMENTS):
             return None
         return self._calls.read_inline(self._caller, self._user, self._call, request, self._encode)
 

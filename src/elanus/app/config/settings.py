@@ -185,6 +185,42 @@ class AccessSettings(Section, frozen=True, kw_only=True):
             "or etcd is down, instead of rejecting all calls after 25 seconds. It may then honour a revoked privilege."
         ),
     ] = False
+    oidc_issuer: Annotated[
+        str, Meta(description="URL of an OpenID Connect provider whose tokens are accepted. Empty: none.")
+    ] = ""
+    oidc_audience: Annotated[str, Meta(description="The audience (`aud`) that an OIDC token must name.")] = ""
+    oidc_keys_file: Annotated[
+        str, Meta(description="File with the issuer's JSON Web Key Set. Empty: fetch it from the issuer.")
+    ] = ""
+    oidc_user_claim: Annotated[str, Meta(description="The claim that names the user.")] = "sub"
+    oidc_roles_claim: Annotated[
+        str, Meta(description="The claim that lists the user's groups or roles. Dots separate nested claims.")
+    ] = "roles"
+    oidc_roles: Annotated[
+        str,
+        Meta(
+            description="Maps that claim's values to roles, such as `analysts=reader,ops=admin`. The value `*` stands"
+            " for every token."
+        ),
+    ] = ""
+    oidc_principal_claim: Annotated[
+        str, Meta(description="The claim that fixes the principal of row policies. Empty: the client names it.")
+    ] = ""
+
+
+class AuditSettings(Section, frozen=True, kw_only=True):
+    """The audit log, which is on with access control or a file. See docs/guides/audit.md."""
+
+    file: Annotated[
+        str,
+        Meta(
+            description="File to which audit events are appended as JSON lines, or `-` for standard output. Empty: "
+            "the server's log."
+        ),
+    ] = ""
+    classes: Annotated[str, Meta(description="The classes of events to log. `write` and `read` can be added.")] = (
+        "login,denied,access,ddl,admin"
+    )
 
 
 class StorageSettings(Section, frozen=True, kw_only=True):
@@ -495,6 +531,7 @@ class Settings(Section, frozen=True, kw_only=True):
 
     server: ServerSettings = ServerSettings()
     access: AccessSettings = AccessSettings()
+    audit: AuditSettings = AuditSettings()
     storage: StorageSettings = StorageSettings()
     memory: MemorySettings = MemorySettings()
     log: LogSettings = LogSettings()

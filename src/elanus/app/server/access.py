@@ -10,6 +10,7 @@ from elanus.access.changes import ChangePassword, user_of
 from elanus.access.passwords import check_password, hash_password, matches
 from elanus.access.policy import ROOT
 from elanus.app.config.settings import ROOT_PASSWORD_VARIABLE, AccessSettings, ServerSettings, Settings, SettingsError
+from elanus.app.server.oidc import start_oidc
 from elanus.app.server.process import Host
 from elanus.base.addresses import is_loopback
 from elanus.base.errors import ElanusError
@@ -47,7 +48,7 @@ async def create_gate(proxy: Proxy, node_id: int, host: Host, settings: Settings
             f"new store, set another password with access.root_password_file or {ROOT_PASSWORD_VARIABLE}; "
             "for an existing one, start with --host 127.0.0.1, change the password of root, and restart"
         )
-    return AccessGate(proxy, Authenticator(runtime))
+    return AccessGate(proxy, Authenticator(runtime, start_oidc(runtime, host.events, settings.access)))
 
 
 async def _reset_root(proxy: Proxy, host: Host, password: str, password_hash: str) -> None:

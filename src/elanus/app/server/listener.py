@@ -7,8 +7,9 @@ from functools import partial
 from operator import call
 from typing import Final, NamedTuple
 
-from elanus.app.config.settings import ServerSettings, Settings
+from elanus.app.config.settings import ServerSettings, Settings, SettingsError
 from elanus.app.server.access import create_gate
+from elanus.app.server.audit import open_audit_log
 from elanus.app.server.process import Host
 from elanus.base.platform import SYSTEM
 from elanus.base.runtime.periodic import Loop, LoopSchedule
@@ -16,6 +17,7 @@ from elanus.nodes.proxy.proxy import Proxy
 from elanus.wire.dispatch import Gate
 from elanus.wire.serving.certificates import CertificateError, CertificateFiles, Certificates
 from elanus.wire.serving.http_server import HttpServer
+from elanus.wire.telemetry.audit import AuditLog
 
 CERTIFICATE_CHECK_S: Final = 2.0
 """Interval between checks for changed certificate files."""
@@ -49,8 +51,17 @@ async def open_listener(
     chosen, gate = settings.server, None
     if settings.access.enabled:
         gate = await run_step(partial(create_gate, proxy, node_id, host, settings))
+    elif settings.access.oidc_issuer:
+        raise SettingsError("access.oidc_issuer has no effect without access control: add --access")
     server = create_server(
-        proxy, host, chosen, gate=gate, token=token, reader_token=reader_token, is_read_only=settings.storage.read_only
+        proxy,
+        host,
+        chosen,
+        gate=gate,
+        token=token,
+        reader_token=reader_token,
+        is_read_only=settings.storage.read_only,
+        audit=open_audit_log(host.runtime, host.events, settings),
     )
     if chosen.unix_path:
         await server.start((f"unix:{chosen.unix_path}",))
@@ -68,6 +79,7 @@ def create_server(
     token: str,
     reader_token: str = "",
     is_read_only: bool = False,
+    audit: AuditLog | None = None,
 ) -> HttpServer:
     """Create the server of `open_listener`, not yet started. Raises CertificateError."""
     is_grpc_only = settings.transport == "grpc" and not token
@@ -80,6 +92,7 @@ def create_server(
         observe=host.metrics.observe,
         gate=gate,
         observer=host.telemetry.observer(proxy.resolve),
+        audit=audit,
         certificates=_watch_certificates(host, settings) if settings.tls_certificate else None,
         token=token,
         reader_token=reader_token,

@@ -18,7 +18,8 @@ from typing import Any, Final, Protocol
 import msgspec
 import numpy as np
 
-from elanus.access.policy import Policy
+from elanus.access.api_keys import NewKeyRequest
+from elanus.access.policy import ApiKey, Policy
 from elanus.access.restore import PolicyChange
 from elanus.meta.integrity import FileDamage
 from elanus.model.channel import Position
@@ -232,6 +233,10 @@ class Frontend(DdlCalls, Monitoring, Explaining, Protocol):
     async def create_user(self, request: NewUserRequest) -> None: ...
     async def update_user(self, request: PasswordRequest) -> None:
         """Change a user's password, or only the description if no password is given."""
+        ...
+
+    async def create_key(self, request: NewKeyRequest) -> tuple[ApiKey, str]:
+        """Create an API key. Return it and its token, which is not stored."""
         ...
 
     @call(Effect.MORE)

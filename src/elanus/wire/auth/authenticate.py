@@ -1,4 +1,4 @@
-"""Reads a caller's credentials from the request headers, and verifies passwords with a cache of results.
+"""Reads a caller's credentials from the request headers, and verifies a password, API key or OIDC token.
 
 Verifying a password takes tens of milliseconds of CPU time, so each (user, password) pair is verified once and cached
 for as long as the user's hash in the policy is unchanged. Verifications run serially on one thread, which pauses after
@@ -13,10 +13,13 @@ from base64 import b64decode
 from collections import Counter
 from collections.abc import Iterable
 from hashlib import blake2b
+from hmac import compare_digest
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
+from elanus.access.api_keys import TOKEN_PREFIX, hash_token, parse_key_id
 from elanus.access.authorize import Authorizer
+from elanus.access.identity import Identity
 from elanus.access.passwords import matches
 from elanus.base.errors import OverloadedError
 from elanus.base.lru import LruCache
@@ -25,6 +28,7 @@ from elanus.http.application import Peer
 from elanus.http.grpc import seconds_of
 from elanus.model.caller import Caller
 from elanus.model.errors import NotAuthenticatedError
+from elanus.wire.auth.oidc import OidcVerifier
 
 
 def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) -> Caller:
@@ -81,42 +85,83 @@ class Credential(NamedTuple):
         return f"Credential({self.user!r})"
 
 
-class Authenticator:
-    """Authenticates callers against the policy's password hashes."""
+class _Verified(NamedTuple):
+    """A verified credential. `stored_hash` is the hash in the policy that it matched; a token of OIDC has none."""
 
-    def __init__(self, runtime: Runtime) -> None:
+    identity: Identity
+    stored_hash: str = ""
+
+
+class Authenticator:
+    """Authenticates callers against the policy's passwords and API keys, and an OIDC issuer if there is one."""
+
+    def __init__(self, runtime: Runtime, oidc: OidcVerifier | None = None) -> None:
+        self._oidc = oidc
         self._compute = runtime.compute
         self._clock = runtime.clock
         self._secret = runtime.random.token().encode()
         """Random key for the digests under which credentials are cached."""
-        self._verified: LruCache[bytes, tuple[str, str]] = LruCache(CACHED_CREDENTIALS_MAX)
-        """Verified (user, password hash) by digest of the authorization header."""
+        self._verified: LruCache[bytes, _Verified] = LruCache(CACHED_CREDENTIALS_MAX)
+        """Verified credentials by digest of the authorization header."""
         self._wrong: LruCache[bytes, str] = LruCache(CACHED_CREDENTIALS_MAX)
         """For the digest of a rejected header, the password hash that it failed to match."""
         self._lock = asyncio.Lock()
         self._waiting: Counter[tuple[Source, bytes]] = Counter()
 
-    async def user_of(self, caller: Caller, privileges: Authorizer) -> str:
-        """Return the authenticated user's name.
+    def cached_user_of(self, caller: Caller, privileges: Authorizer) -> Identity | None:
+        """Return the caller's identity if its credential has been verified, and has not changed or expired since."""
+        verified = self._verified.peek(self._digest(caller))
+        if verified is None or verified.stored_hash != _stored_hash(verified.identity, privileges):
+            return None
+        expires_ms = verified.identity.expires_ms
+        if expires_ms != inf and self._clock.now_ms() >= expires_ms:
+            return None
+        return verified.identity
+
+    async def user_of(self, caller: Caller, privileges: Authorizer) -> Identity:
+        """Return the authenticated user.
 
         Raises NotAuthenticatedError for wrong credentials, and OverloadedError if too many verifications are queued.
         """
-        digest = blake2b(caller.authorization.encode(), key=self._secret).digest()
-        user, password_hash = self._verified.peek(digest) or ("", "")
-        if password_hash and hash_of(user, privileges) == password_hash:
-            return user
+        if identity := self.cached_user_of(caller, privileges):
+            return identity
+        token = _decode_token(caller.authorization)
+        if ":" in token:
+            return await self._verify_password(caller, privileges)
+        if self._oidc is None or token.startswith(TOKEN_PREFIX):
+            verified = self._verify_key(token, privileges)
+        else:
+            verified = _Verified(await self._oidc.verify(token))
+        return self._verified.put(self._digest(caller), verified).identity
+
+    def _digest(self, caller: Caller) -> bytes:
+        return blake2b(caller.authorization.encode(), key=self._secret).digest()
+
+    def _verify_key(self, token: str, privileges: Authorizer) -> _Verified:
+        user, key = privileges.find_key(parse_key_id(token))
+        if key is None or not compare_digest(key.digest, hash_token(token)):
+            raise NotAuthenticatedError("auth check failure, please check api key is correct, or send user:password")
+        identity = Identity(user, key_id=key.key_id, expires_ms=key.expires_ms or inf)
+        if self._clock.now_ms() >= identity.expires_ms:
+            raise NotAuthenticatedError("auth check failure, the API key has expired: create another")
+        return _Verified(identity, key.digest)
+
+    async def _verify_password(self, caller: Caller, privileges: Authorizer) -> Identity:
+        digest = self._digest(caller)
         credential = credential_of(caller.authorization)
         password_hash = hash_of(credential.user, privileges)
         if self._wrong.peek(digest) != password_hash:
             source = (credential.user if password_hash else "", caller.address.rpartition(":")[0])
             await self._check((source, digest), credential, password_hash)
-        if self._verified.peek(digest) != (credential.user, password_hash):
+        identity = self.cached_user_of(caller, privileges)
+        if identity is None:
             raise NotAuthenticatedError("auth check failure, please check username and password are correct")
-        return credential.user
+        return identity
 
     async def _check(self, key: tuple[Source, bytes], credential: Credential, password_hash: str) -> None:
         """Verify a password and cache the result. Concurrent callers with the same credential share one check."""
         source, digest = key
+        verified = _Verified(Identity(credential.user), password_hash)
         if key not in self._waiting:
             waiting = sum(one == source for one, _ in self._waiting)
             if waiting >= WAITING_EACH_MAX or len(self._waiting) >= WAITING_MAX:
@@ -124,13 +169,10 @@ class Authenticator:
         self._waiting[key] += 1
         try:
             async with self._lock:
-                if self._wrong.peek(digest) == password_hash or self._verified.peek(digest) == (
-                    credential.user,
-                    password_hash,
-                ):
+                if self._wrong.peek(digest) == password_hash or self._verified.peek(digest) == verified:
                     return
                 if await self._compute.run_aside(matches, credential.password, password_hash or NO_HASH):
-                    self._verified.put(digest, (credential.user, password_hash))
+                    self._verified.put(digest, verified)
                 else:
                     self._wrong.put(digest, password_hash)
                     await self._clock.sleep(FAILURE_DELAY_S)
@@ -146,17 +188,41 @@ def hash_of(user: str, privileges: Authorizer) -> str:
     return "" if known is None else known.password_hash
 
 
-def credential_of(authorization: str) -> Credential:
-    """Parse an authorization header: `Bearer user:password`, `Basic <base64>`, or bare base64 as gRPC sends it."""
+def _stored_hash(identity: Identity, privileges: Authorizer) -> str:
+    """Return the policy's hash of the identity's API key or password, or "" if it has none."""
+    if not identity.key_id:
+        return hash_of(identity, privileges)
+    user, key = privileges.find_key(identity.key_id)
+    return key.digest if key is not None and user == identity else ""
+
+
+def _decode_token(authorization: str) -> str:
+    """Return a header's token: `Bearer <token>`, `Basic <base64>`, or bare base64 as gRPC sends it."""
     if not authorization:
         raise NotAuthenticatedError("missing authorization in header")
     scheme, _, token = authorization.partition(" ")
     try:
         sent = (token.lstrip() or scheme).encode("latin-1")
-        text = (sent if scheme.lower() == "bearer" else b64decode(sent, validate=True)).decode()
+        return (sent if scheme.lower() == "bearer" else b64decode(sent, validate=True)).decode()
     except ValueError as error:
         raise NotAuthenticatedError("invalid token format") from error
-    user, colon, password = text.partition(":")
+
+
+def credential_of(authorization: str) -> Credential:
+    """Parse an authorization header whose token is `user:password`."""
+    user, colon, password = _decode_token(authorization).partition(":")
     if not colon:
-        raise NotAuthenticatedError("auth check failure: there are no API keys, send user:password")
+        raise NotAuthenticatedError("auth check failure: the token is not user:password")
     return Credential(user, password)
+
+
+def read_claimed_identity(authorization: str) -> Identity:
+    """Return the user or key id that a refused header names, without any secret. The name may be empty."""
+    try:
+        token = _decode_token(authorization)
+    except NotAuthenticatedError:
+        return Identity("")
+    user, colon, _ = token.partition(":")
+    if user.startswith(TOKEN_PREFIX):
+        return Identity("", key_id=parse_key_id(user))
+    return Identity(user if colon else "")

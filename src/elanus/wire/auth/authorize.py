@@ -15,12 +15,20 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
+from elanus.access.api_keys import NewKeyRequest, RevokeKey
 from elanus.access.authorize import Authorizer
 from elanus.access.grants import GrantFilter
-from elanus.access.policy import ANY
+from elanus.access.identity import Identity
+from elanus.access.policy import ANY, ROOT
 from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel
 from elanus.model.caller import Caller
-from elanus.model.errors import BadParameterError, DatabaseNotFoundError, ImportFailedError, NotPermittedError
+from elanus.model.errors import (
+    BadParameterError,
+    CallerError,
+    DatabaseNotFoundError,
+    ImportFailedError,
+    NotPermittedError,
+)
 from elanus.model.imports import ImportJobReply, ImportJobsRequest
 from elanus.model.properties import ROW_SECURITY_PROPERTIES
 from elanus.model.requests import (
@@ -97,7 +105,10 @@ class AccessGate:
                 return user
 
     async def check(self, user: str, call: Call, request: Any) -> Any:
-        request = await self._check_call(user, call, request)
+        if isinstance(request, NewKeyRequest | RevokeKey):
+            _check_key_change(self._known.rights(), user, request)
+            return request
+        request = await self._check_call(user, call, fix_principal(user, request))
         if isinstance(request, RowRequest) and request.skip_rls:
             return await self._check_skip(user, request)
         if isinstance(request, AlterPropertiesRequest) and request.changes_any(ROW_SECURITY_PROPERTIES):
@@ -192,6 +203,28 @@ class AccessGate:
 
     def seen(self, user: str, call: Call, reply: Any) -> Any:
         return reply if call.seen is None else call.seen(self._known.rights(), user, reply)
+
+
+def fix_principal(user: str, request: Any) -> Any:
+    """Return the request with the principal that the credential fixes. Raises CallerError if it names another."""
+    if not isinstance(user, Identity) or not user.principal or not isinstance(request, RowRequest):
+        return request
+    if request.principal not in ("", user.principal):
+        raise CallerError(f"permission deny: the token is for the principal {user.principal}; omit rls_principal")
+    return replace(request, principal=user.principal)
+
+
+def _check_key_change(privileges: Authorizer, user: str, request: NewKeyRequest | RevokeKey) -> None:
+    """Raise CallerError unless the user may create or revoke the API key."""
+    if isinstance(request, RevokeKey):
+        owner, _ = privileges.find_key(request.key_id)
+        if owner != user and not privileges.allows(user, "UpdateUser", DEFAULT_DATABASE, owner or ANY):
+            raise NotPermittedError("UpdateUser", user, DEFAULT_DATABASE)
+    elif isinstance(user, Identity) and user.key_id:
+        raise CallerError("permission deny: an API key cannot create keys; log in with a password")
+    elif request.user != user and (request.user == ROOT or not privileges.is_superuser(user)):
+        # Whoever creates a key can act as its user, which is more than UpdateUser allows.
+        raise CallerError("permission deny: a key for another user needs the role admin, and one for root needs root")
 
 
 def subjects_of(need: RequiredPrivilege, request: Request) -> list[Subject]:

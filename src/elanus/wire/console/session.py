@@ -40,6 +40,6 @@ async def describe_session(caller: RestCaller, body: SessionBody) -> Any:
 
     def granted(privileges: Authorizer, user: str, session: Session) -> Session:
         names = [name for name in session.privileges if privileges.allows(user, name, *scopes[PRIVILEGES[name].level])]
-        return Session(user=user, privileges=names)
+        return Session(user=str(user), privileges=names)
 
     return await caller.make(internal_call("DescribeSession", ANYBODY, unrestricted, seen=granted), None)

@@ -118,7 +118,7 @@ class RestDispatcher:
         if found is None:
             return HttpResponse(404, ((b"content-type", b"text/plain"),), b"404 page not found")
         sender = self._sender(request, headers)
-        response = await self._respond(found, data, sender, headers)
+        response = await self._respond(path, found, data, sender, headers)
         if isinstance(response, HttpResponse):
             if response.status == 401 and self._calls.observer is not None:
                 self._calls.observer.report_unauthenticated(path, sender)
@@ -143,7 +143,7 @@ class RestDispatcher:
         )
 
     async def _respond(
-        self, found: tuple[type, RestHandler], data: bytes, sender: Caller, headers: Mapping[bytes, bytes]
+        self, path: str, found: tuple[type, RestHandler], data: bytes, sender: Caller, headers: Mapping[bytes, bytes]
     ) -> Any:
         """Run the route's handler and return its result, or an error response."""
         caller = RestCaller(
@@ -160,7 +160,7 @@ class RestDispatcher:
 
         async def response() -> Any:
             kind, answering = found
-            await self._calls.identify(sender)
+            await self._calls.identify(sender, path)
             body = await caller.converted(len(data), body_of, kind, data)
             return await answering(as_principal(caller, body), body)
 

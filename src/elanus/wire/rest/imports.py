@@ -14,10 +14,10 @@ from elanus.wire.rest.caller import RestCaller
 from elanus.wire.rest.schemas import text
 from elanus.wire.rpc_spec import internal_call, needs
 
-_COMMIT: Final = internal_call(
+COMMIT: Final = internal_call(
     "CommitImport", needs("Import"), lambda frontend, request: frontend.commit_import(request), mutates=True
 )
-_ABORT: Final = internal_call(
+ABORT: Final = internal_call(
     "AbortImport", needs("Import"), lambda frontend, request: frontend.abort_import(request), mutates=True
 )
 
@@ -62,12 +62,12 @@ def _parse_job(caller: RestCaller, body: ImportJobBody) -> ImportJobsRequest:
 
 
 async def commit(caller: RestCaller, body: ImportJobBody) -> Any:
-    await caller.make(_COMMIT, _parse_job(caller, body))
+    await caller.make(COMMIT, _parse_job(caller, body))
     return {}
 
 
 async def abort(caller: RestCaller, body: ImportJobBody) -> Any:
-    await caller.make(_ABORT, _parse_job(caller, body))
+    await caller.make(ABORT, _parse_job(caller, body))
     return {}
 
 

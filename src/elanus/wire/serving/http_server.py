@@ -35,6 +35,7 @@ from elanus.wire.serving.certificates import Certificates
 from elanus.wire.serving.health import CHECK, WATCH, Health
 from elanus.wire.serving.shared_secret import require_token
 from elanus.wire.statements import Statement
+from elanus.wire.telemetry.audit import AuditLog
 from elanus.wire.telemetry.observer import RequestObserver
 
 CONNECTIONS_SHARE: Final = 0.75
@@ -57,6 +58,7 @@ class HttpServer:
         observe: Observe,
         gate: Gate | None = None,
         observer: RequestObserver | None = None,
+        audit: AuditLog | None = None,
         certificates: Certificates | None = None,
         token: str = "",
         reader_token: str = "",
@@ -79,7 +81,14 @@ class HttpServer:
             WriteGuard(is_read_only=is_read_only, reader_token=reader_token) if is_read_only or reader_token else None
         )
         self.calls = RpcDispatcher(
-            frontend, runtime, report=report, observe=observe, gate=gate, observer=observer, check_write=guard
+            frontend,
+            runtime,
+            report=report,
+            observe=observe,
+            gate=gate,
+            observer=observer,
+            check_write=guard,
+            audit=audit,
         )
         # A program's own frontend or gate may be older than these methods.
         self._has_statements = hasattr(frontend, "read_inline") and (gate is None or hasattr(gate, "epoch"))
@@ -157,6 +166,8 @@ class HttpServer:
         self._health.stopping.set()
         if self._server is not None:
             await self._server.stop(grace_s)
+        if self.calls.audit is not None:
+            await self.calls.audit.close()
 
     def _handle(self, name: str, data: bytes, call: GrpcCall) -> Awaitable[bytes]:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
@@ -169,7 +180,7 @@ class HttpServer:
     async def _prepare(self, name: str, message: bytes, call: GrpcCall) -> Method:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
         try:
-            await self.calls.identify(caller)  # Only a known user may make the server store something.
+            await self.calls.identify(caller, name)  # Only a known user may make the server store something.
             statement = Statement(self.calls, self._runtime, name, message, caller)
         except (ElanusError, DecodeError) as error:
             raise GrpcError(Status.INVALID_ARGUMENT, f"the call cannot be prepared: {error}") from error

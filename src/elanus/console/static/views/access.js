@@ -10,6 +10,7 @@ import { fill, h, uniqueId } from "../lib/dom.js";
 import { count } from "../lib/format.js";
 import { href, navigate, refresh } from "../lib/router.js";
 import { server, signOut } from "../lib/session.js";
+import { keysCard } from "./api_keys.js";
 
 /** @typedef {{privilege: string, dbName: string, objectType: string, objectName: string}} Grant */
 
@@ -29,6 +30,7 @@ export async function render(context) {
   const role = query.get("role");
   const chosen = query.get("user") ?? (user || users[0]);
   const detail = await (role ? roleCard(context, role) : chosen ? userCard(context, chosen, roles) : null);
+  const keys = !role && chosen ? await keysCard(context, chosen) : null;
   const lists = [
     namesCard("Users", "user", users, role ? "" : chosen, can("CreateOwnership") && createUser),
     mayList && namesCard("Roles", "role", roles, role, can("CreateOwnership") && createRole),
@@ -44,7 +46,7 @@ export async function render(context) {
     "page",
     pageHeader("Users and roles", "Users have roles, and roles have privileges"),
     server.login === "none" && unenforced,
-    h("div", "master-detail", h("div", "stack", lists), detail),
+    h("div", "master-detail", h("div", "stack", lists), h("div", "stack", detail, keys)),
   );
 }
 

@@ -6,11 +6,12 @@ import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
+from elanus.access.api_keys import AddKey, NewKeyRequest, generate_token, hash_token, parse_key_id
 from elanus.access.changes import ChangePassword, CreateRole, CreateUser, DescribeUser, user_of
 from elanus.access.errors import PrivilegeGroupNameError, WrongPasswordError
 from elanus.access.grants import ChangeGroup, CreateGroup
 from elanus.access.passwords import check_password, check_user_name, hash_password, matches
-from elanus.access.policy import User
+from elanus.access.policy import ApiKey, User
 from elanus.access.restore import PolicyChange, RestorePolicy
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import BadParameterError
@@ -79,6 +80,19 @@ class AccessCalls:
             description=request.description,
         )
         await self._coordinator.change_policy(change)
+
+    async def create_key(self, request: NewKeyRequest) -> tuple[ApiKey, str]:
+        token = generate_token(self._runtime.random)
+        now_ms = self._runtime.clock.now_ms()
+        key = ApiKey(
+            key_id=parse_key_id(token),
+            digest=hash_token(token),
+            description=request.description,
+            created_ms=now_ms,
+            expires_ms=now_ms + round(1000 * request.lifetime_s) if request.lifetime_s else 0,
+        )
+        await self._coordinator.change_policy(AddKey(user=request.user, key=key))
+        return key, token
 
     async def _hash_password(self, password: str) -> str:
         salt = bytes.fromhex(self._runtime.random.token() + self._runtime.random.token())

@@ -1,0 +1,110 @@
+"""Sets up OpenID Connect from the settings, and fetches the issuer's signing keys."""
+
+from __future__ import annotations
+
+from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+import msgspec
+
+from elanus.app.config.settings import AccessSettings, SettingsError
+from elanus.base.addresses import is_loopback
+from elanus.base.errors import UnavailableError
+from elanus.base.limits import MIB
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.periodic import Loop, LoopSchedule
+from elanus.base.telemetry.events import Events
+from elanus.wire.auth.oidc import REFRESH_S, OidcOptions, OidcVerifier, parse_keys
+
+FETCH_S_MAX: Final = 5.0
+DOCUMENT_BYTES_MAX: Final = MIB
+
+
+class _Discovery(msgspec.Struct):
+    issuer: str
+    jwks_uri: str
+
+
+def start_oidc(runtime: Runtime, events: Events, access: AccessSettings) -> OidcVerifier | None:
+    """Return the verifier of the configured issuer, if any, and keep its keys fresh. Raises SettingsError."""
+    if not access.oidc_issuer:
+        if access.oidc_audience or access.oidc_principal_claim or access.oidc_roles or access.oidc_keys_file:
+            raise SettingsError("the settings access.oidc_* need access.oidc_issuer")
+        return None
+    if not access.oidc_audience:
+        raise SettingsError("set access.oidc_audience, so that tokens for other services are refused")
+    if find_spec("jwt") is None or find_spec("cryptography") is None:
+        raise SettingsError("access.oidc_issuer needs the extra `oidc`: pip install 'pyjwt[crypto]'")
+    if access.oidc_keys_file:
+        fetch_keys = partial(_read_keys, access.oidc_keys_file)
+        try:
+            parse_keys(fetch_keys())
+        except UnavailableError as error:
+            raise SettingsError(f"access.oidc_keys_file: {error.message}") from error
+    elif _is_secure(access.oidc_issuer):
+        fetch_keys = partial(_download_keys, access.oidc_issuer)
+    else:
+        raise SettingsError("access.oidc_issuer must be an https:// URL, unless access.oidc_keys_file has its keys")
+    options = OidcOptions(
+        issuer=access.oidc_issuer,
+        audience=access.oidc_audience,
+        user_claim=access.oidc_user_claim,
+        roles_claim=access.oidc_roles_claim,
+        roles=tuple(_parse_role(entry) for entry in access.oidc_roles.split(",") if entry.strip()),
+        principal_claim=access.oidc_principal_claim,
+    )
+    verifier = OidcVerifier(runtime, events, options, fetch_keys)
+    Loop(runtime, "OIDC keys", verifier.refresh_keys, LoopSchedule(REFRESH_S), events).start(at_once=True)
+    return verifier
+
+
+def _parse_role(entry: str) -> tuple[str, str]:
+    group, _, role = map(str.strip, entry.rpartition("="))
+    if not group or not role:
+        raise SettingsError(f"access.oidc_roles: write {entry.strip()!r} as VALUE=ROLE, such as analysts=reader")
+    return group, role
+
+
+def _is_secure(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return False
+    return parts.scheme == "https" or (parts.scheme == "http" and is_loopback(parts.hostname or ""))
+
+
+def _read_keys(path: str) -> str:
+    try:
+        return Path(path).read_text("utf-8-sig")
+    except (OSError, UnicodeDecodeError) as error:
+        raise UnavailableError(f"{path} cannot be read: {error}") from error
+
+
+def _download_keys(issuer: str) -> str:
+    """Return the key set that the issuer's discovery document names. Raises UnavailableError."""
+    url = f"{issuer.rstrip('/')}/.well-known/openid-configuration"
+    try:
+        discovery = msgspec.json.decode(_download(url), type=_Discovery)
+    except msgspec.MsgspecError as error:
+        raise UnavailableError(f"{url}: {error}") from error
+    if discovery.issuer != issuer:
+        raise UnavailableError(f"the issuer calls itself {discovery.issuer}; set access.oidc_issuer to exactly that")
+    if not _is_secure(discovery.jwks_uri):
+        raise UnavailableError(f"the issuer's keys are at {discovery.jwks_uri}, which is not an https:// URL")
+    return _download(discovery.jwks_uri)
+
+
+def _download(url: str) -> str:
+    """Return a document, without following redirects. Raises UnavailableError."""
+    import urllib3
+
+    try:
+        with urllib3.request("GET", url, timeout=FETCH_S_MAX, retries=False, preload_content=False) as response:
+            if response.status != 200:
+                raise UnavailableError(f"{url}: HTTP status {response.status}")
+            return response.read(DOCUMENT_BYTES_MAX).decode()
+    except (urllib3.exceptions.HTTPError, UnicodeDecodeError) as error:
+        raise UnavailableError(f"{url}: {error}") from error

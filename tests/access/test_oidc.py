@@ -1,0 +1,135 @@
+"""OIDC tokens of a local issuer, on a real server and in virtual time."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from pymilvus import DataType, MilvusClient
+
+import elanus
+from elanus.base.errors import UnavailableError
+from elanus.base.telemetry.events import QUIET
+from elanus.model.errors import NotAuthenticatedError
+from elanus.testing.harness.standalone import World, play
+from elanus.wire.auth.oidc import FETCH_INTERVAL_S_MIN, OidcOptions, OidcVerifier
+from tests.access.served import ROOT, UNAUTHENTICATED, call, post, serve_books
+from tests.support.servers import LocalServer
+
+pytestmark = pytest.mark.slow
+
+KEYS = {name: ec.generate_private_key(ec.SECP256R1()) for name in ("first", "second")}
+
+
+def publish(*key_ids: str) -> str:
+    keys = [jwt.algorithms.ECAlgorithm.to_jwk(KEYS[name].public_key(), True) | {"kid": name} for name in key_ids]
+    return json.dumps({"keys": keys})
+
+
+def sign(issuer: str, *, key_id: str = "first", key: Any = None, algorithm: str = "ES256", **changes: Any) -> str:
+    claims = {"iss": issuer, "aud": "elanus", "sub": "kim", "exp": 2**33, "tenant": "north"}
+    claims |= {"realm": {"roles": ["analysts"]}, **changes}
+    present = {name: value for name, value in claims.items() if value is not None}
+    return jwt.encode(present, KEYS[key_id] if key is None else key, algorithm, {"kid": key_id})
+
+
+@pytest.fixture(scope="module")
+def issuer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    site = tmp_path_factory.mktemp("issuer")
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=site)) as http:
+        url = f"http://127.0.0.1:{http.server_port}"
+        (site / ".well-known").mkdir()
+        (site / ".well-known/openid-configuration").write_text(json.dumps({"issuer": url, "jwks_uri": f"{url}/keys"}))
+        (site / "keys").write_text(publish("first"))
+        threading.Thread(target=http.serve_forever, args=(0.05,), daemon=True).start()
+        yield url
+        http.shutdown()
+
+
+@pytest.fixture(scope="module")
+def server(issuer: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServer]:
+    settings = {
+        "issuer": issuer,
+        "audience": "elanus",
+        "roles_claim": "realm.roles",
+        "roles": "analysts=reader, ops=admin",
+        "principal_claim": "tenant",
+    }
+    flags = [f"--set=access.oidc_{name}={value}" for name, value in settings.items()]
+    with serve_books(tmp_path_factory.mktemp("oidc"), *flags) as running:
+        yield running
+
+
+def test_only_mapped_claims_give_roles(server: LocalServer, issuer: str) -> None:
+    assert call(server, "collections/list", sign(issuer)) == ["books"]
+    assert call(server, "/elanus/session", sign(issuer))["user"] == "oidc:kim"
+    for user in ("kim", "root", "ada"):
+        assert call(server, "collections/list", sign(issuer, sub=user, realm={"roles": ["admin", "reader"]})) == []
+
+
+def test_invalid_tokens_are_refused(server: LocalServer, issuer: str) -> None:
+    for change in (
+        *({"aud": "other"}, {"aud": None}, {"iss": issuer[:-1]}, {"iss": None}, {"sub": None}, {"tenant": None}),
+        *({"exp": time.time() - 1}, {"exp": None}, {"exp": "never"}, {"exp": float("nan")}, {"nbf": 2**32}),
+        *({"key": KEYS["second"]}, {"key_id": "second"}, {"algorithm": "none", "key": ""}),
+        {"algorithm": "HS256", "key": "a shared secret that is long enough"},
+        {"algorithm": "RS256", "key": rsa.generate_private_key(65537, 2048)},
+    ):
+        assert post(server, "collections/list", sign(issuer, **change))["code"] == UNAUTHENTICATED, change
+    assert post(server, "collections/list", "a.b.c")["code"] == UNAUTHENTICATED
+
+
+def test_token_fixes_the_principal(server: LocalServer, issuer: str) -> None:
+    with closing(MilvusClient(server.uri, token=ROOT)) as root:
+        root.create_collection("notes", 2, id_type=DataType.VARCHAR, max_length=9)
+        root.insert("notes", [{"id": tenant, "vector": [1, 1]} for tenant in ("north", "south")])
+        root.create_row_policy("notes", "own", "permissive", ["query", "search"], using_expr="id == $current_principal")
+        root.alter_collection_properties("notes", {"rls.enabled": "true"})
+    token = sign(issuer, realm={"roles": "ops"})
+    for connect in (MilvusClient, elanus.connect):
+        with closing(connect(server.uri, token=token)) as client:
+            for principal in ("north", "north", "north", "", "", ""):
+                assert [hit["id"] for hit in client.search("notes", [[1, 1]], rls_principal=principal)[0]] == ["north"]
+            with pytest.raises(Exception, match="for the principal north"):
+                client.search("notes", [[1, 1]], rls_principal="south")
+    for route in ("entities/query", "/elanus/explain/query"):
+        response = post(server, route, token, collectionName="notes", filter="id != ''", rlsPrincipal="south")
+        assert "for the principal north" in response["message"]
+
+
+def test_keys_roll_over_at_a_bounded_rate_and_outlast_an_outage() -> None:
+    published = ["first"]
+    fetches = []
+
+    def fetch_keys() -> str:
+        fetches.append(tuple(published))
+        if not published:
+            raise UnavailableError("the issuer is down")
+        return publish(*published)
+
+    async def scenario(world: World) -> None:
+        verifier = OidcVerifier(world.process.runtime, QUIET, OidcOptions("issuer", "elanus"), fetch_keys)
+        old, new = sign("issuer"), sign("issuer", key_id="second")
+        assert await verifier.verify(old) == "oidc:kim"
+        published[:] = ["second"]
+        with pytest.raises(NotAuthenticatedError):
+            await verifier.verify(new)
+        await world.sleep(FETCH_INTERVAL_S_MIN + 1)
+        await verifier.verify(new)
+        published.clear()
+        await world.sleep(FETCH_INTERVAL_S_MIN + 1)
+        with pytest.raises(NotAuthenticatedError):
+            await verifier.verify(old)
+        await verifier.verify(new)
+        assert fetches == [("first",), ("second",), ()]
+
+    play(scenario)

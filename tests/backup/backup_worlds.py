@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from elanus.app.admin.backup import Backup, back_up, backup_in
+from elanus.app.admin.backup import back_up
+from elanus.app.admin.backup_location import Backup, backup_in
 from elanus.app.admin.restore import Name, RestoreSelection, restore
 from elanus.base.errors import UnavailableError
 from elanus.base.runtime.interfaces import Runtime

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -100,3 +101,51 @@ def test_a_database_is_restored_under_a_new_name(serve: Serve, tmp_path: Path) -
         "no collection in the database none"
         in elanus("restore", position, "--to", server.uri, "--database", "none").stderr
     )
+
+
+@pytest.mark.extended
+def test_failover_to_a_standby_that_holds_the_backups(tmp_path: Path) -> None:
+    primary, standby = (LocalServer(tmp_path / name).wait_ready() for name in ("primary", "standby"))
+    location = tmp_path / "standby/objects/backups"
+    arguments = ["backup", str(location), "--every", "200ms", "--keep-for", "1h", "--from"]
+    loop = subprocess.Popen([sys.executable, "-m", "elanus", *arguments, primary.uri], stdout=subprocess.PIPE)
+    try:
+        client = MilvusClient(primary.uri)
+        client.create_collection("notes", dimension=2)
+        client.insert("notes", [{"id": key, "vector": [key, 1]} for key in range(100)])
+        time.sleep(0.01)
+        before_delete = datetime.now(UTC).isoformat()
+        time.sleep(0.01)
+        client.delete("notes", filter="id < 40")
+        client.alter_database_properties("default", {"team": "a", "database.force.deny.writing": "true"})
+        switched_s = time.time()
+        assert loop.stdout is not None
+        for line in loop.stdout:
+            if datetime.fromisoformat(line.decode().split(" of ")[1][:19] + "Z").timestamp() > switched_s:
+                break
+        assert "last complete backup:" in elanus("status", primary.uri).stdout
+        loop.terminate()
+        assert loop.wait(60) == 0
+        primary.kill()
+        assert location.stat().st_mode & 0o077 == 0
+        assert "restorable: " in elanus("backups", str(location), "--verify").stdout
+
+        # An empty store at the primary's address neither displaces its backups nor is restored in its place.
+        assert "cluster id" in elanus(*arguments, standby.uri).stderr
+        assert "--forget" in elanus("backup", str(location), "--from", standby.uri, "--keep", "1").stderr
+        restore = ["restore", str(location), "--to", standby.uri]
+        refusal = elanus(*restore).stderr
+        assert "has no rows" in refusal
+        assert elanus(*restore, "--backup", refusal.split()[-1]).returncode == 0
+        assert elanus(*restore, "--as-of", before_delete, "--collection", "notes=earlier").returncode == 0
+        assert "no backup holds" in elanus(*restore, "--as-of", "1d").stderr
+        client = MilvusClient(standby.uri)
+        for name, count in (("notes", 60), ("earlier", 100)):
+            assert client.query(name, "", output_fields=["count(*)"])[0]["count(*)"] == count
+        assert client.describe_database("default") == {"name": "default", "team": "a"}
+        assert any(path.stat().st_nlink > 1 for path in location.rglob("vector-*"))
+    finally:
+        loop.kill()
+        loop.communicate()
+        primary.kill()
+        standby.kill()

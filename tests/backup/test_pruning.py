@@ -6,8 +6,9 @@ import asyncio
 
 import pytest
 
-from elanus.app.admin.backup import PRUNING_ENDING, backups_in, keep_newest, verify
+from elanus.app.admin.backup_location import PRUNING_ENDING, BackupLocation
 from elanus.base.errors import StorageError
+from elanus.legacy.backups import backups_in, verify
 from elanus.meta.backup_manifest import BACKUP_ENDING, BACKUPS_PREFIX
 from elanus.objects import paths
 from elanus.objects.memory import MemoryObjectStore
@@ -24,11 +25,11 @@ class SlowlyPruned(MemoryObjectStore):
         super().__init__()
         self._world, self._list_s, self._delete_s = world, list_s, delete_s
         self._has_listed = asyncio.Event()
-        self.pruning: asyncio.Future[int] | None = None
+        self.pruning: asyncio.Future[None] | None = None
 
     async def put(self, key: str, data: Content) -> None:
         if key.endswith(BACKUP_ENDING):
-            self.pruning = asyncio.ensure_future(keep_newest(self, 1))
+            self.pruning = asyncio.ensure_future(BackupLocation(self).delete((), "pruner"))
             await self._has_listed.wait()
         await super().put(key, data)
 
@@ -54,7 +55,7 @@ def test_a_backup_survives_a_pruner_that_missed_its_manifest(stalls: bool) -> No
         backup = await take(world, target)
         assert target.pruning is not None
         (outcome,) = await asyncio.gather(target.pruning, return_exceptions=True)
-        assert isinstance(outcome, StorageError if stalls else int)
+        assert isinstance(outcome, StorageError if stalls else type(None))
         assert await backups_in(target) == [backup]
         assert await verify(world.process.runtime, target, backup) == []
         assert not [key for key in await target.list("") if key.endswith(PRUNING_ENDING)]

@@ -7,8 +7,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from elanus.app.admin.backup import backup_in, verify
+from elanus.app.admin.backup_location import backup_in
 from elanus.base.errors import ElanusError
+from elanus.legacy.backups import verify
 from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError
 from elanus.model.requests import CollectionRequest
 from elanus.model.snapshots import (

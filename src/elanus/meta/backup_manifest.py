@@ -24,6 +24,8 @@ from elanus.meta.records import (
     LoadRecord,
     NewerFormatError,
 )
+from elanus.model.file_resources import FileResource
+from elanus.model.resource_groups import ResourceGroupConfig
 from elanus.model.row_policies import Tags
 from elanus.model.segment import FileRef, Manifest
 from elanus.model.timestamp import physical_ms
@@ -60,6 +62,11 @@ class BackupManifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     databases: tuple[Database, ...] = ()
     collections: tuple[CollectionBackupManifest, ...] = ()
     access: AccessRecord | None = None
+    complete_from_ms: int = 0
+    """No collection has been dropped since this time, so none is missing from an earlier state; 0 if unknown."""
+    is_export: bool = False
+    resource_groups: dict[str, ResourceGroupConfig] = {}
+    file_resources: tuple[FileResource, ...] = ()
 
     @property
     def files(self) -> dict[str, FileRef]:

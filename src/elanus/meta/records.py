@@ -50,6 +50,7 @@ ELECTION: Final = "coordinator/election"
 TIMESTAMP_BOUND: Final = "coordinator/timestamp_bound"
 ID_BOUND: Final = "coordinator/id_bound"
 BALANCING: Final = "coordinator/balancing"
+LAST_BACKUP: Final = "coordinator/last_backup"
 NODE_ID_BOUND: Final = "coordinator/node_id_bound"
 ACCESS: Final = "access"
 DATABASES: Final = "database/"
@@ -483,6 +484,17 @@ class BackupPointRecord(CatalogRecord, frozen=True, kw_only=True):
         return backup_point_key(self.moment_id)
 
 
+class LastBackup(CatalogRecord, frozen=True, kw_only=True):
+    """The time of the newest backup point that was copied completely. `interval_s` is that of a continuous backup."""
+
+    time_ms: int
+    interval_s: float = 0.0
+
+    @property
+    def key(self) -> str:
+        return LAST_BACKUP
+
+
 class RestoreState(StrEnum):
     """EXPECTED: files are being copied.
 
@@ -673,6 +685,7 @@ _KINDS: Final[dict[type[msgspec.Struct], str]] = {
     SavedDefinition: "saved_definition",
     ImportJob: "import_job",
     BackupPointRecord: "moment",
+    LastBackup: "last_backup",
     RestoreRecord: "restore",
     Pchannel: "pchannel",
     ReplayFrom: "replay_from",

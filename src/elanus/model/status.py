@@ -153,6 +153,13 @@ class RequestCounts(StatusValue, frozen=True, kw_only=True):
     methods: dict[str, MethodCounts] = {}
 
 
+class BackupStatus(StatusValue, frozen=True, kw_only=True):
+    """The newest complete backup: the age of the state that it holds, and the interval of a continuous backup or 0."""
+
+    age_s: float
+    interval_s: float = 0.0
+
+
 class StatusReport(StatusValue, frozen=True, kw_only=True):
     """The state of a server or cluster. `health` is `ok`, `degraded` or `unavailable`.
 
@@ -171,6 +178,7 @@ class StatusReport(StatusValue, frozen=True, kw_only=True):
     nodes: tuple[NodeSummary, ...] = ()
     channels: tuple[ChannelSummary, ...] = ()
     requests: RequestCounts = RequestCounts()
+    backup: BackupStatus | None = None
 
     def summed(self) -> StatusReport:
         """Return the report with the totals of its collections."""

@@ -50,6 +50,7 @@ _WORD: Final = re.compile(r"[A-Za-z0-9_-]+")
 _TOKEN: Final = re.compile(r"[A-Za-z0-9_]+")
 _TOKEN_IN_NAME: Final = re.compile(r"-([A-Za-z0-9_]+)(?:\.[a-z0-9_]+)?$")
 _MANIFEST: Final = re.compile(r"collection/(\d+)/([^/]+)/manifests/(\d+)-([A-Za-z0-9_]+)\.manifest")
+_SHARD_FILE: Final = re.compile(r"collection/\d+/[^/]+/(?:segments|deletes|staged|manifests)/")
 _SLOT: Final = re.compile(r"wal/[^/]+/(\d+)/(\d+)")
 _LOG_TERM: Final = re.compile(r"wal/[^/]+/(\d+)/")
 _WRITER: Final = re.compile(r"([ol])(\d+)_[A-Za-z0-9]+")
@@ -141,6 +142,11 @@ def shard_of(key: str) -> str | None:
     """Return the vchannel that an object belongs to, or None."""
     parts = key.split("/")
     return parts[2] if key.startswith(COLLECTIONS_PREFIX) and len(parts) > 3 else None
+
+
+def is_shard_file(key: str) -> bool:
+    """Return whether Elanus may have written this key for a shard, unlike a file that a user put beside its own."""
+    return _SHARD_FILE.match(key) is not None
 
 
 def collection_of(key: str) -> int:

@@ -47,7 +47,7 @@ from elanus.objects.store import (
     size_of,
 )
 
-_TEMPORARY: Final = ".temporary"
+TEMPORARY_DIRECTORY: Final = ".temporary"
 _NAMING: Final = "naming"
 """Lock file for publishing by rename. The name cannot collide with a writer token."""
 _PLAIN_ENDING: Final = ".object"
@@ -106,7 +106,7 @@ class PosixObjectStore:
         self._runtime = runtime
         self._files = runtime.files
         self._root = root.rstrip("/")
-        self._temporary = f"{self._root}/{_TEMPORARY}"
+        self._temporary = f"{self._root}/{TEMPORARY_DIRECTORY}"
         self._pruned_below = f"{self._root}/{COLLECTIONS_PREFIX}"
         self._directories: LruCache[str, None] = LruCache(KNOWN_DIRECTORIES_MAX)
         """Directories whose paths are known to be durable."""

@@ -1,79 +1,58 @@
 """`elanus backup`: copies a point-in-time state of a running server, or of a data directory, to a directory or bucket.
 
-A backup location is an object store:
-
-    backup/<time>-<token>.moment    the backup manifest (`meta.backup_manifest`), written last to commit the backup
-    backup/<name>-<n>.pruning       a marker that exists while `--keep` deletes old backups
-    collection/…                    the files that it references, under their original keys
-
-Keys are never reused, so an existing file is complete and is shared by every backup that references it. Each backup is
-incremental, copying only new files, yet can be restored on its own.
-
-Pruning deletes the files that no manifest references, which include those of a backup in progress. So a pruner writes
-its marker before it reads the manifests, and a backup writes its manifest before it looks for markers. Either the
-pruner sees the manifest and spares the files, or the backup sees the marker, waits, and copies what was deleted.
+Each backup is incremental, copying only what its location (`backup_location`) lacks, yet can be restored on its own. A
+file that is there already is reused if its size is right, and a random sample of those files is read and verified.
 """
 
 from __future__ import annotations
 
 import asyncio
-import itertools
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 
-from elanus.app.admin.store_migration import PrintLine, is_intact
-from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
+import msgspec
+
+from elanus.app.admin.backup_coverage import CONTINUOUS_ENDING
+from elanus.app.admin.backup_location import Backup, BackupError, BackupLocation, find_damaged
+from elanus.app.admin.store_migration import PrintLine
+from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import run_concurrently
 from elanus.meta.backup_manifest import (
-    BACKUP_ENDING,
-    BACKUPS_PREFIX,
     BackupManifest,
     backup_key,
     backup_name,
     decode_backup_manifest,
-    parse_backup_key,
 )
 from elanus.model.segment import FileRef
-from elanus.model.timestamp import physical_ms
-from elanus.nodes.protocols.backup import CHUNK_BYTES_MAX, Backups, ChunkRequest
+from elanus.nodes.protocols.backup import CHUNK_BYTES_MAX, BackupReceipt, Backups, ChunkRequest
+from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.objects import paths
 from elanus.objects.checksums import checksum
-from elanus.objects.store import ObjectNotFoundError, ObjectStore
+from elanus.objects.remote import StoreRefusesError
+from elanus.objects.store import ObjectStore, list_sizes, stat_sizes
 
 LARGE_BYTES: Final = 64 * MIB
 """Only one file above this size is held in memory at a time."""
 PROGRESS_EVERY_BYTES: Final = 256 * MIB
-PRUNING_ENDING: Final = ".pruning"
-MARKER_STALE_S: Final = 60.0
-"""A marker that is not replaced within this time belongs to a process that has died."""
-DELETES_PER_MARKER: Final = 64
-_MARKER_POLL_S: Final = 0.5
+VERIFIED_BYTES: Final = 256 * MIB
+"""How much of the reused files a single backup verifies by default."""
+VERIFY_COST_BYTES_MIN: Final = MIB
+"""What a smaller file counts as, which bounds the number of requests."""
+VERIFIED_PER_RENEWAL: Final = 8
+"""Files that are verified between two renewals of the backup point's pin."""
+RELIST_S: Final = 3600.0
+"""How long a writer assumes that the files of its previous backup are still there."""
+COURTESY_CALL_S_MAX: Final = 5.0
+"""Timeout of the calls without which a backup is still complete."""
 
 
-class BackupError(ElanusError):
-    """A backup or restore request cannot be carried out; the message says what to do. Nothing was changed."""
-
-    code = 1100
-    action = Action.FIX_REQUEST
-
-
-@dataclass(frozen=True)
-class Backup:
-    """A stored backup: its name and manifest."""
-
-    name: str
-    moment: BackupManifest
-
-    @property
-    def time(self) -> str:
-        """The backup's time, formatted for display."""
-        return datetime.fromtimestamp(physical_ms(self.moment.timestamp) / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+class OtherStoreError(BackupError):
+    """The server is not the store that a continuous backup follows."""
 
 
 @dataclass(frozen=True)
@@ -84,51 +63,155 @@ class BackupReport:
     bytes: int
     copied_files: int
     copied_bytes: int
+    capture_s: float = 0.0
+    """How long the server took to capture the point."""
 
 
 async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, print_line: PrintLine) -> BackupReport:
-    """Capture a backup point on the server and copy it. Raises CorruptedError if a file fails its checksum."""
-    taken = await server.take_moment()
-    try:
-        download = _Download(runtime, server, taken.moment_id)
-        data = b"".join(await download.fetch(taken.file))
-        point = decode_backup_manifest(data, taken.file.key)
-        files = point.files
-
-        async def missing() -> list[FileRef]:
-            await _wait_for_pruning(runtime, target, print_line)
-            there = set(await target.list(paths.COLLECTIONS_PREFIX))
-            return [files[key] for key in sorted(files) if key not in there]
-
-        new = await missing()
-        size = sum(file.size_bytes for file in new)
-        print_line(
-            f"{len(point.collections)} collections; to copy: {len(new)} of {len(files)} files, {size // MIB} MiB"
-        )
-        await download.copy(new, target, print_line)
-        name = backup_name(point, runtime.random.token())
-        await target.put(backup_key(name), data)
-        # A concurrent `--keep` may have deleted some of these files while no backup referenced them.
-        await download.copy(await missing(), target, print_line)
-    finally:
-        with suppress(ElanusError):  # Otherwise it expires.
-            await server.end_moment(taken.moment_id)
-    whole = sum(file.size_bytes for file in files.values())
-    return BackupReport(Backup(name, point), whole, len(new), size)
+    """Take a single backup. See `BackupWriter.back_up`."""
+    return await BackupWriter(runtime, server, BackupLocation(target), print_line).back_up()
 
 
-async def _wait_for_pruning(runtime: Runtime, target: ObjectStore, print_line: PrintLine) -> None:
-    """Wait until no other process is pruning, and delete stale markers. The machines' clocks need not agree."""
-    first_seen_s: dict[str, float] = {}
-    while markers := [key for key in await target.list(BACKUPS_PREFIX) if key.endswith(PRUNING_ENDING)]:
-        if not first_seen_s:
-            print_line("waiting for another `elanus backup --keep` that is deleting old backups here")
-        now_s = runtime.clock.monotonic_s()
-        first_seen_s = {key: first_seen_s.get(key, now_s) for key in markers}
-        for key, since_s in first_seen_s.items():
-            if now_s - since_s >= MARKER_STALE_S:
-                await target.delete(key)
-        await runtime.clock.sleep(_MARKER_POLL_S)
+class BackupWriter:
+    """Takes successive backups of one store: that with `cluster_id`, or else the first that it meets.
+
+    `interval_s` tells the server when to expect the next one; 0 if that is unknown.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        server: Backups,
+        location: BackupLocation,
+        print_line: PrintLine,
+        *,
+        cluster_id: str = "",
+        interval_s: float = 0.0,
+    ) -> None:
+        self.location = location
+        self._runtime = runtime
+        self._server = server
+        self._store = location.store
+        self._print_line = print_line
+        self._cluster_id = cluster_id
+        self._interval_s = interval_s
+        self._previous: Backup | None = None
+        self._listed_s = 0.0
+        self._verify_debt_bytes = 0.0
+        """By how much earlier backups exceeded their `verified_bytes`, since files are verified whole."""
+
+    async def back_up(self, verified_bytes: float = VERIFIED_BYTES) -> BackupReport:
+        """Capture a backup point and copy it, replacing damaged files. If nothing has changed, extend the last backup.
+
+        Raises CorruptedError if a file of the server fails its checksum, and OtherStoreError.
+        """
+        clock = self._runtime.clock
+        await self.location.check_not_live()
+        began_s = clock.monotonic_s()
+        pinned = await self._server.take_moment()
+        capture_s = clock.monotonic_s() - began_s
+        try:
+            download = _Download(self._runtime, self._server, pinned.moment_id)
+            data = b"".join(await download.fetch(pinned.file))
+            point = decode_backup_manifest(data, pinned.file.key)
+            self._check_store(point.cluster_id)
+            needed = await self._find_missing(point)
+            needed += await self._verify_sample(
+                pinned.moment_id, set(point.files.values()) - set(needed), verified_bytes
+            )
+            needed_bytes = sum(file.size_bytes for file in needed)
+            if self._previous is None:
+                counts = f"{len(needed)} of {len(point.files)} files, {needed_bytes // MIB} MiB"
+                self._print_line(f"{len(point.collections)} collections; to copy: {counts}")
+            await download.copy(needed, self._store, self._print_line)
+            backup = await self._commit(point, data)
+            # A concurrent `--keep` may have deleted some of these files while no backup referenced them.
+            await download.copy(await self._find_missing(point), self._store, self._print_line)
+        finally:
+            with suppress(ElanusError, TimeoutError):  # Otherwise it expires.
+                await self._runtime.tasks.timeout(COURTESY_CALL_S_MAX, self._server.end_moment(pinned.moment_id))
+        self._previous = backup
+        await self._send_receipt(point)
+        total_bytes = sum(file.size_bytes for file in point.files.values())
+        return BackupReport(backup, total_bytes, len(needed), needed_bytes, capture_s)
+
+    def _check_store(self, cluster_id: str) -> None:
+        if self._cluster_id not in ("", cluster_id):
+            raise OtherStoreError(
+                f"the server has the cluster id {cluster_id}, but this location's newest backup is of the store "
+                f"{self._cluster_id}. If that store was lost, restore it first. To go on with the server as it is, "
+                "run `elanus backup` once without --every, or choose another location"
+            )
+        self._cluster_id = cluster_id
+
+    async def _find_missing(self, point: BackupManifest) -> list[FileRef]:
+        """Return the files that the location lacks, after removing those of a wrong size."""
+        await self.location.wait_for_pruning(self._runtime, self._print_line)
+        # A pruner deletes a manifest before its files.
+        if self._previous is not None and await self._store.stat(backup_key(self._previous.name)) is None:
+            self._previous = None
+        files, now_s = point.files, self._runtime.clock.monotonic_s()
+        if self._previous is None or now_s - self._listed_s >= RELIST_S:
+            keys, self._listed_s = sorted(files), now_s
+            sizes = await list_sizes(self._store, paths.COLLECTIONS_PREFIX)
+        else:
+            keys = sorted(files.keys() - self._previous.moment.files.keys())
+            sizes = await stat_sizes(self._store, keys)
+        missing = [files[key] for key in keys if sizes.get(key) != files[key].size_bytes]
+        await self._remove_damaged([file for file in missing if file.key in sizes])
+        return missing
+
+    async def _verify_sample(self, moment_id: int, reused: set[FileRef], budget_bytes: float) -> list[FileRef]:
+        """Verify random files within the budget. Remove the damaged ones, and return them."""
+        candidates, sample = sorted(reused, key=lambda file: file.key), []
+        left_bytes = budget_bytes - self._verify_debt_bytes
+        while candidates and left_bytes > 0:
+            sample.append(candidates.pop(self._runtime.random.below(len(candidates))))
+            left_bytes -= max(sample[-1].size_bytes, VERIFY_COST_BYTES_MIN)
+        self._verify_debt_bytes = max(0.0, -left_bytes)
+        damaged = []
+        for start in range(0, len(sample), VERIFIED_PER_RENEWAL):
+            await self._server.keep_moment(moment_id)
+            damaged += await find_damaged(self._runtime, self._store, sample[start : start + VERIFIED_PER_RENEWAL])
+        await self._remove_damaged(damaged)
+        return damaged
+
+    async def _remove_damaged(self, files: Sequence[FileRef]) -> None:
+        for file in files:
+            self._print_line(f"{file.key} is damaged in the backup location, and is copied again")
+            try:
+                await self._store.delete(file.key)
+            except StoreRefusesError as error:
+                advice = "delete it with other credentials, or back up to a new location"
+                raise BackupError(f"{file.key} is damaged and cannot be replaced; {advice}: {error.message}") from error
+
+    async def _commit(self, point: BackupManifest, data: bytes) -> Backup:
+        if self._previous is not None and _content_of(self._previous.moment) == _content_of(point):
+            return await self.location.extend(self._previous, point.timestamp)
+        name = backup_name(point, self._runtime.random.token())
+        if self._interval_s:
+            name += CONTINUOUS_ENDING
+        await self._store.put(backup_key(name), data)
+        return Backup(name, point)
+
+    async def _send_receipt(self, point: BackupManifest) -> None:
+        receipt = BackupReceipt(cluster_id=point.cluster_id, timestamp=point.timestamp, interval_s=self._interval_s)
+        try:
+            await self._runtime.tasks.timeout(COURTESY_CALL_S_MAX, self._server.record_backup(receipt))
+        except NotOfferedError:
+            return  # An earlier release does not track the age of backups.
+        except (ElanusError, TimeoutError) as error:
+            self._print_line(f"the backup is complete, but the server's status may not show it: {error!r}")
+
+
+def _content_of(point: BackupManifest) -> BackupManifest:
+    """Return the point without what changes while a store is idle: the timestamp, and the commits of manifests."""
+    replace = msgspec.structs.replace
+    collections = tuple(
+        replace(entry, manifests=tuple(replace(manifest, version=0, token="", term=0) for manifest in entry.manifests))
+        for entry in point.collections
+    )
+    return replace(point, timestamp=0, collections=collections)
 
 
 class _Download:
@@ -164,62 +247,3 @@ class _Download:
                 print_line(f"{self._copied_bytes // MIB} of {total // MIB} MiB")
 
         await run_concurrently([partial(bring, file) for file in files])
-
-
-# --- stored backups -------------------------------------------------------------------------------------------------
-async def backups_in(source: ObjectStore) -> list[Backup]:
-    """Return all complete backups, oldest first. Raises CorruptedError or NewerFormatError for an unreadable one."""
-    keys = [key for key in await source.list(BACKUPS_PREFIX) if key.endswith(BACKUP_ENDING)]
-    backups = []
-    for key in keys:
-        with suppress(ObjectNotFoundError):  # pruned since it was listed
-            backups.append(Backup(parse_backup_key(key), decode_backup_manifest(await source.get(key), key)))
-    return backups
-
-
-async def backup_in(source: ObjectStore, name: str) -> Backup:
-    """Return the newest backup whose name starts with `name`. Raises BackupError if there is none."""
-    keys = [key for key in await source.list(BACKUPS_PREFIX + name) if key.endswith(BACKUP_ENDING)]
-    if not keys:
-        raise BackupError(f"there is no backup {name}".strip() + ": `elanus backups LOCATION` lists the available ones")
-    return Backup(parse_backup_key(keys[-1]), decode_backup_manifest(await source.get(keys[-1]), keys[-1]))
-
-
-async def verify(runtime: Runtime, source: ObjectStore, backup: Backup) -> list[str]:
-    """Read every file of a backup, and return the keys of those that are missing or damaged."""
-    damaged: list[str] = []
-
-    async def look(file: FileRef) -> None:
-        if not await is_intact(runtime, source, file):
-            damaged.append(file.key)
-
-    await run_concurrently([partial(look, file) for file in backup.moment.files.values()])
-    return sorted(damaged)
-
-
-async def keep_newest(target: ObjectStore, count: int, owner: str = "keep") -> int:
-    """Delete all but the newest `count` backups, and the files that those do not use. Return the number deleted.
-
-    `owner` distinguishes the markers of concurrent processes. Raises StorageError if this one stalled for so long that
-    another deleted its marker.
-    """
-    markers = (f"{BACKUPS_PREFIX}{owner}-{number}{PRUNING_ENDING}" for number in itertools.count())
-    there = await target.list(paths.COLLECTIONS_PREFIX)  # first, as another backup may complete meanwhile
-    await target.put(marker := next(markers), b"pruning")
-    try:
-        backups = await backups_in(target)
-        retained = backups[-count:]
-        for backup in backups[: len(backups) - len(retained)]:
-            await target.delete(backup_key(backup.name))
-        named = {key for backup in retained for key in backup.moment.files}
-        unnamed = [key for key in there if key not in named]
-        for start in range(0, len(unnamed), DELETES_PER_MARKER):
-            previous, marker = marker, next(markers)
-            await target.put(marker, b"pruning")
-            if await target.stat(previous) is None:
-                raise StorageError("deleting old backups stalled and was stopped; the next `--keep` finishes it")
-            await target.delete(previous)
-            await run_concurrently([partial(target.delete, key) for key in unnamed[start : start + DELETES_PER_MARKER]])
-    finally:
-        await target.delete(marker)
-    return len(backups) - len(retained)

@@ -21,7 +21,9 @@ from elanus.client.endpoint import Endpoint, TlsSettings
 from elanus.client.route_client import RouteClient
 from elanus.model.health import Condition
 from elanus.nodes.protocols.backup import (
+    BackupReceipt,
     ChunkRequest,
+    FileCopy,
     NewFile,
     NewPart,
     PinnedBackupPoint,
@@ -31,6 +33,7 @@ from elanus.nodes.protocols.backup import (
 )
 from elanus.nodes.protocols.codec import decode_error
 from elanus.nodes.protocols.health import CollectionCheck
+from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.wire.serving.backup_http import PREFIX, REFUSED
 
 T = TypeVar("T")
@@ -44,7 +47,10 @@ PORT: Final = 19530
 _MSGPACK: Final = "application/msgpack"
 _OK: Final = 200
 _FORBIDDEN: Final = 403
+_NOT_FOUND: Final = 404
 _TOO_LARGE: Final = 413
+_OPTIONAL_CALLS: Final = ("record_backup", "copy_file")
+"""Servers of earlier releases lack these, which raises NotOfferedError."""
 
 
 class PlaceError(ElanusError):
@@ -98,6 +104,9 @@ class BackupClient:
     async def end_moment(self, moment_id: int) -> None:
         await self._call("end_moment", moment_id, type(None))
 
+    async def record_backup(self, receipt: BackupReceipt) -> None:
+        await self._call("record_backup", receipt, type(None))
+
     async def read_piece(self, request: ChunkRequest) -> bytes:
         return await self._call("read_piece", request, bytes)
 
@@ -115,6 +124,9 @@ class BackupClient:
 
     async def write_file(self, request: NewFile) -> None:
         await self._call("write_file", request, type(None))
+
+    async def copy_file(self, request: FileCopy) -> bool:
+        return await self._call("copy_file", request, bool)
 
     async def finish_restore(self, request: Restoration) -> None:
         await self._call("finish_restore", request, type(None))
@@ -136,6 +148,8 @@ class BackupClient:
             try:
                 return msgspec.msgpack.decode(await self._runtime.compute.run_io(self._request, name, body), type=kind)
             except ElanusError as error:
+                if isinstance(error, NotOfferedError) and name in _OPTIONAL_CALLS:
+                    raise
                 if error.action not in TRANSIENT_ACTIONS or clock.monotonic_s() > end_s:
                     raise
             await clock.sleep(pauses.next_s())
@@ -147,6 +161,8 @@ class BackupClient:
             return data
         if status in (REFUSED, _FORBIDDEN) and content_type == _MSGPACK:
             raise decode_error(data)
+        if status == _NOT_FOUND and name in _OPTIONAL_CALLS:
+            raise NotOfferedError(f"{self._address} does not offer {name}")
         if status == _TOO_LARGE:
             raise PlaceError(f"{len(body)} bytes is too large for one request: restore fewer collections at once")
         raise PlaceError(

@@ -2,7 +2,7 @@
 
 The server first reserves their ids and channels. The files are uploaded under the resulting keys, large ones in parts.
 A final call commits everything at once. Nothing is visible until then, and the server deletes the uploads of a restore
-that never finishes.
+that never finishes. A standby, whose own object store contains the backup, links or copies the files itself.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from elanus.app.admin.backup import Backup, BackupError
+from elanus.app.admin.backup_location import Backup, BackupError
 from elanus.app.admin.store_migration import PrintLine
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, ElanusError
@@ -27,12 +27,14 @@ from elanus.nodes.backup.restore_plan import CollectionRelocator, Name, count_ne
 from elanus.nodes.protocols.backup import (
     CHUNK_BYTES_MAX,
     Backups,
+    FileCopy,
     NewCollection,
     NewFile,
     NewPart,
     Restoration,
     RestoreRequest,
 )
+from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.objects.checksums import checksum, read_verified
 from elanus.objects.store import Content, ObjectStore, buffers
 
@@ -48,6 +50,10 @@ class RestoreSelection:
     access: bool = False
     databases: Mapping[str, str] = field(default_factory=dict)
 
+    @property
+    def is_whole(self) -> bool:
+        return not self.names and not self.databases
+
     def chosen(self, backup: Backup) -> tuple[CollectionBackupManifest, ...]:
         """Return the collections under their new names. Raises BackupError if the backup lacks one that is named.
 
@@ -60,7 +66,7 @@ class RestoreSelection:
         if missing:
             known = ", ".join(sorted("/".join(name) for name in there))
             raise BackupError(f"the backup {backup.name} has no {missing[0]}; it has {known}")
-        if not self.names and not self.databases:
+        if self.is_whole:
             return backup.moment.collections
         moved = [
             msgspec.structs.replace(one, database=self.databases[one.database])
@@ -86,9 +92,12 @@ async def restore(
     backup: Backup,
     selection: RestoreSelection,
     print_line: PrintLine,
+    *,
+    source_path: str = "",
 ) -> tuple[CollectionBackupManifest, ...]:
     """Restore the selection and return the restored collections.
 
+    `source_path` is the path or prefix of `source`, by which the server may find it in its own object store.
     Raises CorruptedError for a damaged file. After any error, nothing was restored.
     """
     point = backup.moment
@@ -102,15 +111,18 @@ async def restore(
     )
     draft = await server.begin_restore(request)
     try:
-        upload = _Upload(runtime, source, server, draft.restore_id, print_line)
+        upload = _Upload(runtime, source, server, draft.restore_id, print_line, source_path)
         moved = await CollectionRelocator(runtime, upload, draft, point.timestamp).all(collections)
         made = BackupManifest(
             timestamp=point.timestamp,
             databases=selection.renamed_databases(backup),
             collections=moved,
             access=point.access if selection.access else None,
+            resource_groups=point.resource_groups,
+            file_resources=point.file_resources,
         )
-        await server.finish_restore(Restoration(restore_id=draft.restore_id, moment=made))
+        is_whole = selection.is_whole and not point.is_export
+        await server.finish_restore(Restoration(restore_id=draft.restore_id, moment=made, is_whole=is_whole))
     except BaseException:
         with suppress(ElanusError):  # Otherwise it expires.
             await server.end_restore(draft.restore_id)
@@ -122,7 +134,13 @@ class _Upload:
     """Uploads a backup's files to a server. Implements `segment.restore.FileCopier`."""
 
     def __init__(
-        self, runtime: Runtime, source: ObjectStore, server: Backups, restore_id: int, print_line: PrintLine
+        self,
+        runtime: Runtime,
+        source: ObjectStore,
+        server: Backups,
+        restore_id: int,
+        print_line: PrintLine,
+        source_path: str,
     ) -> None:
         self._runtime = runtime
         self._source = source
@@ -130,6 +148,9 @@ class _Upload:
         self._restore_id = restore_id
         self._report = print_line
         self._sent_bytes = 0
+        components = source_path.strip("/").split("/")
+        self._directories = ["/".join(components[start:]) for start in range(len(components)) if components[start]]
+        """Where the source may lie in the server's object store, whose root is not known here."""
 
     async def read(self, file: FileRef) -> bytes:
         return await read_verified(self._runtime, self._source, file)
@@ -142,6 +163,8 @@ class _Upload:
         return await self._file(file, parts, chunks[-1])
 
     async def copy(self, file: FileRef, key: str) -> FileRef:
+        if await self._copy_on_server(file, key):
+            return msgspec.structs.replace(file, key=key)
         parts: list[str] = []
         state, data = 0, b""
         for offset in range(0, file.size_bytes, CHUNK_BYTES_MAX):
@@ -152,6 +175,17 @@ class _Upload:
         if state != file.checksum:
             raise CorruptedError(f"{file.key} of the backup is damaged")
         return await self._file(msgspec.structs.replace(file, key=key), parts, data)
+
+    async def _copy_on_server(self, file: FileRef, key: str) -> bool:
+        """Ask the server to copy the file. After its first refusal, all files are uploaded."""
+        with suppress(NotOfferedError):
+            for directory in self._directories:
+                request = FileCopy(restore_id=self._restore_id, directory=directory, source=file, key=key)
+                if await self._server.copy_file(request):
+                    self._directories = [directory]
+                    return True
+        self._directories = []
+        return False
 
     async def _part(self, data: bytes) -> str:
         return await self._server.write_part(NewPart(restore_id=self._restore_id, data=data))

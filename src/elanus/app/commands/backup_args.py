@@ -8,14 +8,16 @@ from importlib import import_module
 from typing import Any, Final
 
 from elanus.app.config.settings import TOKEN_VARIABLE
+from elanus.model.durations import parse_duration_ms
 from elanus.model.schema import DEFAULT_DATABASE
 
 BACKUP: Final = (
     "Copy a point-in-time state of a server, cluster or data directory to LOCATION, while it stays online. "
     "Backups are incremental: files from earlier backups are not copied again, yet each backup is "
-    "complete by itself. If interrupted, the next backup resumes the copy."
+    "complete by itself. If interrupted, the next backup resumes the copy. "
+    "With --every it keeps running, and the times between its backups can be restored too."
 )
-BACKUPS: Final = "List the backups in LOCATION, oldest first."
+BACKUPS: Final = "List the backups in LOCATION, oldest first, and the ranges of time that they can restore."
 RESTORE: Final = (
     "Restore collections from a backup to any server, cluster or data directory: all of them or those "
     "named, under the same names or new ones. The restore is atomic."
@@ -33,7 +35,31 @@ def add(commands: Any) -> None:
         "--keep",
         metavar="N",
         type=_count,
-        help="afterwards, delete all but the newest N backups and their unused files",
+        help="afterwards, delete all but this store's newest N backups, and the files that only they used",
+    )
+    command.add_argument(
+        "--keep-for",
+        metavar="DURATION",
+        type=_duration_ms,
+        dest="keep_for_ms",
+        help="keep what is needed to restore this period, such as 7d, and always the newest backup",
+    )
+    command.add_argument(
+        "--every",
+        metavar="DURATION",
+        type=_duration_ms,
+        dest="every_ms",
+        help="keep running, and back up at this interval, such as 30s",
+    )
+    command.add_argument(
+        "--verify", action="store_true", help="read all reused files instead of a sample, and copy damaged ones again"
+    )
+    command.add_argument(
+        "--forget",
+        metavar="CLUSTER_ID",
+        action="append",
+        default=[],
+        help="afterwards, delete all backups of this other store; repeatable",
     )
     command.set_defaults(action=lambda args: import_module(_WORK).make_backup(args))
     command = commands.add_parser("backups", help="list backups", description=BACKUPS)
@@ -44,6 +70,11 @@ def add(commands: Any) -> None:
     command.add_argument("place", metavar="LOCATION", help=f"the backup location: {LOCATION_HELP}")
     _add_server(command, "--to")
     command.add_argument("--backup", metavar="NAME", default="", help="backup name or its prefix (default: the newest)")
+    command.add_argument(
+        "--as-of",
+        metavar="TIME",
+        help="restore the state at a time, such as 2026-01-31T10:00:00Z, or 10m for ten minutes ago",
+    )
     command.add_argument(
         "--collection",
         metavar="[DATABASE/]NAME[=[DATABASE/]NEW]",
@@ -80,6 +111,13 @@ def _count(text: str) -> int:
     if not text.isdecimal() or not int(text):
         raise argparse.ArgumentTypeError(f"{text!r} is not a positive number of backups")
     return int(text)
+
+
+def _duration_ms(text: str) -> int:
+    duration_ms = parse_duration_ms(text)
+    if not duration_ms:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive duration, such as 30s, 10m, 12h or 7d")
+    return duration_ms
 
 
 def _renaming(text: str) -> tuple[str, str]:

@@ -24,6 +24,8 @@ def status_text(target: str, report: StatusReport, earlier: StatusReport | None 
             f"{totals.collections:,} collections, {totals.rows:,} rows, {size(totals.disk_bytes)} in files, "
             f"{size(totals.growing_bytes)} unflushed\n"
         )
+    if report.backup is not None:
+        head += f"last complete backup: {_duration(report.backup.age_s)} ago\n"
     warnings = "".join(
         f"{one.severity}: {one.message}\n" + f"  {one.advice}\n" * bool(one.advice) for one in report.warnings
     )
@@ -89,7 +91,7 @@ def _node_row(one: NodeSummary) -> tuple[str, ...]:
         str(one.id),
         roles,
         one.state,
-        next((f"{one.up_s / span:.1f} {unit}" for span, unit in _SPANS if one.up_s >= span), f"{one.up_s:.0f} s"),
+        _duration(one.up_s),
         size(one.memory.used_bytes) + limit,
         "" if one.disk is None else f"{size(one.disk.free_bytes)} of {size(one.disk.total_bytes)}",
         f"{one.segments:,} ({size(one.segment_bytes)})" if one.segments else "",
@@ -128,6 +130,10 @@ def _p99(counts: MethodCounts, requests: RequestCounts) -> str:
         if count >= 0.99 * counts.count:
             return f"< {1000 * bound_s:,g} ms"
     return f"> {1000 * requests.bounds_s[-1]:,g} ms"
+
+
+def _duration(seconds: float) -> str:
+    return next((f"{seconds / span:.1f} {unit}" for span, unit in _SPANS if seconds >= span), f"{seconds:.0f} s")
 
 
 def size(size_bytes: int) -> str:

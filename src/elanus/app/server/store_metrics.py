@@ -31,6 +31,7 @@ def store_metrics(report: StatusReport, collections_max: int, *, shows_names: bo
         _add_milvus_collection(registry, labels, collection.id if position < collections_max else OTHER, collection)
     _add_state(registry, report)
     _add_work(registry, report)
+    _add_backup(registry, report)
     _add_milvus_state(registry, report, shows_names)
     return registry.render()
 
@@ -113,6 +114,14 @@ def _add_work(registry: Registry, report: StatusReport) -> None:
     wal = registry.gauge("elanus_wal_bytes", "WAL that a restart or failover would replay.", ("channel",))
     for channel in report.channels:
         wal.of(channel.name).set(channel.wal_bytes)
+
+
+def _add_backup(registry: Registry, report: StatusReport) -> None:
+    age = registry.gauge("elanus_backup_age_seconds", "Age of the last complete backup; absent before the first.")
+    interval = registry.gauge("elanus_backup_interval_seconds", "Its `--every`, or 0 for a single backup.")
+    if report.backup is not None:
+        age.of().set(report.backup.age_s)
+        interval.of().set(report.backup.interval_s)
 
 
 def _add_milvus_collection(registry: Registry, labels: Labels, collection_id: str, one: CollectionSummary) -> None:

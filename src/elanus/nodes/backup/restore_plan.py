@@ -11,7 +11,7 @@ import msgspec
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import run_concurrently
 from elanus.meta.backup_manifest import CollectionBackupManifest
-from elanus.meta.records import Collection, LoadRecord
+from elanus.meta.records import Collection
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.nodes.protocols.backup import RestoreDestination, RestoreDraft
@@ -83,7 +83,7 @@ class CollectionRelocator:
         load = one.load
         if load is not None and load.partition_ids is not None:
             loaded = tuple(partition_ids[number] for number in load.partition_ids if number in partition_ids)
-            load = LoadRecord(collection_id=destination.collection_id, partition_ids=loaded, field_ids=load.field_ids)
+            load = msgspec.structs.replace(load, collection_id=destination.collection_id, partition_ids=loaded)
         manifests = [
             await self._shard(collection, vchannel, manifest, partition_ids, index_ids)
             for vchannel, manifest in zip(destination.vchannels, one.manifests, strict=True)

@@ -36,7 +36,7 @@ def strip_for_export(point: BackupManifest) -> BackupManifest:
     """Strip users, roles and other databases from a single-collection backup manifest."""
     (one,) = point.collections
     databases = tuple(database for database in point.databases if database.name == one.database)
-    return msgspec.structs.replace(point, access=None, databases=databases)
+    return msgspec.structs.replace(point, access=None, databases=databases, is_export=True)
 
 
 def split_address(file: str) -> tuple[str, str]:

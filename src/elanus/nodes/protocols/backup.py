@@ -48,6 +48,14 @@ class ChunkRequest(msgspec.Struct, frozen=True, kw_only=True):
     length: int
 
 
+class BackupReceipt(msgspec.Struct, frozen=True, kw_only=True):
+    """Says that a backup point was copied completely. `interval_s` is that of a continuous backup, or 0."""
+
+    cluster_id: str
+    timestamp: int
+    interval_s: float = 0.0
+
+
 class NewCollection(msgspec.Struct, frozen=True, kw_only=True):
     """A collection to be restored, under a name that must be unused."""
 
@@ -98,15 +106,25 @@ class NewFile(msgspec.Struct, frozen=True, kw_only=True):
     data: bytes = b""
 
 
+class FileCopy(msgspec.Struct, frozen=True, kw_only=True):
+    """A backup's file to copy to `key`, if the backup lies in `directory` of the server's own object store."""
+
+    restore_id: int
+    directory: str
+    source: FileRef
+    key: str
+
+
 class Restoration(msgspec.Struct, frozen=True, kw_only=True):
     """A restore to commit.
 
     `moment` is a backup manifest whose collections use the draft's ids and channels and reference the uploaded files.
-    Users, roles and grants are restored if it has them.
+    Users, roles and grants are restored if it has them, and the store's settings if the restore `is_whole`.
     """
 
     restore_id: int
     moment: BackupManifest
+    is_whole: bool = False
 
 
 class StreamingBackupCalls(Protocol):
@@ -137,6 +155,11 @@ class CoordinatorBackupCalls(Protocol):
     @idempotent
     async def end_moment(self, moment_id: int) -> None:
         """Release a backup point."""
+        ...
+
+    @idempotent
+    async def record_backup(self, receipt: BackupReceipt) -> None:
+        """Store the time of a complete backup, for the status and the metrics."""
         ...
 
     @idempotent
@@ -174,4 +197,9 @@ class Backups(CoordinatorBackupCalls, StoreHealth, Protocol):
     @idempotent
     async def write_file(self, request: NewFile) -> None:
         """Store a file durably. Raises LetGoError after expiry, BadParameterError if the bytes do not match `file`."""
+        ...
+
+    @idempotent
+    async def copy_file(self, request: FileCopy) -> bool:
+        """Verify and copy a file within the server's object store. Return False if no intact one is there."""
         ...

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
 from elanus.base.runtime.interfaces import Runtime
+from elanus.meta.integrity import file_fault
 from elanus.model.errors import BadParameterError
 from elanus.model.health import Condition
 from elanus.nodes.protocols.backup import (
     CHUNK_BYTES_MAX,
+    BackupReceipt,
     ChunkRequest,
+    FileCopy,
     NewFile,
     NewPart,
     PinnedBackupPoint,
@@ -20,8 +25,8 @@ from elanus.nodes.protocols.backup import (
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.protocols.health import CollectionCheck
 from elanus.objects import paths
-from elanus.objects.checksums import checksum
-from elanus.objects.store import ObjectNotFoundError, ObjectStore, is_key, size_of
+from elanus.objects.checksums import checksum, map_verified
+from elanus.objects.store import CopyingStore, ObjectNotFoundError, ObjectStore, is_key, size_of
 
 PART_MS: Final = 3_600_000
 """Lifetime of an uploaded part that has not yet been assembled into a file."""
@@ -43,6 +48,9 @@ class StoredFiles:
 
     async def end_moment(self, moment_id: int) -> None:
         await self._coordinator.end_moment(moment_id)
+
+    async def record_backup(self, receipt: BackupReceipt) -> None:
+        await self._coordinator.record_backup(receipt)
 
     async def begin_restore(self, request: RestoreRequest) -> RestoreDraft:
         return await self._coordinator.begin_restore(request)
@@ -82,15 +90,30 @@ class StoredFiles:
         file = request.file
         for part in request.parts:
             _check_key(part, paths.SPILL_PREFIX)
-        _check_key(file.key, paths.COLLECTIONS_PREFIX)
-        collection_ids = await self._coordinator.keep_restore(request.restore_id)
-        if paths.collection_of(file.key) not in collection_ids:
-            raise BadParameterError(f"{file.key} belongs to no collection of this restore")
+        await self._check_destination(request.restore_id, file.key)
         there = await self._objects.stat(file.key)
         if there is None or there.size_bytes != file.size_bytes:
             await self._put(request)
         for part in request.parts:
             await self._objects.delete(part)
+
+    async def copy_file(self, request: FileCopy) -> bool:
+        await self._check_destination(request.restore_id, request.key)
+        _check_key(request.source.key, paths.COLLECTIONS_PREFIX)
+        objects = self._objects
+        source = msgspec.structs.replace(request.source, key=f"{request.directory}/{request.source.key}")
+        is_outside_store = is_key(source.key) and paths.imported(f"{request.directory}/x") is not None
+        if not is_outside_store or await file_fault(self._runtime, objects, source):
+            return False
+        if not (isinstance(objects, CopyingStore) and await objects.try_copy(source, request.key)):
+            await objects.put(request.key, await map_verified(self._runtime, objects, source))
+        return True
+
+    async def _check_destination(self, restore_id: int, key: str) -> None:
+        _check_key(key, paths.COLLECTIONS_PREFIX)
+        collection_ids = await self._coordinator.keep_restore(restore_id)
+        if paths.collection_of(key) not in collection_ids:
+            raise BadParameterError(f"{key} belongs to no collection of this restore")
 
     async def _put(self, request: NewFile) -> None:
         file = request.file

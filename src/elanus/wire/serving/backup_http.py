@@ -16,7 +16,16 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.http.application import HttpRequest, HttpResponse
 from elanus.http.headers import Headers
 from elanus.model.errors import BadParameterError, CallerError
-from elanus.nodes.protocols.backup import Backups, ChunkRequest, NewFile, NewPart, Restoration, RestoreRequest
+from elanus.nodes.protocols.backup import (
+    BackupReceipt,
+    Backups,
+    ChunkRequest,
+    FileCopy,
+    NewFile,
+    NewPart,
+    Restoration,
+    RestoreRequest,
+)
 from elanus.nodes.protocols.codec import encode_error
 from elanus.quotas.rates import Quota
 from elanus.wire.auth.authenticate import caller_of
@@ -42,6 +51,7 @@ PATHS: Final[Mapping[str, _Path]] = {
     "take_moment": _Path(_BACKUP, None),
     "keep_moment": _Path(_BACKUP, int),
     "end_moment": _Path(_BACKUP, int),
+    "record_backup": _Path(_BACKUP, BackupReceipt),
     "read_piece": _Path(_BACKUP, ChunkRequest),
     "conditions": _Path(_BACKUP, None),
     "check_collection": _Path(_BACKUP, int),
@@ -50,6 +60,7 @@ PATHS: Final[Mapping[str, _Path]] = {
     "end_restore": _Path(_RESTORE, int),
     "write_part": _Path(_RESTORE, NewPart),
     "write_file": _Path(_RESTORE, NewFile),
+    "copy_file": _Path(_RESTORE, FileCopy),
     "finish_restore": _Path(_RESTORE, Restoration),
 }
 BACKUP_TARGETS: Final = frozenset(PREFIX + name for name in PATHS)

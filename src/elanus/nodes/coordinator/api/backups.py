@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import math
+
 import msgspec
 
-from elanus.meta.backup_manifest import encode_backup_manifest
-from elanus.meta.catalog import replace
-from elanus.meta.records import RestoreState
+from elanus.meta.backup_manifest import BackupManifest, encode_backup_manifest
+from elanus.meta.catalog import create_or_replace, fetch, replace, run
+from elanus.meta.records import CLUSTER, LAST_BACKUP, Cluster, GroupConfigs, LastBackup, RestoreState
+from elanus.model.errors import BadParameterError
+from elanus.model.timestamp import physical_ms
 from elanus.nodes.coordinator.api.base import DdlRunner, Service, uninterrupted
 from elanus.nodes.coordinator.api.rbac import AccessControl
-from elanus.nodes.coordinator.backup import capture, restores
+from elanus.nodes.coordinator.api.resource_groups import check_configs
+from elanus.nodes.coordinator.backup import capture, restores, store_settings
 from elanus.nodes.coordinator.metadata.ddl_intents import RestoreCollections
-from elanus.nodes.protocols.backup import PinnedBackupPoint, Restoration, RestoreDraft, RestoreRequest
+from elanus.nodes.protocols.backup import BackupReceipt, PinnedBackupPoint, Restoration, RestoreDraft, RestoreRequest
 from elanus.objects import paths
 from elanus.objects.checksums import write_file
 
@@ -27,13 +32,27 @@ class Backups(Service):
     async def take_moment(self) -> PinnedBackupPoint:
         await capture.flush_before(self.leader, capture.collections_of(self.leader))
         async with self.ddl.exclusive():
-            return await capture.take(self.leader, capture.collections_of(self.leader))
+            return await capture.take_store(self.leader)
 
     async def keep_moment(self, moment_id: int) -> None:
         await self.leader.pins.renew_backup_point(moment_id)
 
     async def end_moment(self, moment_id: int) -> None:
         await self.leader.pins.end_moment(moment_id)
+
+    async def record_backup(self, receipt: BackupReceipt) -> None:
+        if not 0 <= receipt.interval_s < math.inf:
+            raise BadParameterError(f"{receipt.interval_s} s is not an interval of backups")
+        async with self.ddl.exclusive():
+            context = self.leader.context
+            cluster = await fetch(context.meta, Cluster, CLUSTER)
+            if cluster is not None and cluster.record.cluster_id != receipt.cluster_id:
+                raise BadParameterError(f"that backup is of another store, with the cluster id {receipt.cluster_id}")
+            time_ms = min(physical_ms(receipt.timestamp), context.runtime.clock.now_ms())
+            stored = await fetch(context.meta, LastBackup, LAST_BACKUP)
+            if stored is None or stored.record.time_ms < time_ms:
+                record = LastBackup(time_ms=time_ms, interval_s=receipt.interval_s)
+                await run(context.meta, create_or_replace(stored, record), (self.leader.guard,))
 
     # --- restores ---------------------------------------------------------------------------------------------------
     async def begin_restore(self, request: RestoreRequest) -> RestoreDraft:
@@ -57,14 +76,28 @@ class Backups(Service):
             if stored.record.state is RestoreState.EXPECTED:
                 stored = await leader.pins.rename_plan(stored)
             record = stored.record
-            point = await restores.completed(leader, record, request.moment)
-            access = await restores.with_access(leader, request.moment)
+            point = await restores.completed(leader, record, request.moment, is_whole=request.is_whole)
+            changes = await restores.with_access(leader, request.moment)
+            if request.is_whole:
+                await self._restore_settings(request.moment)
+                point = restores.with_replicas(leader, point, request.moment)
+                changes += store_settings.restore_database_properties(leader, request.moment)
             key = paths.restoration(record.restore_id, record.token)
             file = await write_file(leader.context.runtime, leader.context.objects, key, encode_backup_manifest(point))
             finishing = replace(stored, msgspec.structs.replace(record, state=RestoreState.FINISHING))
             intent_id = (await leader.ids.allocate(1)).first
-            await leader.ddl.begin(intent_id, RestoreCollections(record.restore_id, file), finishing + access)
+            await leader.ddl.begin(intent_id, RestoreCollections(record.restore_id, file), finishing + changes)
             await leader.catalog.refresh()
             for collection_id in record.collection_ids:
                 await self.ddl.announce(collection_id)
             await self._access.push_policy()
+
+    async def _restore_settings(self, point: BackupManifest) -> None:
+        """Restore the file resources, and the resource groups, which need their nodes before replicas are placed."""
+        leader = self.leader
+        if store_settings.accepts_resource_groups(leader, point):
+            check_configs({**leader.catalog.group_configs, **point.resource_groups})
+            groups = GroupConfigs(configs=point.resource_groups)
+            await self.ddl.commit(create_or_replace(leader.catalog.stored_configs, groups))
+            leader.regroup()
+        await store_settings.restore_file_resources(leader, point)

@@ -11,12 +11,14 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError, UnavailableError
-from elanus.meta.records import Collection, CollectionState
+from elanus.meta.catalog import fetch
+from elanus.meta.records import LAST_BACKUP, Collection, CollectionState, LastBackup
 from elanus.model.channel import pchannel_of
 from elanus.model.recall import IndexRecall, RecallReport
 from elanus.model.requests import CollectionRequest
 from elanus.model.status import (
     CRITICAL,
+    BackupStatus,
     ChannelSummary,
     JobSummary,
     MethodCounts,
@@ -52,13 +54,15 @@ class StoreMonitor(Service):
         super().__init__(ddl)
         self._health = health
         self._sums: dict[str, SealedSums] = {}
+        self._last_backup: LastBackup | None = None
 
     async def status_report(self) -> StatusReport:
         leader = self.leader
-        conditions, reports, (wals, loaded) = await asyncio.gather(
+        conditions, reports, (wals, loaded), backup = await asyncio.gather(
             self._health.conditions(),
             self._call_nodes(leader.peers.monitors, lambda node: node.process_report(), ProcessReport()),
             self._call_proxies(),
+            self._backup_status(),
         )
         counts = await self._counts(wals, loaded)
         counts.built.update(summed_built_rows(reports.values()))
@@ -72,6 +76,7 @@ class StoreMonitor(Service):
             *map(warnings.of_condition, conditions),
             *warnings.of_nodes(nodes, channels),
             *warnings.of_processes(reports),
+            *warnings.of_backup(backup),
             *(warning for one in collections for warning in one.warnings()),
         ]
         return StatusReport(
@@ -83,6 +88,7 @@ class StoreMonitor(Service):
             nodes=nodes,
             channels=channels,
             requests=_summed_requests(list(reports.values())),
+            backup=backup,
         ).summed()
 
     async def segment_list(self, request: CollectionRequest) -> SegmentList:
@@ -163,6 +169,16 @@ class StoreMonitor(Service):
         return [one.record for one in stored if one.record.state is CollectionState.CREATED]
 
     # --- parts of the report ----------------------------------------------------------------------------------------
+    async def _backup_status(self) -> BackupStatus | None:
+        context = self.leader.context
+        with suppress(UnavailableError, TimeoutError):  # The report must not need the meta store. The age then grows.
+            stored = await self.leader.tasks.timeout(MANIFESTS_S_MAX, fetch(context.meta, LastBackup, LAST_BACKUP))
+            self._last_backup = None if stored is None else stored.record
+        if self._last_backup is None:
+            return None
+        age_ms = max(0, context.runtime.clock.now_ms() - self._last_backup.time_ms)
+        return BackupStatus(age_s=age_ms / 1000, interval_s=self._last_backup.interval_s)
+
     def _node(self, node_id: int, report: ProcessReport | None, loaded: NodeStatus | None) -> NodeSummary:
         peers = self.leader.peers
         node = NodeSummary(state="silent") if report is None else report.node

@@ -37,6 +37,7 @@ from elanus.meta.records import (
 from elanus.model.channel import pchannel_of
 from elanus.model.snapshots import SnapshotMetadata
 from elanus.model.timestamp import TIMESTAMP_MAX, compose, physical_ms
+from elanus.nodes.coordinator.backup.store_settings import with_store_settings
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.protocols.backup import PinnedBackupPoint
 from elanus.nodes.protocols.contracts import ShardStatus
@@ -81,6 +82,15 @@ async def take_as_of(
     with leader.collector.suspended():
         point = await _with_timeout(leader, TAKE_S_MAX, _capture(leader, collections, timestamp))
         return await leader.pins.keep(moment_id, point, describe(point))
+
+
+async def take_store(leader: Leader) -> PinnedBackupPoint:
+    """Like `take`, for all collections and the store's own settings."""
+    moment_id = (await leader.ids.allocate(1)).first
+    with leader.collector.suspended():
+        point = await _with_timeout(leader, TAKE_S_MAX, _capture(leader, collections_of(leader), 0))
+        point = msgspec.structs.replace(point, complete_from_ms=leader.ddl.last_drop_ms + 1)
+        return await leader.pins.keep(moment_id, await with_store_settings(leader, point))
 
 
 def describe_snapshot(leader: Leader, record: Collection, name: str, description: str) -> SnapshotMetadata:

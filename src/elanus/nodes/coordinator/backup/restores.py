@@ -25,6 +25,7 @@ from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.segment import FileRef
 from elanus.model.snapshots import SnapshotRestore
 from elanus.model.timestamp import physical_ms
+from elanus.nodes.coordinator.backup.store_settings import fitted_replicas, without_denials
 from elanus.nodes.coordinator.enforcement.row_security import require_row_security
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
@@ -103,8 +104,13 @@ async def _check_file(leader: Leader, file: FileRef) -> None:
 
 
 # --- catalog records ------------------------------------------------------------------------------------------------
-async def completed(leader: Leader, record: RestoreRecord, point: BackupManifest) -> BackupManifest:
-    """Adapt a backup manifest to this store: list the databases to create, and assign each collection's database."""
+async def completed(
+    leader: Leader, record: RestoreRecord, point: BackupManifest, *, is_whole: bool = False
+) -> BackupManifest:
+    """Adapt a backup manifest to this store: list the databases to create, and assign each collection's database.
+
+    The restore of a whole store also creates empty databases.
+    """
     names = [(one.database, one.collection.name) for one in point.collections]
     check_names(leader, [*names, *((one.database, alias) for one in point.collections for alias in one.aliases)])
     for name, count in Counter(database for database, _ in names).items():
@@ -114,7 +120,7 @@ async def completed(leader: Leader, record: RestoreRecord, point: BackupManifest
     if physical_ms(point.timestamp) > leader.context.runtime.clock.now_ms() + AHEAD_MS_MAX:
         raise BadParameterError("the backup's timestamp is in the future; check this machine's clock")
     created = await leader.oracle.advance_past(point.timestamp)
-    databases = await _missing_databases(leader, point, created)
+    databases = await _missing_databases(leader, point, created, is_whole)
     known = {name: stored.record.database_id for name, stored in leader.catalog.databases.items()}
     ids = {**known, **{one.name: one.database_id for one in databases}}
     return BackupManifest(
@@ -124,9 +130,18 @@ async def completed(leader: Leader, record: RestoreRecord, point: BackupManifest
     )
 
 
-async def _missing_databases(leader: Leader, point: BackupManifest, created: int) -> tuple[Database, ...]:
-    known, properties = leader.catalog.databases, {one.name: one.properties for one in point.databases}
-    names = sorted({one.database for one in point.collections} - set(known))
+async def _missing_databases(
+    leader: Leader, point: BackupManifest, created: int, is_whole: bool
+) -> tuple[Database, ...]:
+    known = leader.catalog.databases
+    properties = {database.name: without_denials(database.properties) for database in point.databases}
+    needed = {entry.database for entry in point.collections}
+    if is_whole:
+        needed.update(properties)
+    names = sorted(needed - set(known))
+    for name in names:
+        if fault := name_fault("database", name):
+            raise BadParameterError(f"{name}: {fault}")
     if names:
         leader.counts.check_databases(len(known) + len(names))
     ids = await leader.ids.allocate(len(names))
@@ -172,6 +187,17 @@ def _complete(
     )
     check_size(changed)
     return msgspec.structs.replace(one, collection=changed, load=load)
+
+
+def with_replicas(leader: Leader, point: BackupManifest, source: BackupManifest) -> BackupManifest:
+    """Give the collections of a `completed` manifest the replicas that they have in its source, as far as they fit."""
+    collections = []
+    for entry, original in zip(point.collections, source.collections, strict=True):
+        load = entry.load
+        if load is not None and original.load is not None:
+            load = load.with_replicas(fitted_replicas(leader, original.load))
+        collections.append(msgspec.structs.replace(entry, load=load))
+    return msgspec.structs.replace(point, collections=tuple(collections))
 
 
 async def with_access(leader: Leader, point: BackupManifest) -> Transaction:

@@ -122,6 +122,8 @@ class ShardDdl:
         self._ddl_log = definitions
         self._term = term
         self._manifests = context.manifests
+        self.last_drop_ms = context.runtime.clock.now_ms()
+        """No collection was dropped after this time. The drops of earlier leaders are not known."""
         self._is_in_doubt = False
         self._deferred: dict[int, str] = {}
         """The failure reason for each collection with an intent that was set aside."""
@@ -394,6 +396,7 @@ class ShardDdl:
         access, database = await fetch_policy(self._meta), self._catalog.database_name(collection.database_id)
         parts.append(access.changed(without_collection(access.policy, database, collection.name)))
         await self._commit(intent, combine(parts), collection.vchannels[0])
+        self.last_drop_ms = max(self.last_drop_ms, self._context.runtime.clock.now_ms())
 
     async def _create_partition(self, intent: Intent, body: CreatePartition) -> None:
         stored = self._catalog.collections[body.collection_id]

@@ -8,9 +8,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from elanus.model.health import Condition, ConditionKind
-from elanus.model.status import CRITICAL, WARNING, ChannelSummary, NodeSummary, StatusWarning
+from elanus.model.status import CRITICAL, WARNING, BackupStatus, ChannelSummary, NodeSummary, StatusWarning
 from elanus.nodes.protocols.monitoring import ProcessReport
 
+BACKUP_GRACE_S: Final = 300.0
+"""A continuous backup is overdue after two intervals and this time. The alert ElanusBackupOverdue has the same rule."""
 _ADVICE: Final = {
     ConditionKind.LOADING: "Reads of it wait. If it makes no progress, check the memory of the query nodes.",
     ConditionKind.QUARANTINED: "Run `elanus check` to list the damaged files, and then `elanus repair`.",
@@ -36,6 +38,16 @@ def of_condition(condition: Condition) -> StatusWarning:
         database=database,
         collection=collection,
     )
+
+
+def of_backup(backup: BackupStatus | None) -> Iterator[StatusWarning]:
+    """Yield a warning if a continuous backup has fallen behind."""
+    if backup is not None and backup.interval_s and backup.age_s > 2 * backup.interval_s + BACKUP_GRACE_S:
+        yield StatusWarning(
+            kind="backup_overdue",
+            message=f"the last backup is {backup.age_s:,.0f} s old, but one is due every {backup.interval_s:g} s",
+            advice="See the output of `elanus backup --every`. If it was stopped for good, a single backup ends this.",
+        )
 
 
 def of_processes(reports: Mapping[int, ProcessReport]) -> Iterator[StatusWarning]:

@@ -536,6 +536,22 @@ class EmptyPage(BaseHTTPRequestHandler):
         self.end_headers()
 
 
+def test_a_user_creates_and_revokes_an_api_key(guarded: str, open_tab: OpenTab) -> None:
+    tab = open_tab(guarded)
+    tab.open("/access")
+    tab.sign_in(*READER.split(":"))
+    tab.button("New key").click()
+    tab.page.get_by_label("Description").fill("<b>nightly</b>")
+    tab.button("Create key").click()
+    expect(tab.page.get_by_role("dialog", name="Your API key")).to_contain_text("elk_")
+    tab.check_accessible()
+    tab.button("Close").click()
+    tab.shows("<b>nightly</b>")
+    tab.page.get_by_role("button", name="Revoke the key").click()
+    tab.button("Revoke key").click()
+    tab.shows("No keys.")
+
+
 def test_another_origin_cannot_act_for_a_signed_in_user(guarded: str, open_tab: OpenTab) -> None:
     tab = open_tab(guarded)
     tab.open("/")

@@ -1,4 +1,4 @@
-"""Milvus's Go, Node.js and Java clients, over both transports.
+"""Milvus's Go, Node.js and Java clients, logged in with an API key.
 
 Integers stay exact, and texts, struct arrays, nulls and dynamic keys round-trip. Each language has a program next to
 this file, with pinned packages that its own package manager fetches. A language is skipped, with the reason, if its
@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.access.served import call
 from tests.support.servers import LocalServer
 
 HERE = Path(__file__).parent
@@ -66,6 +67,7 @@ def test_a_round_trip(language: Callable[[Path], list[str]], serve: Callable[...
     directory = tmp_path / language.__name__
     shutil.copytree(HERE / language.__name__, directory)
     program = language(directory)
-    server = serve(directory=tmp_path / "data")
-    done = subprocess.run([*program, server.address], capture_output=True, text=True, timeout=RUN_S_MAX)
+    server = serve("--access", directory=tmp_path / "data")
+    token = call(server, "/elanus/keys/create", userName="root")["token"]
+    done = subprocess.run([*program, server.address, token], capture_output=True, text=True, timeout=RUN_S_MAX)
     assert done.returncode == 0, done.stderr

@@ -33,7 +33,7 @@ func same(what string, found, wanted any) {
 func main() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	client, err := milvusclient.New(ctx, &milvusclient.ClientConfig{Address: os.Args[1]})
+	client, err := milvusclient.New(ctx, &milvusclient.ClientConfig{Address: os.Args[1], APIKey: os.Args[2]})
 	check(err)
 	defer client.Close(ctx)
 

@@ -36,7 +36,8 @@ public class RoundTrip {
     }
 
     public static void main(String[] arguments) {
-        MilvusClientV2 client = new MilvusClientV2(ConnectConfig.builder().uri("http://" + arguments[0]).build());
+        ConnectConfig config = ConnectConfig.builder().uri("http://" + arguments[0]).token(arguments[1]).build();
+        MilvusClientV2 client = new MilvusClientV2(config);
         // No double holds these.
         long[] ids = {9007199254740993L, 9223372036854775807L, -9007199254740993L};
         String[] vectors = {"[1, 0]", "[0, 1]", "[-1, 0]"};

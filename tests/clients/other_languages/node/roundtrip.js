@@ -93,15 +93,15 @@ async function films(client) {
   await done(client.dropCollection({ collection_name }));
 }
 
-async function main(address) {
-  const client = new MilvusClient({ address });
+async function main(address, token) {
+  const client = new MilvusClient({ address, token });
   await client.connectPromise;
   await integers(client);
   await films(client);
   await client.closeConnection();
 }
 
-main(process.argv[2]).catch(error => {
+main(process.argv[2], process.argv[3]).catch(error => {
   console.error(error);
   process.exit(1);
 });

@@ -316,8 +316,7 @@ def member_breaks(cls: type, member: str, released: str | None) -> Iterator[Brea
     elif value is None and (protocol := bound_protocol(cls, current)):
         yield from member_breaks(protocol, current, released)
     elif value is None and current.partition(".")[0] not in attributes_of(cls):
-        removal = "" if is_public(cls) else f", or, if its job is gone, `{key}` to tests/{REMOVED_FILE.name}"
-        yield Break(f"{key} is missing; add `{key} NEW_NAME` to the aliases{removal}")
+        yield Break(f"{key} is missing; add `{key} NEW_NAME` or `{key} elanus.legacy.MODULE:ADAPTER` to the aliases")
     elif released is not None and isinstance(value, property | cached_property):
         yield Break(f"{key} was a method and is a property")
     elif released is not None and value is not None:
@@ -344,9 +343,6 @@ def call_breaks(owner: Any, name: str, released: str) -> Iterator[Break]:
         problem = "a Struct's fields cannot have aliases"
     if problem:
         advice = f"keep the released call valid, or add `{key}(*) elanus.legacy.calls:ADAPTER` to the aliases"
-        if inspect.isclass(owner) and not is_public(owner):
-            line = f"{owner.__module__}:{owner.__name__}.{name}({released})"
-            advice += f", or, if its job is gone, `{line}` to tests/{REMOVED_FILE.name}"
         yield Break(f"{key}({released}) is now {format_parameters(parameters)}: {problem}; {advice}")
         return
     for old, new in renamed.items():

@@ -9,7 +9,8 @@ own line, and a line whose class or function no longer exists has no effect.
     module:Class.old new             a method or attribute; a subclass outside Elanus may override either name
     module:function(old) new         a keyword argument; also `Class(old)` and `Class.method(old)`
     module:function(*) legacy:name   an adapter with the released parameters, for calls that the current ones reject
-    module:function(0=T) legacy:name the same, and also for calls whose argument 0 is of a type named T (or `T|U`)
+    module:function(0=T) legacy:name the same, and also for calls whose argument 0 is of a type named T (or `T|U`);
+                                     `!T` stands for any other type
 
 The last three are call aliases. They alone cost anything when they are not used, because they wrap the function. So
 Elanus's own processes suspend them until a plug-in is loaded, and the client's request path has none.
@@ -258,10 +259,13 @@ def _wrap(function: Any, aliases: Mapping[str, str]) -> Any:
     renamed = {old: _follow(aliases, old) for old in aliases if old.isidentifier()}
     rule, adapter = next(((old, new) for old, new in aliases.items() if old not in renamed), ("", ""))
     position, _, types = rule.partition("=")
-    type_names = types.split("|")
+    type_names = types.removeprefix("!").split("|")
+
+    def has_released_type(argument: object) -> bool:
+        return (type(argument).__name__ in type_names) != types.startswith("!")
 
     def call(*arguments: Any, **keywords: Any) -> Any:
-        if not types or not any(type(one).__name__ in type_names for one in arguments[int(position) :][:1]):
+        if not types or not any(map(has_released_type, arguments[int(position) :][:1])):
             current = keywords
             if keywords and not renamed.keys().isdisjoint(keywords):  # An old keyword wins: see `dataclasses.replace`.
                 current = {name: value for name, value in keywords.items() if name not in renamed}

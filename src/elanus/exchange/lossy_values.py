@@ -34,6 +34,7 @@ class Sign(Enum):
     """A kind of value that matters for the choice of a type."""
 
     EXPONENT_CODE = auto()
+    LARGE_ELEMENT = auto()  # Unused. It was released, and no alias can add a member to an Enum.
     NANOSECONDS = auto()
     CLEAR_BOOLEAN = auto()
     NULL_WORD = auto()

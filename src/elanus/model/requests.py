@@ -340,6 +340,12 @@ class InsertRequest(RowRequest, frozen=True, kw_only=True):
     partial_update: bool = False
     updates: tuple[FieldUpdate, ...] = ()
     condition: WriteCondition | None = None
+    operations: tuple[tuple[str, FieldOperation], ...] = ()
+    """The first release's form of `updates`. No alias can add a field to a Struct."""
+
+    def __post_init__(self) -> None:
+        if self.operations:
+            msgspec.structs.force_setattr(self, "updates", tuple(FieldUpdate(*pair) for pair in self.operations))
 
     @property
     def is_partial(self) -> bool:

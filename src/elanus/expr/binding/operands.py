@@ -31,6 +31,8 @@ class Constant(msgspec.Struct, frozen=True):
 
     value: Any
     is_template: bool = False
+    is_bare_bool: bool = False
+    """Unused. It was released, and no alias can add a field to a Struct."""
 
 
 class ArithmeticTerm(msgspec.Struct, frozen=True):

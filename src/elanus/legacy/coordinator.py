@@ -1,0 +1,152 @@
+"""Released constructors and methods of the coordinator's parts. Each takes `self` first."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from elanus.meta.catalog import elected
+from elanus.meta.manifests import RecentHeads
+from elanus.meta.store import Transaction
+from elanus.model.channel import ORIGIN, Position
+from elanus.model.errors import UnsupportedError
+from elanus.model.requests import CompactRequest
+from elanus.model.segment import SegmentEntry
+from elanus.nodes.coordinator.allocators import IdAllocator
+from elanus.nodes.coordinator.api.base import DdlRunner
+from elanus.nodes.coordinator.balance.group_reconciler import GroupReconciler
+from elanus.nodes.coordinator.balance.streaming_probe import PROBE_S
+from elanus.nodes.coordinator.context import NOT_ELECTED, CoordinatorContext
+from elanus.nodes.coordinator.coordinator import Coordinator
+from elanus.nodes.coordinator.jobs.imports import GROUP_S
+from elanus.nodes.coordinator.jobs.quarantine import Quarantine
+from elanus.objects.export_locations import ExportLocations
+
+
+# --- services, each of which was a coordinator with only some of the calls ------------------------------------------
+def init_service(self: Any, make: Callable[[Any], Any]) -> None:
+    """Create a whole coordinator, and share the state of its part of the same class."""
+    coordinator = Coordinator(make)
+    calls = {name: call for name, call in vars(coordinator).items() if hasattr(call, "__self__") and name != "_make"}
+    parts = [vars(coordinator)["_ddl"], *(call.__self__ for call in calls.values())]
+    self.__dict__ = vars(next(part for part in parts if isinstance(self, type(part))))
+    self.coordinator = coordinator
+    # The released classes inherited calls from each other.
+    vars(self).update({name: call for name, call in calls.items() if not hasattr(self, name)})
+
+
+async def take_over(self: Any, lead: Any) -> None:
+    await self.coordinator.take_over(lead)
+
+
+def step_down(self: Any) -> None:
+    self.coordinator.step_down()
+
+
+tasks = property(lambda self: self.leader.tasks)
+
+
+async def commit(
+    self: DdlRunner, transaction: Transaction, collection_id: int | None = None, *, names_it: bool = False
+) -> None:
+    """Every commit now reads back all that it changed, which `names_it` asked for."""
+    await self.commit(transaction, collection_id)
+
+
+# --- metadata -------------------------------------------------------------------------------------------------------
+def init_context(
+    self: Any,
+    node_id: int,
+    doors: Any,
+    meta: Any,
+    objects: Any,
+    events: Any,
+    right: Any = NOT_ELECTED,
+    recent_heads: RecentHeads | None = None,
+) -> None:
+    """Allow exports only into the coordinator's own object store."""
+
+    async def refuse(url: str, *, writes: bool) -> Any:
+        raise UnsupportedError(f"an export to {url}")
+
+    locations = ExportLocations(objects, (), refuse)
+    self.__init__(node_id, doors, meta, objects, events, locations, right, recent_heads or RecentHeads())
+
+
+def init_checkpoints(self: Any, ground: CoordinatorContext, ids: IdAllocator) -> None:
+    self.__init__(ground, ids, vars(ids)["_guard"])
+
+
+async def write_checkpoints(self: Any) -> None:
+    """Never return. The checkpoints are written until the context's tasks end."""
+    self.start()
+    await asyncio.Event().wait()
+
+
+class _UnloggedDdl:
+    """Stands for the DDL log, which the first release lacked: checkpoints alone copied its catalog."""
+
+    def __init__(self, ids: IdAllocator) -> None:
+        self._ids = ids
+
+    async def next_number(self) -> int:
+        return (await self._ids.allocate(1)).first
+
+    async def logged(self, transaction: Transaction, vchannel: str = "") -> Transaction:
+        return transaction
+
+
+def init_shard_ddl(self: Any, ground: CoordinatorContext, catalog: Any, guard: Any, owners: Any, term: int) -> None:
+    ddl_log = _UnloggedDdl(IdAllocator(ground.meta, ground.runtime.clock, guard))
+    self.__init__(ground, catalog, guard, owners, ddl_log, term)
+
+
+# --- placement ------------------------------------------------------------------------------------------------------
+class _GroupsOnDemand(GroupReconciler):
+    """Assigns nodes to resource groups when asked, since a released caller never starts it."""
+
+    def nodes_of(self, name: str) -> tuple[int, ...]:
+        self.decide()
+        return super().nodes_of(name)
+
+
+def init_placement(self: Any, ground: CoordinatorContext, catalog: Any, owners: Any, peers: Any, term: int) -> None:
+    self.__init__(ground, catalog, owners, peers, _GroupsOnDemand(ground, catalog, peers, elected(term)), term)
+
+
+def list_replica_nodes(self: Any, collection_id: int) -> tuple[tuple[int, ...], ...]:
+    return tuple(replica.nodes for replica in self._replicas.get(collection_id, ()))
+
+
+def init_loaded_segment(self: Any, entry: SegmentEntry | None = None, deletes_through: Position = ORIGIN) -> None:
+    self.__init__(0 if entry is None else entry.size_bytes, entry, deletes_through)
+
+
+async def probe_forever(self: Any) -> None:
+    while True:
+        await self._ping_all()
+        await self._runtime.clock.sleep(PROBE_S)
+
+
+# --- jobs -----------------------------------------------------------------------------------------------------------
+def start_scheduler(self: Any) -> None:
+    guard = elected(self._tasks.placement.term)
+    self.start(Quarantine(self._context, vars(self._tasks)["_catalog"], guard, self.mark))
+
+
+async def compact(self: Any, collection: Any, compaction_id: int, clustered_by: int = 0) -> Any:
+    request = CompactRequest(collection_id=collection.collection_id, major=bool(clustered_by))
+    return await self.compact(collection, compaction_id, request, collection.schema.field_by_id(clustered_by))
+
+
+async def run_task(self: Any, vchannel: str, begin: Callable[..., Any]) -> Any:
+    """Run a task of unknown duration among the long ones."""
+    return await self.run(vchannel, GROUP_S, begin)
+
+
+def _count_slots(self: Any) -> int:
+    return max(1, sum(map(self._slots_of, self._peers.non_draining(self._peers.data))))
+
+
+slots = property(_count_slots)

@@ -35,7 +35,16 @@ from elanus.wire.rest import elanus_paths, paths, version1
 
 REFERENCE = Path(__file__).resolve().parents[1] / "docs" / "reference"
 PART = re.compile(r"(<!-- generated: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
-ERROR_MODULES = ("elanus.base.errors", "elanus.model.errors", "elanus.index.errors", "elanus.expr.errors")
+ERROR_MODULES = (
+    "elanus.base.errors",
+    "elanus.model.errors",
+    "elanus.index.errors",
+    "elanus.expr.errors",
+    "elanus.model.row_policies",
+    "elanus.access.errors",
+    "elanus.quotas.errors",
+    "elanus.wire.rest.caller",
+)
 INTERNAL_ERRORS = {
     *("ChannelNotAvailableError", "DeletesBehindError", "FencedError", "FileBusyError", "InvariantError"),
     *("NoHardLinksError", "ReplyLostError", "SchemaChangedError", "SegmentNotFoundError", "TooLargeError"),
@@ -216,7 +225,7 @@ def errors() -> str:
     } - {ElanusError}
     public, internal = [], []
     for one in sorted(found, key=lambda one: (one.code, one.__name__)):
-        row = (one.code, f"`{one.__name__}`", re.sub(r"^\d+: (.)", lambda m: m[1].upper(), summary(one)))
+        row = (one.code, f"`{one.__name__}`", re.sub(r"^(?:Code )?\d+: (.)", lambda m: m[1].upper(), summary(one)))
         if one.__name__ in INTERNAL_ERRORS:
             internal.append(row)
         else:

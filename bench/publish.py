@@ -30,7 +30,7 @@ IDLE_WAIT_S_MAX: Final = 300.0
 
 _SERVERS: Final = ("Servers", "Elanus", ("Milvus", "PostgreSQL", "Weaviate"))
 _EMBEDDED: Final = ("Embedded stores", "elanus", ("zvec", "qdrant-edge", "chroma", "lancedb", "milvus-lite"))
-_LARGE: Final = ("Two million rows", "elanus-tcp", ("milvus", "lancedb", "pgvector"))
+_LARGE: Final = ("Two million rows", "pymilvus-tcp", ("milvus", "lancedb", "pgvector"))
 HEADLINES: Final = {
     "Server with pymilvus, 60,000 rows: search, ms": ("single search p50, ms", *_SERVERS),
     "… with a filter, ms": ("filtered search p50, ms", *_SERVERS),
@@ -39,7 +39,7 @@ HEADLINES: Final = {
     "… with a filter that 1 % pass, µs": ("search, 1 % passes, µs", *_EMBEDDED),
     "… get by key, µs": ("get by key, µs", *_EMBEDDED),
     "… durable insert, µs": ("insert one row, durably, µs", *_EMBEDDED),
-    "Server with `elanus.connect`, 2 million rows: search, µs": ("search, µs", *_LARGE),
+    "Server with pymilvus, 2 million rows of 64 dimensions, IVF_FLAT: search, µs": ("search, µs", *_LARGE),
     "… during ingestion, µs": ("search during ingestion, µs", *_LARGE),
 }
 """For each row of the README: the page's row and section, our column, and how those of the other systems begin."""
@@ -123,9 +123,20 @@ def list_headlines(page: Path) -> Iterator[tuple[str, ...]]:
         cells = read_row(sections[section], label)
         values = {name: float(cell.replace(",", "")) for name, cell in cells.items() if cell}
         best = min((name for name in values if name.startswith(others)), key=values.__getitem__)
-        ratio = values[ours] / values[best]
-        verdict = f"{ratio:.1f}× slower" if ratio > 1 else f"{1 / ratio:.1f}× faster"
-        yield title, cells[ours], f"{cells[best]} ({best})", "level" if verdict.startswith("1.0×") else verdict
+        call = re.escape(label.rpartition(", ")[0])
+        paired = re.search(
+            rf"^\| {ours}: {call} \| (\S+) \((\S+) to (\S+)\) {re.escape(best)} ", sections[section], re.M
+        )
+        ratios = map(float, paired.groups()) if paired else [values[ours] / values[best]] * 3
+        yield title, cells[ours], f"{cells[best]} ({best})", describe_ratio(*ratios)
+
+
+def describe_ratio(median: float, lower_quartile: float, upper_quartile: float) -> str:
+    """Return our time over a peer's in words. A difference within the quartiles is level."""
+    factor = round(max(median, 1 / median), 1)
+    if factor == 1 or lower_quartile <= 1 <= upper_quartile:
+        return "level"
+    return f"{factor}× {'slower' if median > 1 else 'faster'}"
 
 
 def format_headlines(page: Path) -> str:

@@ -91,7 +91,7 @@ def test_access_changes_only_with_a_line_that_survives_a_kill(log: Path) -> None
         assert "audit log cannot be written" in post(server, "roles/create", roleName="unlogged")["message"]
         assert "unlogged" not in call(server, "roles/list", ROOT)
         call(server, "collections/drop", collectionName="books")
-        assert "audit.lost" in server.errors()
+        assert "audit_log.lost" in server.errors()
         log.unlink()
         call(server, "users/grant_role", userName="ada", roleName="admin")
     (grant,) = read_events(log, outcome="started")

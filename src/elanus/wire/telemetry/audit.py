@@ -186,7 +186,7 @@ class AuditLog:
         if not self._is_failing:
             self._is_failing = True
             with suppress(OSError):  # The server's log may be what has failed. The metric still tells.
-                self._events.error("audit.lost", reason=reason)
+                self._events.error("audit_log.lost", reason=reason)
 
 
 def _describe_call(audit_class: AuditClass, caller: Caller, user: str, call_name: str, outcome: str) -> AuditEvent:

@@ -144,7 +144,12 @@ def _stop(args: argparse.Namespace) -> None:
 
 def _add_demo(command: argparse.ArgumentParser) -> None:
     command.add_argument("words", nargs="*", help="your own search query")
-    command.add_argument("--data", metavar="DIR", help="keep the demo's data here (default: a temporary directory)")
+    command.add_argument(
+        "--data",
+        metavar="DIR",
+        type=flags.local_directory,
+        help="keep the demo's data here (default: a temporary directory)",
+    )
     command.add_argument("--ui", action="store_true", help="end in the web console, and serve until Ctrl-C")
     ui_args.add_no_browser(command)
     command.set_defaults(action=_demo)

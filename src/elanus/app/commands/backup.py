@@ -20,6 +20,7 @@ from elanus.app.admin.backup_coverage import BackupSummary, Retention, restorabl
 from elanus.app.admin.backup_location import Backup, BackupError, BackupLocation, backup_in, find_damaged, format_second
 from elanus.app.admin.continuous_backup import BackupSchedule, ContinuousBackup
 from elanus.app.admin.restore import RestoreSelection, restore
+from elanus.app.config.local_paths import local_path_fault
 from elanus.app.config.object_store_urls import open_location
 from elanus.app.config.settings import Settings
 from elanus.app.server.data_directory import META_NAME
@@ -265,6 +266,10 @@ def backup_directory(location: str) -> str:
     """Return the directory that a path or a `file:` URL names."""
     parts = urlsplit(location)
     if parts.scheme != "file":
+        if local_path_fault(location) and not os.path.isdir(location):
+            raise BackupError(
+                f"{location} lacks a slash: write {parts.scheme}://BUCKET/PREFIX, or ./ before a directory"
+            )
         return SYSTEM.absolute_path(location)
     literal = SYSTEM.absolute_path(parts.path)  # Earlier releases did not decode percent signs.
     return literal if os.path.isdir(literal) else SYSTEM.absolute_path(unquote(parts.path))

@@ -7,6 +7,7 @@ import os
 from importlib import import_module
 from typing import Any, Final
 
+from elanus.app.commands import flags
 from elanus.app.config.settings import TOKEN_VARIABLE
 
 CHECK: Final = (
@@ -45,6 +46,7 @@ def add(commands: Any) -> None:
     repair.add_argument(
         "--save-to",
         metavar="DIR",
+        type=flags.local_directory,
         help="where replaced files go (default: repaired/ in the data directory, or here for a cluster)",
     )
     repair.set_defaults(action=lambda args: import_module(_WORK).run_repair(args))

@@ -80,7 +80,11 @@ def add(commands: Any) -> None:
             f"--{plural}", dest=role, type=int, default=count, metavar="N", help=f"number of nodes (default: {count})"
         )
     up.add_argument(
-        "--folder", default="./elanus-cluster", metavar="DIR", help="directory for local data (default: %(default)s)"
+        "--folder",
+        default="./elanus-cluster",
+        metavar="DIR",
+        type=flags.local_directory,
+        help="directory for local data (default: %(default)s)",
     )
     flags.add(up, *UP_FLAGS)
     up.set_defaults(action=lambda args: import_module(_WORK).up(args))

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from elanus.app.config import settings
+from elanus.app.config.local_paths import local_path_fault
 from elanus.app.config.settings import Settings, SettingsError
 
 
@@ -109,6 +110,13 @@ def load(args: argparse.Namespace, needed: Iterable[str] = (), **more: str) -> S
         if not getattr(getattr(chosen, section), key):
             raise SettingsError(f"{FLAGS[name].setting} ({name}) is needed: {FLAGS[name].text}")
     return chosen
+
+
+def local_directory(text: str) -> str:
+    """Parse an argument that names a directory."""
+    if fault := local_path_fault(text):
+        raise argparse.ArgumentTypeError(fault)
+    return text
 
 
 def _assignment(text: str) -> tuple[str, str]:

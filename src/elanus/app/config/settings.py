@@ -23,6 +23,7 @@ import msgspec
 from msgspec import Meta
 
 from elanus.app.config.indexes import IndexSettings
+from elanus.app.config.local_paths import local_path_fault
 from elanus.app.config.memory import LIMIT_BYTES_MIN, MemorySettings
 from elanus.app.config.models import ModelSettings
 from elanus.app.config.monitoring import MonitoringSettings
@@ -734,6 +735,9 @@ def _leaf(name: str, value: object, kind: Any, origin: Mapping[str, str]) -> obj
 
 
 def _check_relations(settings: Settings) -> None:
+    for name, directory in (("storage.data", settings.storage.data), ("cluster.cache", settings.cluster.cache)):
+        if fault := local_path_fault(directory):
+            raise SettingsError(f"{name}: {fault}")
     segment, server, cluster = settings.segment, settings.server, settings.cluster
     if segment.flush_bytes_max > segment.segment_bytes_max:
         raise SettingsError(

@@ -1,0 +1,16 @@
+"""Tells a URL from a local path, so that `s3://bucket/store` never becomes a directory named `s3:`."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_URL: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]+:/")
+"""One letter is a drive of Windows. One slash suffices, because path libraries collapse two."""
+
+
+def local_path_fault(text: str) -> str:
+    """Return why the text is not a local path, or an empty string."""
+    if _URL.match(text) is None:
+        return ""
+    return f"{text} is a URL, but a local directory is needed; for a directory of that name, write ./{text}"

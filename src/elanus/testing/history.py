@@ -13,9 +13,21 @@ from bisect import bisect_right, insort
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING
 
-from elanus.model.channel import Position
+from elanus.model.channel import ORIGIN, Position
 from elanus.objects.store import Content, ObjectStore, buffers
-from elanus.wal.log import Confirm, Extent, Follower, Log, LogWriter, PlacingWriter, ProvingWriter, SharedLog, StoredAt
+from elanus.wal.log import (
+    BucketLog,
+    Confirm,
+    Extent,
+    Follower,
+    Log,
+    LogWriter,
+    PlacingWriter,
+    ProvingWriter,
+    SharedLog,
+    StoredAt,
+    TruncationNote,
+)
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
@@ -153,6 +165,13 @@ class RecordingLog:
         assert isinstance(self._log, SharedLog)
         return _RecordingFollower(self._log.follow(pchannel, after), pchannel, self._history)
 
+    def replay_horizon(self, pchannel: str) -> Position:
+        return self._log.replay_horizon(pchannel) if isinstance(self._log, BucketLog) else ORIGIN
+
+    def annotate_truncation(self, pchannel: str, note: TruncationNote) -> None:
+        if isinstance(self._log, BucketLog):
+            self._log.annotate_truncation(pchannel, note)
+
     async def truncate(self, pchannel: str, before: Position) -> None:
         await self._log.truncate(pchannel, before)
 
@@ -166,6 +185,8 @@ class ObjectHistory:
 
     def note(self, key: str, data: Content) -> None:
         """Record an object that is about to be written."""
+        if "/truncated/" in key:  # A stalled owner may bring a deleted marker back, with a note of its own.
+            data = b""
         state = size = 0
         for view in buffers(data):
             state, size = zlib.crc32(view, state), size + view.nbytes

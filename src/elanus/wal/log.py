@@ -14,6 +14,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
+import msgspec
+
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import KIB
 from elanus.model.channel import Position
@@ -208,4 +210,26 @@ class SharedLog(Log, Protocol):
 
     def follow(self, pchannel: str, after: Position) -> Follower:
         """Return a read-only follower of the records after `after`. Needs no open."""
+        ...
+
+
+class TruncationNote(msgspec.Struct, frozen=True, kw_only=True):
+    """What made a truncation safe. Without the meta store, only this tells a missing manifest from an idle shard."""
+
+    flushed_through: dict[str, Position]
+    """By vchannel, the position that the shard's committed manifest covered."""
+    ddl_number: int
+    """The last DDL operation that a catalog checkpoint covered."""
+
+
+@runtime_checkable
+class BucketLog(Protocol):
+    """What a `Log` adds whose batches are objects: each costs a request to replay, and a copy may lack any of them."""
+
+    def replay_horizon(self, pchannel: str) -> Position:
+        """Return the position below which an open log has too many objects to replay. It advances in large steps."""
+        ...
+
+    def annotate_truncation(self, pchannel: str, note: TruncationNote) -> None:
+        """Have the next `truncate` store this note atomically with its effect."""
         ...

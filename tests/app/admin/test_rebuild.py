@@ -278,7 +278,9 @@ def test_rebuild_resumes_after_any_interruption() -> None:
         for left in range(20):
             meta.left = left
             try:
-                made = await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), output.append)
+                made = await rebuild_meta(
+                    runtime, meta, store, ObjectLog(runtime, store), output.append, allow_data_loss=True
+                )
                 break
             except UnavailableError:
                 assert await fetch(meta, Cluster, CLUSTER) is None
@@ -287,7 +289,7 @@ def test_rebuild_resumes_after_any_interruption() -> None:
         )
         assert (made.snapshot, made.shards, made.records) == (paths.catalog_snapshot(1, "ab"), 1, 21)
         head = await fetch(meta, ShardPointer, shard_key(vchannel_name(PCHANNEL, 7, 0)))
-        assert head is not None and head.record.version == 6, "after o3_bb, without the partition"
+        assert head is not None and head.record.version == 7, "o3_bb without the partition, above l60_dd"
         found = decode(Manifest, await store.get(head.record.file.key), "")
         assert (found.token, found.timestamp_max, found.dropped_partitions) == (head.record.token, 30, (2,))
         channel = await fetch_channel(meta, PCHANNEL)

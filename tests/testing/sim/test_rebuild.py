@@ -8,6 +8,7 @@ import pytest
 
 from elanus.app.admin.rebuild import rebuild_meta
 from elanus.base.runtime.interfaces import Runtime
+from elanus.meta.records import CLUSTER
 from elanus.meta.store import MetaStore
 from elanus.objects.store import ObjectStore
 from elanus.testing.client import Client, row
@@ -44,8 +45,8 @@ def test_no_row_is_lost_with_the_metadata(seed: int, on_broker: bool) -> None:
                     await client.flush()
             await cluster.stop()
             cluster.lose_metadata()
-            while not await cluster.operate(command, dies_after=rng.randint(1, CALLBACKS_MAX)):
-                continue
+            while CLUSTER not in shape.meta_server.state.items:  # The command may die just after its last commit.
+                await cluster.operate(command, dies_after=rng.randint(1, CALLBACKS_MAX))
             await cluster.start()
             assert await client.values() == expected
 

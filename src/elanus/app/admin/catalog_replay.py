@@ -58,6 +58,8 @@ class CatalogDraft:
     id_max: int = 0
     lost: list[str] = field(default_factory=list)
     dropped_partitions: dict[int, set[int]] = field(default_factory=dict)
+    changed_collections: set[int] = field(default_factory=set)
+    written_shards: set[str] = field(default_factory=set)
     _changes: dict[int, ShardChange] = field(default_factory=dict)
     _ddl_records: dict[int, DdlOperation] = field(default_factory=dict)
 
@@ -69,6 +71,12 @@ class CatalogDraft:
     def put(self, record: CatalogRecord) -> None:
         """Store a record, replacing any with the same key."""
         self.values[record.key] = encode(record)
+
+    @property
+    def last_ddl_number(self) -> int:
+        """The number of the last DDL operation that the values include."""
+        last = self.get(LastDefinition, LAST_DEFINITION)
+        return 0 if last is None else last.number
 
     def pchannels(self) -> list[str]:
         """Return the sorted names of all pchannels."""
@@ -92,14 +100,15 @@ class CatalogDraft:
         elif isinstance(record, ChangeRecord):
             self.id_max = max(self.id_max, record.change.intent_id, record.change.collection_id)
             self._changes[record.change.intent_id] = record.change
+        else:
+            self.written_shards.add(record.vchannel)
 
     def take_changes(self, newest: int | None = None) -> None:
         """Replay DDL up to number `newest`, by default the last one in the WAL.
 
         Intents that reached the shards but never committed are restored, for the next coordinator to complete.
         """
-        known = self.get(LastDefinition, LAST_DEFINITION)
-        since = 0 if known is None else known.number
+        since = self.last_ddl_number
         committed = self._list_committed(since, max(self._ddl_records, default=0) if newest is None else newest)
         last = committed[-1].number if committed else since
         ended = {key for one in committed for key in one.removed}
@@ -129,7 +138,7 @@ class CatalogDraft:
         while number > since:
             definition = self._ddl_records.get(number)
             if definition is None:
-                self.lost.append(f"DDL operation {number}: its channel was owned by a node of an older release")
+                self.lost.append(f"DDL operation {number}: its WAL record is missing, or an older release wrote none")
                 number = max((one for one in self._ddl_records if one < number), default=0)
                 continue
             found.append(definition)
@@ -150,6 +159,7 @@ class CatalogDraft:
         if old is not None:
             gone = {one.partition_id for one in old.partitions} - stored
             self.dropped_partitions.setdefault(collection.collection_id, set()).update(gone)
+        self.changed_collections.add(collection.collection_id)
         self.put(collection)
 
     def _take(self, change: ShardChange, collection: Collection | None) -> None:

@@ -5,35 +5,32 @@ since then (`nodes.coordinator.metadata.ddl_log`), and every shard's manifests. 
 pointers are stale. The steps are:
 
 1. Check that nothing is running and that the meta store has no complete catalog.
-2. Open every WAL under a term above all that it contains, which fences any remaining writer, and read it from its
-   truncation point. Everything below is covered by committed manifests and the checkpoint. Replay the DDL onto the
-   catalog (`catalog_replay`).
-3. Point each shard at its newest manifest whose files all exist. It may never have been committed. But it was built on
-   the last committed one, and its writer could have committed it a moment later, so its contents are valid, and the WAL
-   still holds what its predecessor did not cover. Several successors of one manifest are equally valid. Remove dropped
-   partitions from it.
+2. Read every WAL (`rebuild_channel`), replay its DDL onto the catalog (`catalog_replay`), and choose each shard's
+   manifest (`rebuild_plan`). If anything is missing, stop here unless the operator accepts the loss.
+3. Open every WAL under a term above all that it contains, which fences any remaining writer, and point each shard at
+   its manifest.
 4. Raise ids and timestamps above the clock, from which they were first derived and which they never outrun, and above
    every file name and record.
 5. Give the cluster a new id, so that nothing starts on the old meta store if it comes back.
 
-All rows and DDL are recovered; an unacknowledged operation may or may not be. Known losses are reported, since nodes of
-older releases do not log DDL.
+From an intact bucket, all rows and DDL are recovered; an unacknowledged operation may or may not be.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, field
 
 import msgspec
 
 from elanus.app.admin.catalog_replay import CatalogDraft
+from elanus.app.admin.rebuild_channel import ChannelHistory
+from elanus.app.admin.rebuild_plan import RebuildPlanner, ShardPlan
 from elanus.app.admin.store_migration import PrintLine, TransferError, write_catalog
 from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_log, open_meta, open_objects, same_log
 from elanus.app.server.process import Host
-from elanus.base.errors import CorruptedError, FencedError
+from elanus.base.errors import CorruptedError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import decode_snapshot, fetch
 from elanus.meta.records import (
@@ -42,30 +39,24 @@ from elanus.meta.records import (
     LOG,
     NODES,
     Cluster,
-    CollectionState,
     LogRecord,
-    Pchannel,
-    ReplayFrom,
     ShardPointer,
     decode,
     encode,
-    owner_key,
-    replay_key,
 )
 from elanus.meta.store import MetaStore
 from elanus.model.channel import Position, pchannel_of
-from elanus.model.segment import FileRef, Manifest
-from elanus.model.timestamp import compose
+from elanus.model.history import format_time
+from elanus.model.timestamp import compose, physical_ms
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import checkpoint_keys
-from elanus.nodes.coordinator.metadata.ddl import without_partitions
 from elanus.objects import paths
-from elanus.objects.checksums import checksum, write_file
+from elanus.objects.checksums import write_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.wal.log import SharedLog
-from elanus.wal.records import decode_record
 
-TERMS_TRIED_MAX: Final = 64
-"""Terms to skip whose opener crashed after writing only a fence."""
+
+class DataLossError(CorruptedError):
+    """A rebuild would lose acknowledged data. Nothing was rebuilt."""
 
 
 @dataclass(frozen=True)
@@ -77,9 +68,13 @@ class RebuildReport:
     shards: int
     records: int
     lost: tuple[str, ...]
+    recovery_points: Mapping[str, tuple[int | None, ...]] = field(default_factory=dict)
+    """By `database/name`, the timestamp through which each shard has exactly its writes; None if it lacks some."""
 
 
-async def rebuild(settings: Settings, environment: Mapping[str, str], print_line: PrintLine) -> RebuildReport:
+async def rebuild(
+    settings: Settings, environment: Mapping[str, str], print_line: PrintLine, *, allow_data_loss: bool = False
+) -> RebuildReport:
     """Rebuild `cluster.meta` from `cluster.store`. Raises TransferError, or CorruptedError naming what is damaged."""
     host, cluster = Host(settings), settings.cluster
     try:
@@ -87,7 +82,9 @@ async def rebuild(settings: Settings, environment: Mapping[str, str], print_line
         meta = await open_meta(host.runtime, cluster.meta, environment)
         try:
             log = open_log(host.runtime, cluster.wal, objects, environment)
-            return await rebuild_meta(host.runtime, meta, objects, log, print_line, log_url=cluster.wal)
+            return await rebuild_meta(
+                host.runtime, meta, objects, log, print_line, log_url=cluster.wal, allow_data_loss=allow_data_loss
+            )
         finally:
             await meta.close()
     finally:
@@ -95,9 +92,19 @@ async def rebuild(settings: Settings, environment: Mapping[str, str], print_line
 
 
 async def rebuild_meta(
-    runtime: Runtime, meta: MetaStore, objects: ObjectStore, log: SharedLog, print_line: PrintLine, *, log_url: str = ""
+    runtime: Runtime,
+    meta: MetaStore,
+    objects: ObjectStore,
+    log: SharedLog,
+    print_line: PrintLine,
+    *,
+    log_url: str = "",
+    allow_data_loss: bool = False,
 ) -> RebuildReport:
-    """Rebuild `meta` from the object store and the WAL. `log_url` is checked against the checkpoint."""
+    """Rebuild `meta` from the object store and the WAL. `log_url` is checked against the checkpoint.
+
+    Raises DataLossError if anything is known to be missing, unless `allow_data_loss` is set.
+    """
     await _check_lost(meta)
     name, values = await newest_snapshot(objects)
     print_line(f"catalog as of {name}")
@@ -107,16 +114,29 @@ async def rebuild_meta(
     if stored is not None and log_url and not same_log(stored.url, log_url):
         raise TransferError(f"the cluster's log was on {stored.url}, not on {log_url}: pass it with --wal")
     names = await objects.list("")
-    for pchannel in draft.pchannels():
-        await _read_log(log, pchannel, draft)
-        print_line(f"{pchannel}: {draft.records} records read so far")
-    draft.take_changes()
-    shards = await _assign_shards(runtime, objects, names, draft)
-    print_line(f"{shards} shards")
+    channels = {pchannel: ChannelHistory(log, pchannel, draft) for pchannel in draft.pchannels()}
+    for channel in channels.values():
+        await channel.read()
+        caveat = "" if channel.is_proven else "; this WAL cannot show whether a shard's newest manifests are missing"
+        print_line(f"{channel.name}: {draft.records} records read so far{caveat}")
+    shards = await RebuildPlanner(objects, names, draft, channels).plan()
+    recovery_points = _recovery_points(shards, channels)
+    for collection, timestamps in recovery_points.items():
+        print_line(f"{collection}: {_describe_recovery_point(timestamps)}")
+    if draft.lost and not allow_data_loss:
+        losses = "".join(f"\n  {loss}" for loss in draft.lost)
+        raise DataLossError(
+            f"nothing was rebuilt, because this would be lost:{losses}\n"
+            "Put the missing objects back, restore a backup instead, or accept the loss with --allow-data-loss"
+        )
+    for channel in channels.values():
+        await channel.fence()
+    for shard in shards:
+        await _add_pointer(runtime, objects, shard, channels[pchannel_of(shard.manifest.vchannel)], draft)
     draft.raise_bounds(compose(runtime.clock.now_ms()), names)
     cluster_id = await _new_id(runtime, objects, old.cluster_id)
     await write_catalog(meta, objects, draft.values, cluster_id)
-    return RebuildReport(cluster_id, name, shards, draft.records, tuple(draft.lost))
+    return RebuildReport(cluster_id, name, len(shards), draft.records, tuple(draft.lost), recovery_points)
 
 
 async def _check_lost(meta: MetaStore) -> None:
@@ -150,103 +170,45 @@ async def _new_id(runtime: Runtime, objects: ObjectStore, old_id: str) -> str:
     return runtime.random.token()
 
 
-# --- the WAL --------------------------------------------------------------------------------------------------------
-async def _read_log(log: SharedLog, pchannel: str, draft: CatalogDraft) -> None:
-    """Fence and read a channel's WAL, adding its records, term and replay position to the draft."""
-    known = draft.get(ReplayFrom, replay_key(pchannel)) or ReplayFrom(name=pchannel)
-    term, begins = await log.extent(pchannel)
-    replay_from = max(known.position, begins)
-    for _ in range(TERMS_TRIED_MAX):
-        term += 1
-        try:
-            writer = await log.open(pchannel, term, replay_from, _confirm_term)
-            break
-        except FencedError:
-            continue
-    else:
-        raise TransferError(f"{pchannel}: another process keeps reopening its WAL: stop every process of the cluster")
-    async for _, data in log.read(pchannel, replay_from):
-        record = decode_record(data)
-        draft.saw(record)
-    await writer.close()
-    draft.put(Pchannel(name=pchannel, term=term))
-    draft.put(ReplayFrom(name=pchannel, position=replay_from))
+def _recovery_points(
+    shards: Sequence[ShardPlan], channels: Mapping[str, ChannelHistory]
+) -> dict[str, tuple[int | None, ...]]:
+    points: dict[str, tuple[int | None, ...]] = {}
+    for shard in shards:
+        timestamp = max(shard.manifest.timestamp_max, channels[pchannel_of(shard.manifest.vchannel)].last_timestamp)
+        points[shard.collection] = (*points.get(shard.collection, ()), timestamp if shard.is_whole else None)
+    return points
 
 
-async def _confirm_term() -> None:
-    """Confirm a term trivially: there is no meta store in which another node could hold it."""
+def _describe_recovery_point(timestamps: Sequence[int | None]) -> str:
+    if None in timestamps:
+        return "no recovery point, since older data is missing"
+    times = [format_time(physical_ms(timestamp)) if timestamp else "its creation" for timestamp in timestamps]
+    if len(set(times)) == 1:
+        return f"recovery point {times[0]}"
+    return "recovery point " + ", ".join(f"{time} in shard {number}" for number, time in enumerate(times))
 
 
-# --- the shards -----------------------------------------------------------------------------------------------------
-async def _assign_shards(runtime: Runtime, objects: ObjectStore, names: Sequence[str], draft: CatalogDraft) -> int:
-    """Add a manifest pointer for each shard and return their count. Raises CorruptedError."""
-    there = set(names)
-    candidates: dict[str, dict[int, list[str]]] = {}
-    for name in names:
-        parsed = paths.parse_manifest(name)
-        if parsed is not None:
-            candidates.setdefault(parsed.vchannel, {}).setdefault(parsed.version, []).append(name)
-    count = 0
-    for collection in draft.collections():
-        if collection.state is CollectionState.DROPPING:
-            draft.drop(collection)
-            continue
-        if not any(vchannel in candidates for vchannel in collection.vchannels):
-            draft.lost.append(f"collection {collection.name} ({collection.collection_id}): it has no files: dropped")
-            draft.drop(collection)
-            continue
-        for vchannel in collection.vchannels:
-            manifest, file = await _newest_manifest(objects, vchannel, candidates.get(vchannel, {}), there)
-            draft.timestamp_max = max(draft.timestamp_max, manifest.timestamp_max)
-            draft.id_max = max([draft.id_max, *(entry.segment_id for entry in manifest.segments)])
-            gone = draft.dropped_partitions.get(collection.collection_id, set())
-            if not gone <= set(manifest.dropped_partitions):
-                manifest, file = await _write_without(runtime, objects, manifest, gone, draft)
-            draft.put(
-                ShardPointer(
-                    vchannel=vchannel,
-                    collection_id=manifest.collection_id,
-                    version=manifest.version,
-                    token=manifest.token,
-                    file=file,
-                    flushed_through=manifest.flushed_through,
-                )
-            )
-            count += 1
-    return count
-
-
-async def _newest_manifest(
-    objects: ObjectStore, vchannel: str, versions: Mapping[int, Sequence[str]], there: set[str]
-) -> tuple[Manifest, FileRef]:
-    """Return the shard's newest manifest whose files all exist."""
-    for version in sorted(versions, reverse=True):
-        found = [await _read_manifest(objects, name) for name in versions[version]]
-        whole = [(manifest, file) for manifest, file in found if {one.key for one in manifest.files} <= there]
-        if whole:
-            return max(whole, key=lambda one: newest_first(one[0]))
-    raise CorruptedError(f"{pchannel_of(vchannel)}: shard {vchannel} has no manifest whose files are all there")
-
-
-def newest_first(manifest: Manifest) -> tuple[int, int, Position, str]:
-    """Return a sort key that ranks sibling manifests by how far they have advanced."""
-    return len(manifest.dropped_partitions), manifest.intent_id, manifest.flushed_through, manifest.token
-
-
-async def _write_without(
-    runtime: Runtime, objects: ObjectStore, manifest: Manifest, partition_ids: set[int], draft: CatalogDraft
-) -> tuple[Manifest, FileRef]:
-    """Write a successor manifest without these partitions, whose drop was logged but whose manifest may be missing."""
-    channel = draft.get(Pchannel, owner_key(pchannel_of(manifest.vchannel)))
-    assert channel is not None
-    token = paths.owner_of_term(channel.term).token(runtime.random.token())
-    manifest = msgspec.structs.replace(
-        without_partitions(partition_ids)(manifest), version=manifest.version + 1, token=token
+async def _add_pointer(
+    runtime: Runtime, objects: ObjectStore, shard: ShardPlan, channel: ChannelHistory, draft: CatalogDraft
+) -> None:
+    """Point the shard at its manifest, after writing that if the plan has changed it."""
+    manifest, file = shard.manifest, shard.file
+    if file is None:
+        token = paths.owner_of_term(channel.term).token(runtime.random.token())
+        manifest = msgspec.structs.replace(manifest, version=shard.version_max + 1, token=token)
+        if not channel.holds(manifest.flushed_through):  # No replay may ever start in the part that was cut off.
+            manifest = msgspec.structs.replace(manifest, flushed_through=Position(channel.term, 0, 0))
+        key = paths.manifest(manifest.collection_id, manifest.vchannel, manifest.version, token)
+        file = await write_file(runtime, objects, key, encode(manifest))
+    draft.timestamp_max = max(draft.timestamp_max, manifest.timestamp_max)
+    draft.id_max = max([draft.id_max, *(entry.segment_id for entry in manifest.segments)])
+    pointer = ShardPointer(
+        vchannel=manifest.vchannel,
+        collection_id=manifest.collection_id,
+        version=manifest.version,
+        token=manifest.token,
+        file=file,
+        flushed_through=manifest.flushed_through,
     )
-    key = paths.manifest(manifest.collection_id, manifest.vchannel, manifest.version, token)
-    return manifest, await write_file(runtime, objects, key, encode(manifest))
-
-
-async def _read_manifest(objects: ObjectStore, name: str) -> tuple[Manifest, FileRef]:
-    data = await objects.get(name)
-    return decode(Manifest, data, name), FileRef(name, len(data), checksum(data))
+    draft.put(pointer)

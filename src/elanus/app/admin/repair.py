@@ -177,6 +177,13 @@ async def _rebuild_metadata(workspace: Workspace) -> None:
     await workspace.objects.delete(paths.CLUSTER)  # It may be damaged too, and the store gets a new id anyway.
     log = cast("SharedLog", _InspectedLog(workspace.runtime, f"{workspace.directory}/wal"))
     async with workspace.metadata() as meta:
-        rebuilt = await rebuild_meta(workspace.runtime, meta, workspace.objects, log, workspace.print_line)
+        rebuilt = await rebuild_meta(
+            workspace.runtime,
+            meta,
+            workspace.objects,
+            log,
+            workspace.print_line,
+            allow_data_loss=workspace.allow_data_loss,
+        )
     for lost in rebuilt.lost:
         workspace.print_line(f"lost: {lost}")

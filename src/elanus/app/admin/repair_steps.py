@@ -31,6 +31,7 @@ class Workspace:
     print_line: Callable[[str], None]
     directory: str = ""
     shared_meta: MetaStore | None = None
+    allow_data_loss: bool = False
 
     @asynccontextmanager
     async def metadata(self) -> AsyncIterator[MetaStore]:

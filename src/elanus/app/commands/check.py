@@ -90,7 +90,9 @@ def run_repair(args: argparse.Namespace) -> None:
 async def _repair(target: _Target, backups: Sequence[ObjectStore], args: argparse.Namespace) -> None:
     root = Path(SYSTEM.absolute_path(args.save_to or Path(target.directory, "repaired")))
     saved = root / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
-    workspace = Workspace(target.runtime, target.objects, saved, _print_line, target.directory, target.shared_meta)
+    workspace = Workspace(
+        target.runtime, target.objects, saved, _print_line, target.directory, target.shared_meta, args.allow_data_loss
+    )
     # Other damage shows only once the metadata is rebuilt, so there may be a second round.
     done: set[str] = set()
     while True:

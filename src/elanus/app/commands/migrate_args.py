@@ -20,7 +20,8 @@ DEMOTE = (
 )
 REBUILD = (
     "Rebuild a cluster's metadata from its object store after losing etcd. Stop every process of the "
-    "cluster first, and give an empty etcd prefix. No acknowledged row or DDL operation is lost. "
+    "cluster first, and give an empty etcd prefix. It prints each collection's recovery point, and refuses "
+    "if objects are missing, as in an incomplete replica of the bucket. "
     "If interrupted, run the same command to resume."
 )
 MOVE_LOG = (
@@ -48,6 +49,9 @@ def add(commands: Any) -> None:
     flags.add(command, "--meta", "--store", "--log-level")
     command.set_defaults(action=lambda args: import_module(_WORK).run_move_log(args))
     command = commands.add_parser("rebuild", help="rebuild lost cluster metadata", description=REBUILD)
+    command.add_argument(
+        "--allow-data-loss", action="store_true", help="rebuild from what is left, and list what is lost"
+    )
     flags.add(command, *FLAGS)
     command.set_defaults(action=lambda args: import_module(_WORK).run_rebuild(args))
 

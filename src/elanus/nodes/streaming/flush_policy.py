@@ -3,7 +3,7 @@
 - Segment size: the growing segment is full, or the shard buffers too many deletes.
 - Churn: most rows of the growing segment are replaced or deleted, and every search still scans them.
 - Time: the shard is idle, or has pinned the WAL for too long. After a replay, both count from the records' timestamps.
-- WAL size: the shard pins too much of its channel's WAL, however little of that is its own.
+- WAL size: the shard pins too many bytes or objects of its channel's WAL, however little of that is its own.
 - Memory: growing rows exceed their share of the budget, or the server is short of memory. The largest segments of any
   collection go first, as with RocksDB's write buffer manager.
 - Backfill: growing rows lack the output of a function that was added later, and only sealed rows are backfilled.
@@ -67,6 +67,7 @@ class FlushPolicy:
                 timer = self._flush_later(shard, *self._ages_s(shard) if replayed else ())
                 self._timers[shard] = self._runtime.tasks.spawn(timer, name=f"idle {shard.vchannel}")
         self._bound_wal(owned)
+        self._bound_wal_objects(owned)
         self._bound_memory()
 
     def forget(self, shards: Iterable[Shard]) -> None:
@@ -124,6 +125,18 @@ class FlushPolicy:
                 flushed = shard.manifest.flushed_through
                 self._scheduler.unpin(shard, shard.last_position if meter.bytes_after(flushed) > allowed else flushed)
         self._truncator.start(owned)  # DDL records may be all that pins the WAL
+
+    def _bound_wal_objects(self, owned: OpenChannel) -> None:
+        channel = owned.channel
+        horizon = self._truncator.replay_horizon(channel.pchannel)
+        if horizon <= channel.log_meter.checked_horizon or channel.deferred:
+            return
+        channel.log_meter.checked_horizon = horizon
+        for shard in channel.shards.values():
+            if shard.pins_log and not shard.quarantine and shard.replay_after < horizon:
+                flushed = shard.manifest.flushed_through
+                self._scheduler.unpin(shard, shard.last_position if flushed < horizon else flushed)
+        self._truncator.start(owned)
 
     async def shorten_replay(self) -> None:
         """Flush the shards that pin more than `HANDOVER_BYTES_MAX` of their WAL, and wait for that."""

@@ -11,7 +11,7 @@ for later is recovered during the replay.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import nullcontext
 from functools import partial
 from typing import Final
@@ -43,10 +43,14 @@ from elanus.wal.records import decode_record, peek_record
 
 DEFERRED_SHARD_BYTES_MAX: Final = MIB
 """The records kept for one deferred shard. Applying them blocks the event loop."""
+DEFERRED_SHARD_RECORDS_MAX: Final = 1024
 DEFERRED_SHARE_MAX: Final = 0.1
 """Records are kept only from the start of the WAL, up to this share of the memory budget: they pin the buffers that
 they were read into, and become growing rows without a flush."""
 PROMOTED_SHARDS_AT_ONCE: Final = 32
+REPLAY_STEP_RECORDS: Final = 64
+REPLAY_STEP_BYTES: Final = 4 * MIB
+"""A replay yields to the event loop after this many records or bytes, so that the node keeps its lease."""
 
 Flush = Callable[[Shard], Awaitable[object]]
 
@@ -156,10 +160,21 @@ class ChannelRecovery:
         await run_concurrently(steps, PROMOTED_SHARDS_AT_ONCE)
 
     # --- replay -----------------------------------------------------------------------------------------------------
+    async def _read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:
+        """Read the WAL in bounded steps. A log returns what its opening buffered without ever suspending."""
+        step_records = step_bytes = 0
+        async for position, data in self._log.read(pchannel, after):
+            yield position, data
+            step_records += 1
+            step_bytes += data.nbytes
+            if step_records >= REPLAY_STEP_RECORDS or step_bytes >= REPLAY_STEP_BYTES:
+                step_records = step_bytes = 0
+                await self._storage.runtime.clock.sleep(0)
+
     async def catch_up(self, channel: Channel, after: Position) -> None:
         """Apply the WAL above `after` to shards that are already in memory and may be serving reads."""
         channel.applied = after
-        async for position, data in self._log.read(channel.pchannel, after):
+        async for position, data in self._read(channel.pchannel, after):
             channel.apply(decode_record(data), position, data.nbytes)
 
     async def replay(self, channel: Channel, after: Position, flush: Flush) -> None:
@@ -173,7 +188,7 @@ class ChannelRecovery:
         self._replaying.append(channel)
         try:
             with self.crashes.open_step_journal() as step_journal:
-                async for position, data in self._log.read(channel.pchannel, after):
+                async for position, data in self._read(channel.pchannel, after):
                     if channel.deferred and await self._defer(channel, position, data):
                         continue
                     record = decode_record(data)
@@ -201,7 +216,8 @@ class ChannelRecovery:
         if deferred is not None:
             deferred.size_bytes += data.nbytes
             allowed = DEFERRED_SHARE_MAX * (self._budget.limit_bytes or GIB) / len(self._replaying)
-            if deferred.size_bytes > DEFERRED_SHARD_BYTES_MAX or channel.log_meter.total_bytes > allowed:
+            is_long = len(deferred.records) >= DEFERRED_SHARD_RECORDS_MAX
+            if is_long or deferred.size_bytes > DEFERRED_SHARD_BYTES_MAX or channel.log_meter.total_bytes > allowed:
                 await self.load_shard(channel, head.vchannel)
                 return False
             deferred.records.append((channel.applied, position, data))
@@ -230,7 +246,7 @@ class ChannelRecovery:
 
     async def _dropped_later(self, channel: Channel) -> set[str]:
         """Return the shards that the rest of the WAL drops."""
-        records = (decode_record(data) async for _, data in self._log.read(channel.pchannel, channel.applied))
+        records = (decode_record(data) async for _, data in self._read(channel.pchannel, channel.applied))
         return {
             record.vchannel
             async for record in records

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from elanus.base.limits import KIB
-from elanus.model.channel import Position
+from elanus.model.channel import ORIGIN, Position
 
 MARK_BYTES: Final = 16 * KIB
 """The resolution of `LogMeter`."""
@@ -37,6 +37,8 @@ class LogMeter:
         self._record_count = 0
         self.checked_bytes = 0
         """`total_bytes` when the flush policy last looked for the shards that pin the WAL."""
+        self.checked_horizon = ORIGIN
+        """The log's replay horizon when the flush policy last looked for the shards below it."""
         self._truncated_bytes = 0
         self._positions: list[Position] = []
         self._totals: list[int] = []

@@ -7,9 +7,10 @@ from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import advance_replay, fetch, fetch_channel, run
 from elanus.meta.records import SAVED_DEFINITION, SavedDefinition
+from elanus.model.channel import ORIGIN, Position
 from elanus.nodes.streaming.flush import Storage, replay_position
 from elanus.nodes.streaming.open_channel import OpenChannel
-from elanus.wal.log import Log
+from elanus.wal.log import BucketLog, Log, TruncationNote
 
 
 class WalTruncator:
@@ -18,7 +19,12 @@ class WalTruncator:
     def __init__(self, storage: Storage, log: Log, events: Events) -> None:
         self._storage = storage
         self._log = log
+        self._bucket_log = log if isinstance(log, BucketLog) else None
         self._events = events
+
+    def replay_horizon(self, pchannel: str) -> Position:
+        """See `BucketLog`. Other logs have none."""
+        return ORIGIN if self._bucket_log is None else self._bucket_log.replay_horizon(pchannel)
 
     async def truncate(self, owned: OpenChannel) -> None:
         """Advance the start of replay over what committed manifests cover, then truncate the WAL below it."""
@@ -27,16 +33,23 @@ class WalTruncator:
             return
         async with owned.truncating:
             position = replay_position(list(channel.shards.values()), channel.applied)
+            flushed = {vchannel: shard.manifest.flushed_through for vchannel, shard in channel.shards.items()}
             if channel.retained_ddl_records:
-                saved = await fetch(meta, SavedDefinition, SAVED_DEFINITION)
-                position = min(position, channel.ddl_records_after(0 if saved is None else saved.record.number))
+                position = min(position, channel.ddl_records_after(await self._checkpointed_ddl_number()))
             record = await fetch_channel(meta, channel.pchannel)
             if record is None or owned.owner is None or position <= record.replay_from.record.position:
                 return
+            if self._bucket_log is not None:
+                note = TruncationNote(flushed_through=flushed, ddl_number=await self._checkpointed_ddl_number())
+                self._bucket_log.annotate_truncation(channel.pchannel, note)
             advance = advance_replay(record, position, channel.stamps.last, channel.applied_writes.save(position))
             await run(meta, advance, (owned.guard,))
             channel.log_meter.truncate(position)
             await self._log.truncate(channel.pchannel, position)
+
+    async def _checkpointed_ddl_number(self) -> int:
+        saved = await fetch(self._storage.meta, SavedDefinition, SAVED_DEFINITION)
+        return 0 if saved is None else saved.record.number
 
     def start(self, owned: OpenChannel) -> None:
         """Truncate in the background, unless a truncation is running. A failure is logged and not retried."""

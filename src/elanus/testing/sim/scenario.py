@@ -189,6 +189,25 @@ def simulate(
     return outcome
 
 
+def simulate_unchecked(scenario: Scenario, *, seed: int = 0) -> None:
+    """Run a scenario on a cluster that is not started yet, and whose rows need not come from its own WAL.
+
+    Only the online checks apply, not the final ones, which compare the rows with the WAL's history.
+    """
+
+    async def steps(run: Run) -> None:
+        site = ClientSite(run, "client")
+
+        async def play() -> None:
+            await scenario(VirtualCluster(run, site))
+
+        await run.until([site.incarnation.start(play(), "scenario")])
+
+    outcome = play_steps(Plan(seed=seed, shape="cluster", load=_IDLE), steps, None)
+    if outcome.failure:
+        raise AssertionError(outcome.failure)
+
+
 async def _ready(site: ClientSite) -> None:
     """Wait until every proxy responds, since a scenario may call any of them."""
     end_s = site.now_s() + READY_S_MAX

@@ -11,7 +11,8 @@ Opening term t:
 1. Check that the truncation marker is not after `replay_from` and that the slot before it exists. Otherwise the log and
    the meta store are out of sync: raise CorruptedError without writing anything.
 2. Walk from there, following each fence to the term that it names. A fence of t or a higher term raises FencedError.
-3. Put the fence in the first free slot. If another writer wins it, keep walking. After `CHASE_CLAIMS` losses, also put
+3. Put the fence in the first free slot, unless later slots prove that it was lost, which raises CorruptedError.
+   If another writer wins it, keep walking. After `CHASE_CLAIMS` losses, also put
    a fence ahead of the busy owner, at a multiple of `SLOT_STRIDE`, which its slots never skip.
 4. Write the term's head, the permanent proof that the term was opened.
 5. `confirm` that the meta store's term is still t. Only then may anything be appended.
@@ -32,9 +33,13 @@ Races that are handled:
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Sequence, Set
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from elanus.base.errors import CorruptedError, FencedError, OutcomeUnknownError, StorageError
 from elanus.base.limits import KIB, MIB
@@ -45,9 +50,10 @@ from elanus.objects import paths
 from elanus.objects.store import ObjectExistsError, ObjectStore, delete_all
 from elanus.wal.append.admission import LogBatch
 from elanus.wal.append.pipelined import SLOT_STRIDE, SLOTS_IN_FLIGHT_MAX, AppendWindow
-from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError
+from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError, TruncationNote
 from elanus.wal.object_store.format import ROOT, Key, Slot, encode_data, encode_fence
 from elanus.wal.object_store.reader import SlotCursor, Slots
+from elanus.wal.object_store.survey import ChainSurvey
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
@@ -58,6 +64,9 @@ CLAIM_WITHIN_S: Final = 60.0
 CHASE_CLAIMS: Final = 3
 REPLAY_CACHE_BYTES_MAX: Final = 256 * MIB
 """Limit on the slots that an open caches for the replay that follows."""
+REPLAY_SLOTS_MAX: Final = 2048
+"""A shard that pins more slots is flushed, which bounds the requests of a recovery."""
+HORIZON_STEP_SLOTS: Final = 256
 POLL_S: Final = 0.02
 POLL_MAX_S: Final = 0.5
 _BACKOFF_S: Final = 0.05
@@ -65,6 +74,23 @@ _BACKOFF_MAX_S: Final = 2.0
 _INLINE_BYTES_MAX: Final = 64 * KIB
 """Up to this size, computing checksums is cheaper than switching threads."""
 _CALLS_AT_ONCE: Final = 32
+
+
+class _ReplayHorizon:
+    """Tracks the position that lies about `REPLAY_SLOTS_MAX` slots before the end of a chain."""
+
+    def __init__(self) -> None:
+        self.position = ORIGIN
+        self._slot_count = 0
+        self._steps: deque[Key] = deque()
+
+    def add(self, key: Key) -> None:
+        """Count the next data slot."""
+        self._slot_count += 1
+        if self._slot_count % HORIZON_STEP_SLOTS == 0:
+            self._steps.append(key)
+            if len(self._steps) * HORIZON_STEP_SLOTS >= REPLAY_SLOTS_MAX:
+                self.position = Position(*self._steps.popleft(), 0)
 
 
 class ObjectWriter:
@@ -76,6 +102,7 @@ class ObjectWriter:
         self._store = store
         self._opened = opened
         self._end = opened.end
+        self.horizon = opened.horizon
         self.bound = opened.bound
         """The first slot after the durable ones."""
         self._window = AppendWindow(self._runtime.tasks, f"log-append-{opened.term}", self._put, self._settled)
@@ -114,6 +141,7 @@ class ObjectWriter:
     async def _put(self, batches: Sequence[LogBatch]) -> None:
         """Store a slot with retries. Raises FencedError, DiskFullError or OutcomeUnknownError."""
         key = Key(self.term, batches[0].sequence)
+        self.horizon.add(key)
         records = [batch.records for batch in batches]
         arguments = (self._slots.pchannel, key, self._opened.writer, records)
         if sum(batch.size for batch in batches) <= _INLINE_BYTES_MAX:
@@ -147,6 +175,7 @@ class _OpenState:
     buffered: dict[Key, Slot] = field(default_factory=dict)
     buffered_bytes: int = 0
     buffered_bytes_max: int = REPLAY_CACHE_BYTES_MAX
+    horizon: _ReplayHorizon = field(default_factory=_ReplayHorizon)
 
     @property
     def report(self) -> OpenReport:
@@ -158,6 +187,7 @@ class _OpenState:
         self.bytes_read += len(slot.data)
         if slot.is_fence:
             return
+        self.horizon.add(slot.key)
         if self.buffered_bytes + len(slot.data) <= self.buffered_bytes_max and slot.next > Key(*replay_from[:2]):
             self.buffered[slot.key] = slot
             self.buffered_bytes += len(slot.data)
@@ -220,7 +250,7 @@ class ObjectFollower:
 
 
 class ObjectLog:
-    """A `SharedLog` on an object store with put-if-absent (see `objects.conditional_put_check`)."""
+    """A `SharedLog` and `BucketLog` on an object store with put-if-absent (see `objects.conditional_put_check`)."""
 
     def __init__(self, runtime: Runtime, store: ObjectStore) -> None:
         self._runtime = runtime
@@ -228,6 +258,7 @@ class ObjectLog:
         self._writers: dict[str, ObjectWriter] = {}
         self._opened: dict[str, _OpenState] = {}
         self._fences: dict[str, set[Key]] = {}
+        self._notes: dict[str, bytes] = {}
 
     # --- opening ----------------------------------------------------------------------------------------------------
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> ObjectWriter:
@@ -260,20 +291,7 @@ class ObjectLog:
             raise CorruptedError(
                 f"{slots.pchannel}: records below {mark} are gone, {replay_from} is needed: the meta store is older"
             )
-        if target == ROOT:
-            # List before reading the root: no other slot is stored before the root is.
-            others = await slots.all_keys()
-            if others and await slots.get(ROOT) is None:
-                raise CorruptedError(f"{slots.pchannel}: {slots.name(ROOT)} is missing, and {others[0]} is not")
-            return ROOT
-        if target.sequence == 0:
-            if not await slots.was_opened(target.term):
-                raise CorruptedError(f"{slots.pchannel}: term {target.term}, from which to replay, was never opened")
-            return target
-        below = await slots.last_through(Key(target.term, target.sequence - 1))
-        if below is None:
-            raise CorruptedError(f"{slots.pchannel}: the slot below {replay_from}, from which to replay, is missing")
-        return below
+        return await slots.replay_start(replay_from)
 
     async def _walk_and_claim(self, slots: Slots, walk: SlotCursor, opened: _OpenState, replay_from: Position) -> None:
         """Walk to the end of the chain and fence it. Raises FencedError, CorruptedError or StorageError."""
@@ -290,11 +308,18 @@ class ObjectLog:
         """Walk until our own fence is in place, and return the last data slot before it."""
         last: Slot | None = None
         lost = 0
+        is_racing = False  # with a live owner, whose next slot cannot be a hole
         while True:
             slot = await walk.next()
             if slot is None:
                 if walk.key < Key(*replay_from[:2]):
                     raise CorruptedError(f"{slots.pchannel}: ends at {walk.key}, below {replay_from}")
+                if not is_racing and await slots.is_hole(walk.key):
+                    raise CorruptedError(
+                        f"{slots.name(walk.key)} is missing, and held acknowledged writes: put it back, or give up the "
+                        "later ones with `elanus rebuild --allow-data-loss`"
+                    )
+                is_racing = True
                 lost += not await self._claim(slots, walk.key, opened)
                 if lost == CHASE_CLAIMS:
                     await self._claim(slots, _ahead_of(walk.key), opened)
@@ -333,6 +358,10 @@ class ObjectLog:
         mark = await self._slots(pchannel).truncated()
         return Extent(max(map(paths.parse_log_term, names), default=0), Position(*mark))
 
+    def survey(self, pchannel: str) -> ChainSurvey:
+        """Return access to the chain that needs no open."""
+        return ChainSurvey(self._runtime, self._store, pchannel)
+
     # --- reading ----------------------------------------------------------------------------------------------------
     async def read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:
         writer = self._writers.get(pchannel)
@@ -360,14 +389,23 @@ class ObjectLog:
         return ObjectFollower(self._slots(pchannel), after)
 
     # --- truncation -------------------------------------------------------------------------------------------------
+    def replay_horizon(self, pchannel: str) -> Position:
+        writer = self._writers.get(pchannel)
+        return ORIGIN if writer is None else writer.horizon.position
+
+    def annotate_truncation(self, pchannel: str, note: TruncationNote) -> None:
+        self._notes[pchannel] = msgspec.msgpack.encode(note)
+
     async def truncate(self, pchannel: str, before: Position) -> None:
         if pchannel not in self._writers:
             raise StorageError(f"{pchannel}: the log must be opened before it is truncated")
         slots = self._slots(pchannel)
+        note = self._notes.pop(pchannel, b"")
         mark, old = Key(before.term, before.sequence), await slots.truncated()
         if mark <= old:
             return
-        await self._store.put(paths.log_truncated(pchannel, *mark), b"")
+        with suppress(ObjectExistsError):  # The note of an earlier attempt is as good.
+            await self._store.put(paths.log_truncated(pchannel, *mark), note)
         if old != ROOT:
             await self._store.delete(paths.log_truncated(pchannel, *old))
         below = [key for key in await slots.all_keys() if key < mark]

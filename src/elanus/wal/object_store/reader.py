@@ -21,6 +21,7 @@ from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.channel import Position
 from elanus.objects import paths
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
+from elanus.wal.append.pipelined import SLOT_BYTES, SLOT_STRIDE, SLOTS_EAGER, SLOTS_IN_FLIGHT_MAX
 from elanus.wal.log import TruncatedError
 from elanus.wal.object_store.format import HEADER_BYTES, ROOT, Key, Slot, decode_slot
 
@@ -85,6 +86,41 @@ class Slots:
     async def was_opened(self, term: int) -> bool:
         """Return whether the term's head exists."""
         return await self._store.stat(paths.log_head(self.pchannel, term)) is not None
+
+    async def replay_start(self, replay_from: Position) -> Key:
+        """Return the slot before `replay_from`, or its term's first slot. Raises CorruptedError if it is missing."""
+        target = Key(replay_from.term, replay_from.sequence)
+        if target == ROOT:
+            # List before reading the root: no other slot is stored before the root is.
+            others = await self.all_keys()
+            if others and await self.get(ROOT) is None:
+                raise CorruptedError(f"{self.pchannel}: {self.name(ROOT)} is missing, and {others[0]} is not")
+            return ROOT
+        if target.sequence == 0:
+            if not await self.was_opened(target.term):
+                raise CorruptedError(f"{self.pchannel}: term {target.term}, from which to replay, was never opened")
+            return target
+        below = await self.last_through(Key(target.term, target.sequence - 1))
+        if below is None:
+            raise CorruptedError(f"{self.pchannel}: the slot below {replay_from}, from which to replay, is missing")
+        return below
+
+    async def is_hole(self, absent: Key) -> bool:
+        """Return whether later slots of its term prove that an absent slot was stored once.
+
+        A writer that dies leaves slots after an absent one too, but only those that it had in flight with it. Beyond
+        `SLOTS_EAGER`, each of those is full or ends at a stride. A new owner fences ahead only at a stride.
+        """
+        in_flight = 1
+        for key in [key for key in await self.keys(absent.term) if key > absent]:
+            slot = await self.get(key)
+            if slot is None or (slot.is_fence and key.sequence % SLOT_STRIDE == 0):
+                continue
+            in_flight += 1
+            is_full = len(slot.data) >= SLOT_BYTES // 2 or slot.next.sequence % SLOT_STRIDE == 0
+            if slot.is_fence or in_flight > (SLOTS_IN_FLIGHT_MAX if is_full else SLOTS_EAGER):
+                return await self.get(absent) is None  # A live writer may have stored it meanwhile.
+        return False
 
     async def beginning(self, after: Position) -> Key:
         """Return a slot from which the chain covers all records after `after`. Raises TruncatedError if any is gone."""

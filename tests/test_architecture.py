@@ -57,7 +57,7 @@ WRAPPERS = {
     "xxhash": ("functions/minhash.py",),
     "urllib3": ("functions/providers/", "app/server/oidc.py"),
     "jwt": ("wire/auth/oidc.py",),
-    "huggingface_hub": ("functions/providers/minilm.py",),
+    "huggingface_hub": ("functions/encoders/repositories.py",),
     "opentelemetry": ("app/server/tracing.py",),
     "pandas": (),
 }
@@ -143,7 +143,7 @@ LAZY_IMPORTS = {
     "exchange/workbooks.py": {"python_calamine", "openpyxl"},
     "functions/providers/http.py": {"urllib3"},
     "functions/providers/google_account.py": {"google", "urllib3"},
-    "functions/providers/minilm.py": {"huggingface_hub"},
+    "functions/encoders/repositories.py": {"huggingface_hub"},
     "wire/auth/oidc.py": {"jwt"},
     "app/server/oidc.py": {"urllib3"},
     "wal/mq/kafka.py": {"confluent_kafka"},

@@ -19,16 +19,20 @@ import urllib.request
 from collections.abc import Iterator
 from importlib import import_module
 from importlib.metadata import version
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import openpyxl
 import pyarrow as pa
+import tiny_models
 from pymilvus import AnnSearchRequest, DataType, Function, FunctionType, MilvusClient, RRFRanker
 
 import elanus
 from elanus.base.runtime.system import real_runtime
 from elanus.functions.compiled import minhash
+from elanus.functions.encoders.encoder import load_encoder
+from elanus.functions.encoders.model_files import fetch_model
 from elanus.objects.remote import Location, connect_library
 from elanus.wal.mq.kafka import KafkaBroker, KafkaLocation
 from elanus.wal.mq.pulsar import PulsarBroker
@@ -235,6 +239,14 @@ def external_clients(client: MilvusClient, uri: str) -> None:
         import_module(module)
 
 
+def local_models(client: MilvusClient, uri: str) -> None:
+    directory = Path("model").absolute()
+    table = tiny_models.write_lookup(directory)
+    vector = load_encoder(fetch_model(str(directory))).embed(["Kite", "owl " * 99])[0]
+    tokens = [tiny_models.WORDS.index(word) for word in ("[CLS]", "kite", "[SEP]")]
+    expect(np.allclose(vector, table[tokens].mean(axis=0), atol=1e-5), True, "the ONNX model's vector")
+
+
 @contextlib.contextmanager
 def server() -> Iterator[str]:
     """Run a server with access control, and yield its URI."""
@@ -268,6 +280,7 @@ def main() -> None:
             tables,
             backup,
             compiled_kernel,
+            local_models,
             external_clients,
         ):
             try:

@@ -23,7 +23,7 @@ from elanus.exchange.importing import (
     metric_for,
     text_search_parameters,
 )
-from elanus.exchange.proposal import EMBEDDED, MODEL, MODEL_DIMENSION, WORDS, FieldProposal, Proposal
+from elanus.exchange.proposal import EMBEDDED, MODEL_DIMENSION, WORDS, FieldProposal, Proposal
 from elanus.exchange.writing import write_requests
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
@@ -116,7 +116,7 @@ def collection_body(proposal: Proposal) -> b.CreateCollectionBody:
         names = {"input_field_names": [proposal.words], "output_field_names": [WORDS]}
         functions.append(b.FunctionBody(name="count_words", type="BM25", params={}, description="", **names))
     if proposal.embed:
-        dimension, model = {"dim": MODEL_DIMENSION}, {"provider": "local", "model_name": MODEL}
+        dimension, model = {"dim": MODEL_DIMENSION}, proposal.model_parameters
         fields.append(b.FieldBody(field_name=EMBEDDED, data_type="FloatVector", element_type_params=dimension))
         indexes.append(b.IndexBody(field_name=EMBEDDED, index_type="AUTOINDEX", metric_type="COSINE"))
         names = {"input_field_names": [proposal.embed], "output_field_names": [EMBEDDED]}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from importlib.metadata import version
 from typing import Any, Final, NamedTuple
@@ -16,7 +17,6 @@ from elanus.exchange.file_readers import TableSource
 from elanus.exchange.proposal import (
     EMBEDDED,
     FAULTS_SHOWN,
-    MODEL,
     MODEL_DIMENSION,
     WORDS,
     FieldProposal,
@@ -55,6 +55,19 @@ def make_collection(client: Any, proposal: Proposal) -> None:
     """Create, index and load the proposed collection."""
     import pymilvus
 
+    try:
+        _create_collection(client, proposal, MODEL_DIMENSION)
+    except pymilvus.MilvusException as error:
+        # Only the server can run the model, and it names the dimension when it refuses another.
+        mismatch = re.search(r"the embedding obtained from the model is \[(\d+)\]", error.message)
+        if mismatch is None:
+            raise
+        _create_collection(client, proposal, int(mismatch[1]))
+
+
+def _create_collection(client: Any, proposal: Proposal, model_dimension: int) -> None:
+    import pymilvus
+
     kinds = pymilvus.DataType
     schema = client.create_schema(enable_dynamic_field=any(field.undeclared for field in proposal.fields.values()))
     indexes = client.prepare_index_params()
@@ -72,8 +85,8 @@ def make_collection(client: Any, proposal: Proposal) -> None:
         schema.add_function(pymilvus.Function("count_words", pymilvus.FunctionType.BM25, [proposal.words], [WORDS]))
         indexes.add_index(WORDS, index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
     if proposal.embed:
-        schema.add_field(EMBEDDED, kinds.FLOAT_VECTOR, dim=MODEL_DIMENSION)
-        kind, params = pymilvus.FunctionType.TEXTEMBEDDING, {"provider": "local", "model_name": MODEL}
+        schema.add_field(EMBEDDED, kinds.FLOAT_VECTOR, dim=model_dimension)
+        kind, params = pymilvus.FunctionType.TEXTEMBEDDING, proposal.model_parameters
         schema.add_function(pymilvus.Function("embed", kind, [proposal.embed], [EMBEDDED], params=params))
         indexes.add_index(EMBEDDED, index_type="AUTOINDEX", metric_type="COSINE")
     client.create_collection(proposal.collection, schema=schema, index_params=indexes)

@@ -83,6 +83,17 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     words: str = ""
     embed: str = ""
     analyzer: str = STANDARD
+    model: str = ""
+    """The local model for `embed`, if it is not `MODEL`. The prompts replace that model's own."""
+    ingestion_prompt: str = ""
+    search_prompt: str = ""
+
+    @property
+    def model_parameters(self) -> dict[str, str]:
+        """The parameters of the embedding function."""
+        prompts = {"ingestion_prompt": self.ingestion_prompt, "search_prompt": self.search_prompt}
+        prompts = {name: prompt for name, prompt in prompts.items() if prompt}
+        return {"provider": "local", "model_name": self.model or MODEL, **prompts}
 
     @property
     def spelling(self) -> ParseConventions:
@@ -136,6 +147,7 @@ def format_proposal(proposal: Proposal, examples: Mapping[str, Sequence[str]], n
     lines = [f"# {_one_line(note)}" for note in notes]
     plain = {"collection": proposal.collection, "decimal": proposal.decimal, "dates": str(proposal.dates)}
     roles = {"words": proposal.words, "analyzer": proposal.words and proposal.analyzer, "embed": proposal.embed}
+    roles |= {name: getattr(proposal, name) for name in ("model", "ingestion_prompt", "search_prompt")}
     lines += [f"{name} = {_toml(value)}" for name, value in (plain | {k: v for k, v in roles.items() if v}).items()]
     lines += ["", "[fields]"]
     heads = {

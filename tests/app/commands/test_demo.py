@@ -72,8 +72,8 @@ def test_own_query_is_searched_by_meaning(capsys: pytest.CaptureFixture[str]) ->
 def test_offline_query_is_searched_by_words(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(demo, "find_model", lambda: None)
-    monkeypatch.setattr(demo, "download_model", Mock(side_effect=OSError("no [network]")))
+    monkeypatch.setattr(demo.model_files, "find_cached_builtin", lambda name: None)
+    monkeypatch.setattr(demo.model_files, "fetch_model", Mock(side_effect=OSError("no [network]")))
     main(["demo", "shared", "libraries"])
     shown = capsys.readouterr().out
     assert "no [network]" in shown and "searched by words only" in shown

@@ -16,15 +16,15 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from importlib.resources import as_file, files
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
 from elanus.app.commands.browser import open_in_browser
-from elanus.app.commands.demo_model import find_model
 from elanus.base.errors import UnavailableError
 from elanus.base.platform import SYSTEM
-from elanus.functions.providers.minilm import EMBEDDING_REPOSITORY, MiniLM, download_model
+from elanus.functions.encoders import model_files
+from elanus.functions.encoders.encoder import load_encoder
+from elanus.functions.encoders.names import DEFAULT_EMBEDDING
 
 COLLECTION = "debian"
 DIMENSION = 384
@@ -94,7 +94,7 @@ def stay_in_console(
 ) -> None:
     """Show a search of the demo data in the console, and wait for a stop signal or the server's end."""
     if not words:
-        fetch_model(tools)  # The console embeds typed queries with it.
+        fetch_model_files(tools)  # The console embeds typed queries with it.
     link = f"http://{address}/ui/#/collections/default/{COLLECTION}/search?{urlencode({'q': words or BY_WORDS_TOO})}"
     with contextlib.suppress(KeyboardInterrupt):
         for number in SYSTEM.stop_signals:
@@ -267,13 +267,13 @@ def show(tools: Tools, hits: Any, title: str, took_ms: float) -> None:
     tools.console.print()
 
 
-def fetch_model(tools: Tools) -> Path | None:
-    """Return the embedding model's directory, downloading it once. If that fails, say so and return None."""
-    if (directory := find_model()) is not None:
-        return directory
+def fetch_model_files(tools: Tools) -> model_files.ModelFiles | None:
+    """Return the embedding model's files, downloading it once. If that fails, say so and return None."""
+    if (cached := model_files.find_cached_builtin(DEFAULT_EMBEDDING)) is not None:
+        return cached
     tools.console.print("Downloading the model that embeds your queries from the Hugging Face hub (90 MB, once) …")
     try:
-        return download_model(EMBEDDING_REPOSITORY)
+        return model_files.fetch_model(DEFAULT_EMBEDDING)
     except OSError as error:
         tools.console.print(str(error).partition("\n")[0], markup=False, style="dim")
         tools.console.print("[bold]Without the model, a typed query is searched by words only, not by meaning.[/]\n")
@@ -282,9 +282,9 @@ def fetch_model(tools: Tools) -> Path | None:
 
 def run_user_query(tools: Tools, client: Any, words: str) -> None:
     """Run a dense and a hybrid search for the user's query or, without the model, a full-text search."""
-    directory = fetch_model(tools)
-    if directory is not None:
-        question = (words, MiniLM.load(directory).embed(words))
+    model = fetch_model_files(tools)
+    if model is not None:
+        question = (words, load_encoder(model).embed([words])[0])
         run_query(tools, client, question, "")
         run_hybrid_search(tools, client, question)
         return

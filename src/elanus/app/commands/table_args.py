@@ -43,6 +43,11 @@ def add(commands: Any) -> None:
     )
     command.add_argument("--schema", metavar="FILE", help="use this schema file, as printed by --dry-run")
     command.add_argument("--embed", metavar="COLUMN", help="embed this text column with a local model")
+    command.add_argument(
+        "--model",
+        metavar="NAME",
+        help="model for --embed: a hub name, a directory or a plug-in (default: all-MiniLM-L6-v2)",
+    )
     command.add_argument("--words", metavar="COLUMN", help="index this text column for full-text search (BM25)")
     command.add_argument(
         "--analyzer", metavar="NAME", default="", help="analyzer for --words, such as english (default: by the text)"

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+import msgspec
 import pyarrow as pa
 
 from elanus.app.commands.bucket_files import downloaded, is_in_bucket, uploaded
@@ -154,6 +155,8 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
         proposal = propose(
             name, found, sources, requested, texts, has_later_types=has_later_types(), metric=args.metric or ""
         )
+    if model := getattr(args, "model", None):
+        proposal = _with_model(proposal, model)
     with ExitStack() as stack:
         # Connecting creates a data directory, so a new one waits until there is something to write.
         connect_once = cache(lambda: stack.enter_context(_client(args.to, args.token, args.database)))
@@ -168,6 +171,14 @@ def _take_in(args: argparse.Namespace, sources: Sequence[TableSource]) -> None:
             _print_progress("Nothing was written.")
             return
         _import_to(connect_once(), args, sources, proposal, row_count, is_there=schema is not None)
+
+
+def _with_model(proposal: Proposal, model: str) -> Proposal:
+    if not proposal.embed:
+        raise ElanusError("--model is for embedding: name its column with --embed")
+    if os.path.isfile(os.path.join(model, "config.json")):
+        model = SYSTEM.absolute_path(model)  # The server has another working directory.
+    return msgspec.structs.replace(proposal, model=model)
 
 
 def _is_store(path: str) -> bool:

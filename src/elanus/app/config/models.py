@@ -27,6 +27,14 @@ class ModelSettings(Section, frozen=True, kw_only=True):
             "receive texts and provider API keys. Empty: providers are called only at their own address."
         ),
     ] = ""
+    allowed: Annotated[
+        str,
+        Meta(
+            description="Comma-separated hub names and directories from which local models may be loaded; * matches "
+            "any text. Empty: all, but none on a server that listens beyond loopback or has access control. Built-in "
+            "models and plug-ins are always allowed."
+        ),
+    ] = ""
     tokenizers: Annotated[
         str,
         Meta(
@@ -54,10 +62,16 @@ class ModelSettings(Section, frozen=True, kw_only=True):
         Meta(ge=1, le=256, description="Maximum concurrent calls to one provider, per process."),
     ] = 8
 
-    def allowance(self, environment: Mapping[str, str]) -> ProviderPolicy:
-        """Return the allowed endpoints and the API keys. Raises ValueError, whose message never contains a key."""
+    def allowance(self, environment: Mapping[str, str], *, is_shared: bool = False) -> ProviderPolicy:
+        """Return the allowed endpoints and models, and the API keys. `is_shared`: the server has other users.
+
+        Raises ValueError, whose message never contains a key.
+        """
         keys = read_keys(self.keys_file) if self.keys_file else {}
-        return ProviderPolicy(parse_origins(self.addresses), keys, environment)
+        patterns = tuple(pattern.strip() for pattern in self.allowed.split(",") if pattern.strip())
+        if not patterns and not is_shared:
+            patterns = ("*",)
+        return ProviderPolicy(parse_origins(self.addresses), keys, environment, patterns)
 
 
 def read_keys(path: str) -> dict[str, dict[str, str]]:

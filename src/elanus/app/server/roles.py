@@ -16,7 +16,7 @@ import msgspec
 
 from elanus.app.config.object_store_urls import StoreUrlError, open_location, parse_locations
 from elanus.app.config.settings import Settings, SettingsError
-from elanus.base.addresses import parse_origins
+from elanus.base.addresses import is_loopback, parse_origins
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.telemetry.events import Events
@@ -149,12 +149,11 @@ class Roles:
         """The external services that functions use. Raises SettingsError."""
         runtime, settings = self.context.runtime, self.context.settings.models
         try:
-            allowance = settings.allowance(os.environ)
+            allowance = settings.allowance(os.environ, is_shared=_is_shared(self.context.settings))
         except ValueError as error:
             raise SettingsError(f"a setting under models is invalid: {error}") from error
-        return Services(
-            runtime, Models(runtime, allowance, settings.timeout_s, settings.calls_max), self.context.events
-        )
+        models = Models(runtime, allowance, settings.timeout_s, settings.calls_max, self.context.events)
+        return Services(runtime, models, self.context.events)
 
     def streaming(self, node_id: int) -> StreamingNode:
         """Create a streaming node, on which `connect` must still be called."""
@@ -334,3 +333,11 @@ class Roles:
 
 MakeRoles = Callable[[ProcessContext], Roles]
 """`Roles`, or a test's subclass of it."""
+
+
+def _is_shared(settings: Settings) -> bool:
+    """Return whether the server has access control or listens beyond loopback."""
+    server = settings.server
+    if settings.access.enabled or server.tls_authority:
+        return True
+    return not server.unix_path and not is_loopback(server.host)

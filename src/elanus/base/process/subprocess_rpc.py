@@ -39,10 +39,13 @@ class CompanionError(ElanusError):
 class RpcSubprocess:
     """A subprocess that starts on the first request and restarts on demand after it exits. `name` is for errors."""
 
-    def __init__(self, runtime: Runtime, name: str, command: Sequence[str]) -> None:
+    def __init__(
+        self, runtime: Runtime, name: str, command: Sequence[str], *, response_s_max: float = RESPONSE_S_MAX
+    ) -> None:
         self._runtime = runtime
         self._name = name
         self._command = command
+        self._response_s_max = response_s_max
         self._waiting: deque[tuple[bytes, asyncio.Future[bytes]]] = deque()
         self._more = asyncio.Event()
         self._job: Job | None = None
@@ -92,7 +95,7 @@ class RpcSubprocess:
                         *self._command, stdin=PIPE, stdout=PIPE, **SYSTEM.own_process_group
                     )
                     settle(outcome, await self._runtime.tasks.timeout(within_s, _exchange(process, message)))
-                    within_s = RESPONSE_S_MAX
+                    within_s = self._response_s_max
                 self._drop_first()
         except (OSError, EOFError, TimeoutError) as error:
             reason = f"no answer in {within_s:.0f} s" if isinstance(error, TimeoutError) else "its process ended"

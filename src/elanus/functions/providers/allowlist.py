@@ -1,4 +1,4 @@
-"""The operator's policy for model providers: the allowed endpoints and the API keys.
+"""The operator's policy for model providers: the allowed endpoints, the allowed local models and the API keys.
 
 Any user who can create a collection can define functions in its schema. So an endpoint in a schema or search is called
 only if the operator has allowed its origin, and a function refers to a key by name without seeing it. The built-in
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from typing import Final
 
 from elanus.base.addresses import Address, parse_address
@@ -29,6 +30,15 @@ class ProviderPolicy:
     origins: frozenset[str] = frozenset()
     keys: Mapping[str, Mapping[str, str]] = field(default_factory=dict, repr=False)
     environment: Mapping[str, str] = field(default_factory=dict, repr=False)
+    local_models: tuple[str, ...] = ("*",)
+    """Patterns for the hub names and directories from which models may be loaded."""
+
+    def check_local_model(self, name: str) -> None:
+        """Raise RequestError unless a model may be loaded from this hub repository or directory."""
+        if not any(fnmatchcase(name, pattern) for pattern in self.local_models):
+            raise RequestError(
+                f"local model [{name}] may not be loaded: the setting models.allowed of the server does not list it"
+            )
 
     def named_address(self, text: str) -> Address:
         """Parse an endpoint from a schema or request. Raises RequestError if it is invalid or not allowed."""

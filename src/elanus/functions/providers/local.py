@@ -1,4 +1,7 @@
-"""Local models: Python callables that installed packages register as entry points, each run in its own process.
+"""Local models, which run in subprocesses: built-in ones, those of the hub or a directory, and plug-ins.
+
+A model that Elanus runs itself (`functions.encoders`) has one process for queries and one of lower priority for
+ingestion, so that a search waits neither behind an insert's batches nor for a core. A plug-in has one process.
 
 An entry point in the group `elanus.embeddings` is a callable that takes a list of texts and returns an array with one
 vector per text. If it has a method `embed_queries`, that is used for query texts. One in `elanus.rerankers` takes a
@@ -8,45 +11,77 @@ instantiated once, without arguments.
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import cache
 from importlib.metadata import EntryPoint, entry_points
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.process.subprocess_rpc import RpcSubprocess
+from elanus.base.errors import OverloadedError
+from elanus.base.process.subprocess_rpc import RESPONSE_S_MAX, START_S_MAX, RpcSubprocess
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.events import QUIET, Events
+from elanus.functions.encoders.names import (
+    BUILTINS,
+    DEFAULT_EMBEDDING,
+    DEFAULT_RERANKER,
+    is_directory_name,
+    is_hub_name,
+    is_revision,
+)
+from elanus.functions.providers.allowlist import ProviderPolicy
 from elanus.model.errors import FunctionUnavailableError, RequestError
 
 EMBEDDINGS: Final = "elanus.embeddings"
 RERANKERS: Final = "elanus.rerankers"
 BATCH: Final = 32
-"""Texts per message, so that a search need not wait behind a whole large insert."""
+"""Texts per message to a plug-in, so that a search need not wait behind a whole large insert."""
+TEXTS_PER_CORE: Final = 128
+"""The same for other models. Cores idle at the end of each message, so it is larger."""
+INGESTION_NICENESS: Final = 10
+MODELS_MAX: Final = 8
+"""Beyond this many models, the least recently used are unloaded. Plug-ins and built-in models do not count."""
+BUSY_MODELS_MAX: Final = 16
+"""The limit while models are in use or still loading. A misspelt name thus unloads no model."""
+RESOLUTIONS_MAX: Final = 2
+"""Concurrent processes that look up the revision for a new function."""
+WEIGHTS_SHARE: Final = 0.25
+"""The share of the memory budget that models' files may have. Each of a model's two processes holds a copy."""
 BUILTIN_MODELS: Final[Mapping[tuple[str, str], str]] = {
-    (EMBEDDINGS, "all-MiniLM-L6-v2"): "elanus.functions.providers.minilm:SentenceEmbeddings",
-    (RERANKERS, "ms-marco-MiniLM-L6-v2"): "elanus.functions.providers.minilm:PairScores",
+    (EMBEDDINGS, DEFAULT_EMBEDDING): "elanus.functions.encoders.encoder:SentenceEmbeddings",
+    (RERANKERS, DEFAULT_RERANKER): "elanus.functions.encoders.encoder:PairScores",
 }
 """The built-in models, as `module:class` by (group, name)."""
 
 
 class Task(msgspec.Struct, frozen=True, array_like=True):
-    """A request to a local model. `query` is for rerankers and `are_queries` for embeddings."""
+    """A request to a local model. Without texts, it only fetches the model's files.
+
+    `query` is for rerankers. `are_queries` and `prompt`, which replaces the model's own, are for embeddings.
+    """
 
     texts: list[str]
     query: str = ""
     are_queries: bool = False
+    prompt: str | None = None
 
 
 class ArrayReply(msgspec.Struct, frozen=True, array_like=True):
-    """A serialized array: its shape, dtype and bytes."""
+    """A serialized array: its shape, dtype and bytes. With a `refusal`, the model cannot be used."""
 
     shape: tuple[int, ...]
     dtype: str
     data: bytes
+    refusal: str = ""
+    engine: str = ""
+    revision: str = ""
+    model_bytes: int = 0
 
 
 @cache
@@ -58,34 +93,169 @@ def find_model(group: str, name: str) -> EntryPoint:
         if one.name.lower() == name.lower():
             return one
     names = ", ".join(sorted(one.name for one in known)) or "none"
-    raise RequestError(f"no installed package brings the local model [{name}]; the entry points {group} are: {names}")
+    raise RequestError(
+        f"no installed package brings the local model [{name}]; the entry points {group} are: {names}. "
+        "Name a model on the Hugging Face hub as owner/model, and a directory by its absolute path"
+    )
+
+
+def resolve_name(group: str, name: str) -> tuple[str, bool]:
+    """Return a model's canonical name and whether it is a plug-in. Raises RequestError if it can be no model."""
+    try:
+        entry_point = find_model(group, name)
+    except RequestError:
+        if is_hub_name(name) or is_directory_name(name):
+            return name, False
+        raise
+    return entry_point.name, (group, entry_point.name) not in BUILTIN_MODELS
+
+
+def may_be_encoder(name: str) -> bool:
+    """Return whether the name has the form of a model that Elanus runs itself. Unlike `resolve_name`, reads no file."""
+    return name.lower() in map(str.lower, BUILTINS) or is_hub_name(name) or is_directory_name(name)
+
+
+class _ModelKey(NamedTuple):
+    group: str
+    name: str
+    revision: str
+
+
+@dataclass(slots=True)
+class _RunningModel:
+    """A model's processes. `size_bytes` is 0 until it has answered."""
+
+    queries: RpcSubprocess
+    ingestion: RpcSubprocess
+    calls_in_flight: int = 0
+    size_bytes: int = 0
 
 
 class LocalModels:
     """The local models of one process. Each subprocess starts on first use."""
 
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, policy: ProviderPolicy | None = None, events: Events = QUIET) -> None:
         self._runtime = runtime
-        self._started: dict[tuple[str, str], RpcSubprocess] = {}
+        self._policy = policy or ProviderPolicy()
+        self._events = events
+        self._bytes_max = int(WEIGHTS_SHARE * runtime.memory.limit_bytes)
+        self._plugins: dict[_ModelKey, RpcSubprocess] = {}
+        self._encoders: dict[_ModelKey, _RunningModel] = {}
+        """Least recently used first."""
+        self._resolutions = asyncio.Semaphore(RESOLUTIONS_MAX)
 
     async def call(
-        self, group: str, name: str, task: Task, read: Callable[[npt.NDArray[Any]], npt.NDArray[Any]]
+        self,
+        group: str,
+        name: str,
+        task: Task,
+        read: Callable[[npt.NDArray[Any]], npt.NDArray[Any]],
+        revision: str = "",
     ) -> npt.NDArray[Any]:
         """Run the model and return `read` applied to its output, a float32 or int8 array with a row per text.
 
-        `read` raises ValueError for invalid output. Raises RequestError if there is no such model, and CompanionError
-        or FunctionUnavailableError if it fails.
+        `read` raises ValueError for invalid output. Raises RequestError if the model is unknown, unusable or not
+        allowed, and CompanionError or FunctionUnavailableError if it fails.
         """
-        found = await self._runtime.compute.run_io(find_model, group, name)  # reads many files the first time
-        key = (group, found.name)
-        if key not in self._started:
-            command = (sys.executable, "-m", "elanus.functions.providers.worker", *key)
-            self._started[key] = RpcSubprocess(self._runtime, f"local model {found.name}", command)
-        response = await self._started[key].call(msgspec.msgpack.encode(task))
-        result = msgspec.msgpack.decode(response, type=ArrayReply)
+        key, is_plugin = await self._resolve(_ModelKey(group, name, revision))
         try:
-            if result.shape[:1] != (len(task.texts),):
-                raise ValueError(f"an array of shape {result.shape} for {len(task.texts)} texts")
-            return read(np.frombuffer(result.data, result.dtype).reshape(result.shape))
+            if is_plugin:
+                return read(await self._call_plugin(key, task))
+            return read(_to_array(await self._call_encoder(key, task), task))
         except ValueError as error:
-            raise FunctionUnavailableError(f"local model {found.name} gives a wrong answer: {error}") from None
+            raise FunctionUnavailableError(f"local model {key.name} gives a wrong answer: {error}") from None
+
+    async def resolve_revision(self, name: str, revision: str) -> str:
+        """Fetch an embedding model, and return its commit or digest; "" for a built-in model or a plug-in."""
+        key, is_plugin = await self._resolve(_ModelKey(EMBEDDINGS, name, revision))
+        if is_plugin or key.name in BUILTINS:
+            return ""
+        async with self._resolutions:
+            process = self._create_process(key)
+            try:
+                return (await _request(process, key, Task([]))).revision
+            finally:
+                await process.close()
+
+    async def _resolve(self, key: _ModelKey) -> tuple[_ModelKey, bool]:
+        """Return the canonical key of an allowed model, and whether it is a plug-in."""
+        if key in self._encoders:
+            return key, False
+        name, is_plugin = await self._runtime.compute.run_io(resolve_name, key.group, key.name)  # reads many files
+        if is_plugin:
+            return _ModelKey(key.group, name, ""), True
+        if name not in BUILTINS:
+            self._policy.check_local_model(name)
+        if key.revision and not is_revision(key.revision):
+            raise RequestError(f"revision [{key.revision}] is not a commit, branch or tag")
+        return key._replace(name=name), False
+
+    def _create_process(
+        self, key: _ModelKey, niceness: int = 0, response_s_max: float = RESPONSE_S_MAX
+    ) -> RpcSubprocess:
+        arguments = (*key, str(self._bytes_max), str(niceness))
+        command = (sys.executable, "-m", "elanus.functions.providers.worker", *arguments)
+        return RpcSubprocess(self._runtime, f"local model {key.name}", command, response_s_max=response_s_max)
+
+    async def _call_plugin(self, key: _ModelKey, task: Task) -> npt.NDArray[Any]:
+        if key not in self._plugins:
+            self._plugins[key] = self._create_process(key)
+        arrays = []
+        for start in range(0, len(task.texts), BATCH):  # A plug-in that is named like a hub model gets larger tasks.
+            part = msgspec.structs.replace(task, texts=task.texts[start : start + BATCH])
+            arrays.append(_to_array(await _request(self._plugins[key], key, part), part))
+        return np.concatenate(arrays)
+
+    async def _call_encoder(self, key: _ModelKey, task: Task) -> ArrayReply:
+        model = self._encoders.pop(key, None)
+        if model is None:
+            if sum(other.calls_in_flight > 0 for other in self._encoders.values()) >= BUSY_MODELS_MAX:
+                raise OverloadedError(f"{BUSY_MODELS_MAX} local models are in use; retry later")
+            model = _RunningModel(self._create_process(key), self._create_process(key, INGESTION_NICENESS, START_S_MAX))
+        self._encoders[key] = model
+        is_ingestion = key.group == EMBEDDINGS and not task.are_queries
+        model.calls_in_flight += 1
+        try:
+            await self._unload_idle(BUSY_MODELS_MAX)
+            reply = await _request(model.ingestion if is_ingestion else model.queries, key, task)
+            if not model.size_bytes:
+                self._events.info("model.loaded", model=key.name, revision=reply.revision, engine=reply.engine)
+                model.size_bytes = reply.model_bytes
+            await self._unload_idle(MODELS_MAX)
+            return reply
+        except RequestError:
+            if model.calls_in_flight == 1:
+                await self._unload(key)
+            raise
+        finally:
+            model.calls_in_flight -= 1
+
+    async def _unload_idle(self, count_max: int) -> None:
+        """Unload the least recently used models while there are too many, or their files are too large."""
+        while True:
+            models = {key: model for key, model in self._encoders.items() if key.name not in BUILTINS}
+            is_too_large = 0 < self._bytes_max < sum(model.size_bytes for model in models.values())
+            idle = [key for key, model in models.items() if not model.calls_in_flight]
+            if not idle or not (is_too_large or len(models) > count_max):
+                return
+            await self._unload(idle[0])
+
+    async def _unload(self, key: _ModelKey) -> None:
+        model = self._encoders.pop(key)
+        try:
+            await model.queries.close()
+        finally:
+            await model.ingestion.close()
+
+
+async def _request(process: RpcSubprocess, key: _ModelKey, task: Task) -> ArrayReply:
+    reply = msgspec.msgpack.decode(await process.call(msgspec.msgpack.encode(task)), type=ArrayReply)
+    if reply.refusal:
+        raise RequestError(f"local model [{key.name}] cannot be used: {reply.refusal}")
+    return reply
+
+
+def _to_array(reply: ArrayReply, task: Task) -> npt.NDArray[Any]:
+    if reply.shape[:1] != (len(task.texts),):
+        raise ValueError(f"an array of shape {reply.shape} for {len(task.texts)} texts")
+    return np.frombuffer(reply.data, reply.dtype).reshape(reply.shape)

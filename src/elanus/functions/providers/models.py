@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 import msgspec
@@ -19,14 +19,24 @@ import pyarrow.compute as pc
 
 from elanus.base.limits import MIB
 from elanus.base.parse_int import parse_int64
+from elanus.base.runtime.core_reservation import available_cores
 from elanus.base.runtime.interfaces import Compute, Runtime
 from elanus.base.runtime.offload import BYTE_US, run_or_offload
-from elanus.functions.parameters import Parameters
+from elanus.base.telemetry.events import QUIET, Events
+from elanus.functions.parameters import Parameters, lowercase_keys
 from elanus.functions.providers import embedding, rerank
 from elanus.functions.providers.allowlist import ProviderPolicy
 from elanus.functions.providers.batches import plan_batches, split_on_refusal
 from elanus.functions.providers.endpoint import ProviderConfig
-from elanus.functions.providers.local import BATCH, EMBEDDINGS, RERANKERS, LocalModels, Task
+from elanus.functions.providers.local import (
+    BATCH,
+    EMBEDDINGS,
+    RERANKERS,
+    TEXTS_PER_CORE,
+    LocalModels,
+    Task,
+    may_be_encoder,
+)
 from elanus.functions.providers.query_cache import QueryEmbeddingCache
 from elanus.functions.providers.responses import (
     Scores,
@@ -43,6 +53,9 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 
 LOCAL: Final = "local"
+REVISION: Final = "revision"
+INGESTION_PROMPT: Final = "ingestion_prompt"
+SEARCH_PROMPT: Final = "search_prompt"
 EMBEDDING_PROVIDERS: Final = (*embedding.FORMS, LOCAL)
 RANKING_PROVIDERS: Final = (*rerank.FORMS, LOCAL)
 PROBE_TEXT: Final = "check"
@@ -178,12 +191,17 @@ class Models:
     """The factory of a process's models. `within_s` and `calls_max` are passed to `ProviderCalls`."""
 
     def __init__(
-        self, runtime: Runtime, allowance: ProviderPolicy | None = None, within_s: float = 30.0, calls_max: int = 8
+        self,
+        runtime: Runtime,
+        allowance: ProviderPolicy | None = None,
+        within_s: float = 30.0,
+        calls_max: int = 8,
+        events: Events = QUIET,
     ) -> None:
         self._clock = runtime.clock
         self._allowance = allowance or ProviderPolicy()
         self._calls = ProviderCalls(runtime, within_s, calls_max)
-        self._local = LocalModels(runtime)
+        self.local = LocalModels(runtime, self._allowance, events)
         self.is_paused = False
         """Whether embedding fails as unavailable, so that background work costs nothing while no user is there."""
         # One request gets half of the call slots, so that a large insert does not block searches.
@@ -201,7 +219,9 @@ class Models:
         provider, dimension = embedding_provider(params), requested_dimension(params, field)
         identity = (field.data_type, field.dimension, *sorted(params.items()))
         if provider == LOCAL:
-            return Embedder(self._local_context, identity, field, BATCH, self._embed_here(params, field))
+            return Embedder(
+                self._local_context, identity, field, self._local_batch(params), self._embed_here(params, field)
+            )
         if field.data_type is DataType.INT8_VECTOR and provider not in embedding.GIVES_INT8:
             raise RequestError(
                 "embedding model output and field type mismatch, model output is FloatVector, field type is Int8Vector"
@@ -218,14 +238,24 @@ class Models:
 
         return Embedder(self._remote_context, identity, field, endpoint.batch, call, endpoint.tokens_max)
 
+    @cached_property
+    def _cores(self) -> int:
+        return available_cores()
+
+    def _local_batch(self, params: Mapping[str, str]) -> int:
+        if may_be_encoder(Parameters(params).text("model_name")):
+            return TEXTS_PER_CORE * self._cores
+        return BATCH
+
     def _embed_here(
         self, params: Mapping[str, str], field: FieldSchema
     ) -> Callable[[list[str], bool], Awaitable[Vectors]]:
-        name = Parameters(params).text("model_name")
+        name, revision = Parameters(params).text("model_name"), Parameters(params).text(REVISION)
 
         async def call(texts: list[str], are_queries: bool) -> Vectors:
-            task = Task(texts, are_queries=are_queries)
-            return await self._local.call(EMBEDDINGS, name, task, lambda vectors: validate_vectors(vectors, field))
+            prompt = lowercase_keys(params).get(SEARCH_PROMPT if are_queries else INGESTION_PROMPT)
+            task = Task(texts, are_queries=are_queries, prompt=prompt)
+            return await self.local.call(EMBEDDINGS, name, task, partial(validate_vectors, field=field), revision)
 
         return call
 
@@ -233,7 +263,7 @@ class Models:
         """Return the reranking model that the parameters configure. Raises RequestError if they are invalid."""
         provider = ranking_provider(params)
         if provider == LOCAL:
-            return RerankModel(self._local_context, BATCH, self._local_reranker(params))
+            return RerankModel(self._local_context, self._local_batch(params), self._local_reranker(params))
         form = rerank.FORMS[provider](ProviderConfig(provider, params, self._allowance))
         endpoint = form.endpoint
 
@@ -246,10 +276,10 @@ class Models:
         return RerankModel(self._remote_context, endpoint.batch, call)
 
     def _local_reranker(self, params: Mapping[str, str]) -> Callable[[str, list[str]], Awaitable[Scores]]:
-        name = Parameters(params).text("model_name")
+        name, revision = Parameters(params).text("model_name"), Parameters(params).text(REVISION)
 
         async def call(query: str, texts: list[str]) -> Scores:
-            return await self._local.call(RERANKERS, name, Task(texts, query), validate_scores)
+            return await self.local.call(RERANKERS, name, Task(texts, query), validate_scores, revision)
 
         return call
 

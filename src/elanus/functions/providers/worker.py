@@ -1,52 +1,92 @@
-"""The subprocess of a local model, which `local` starts as `python -m elanus.functions.providers.worker GROUP NAME`.
+"""The subprocess of a local model, which `local` starts with the arguments of `main`.
 
 The model is loaded on the first message, so that a loading error can be returned to a caller.
 """
 
 from __future__ import annotations
 
+import os
 import sys
-from collections.abc import Callable
-from typing import Any, Final
+from functools import cached_property
+from typing import Any
 
 import msgspec
 import numpy as np
 
+from elanus.base.platform import SYSTEM
 from elanus.base.process.subprocess_rpc import serve_requests
-from elanus.functions.providers.local import EMBEDDINGS, RERANKERS, ArrayReply, Task, find_model
+from elanus.functions.encoders.config import UnusableModelError
+from elanus.functions.encoders.encoder import Encoder, load_encoder
+from elanus.functions.encoders.model_files import ModelFiles, fetch_model
+from elanus.functions.providers.local import RERANKERS, ArrayReply, Task, find_model, resolve_name
 
 
 class ModelWorker:
-    """Runs a local model: takes a `Task` and returns a `ArrayReply`."""
+    """Runs a local model: takes a `Task` and returns an `ArrayReply`. `bytes_max` limits the size of its files."""
 
-    def __init__(self, group: str, name: str) -> None:
+    def __init__(self, group: str, name: str, revision: str = "", bytes_max: int = 0) -> None:
         self._group = group
         self._name = name
-        self._model: Any = None
+        self._revision = revision
+        self._bytes_max = bytes_max
 
     def handle(self, message: bytes) -> bytes:
         """Handle one encoded task and return the encoded result."""
-        if self._model is None:
-            made = find_model(self._group, self._name).load()
-            self._model = made() if isinstance(made, type) else made
         task = msgspec.msgpack.decode(message, type=Task)
-        values = np.ascontiguousarray(_CALLS[self._group](self._model, task))
-        if values.dtype != np.int8:
-            values = values.astype("<f4")
-        return msgspec.msgpack.encode(ArrayReply(values.shape, values.dtype.str, values.tobytes()))
+        try:
+            reply = self._run_encoder(task) if self._plugin is None else self._run_plugin(task)
+        except UnusableModelError as error:
+            reply = _to_reply([], refusal=str(error))
+        return msgspec.msgpack.encode(reply)
+
+    @cached_property
+    def _plugin(self) -> Any:
+        name, is_plugin = resolve_name(self._group, self._name)
+        if not is_plugin:
+            return None
+        target = find_model(self._group, name).load()
+        return target() if isinstance(target, type) else target
+
+    @cached_property
+    def _files(self) -> ModelFiles:
+        name, _ = resolve_name(self._group, self._name)
+        return fetch_model(name, self._revision, is_reranker=self._group == RERANKERS, bytes_max=self._bytes_max)
+
+    @cached_property
+    def _encoder(self) -> Encoder:
+        return load_encoder(self._files)
+
+    def _run_plugin(self, task: Task) -> ArrayReply:
+        if self._group == RERANKERS:
+            return _to_reply(self._plugin(task.query, task.texts))
+        embed = getattr(self._plugin, "embed_queries", self._plugin) if task.are_queries else self._plugin
+        return _to_reply(embed([(task.prompt or "") + text for text in task.texts]))
+
+    def _run_encoder(self, task: Task) -> ArrayReply:
+        files = self._files
+        if not task.texts:
+            return _to_reply([], revision=files.revision)
+        if self._group == RERANKERS:
+            values = self._encoder.score(task.query, task.texts)
+        else:
+            values = self._encoder.embed(task.texts, are_queries=task.are_queries, prompt=task.prompt)
+        return _to_reply(values, engine=self._encoder.engine, revision=files.revision, model_bytes=files.size_bytes)
 
 
-def _embed(model: Any, task: Task) -> Any:
-    embed = getattr(model, "embed_queries", model) if task.are_queries else model
-    return embed(task.texts)
+def _to_reply(output: Any, **details: Any) -> ArrayReply:
+    values = np.ascontiguousarray(output)
+    if values.dtype != np.int8:
+        values = values.astype("<f4")
+    return ArrayReply(values.shape, values.dtype.str, values.tobytes(), **details)
 
 
-def _rank(model: Any, task: Task) -> Any:
-    return model(task.query, task.texts)
-
-
-_CALLS: Final[dict[str, Callable[[Any, Task], Any]]] = {EMBEDDINGS: _embed, RERANKERS: _rank}
+def main(group: str, name: str, revision: str = "", bytes_max: str = "0", niceness: str = "0") -> None:
+    """Serve one model until standard input ends."""
+    os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")  # Standard error is the server's log.
+    if int(niceness):
+        SYSTEM.lower_process_priority(int(niceness))
+    serve_requests(ModelWorker(group, name, revision, int(bytes_max)).handle)
 
 
 if __name__ == "__main__":
-    serve_requests(ModelWorker(*sys.argv[1:]).handle)
+    main(*sys.argv[1:])

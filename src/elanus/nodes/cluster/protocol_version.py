@@ -66,6 +66,8 @@ ENFORCES_ROW_POLICIES: Final = 2
 """From this version, a collection can have row-level security."""
 BUILDS_FMINDEX: Final = 3
 """From this version, every node knows the index type FMINDEX."""
+LOADS_CUSTOM_MODELS: Final = 3
+"""From this version, every node loads local models from the hub or a directory, and applies their prompts."""
 TWO_PHASE_IMPORTS: Final = 3
 """From this version, every coordinator lets an import with `auto_commit=false` wait for its commit."""
 STORES_API_KEYS: Final = 3

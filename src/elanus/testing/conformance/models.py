@@ -57,6 +57,7 @@ def check_reranker(name: str) -> None:
 def _call_worker(worker: ModelWorker, task: Task) -> npt.NDArray[Any]:
     """Run a task through the same encoding that a server uses."""
     result = msgspec.msgpack.decode(worker.handle(msgspec.msgpack.encode(task)), type=ArrayReply)
+    assert not result.refusal, result.refusal
     values = np.frombuffer(result.data, result.dtype).reshape(result.shape)
     assert np.isfinite(values).all(), "a number is missing, or none"
     return values

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
 from elanus.functions.changes import with_changed_function
 from elanus.functions.contract import Services
+from elanus.functions.revisions import pin_revision, uses_custom_model
 from elanus.functions.schema_changes import changed_schema
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import (
@@ -31,8 +32,9 @@ from elanus.model.requests import (
     FlushRequest,
     RenameCollectionRequest,
 )
-from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema
+from elanus.model.schema import DEFAULT_DATABASE, CollectionSchema, FunctionSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
+from elanus.nodes.cluster.protocol_version import LOADS_CUSTOM_MODELS, ClusterProtocol
 from elanus.nodes.protocols.contracts import Coordinator, denials
 from elanus.nodes.proxy.admission import is_denied
 from elanus.nodes.proxy.cache import CollectionCache
@@ -67,7 +69,9 @@ class CollectionDdl:
         services: Services,
         flusher: Flusher,
         files: FileResources,
+        protocol: ClusterProtocol | None = None,
     ) -> None:
+        self._protocol = protocol
         self._files = files
         self._coordinator = coordinator
         self._cache = cache
@@ -81,7 +85,7 @@ class CollectionDdl:
         zone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
         fields = tuple([await self._files.resolved_field(field) for field in request.schema.fields])
         request = msgspec.structs.replace(request, schema=msgspec.structs.replace(request.schema, fields=fields))
-        checked = checked_creation(request, zone)
+        checked = await self._pin_models(checked_creation(request, zone))
         await self._try_functions(checked.schema, checked.properties)
         await self._check_row_security(checked.properties)
         await self._coordinator.create_collection(resolve_database(checked))
@@ -90,6 +94,25 @@ class CollectionDdl:
         """Ask before turning it on, because a coordinator of an earlier release would just store the property."""
         if any(is_enabled(properties, key) for key in ROW_SECURITY_PROPERTIES):
             await self._coordinator.check_row_security()
+
+    async def _pin_models(self, request: CreateCollectionRequest) -> CreateCollectionRequest:
+        schema = request.schema
+        if not any(map(uses_custom_model, schema.functions)):
+            return request
+        try:
+            entry = await self._cache.fetch(CollectionRequest(database=request.database, collection=schema.name))
+            existing = entry.schema.functions
+        except CollectionNotFoundError:
+            existing = ()
+        functions = tuple([await self._pin_model(function, existing) for function in schema.functions])
+        return msgspec.structs.replace(request, schema=msgspec.structs.replace(schema, functions=functions))
+
+    async def _pin_model(self, function: FunctionSchema, existing: Sequence[FunctionSchema] = ()) -> FunctionSchema:
+        if not uses_custom_model(function):
+            return function
+        if self._protocol is not None:
+            self._protocol.require(LOADS_CUSTOM_MODELS, "a local model from the hub or a directory, or with a prompt")
+        return await pin_revision(function, existing, self._services.models)
 
     async def _try_functions(self, schema: CollectionSchema, properties: Mapping[str, str]) -> None:
         if not is_enabled(properties, SKIP_FUNCTION_CHECK_PROPERTY):
@@ -150,6 +173,9 @@ class CollectionDdl:
     async def change_function(self, request: ChangeFunctionRequest) -> None:
         check_collection(request)
         entry = await self._cache.fetch(request)
+        if request.function is not None:
+            function = await self._pin_model(request.function, entry.schema.functions)
+            request = msgspec.structs.replace(request, function=function)
         changed = with_changed_function(entry.schema, request, entry.indexes.keys())
         if request.function is not None:
             await self._try_functions(changed, entry.view.description.properties)
@@ -165,6 +191,9 @@ class CollectionDdl:
                 request.change, field=await self._files.resolved_field(request.change.field)
             )
             request = msgspec.structs.replace(request, change=change)
+        if isinstance(request.change, AddFunctionField):
+            pinned = msgspec.structs.replace(request.change, function=await self._pin_model(request.change.function))
+            request = msgspec.structs.replace(request, change=pinned)
         checked = checked_change(entry, request)
         schema = changed_schema(entry.schema, checked.change, entry.view.description.properties)
         comes = isinstance(checked.change, AddFunctionField)

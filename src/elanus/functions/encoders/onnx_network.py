@@ -1,0 +1,68 @@
+"""Runs a model's ONNX export with ONNX Runtime."""
+
+from __future__ import annotations
+
+import os
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+
+from elanus.functions.encoders.config import UnusableModelError
+from elanus.functions.encoders.tokenizer import TokenBatch
+
+_LOG_ERRORS_ONLY: Final = 3
+
+
+def import_runtime() -> Any:
+    """Import ONNX Runtime without its telemetry, which its official builds send by default. Raises ImportError."""
+    os.environ["ORT_DISABLE_TELEMETRY"] = "1"
+    runtime = import_module("onnxruntime")
+    runtime.disable_telemetry_events()
+    return runtime
+
+
+def is_available() -> bool:
+    """Return whether ONNX Runtime is installed and loads on this machine."""
+    try:
+        import_runtime()
+    except ImportError:
+        return False
+    return True
+
+
+class OnnxNetwork:
+    """An inference session that computes on the calling thread, and that threads may share."""
+
+    engine = "onnxruntime"
+
+    def __init__(self, path: Path) -> None:
+        runtime = import_runtime()
+        options = runtime.SessionOptions()
+        options.intra_op_num_threads = 1
+        options.enable_mem_pattern = False  # It would keep a plan for every shape of a batch.
+        options.log_severity_level = _LOG_ERRORS_ONLY
+        self._session = runtime.InferenceSession(str(path), options, providers=["CPUExecutionProvider"])
+        self._input_types = {
+            entry.name: np.int32 if entry.type == "tensor(int32)" else np.int64 for entry in self._session.get_inputs()
+        }
+        self._outputs = [entry.name for entry in self._session.get_outputs()]
+        if unknown := self._input_types.keys() - {*TokenBatch._fields, "position_ids"}:
+            raise UnusableModelError(f"its ONNX export needs the input {min(unknown)}; export it as a text encoder")
+
+    def embed_tokens(self, batch: TokenBatch) -> npt.NDArray[np.float32]:
+        return self._run(batch, ("last_hidden_state", "token_embeddings"), rank=3)
+
+    def classify(self, batch: TokenBatch) -> npt.NDArray[np.float32]:
+        return self._run(batch, ("logits",), rank=2)
+
+    def _run(self, batch: TokenBatch, usual_names: tuple[str, ...], rank: int) -> npt.NDArray[np.float32]:
+        output = next((name for name in usual_names if name in self._outputs), self._outputs[0])
+        arrays = {**batch._asdict(), "position_ids": np.indices(batch.input_ids.shape)[1]}
+        inputs = {name: np.asarray(arrays[name], dtype) for name, dtype in self._input_types.items()}
+        (values,) = self._session.run([output], inputs)
+        if values.ndim != rank:
+            raise UnusableModelError(f"its ONNX export has no output {usual_names[0]} with {rank} axes")
+        return np.asarray(values, np.float32)

@@ -10,7 +10,6 @@ from pathlib import Path
 import numpy as np
 import pyarrow.parquet
 import pytest
-
 from elanus.app.commands.demo_model import MiniLM, find_model, gelu, read_safetensors, words_of
 from elanus.functions.providers.minilm import EMBEDDING_REPOSITORY, download_model
 

@@ -13,6 +13,7 @@ import numpy.typing as npt
 from elanus.functions.encoders.config import UnusableModelError
 from elanus.functions.encoders.tokenizer import TokenBatch
 
+_INPUTS: Final = frozenset({"input_ids", "token_type_ids", "attention_mask", "position_ids"})
 _LOG_ERRORS_ONLY: Final = 3
 
 
@@ -49,7 +50,7 @@ class OnnxNetwork:
             entry.name: np.int32 if entry.type == "tensor(int32)" else np.int64 for entry in self._session.get_inputs()
         }
         self._outputs = [entry.name for entry in self._session.get_outputs()]
-        if unknown := self._input_types.keys() - {*TokenBatch._fields, "position_ids"}:
+        if unknown := self._input_types.keys() - _INPUTS:
             raise UnusableModelError(f"its ONNX export needs the input {min(unknown)}; export it as a text encoder")
 
     def embed_tokens(self, batch: TokenBatch) -> npt.NDArray[np.float32]:

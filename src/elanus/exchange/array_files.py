@@ -5,10 +5,13 @@ Each array is a column, and a matrix has one vector per row. Nothing in a file c
 
 from __future__ import annotations
 
+import math
 import os
+import zipfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
-from typing import Any, Final, NamedTuple
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from pathlib import Path
+from typing import IO, Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -21,16 +24,24 @@ _HDF5: Final = (".hdf5", ".h5")
 ARRAY_EXTENSIONS: Final = (".npy", ".npz", *_VECS, *_HDF5)
 _VECTOR, _ID = "vector", "id"
 _BATCH_ROWS: Final = 4096
-_METRICS: Final = {"euclidean": "L2", "angular": "COSINE", "cosine": "COSINE", "dot": "IP", "ip": "IP", "hamming": "L2"}
+_METRICS: Final = {
+    "euclidean": "L2",
+    "angular": "COSINE",
+    "cosine": "COSINE",
+    "dot": "IP",
+    "ip": "IP",
+    "l2": "L2",
+    "hamming": "L2",
+}
 """By the `distance` of ann-benchmarks. For vectors of zeros and ones, squared L2 is the Hamming distance."""
 
 
 class _Arrays(NamedTuple):
-    """A file's arrays by name, which need only `shape` and slicing; the names of its other entries; and its metric."""
+    """A file's arrays by name, which need only `shape`, `dtype` and slicing; its other entries; and its distance."""
 
     columns: Mapping[str, Any]
     others: Sequence[str] = ()
-    metric: str = ""
+    distance: str = ""
 
 
 class ArrayTable(NamedTuple):
@@ -49,6 +60,8 @@ def open_arrays(path: str, first_id: int = 0) -> ArrayTable:
     """
     with _open(path) as arrays:
         shapes = {name: _table_shape(array.shape) for name, array in arrays.columns.items()}
+        untyped = {name for name, array in arrays.columns.items() if array.dtype.kind in "cV"}  # complex, compound
+        shapes = {name: shape for name, shape in shapes.items() if name not in untyped}
     matrices = [shape for shape in shapes.values() if len(shape) == 2 and shape[1]]
     if not matrices:
         found = list_names([f"{name} has the shape {shape}" for name, shape in shapes.items()]) or "it has no array"
@@ -58,7 +71,13 @@ def open_arrays(path: str, first_id: int = 0) -> ArrayTable:
     left_out = [*(name for name in shapes if name not in names), *arrays.others]
     is_numbered = len(names) == 1
     notes = [f"left out, because they are not part of the table: {list_names(left_out)}"] if left_out else []
+    notes += [f"left out, because no field type holds them: {list_names(sorted(untyped))}"] if untyped else []
     notes += [f"{_ID} is the row's number, counted from 0"] if is_numbered and not first_id else []
+    metric = _METRICS.get(arrays.distance.lower(), "")
+    if arrays.distance and not metric:
+        notes.append(
+            f"its distance {arrays.distance} is no metric of float vectors; --metric chooses one (default: COSINE)"
+        )
 
     def batches() -> Iterator[pa.RecordBatch]:
         with _open(path) as opened:
@@ -69,7 +88,7 @@ def open_arrays(path: str, first_id: int = 0) -> ArrayTable:
                     columns = {_ID: pa.array(np.arange(start, stop) + first_id), _VECTOR: columns[names[0]]}
                 yield pa.RecordBatch.from_pydict(columns)
 
-    return ArrayTable(batches, row_count, notes, arrays.metric)
+    return ArrayTable(batches, row_count, notes, metric)
 
 
 def _table_shape(shape: tuple[int, ...]) -> tuple[int, ...]:
@@ -79,6 +98,8 @@ def _table_shape(shape: tuple[int, ...]) -> tuple[int, ...]:
 
 def _column(values: Any) -> pa.Array:
     values = np.ascontiguousarray(values, values.dtype.newbyteorder("="))
+    if values.dtype.kind == "S":
+        values = values.astype(object)  # Arrow would end each value at its first zero byte.
     if values.ndim == 1:
         return pa.array(values)
     if values.dtype in (np.bool_, np.float16):
@@ -93,25 +114,78 @@ def _open(path: str) -> AbstractContextManager[_Arrays]:
 
 @contextmanager
 def _open_numpy(path: str, extension: str) -> Iterator[_Arrays]:
+    if os.path.isdir(path):
+        files = [file for file in sorted(Path(path).glob("[!.]*")) if file.suffix.lower() == ".npy"]
+        yield _Arrays({file.stem: _map_npy(file) for file in files})
+    elif extension in _VECS:
+        yield _Arrays({_VECTOR: _map_vecs(path, np.dtype(_VECS[extension]))})
+    elif np.fromfile(path, np.uint8, 2).tobytes() == b"PK":
+        with ExitStack() as stack:
+            yield _open_npz(path, stack)
+    else:
+        array = _map_npy(Path(path))
+        yield _Arrays({name: array[name] for name in array.dtype.names or ()} or {_VECTOR: array})
+
+
+def _pickle_error(path: str | Path) -> UnreadableError:
+    return UnreadableError(
+        f"{path} holds pickled Python objects or is no NumPy file. Save vectors as np.stack(vectors), and strings "
+        "with dtype=str"
+    )
+
+
+def _map_npy(path: Path) -> Any:
     try:
-        if os.path.isdir(path):
-            files = sorted(name for name in os.listdir(path) if name.lower().endswith(".npy"))
-            columns = {name[:-4]: np.load(f"{path}/{name}", mmap_mode="r") for name in files}
-        elif extension in _VECS:
-            columns = {_VECTOR: _map_vecs(path, np.dtype(_VECS[extension]))}
-        elif isinstance(loaded := np.load(path, mmap_mode="r"), np.ndarray):
-            columns = {name: loaded[name] for name in loaded.dtype.names or ()} or {_VECTOR: loaded}
-        else:
-            with loaded:
-                columns = dict(loaded)
+        array = np.load(path, mmap_mode="r")
     except ValueError as error:
         if "pickle" not in str(error) and "Python objects" not in str(error):
             raise
+        raise _pickle_error(path) from None
+    if unread_bytes := path.stat().st_size - array.offset - array.nbytes:
         raise UnreadableError(
-            f"{path} holds pickled Python objects or is no NumPy file. Save vectors as np.stack(vectors), and strings "
-            "with dtype=str"
-        ) from None
-    yield _Arrays(columns)
+            f"{path} has {unread_bytes:,} more bytes after its first array, as repeated np.save leaves them; save "
+            "np.concatenate(arrays), or each array in a file of its own"
+        )
+    return array
+
+
+def npy_shape(path: Path) -> tuple[int, ...]:
+    """Return the shape of the array in an NPY file. Raises UnreadableError."""
+    return tuple(_map_npy(path).shape)
+
+
+def _open_npz(path: str, stack: ExitStack) -> _Arrays:
+    archive = stack.enter_context(zipfile.ZipFile(path))
+    names = archive.namelist()
+    if min((member.header_offset for member in archive.infolist()), default=0) or len(set(names)) < len(names):
+        raise UnreadableError(f"{path} was appended to, which hides its earlier arrays; save it with one np.savez")
+    columns = {
+        name[:-4]: _ZippedArray(stack.enter_context(archive.open(name))) for name in names if name.endswith(".npy")
+    }
+    if any(array.dtype.hasobject for array in columns.values()):
+        raise _pickle_error(path)
+    return _Arrays(columns, [name for name in names if not name.endswith(".npy")])
+
+
+class _ZippedArray:
+    """An array of an NPZ file that is decompressed as its rows are read. NumPy would load it whole."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        npy: Any = np.lib.format
+        read_header = npy.read_array_header_1_0 if npy.read_magic(file) == (1, 0) else npy.read_array_header_2_0
+        self.shape, self._is_column_major, self.dtype = read_header(file)
+        self._file = file
+        self._data_offset = file.tell()
+        self._whole: Any = None
+
+    def __getitem__(self, rows: slice) -> Any:
+        if self._is_column_major:  # Each row is spread over the whole file.
+            if self._whole is None:
+                self._whole = np.frombuffer(self._file.read(), self.dtype).reshape(self.shape, order="F")
+            return self._whole[rows]
+        row_count, row_bytes = rows.stop - rows.start, math.prod(self.shape[1:]) * self.dtype.itemsize
+        self._file.seek(self._data_offset + rows.start * row_bytes)
+        return np.frombuffer(self._file.read(row_count * row_bytes), self.dtype).reshape(row_count, *self.shape[1:])
 
 
 def _map_vecs(path: str, element: np.dtype[Any]) -> Any:
@@ -133,13 +207,17 @@ def _map_vecs(path: str, element: np.dtype[Any]) -> Any:
 
 @contextmanager
 def _open_hdf5(path: str) -> Iterator[_Arrays]:
-    """Open the datasets at the top of the file, or only `train` if it has the layout of ann-benchmarks."""
+    """Open the datasets of one group, or only `train` if it has the layout of ann-benchmarks."""
     try:
         import h5py
     except ImportError:
         raise UnreadableError(f"{path}: HDF5 files need a package: pip install 'elanus[hdf5]'") from None
     with h5py.File(path, "r") as file:
-        entries = {name: file[name] for name in file if isinstance(file.get(name, getlink=True), h5py.HardLink)}
+        names: list[str] = []
+        file.visit_links(names.append)  # It follows no soft or external link.
+        entries = {name: file[name] for name in names if isinstance(file.get(name, getlink=True), h5py.HardLink)}
+        if any("pandas_type" in entry.attrs for entry in entries.values()):
+            raise UnreadableError(f"{path} has pandas's own layout; convert it with pd.read_hdf(…).to_parquet(…)")
         columns = {
             name: entry
             for name, entry in entries.items()
@@ -147,6 +225,16 @@ def _open_hdf5(path: str) -> Iterator[_Arrays]:
         }
         if "train" in columns:
             columns = {"train": columns["train"]}
+        group = _table_group(columns)
+        columns = {name: entry for name, entry in columns.items() if name.rpartition("/")[0] == group}
+        others = [name for name in names if name not in columns and not isinstance(entries.get(name), h5py.Group)]
         distance = file.attrs.get("distance", "")
-        metric = _METRICS.get(distance.decode() if isinstance(distance, bytes) else str(distance), "")
-        yield _Arrays(columns, [name for name in file if name not in columns], metric)
+        distance = distance.decode() if isinstance(distance, bytes) else str(distance)
+        yield _Arrays({name.rpartition("/")[2]: entry for name, entry in columns.items()}, others, distance)
+
+
+def _table_group(datasets: Mapping[str, Any]) -> str:
+    """Return the group that holds the table: the top ("") if it has a matrix, or else that of the largest matrix."""
+    matrices = [name for name, dataset in datasets.items() if len(_table_shape(dataset.shape)) == 2]
+    chosen = max(matrices, key=lambda name: ("/" not in name, datasets[name].size), default="")
+    return chosen.rpartition("/")[0]

@@ -55,7 +55,9 @@ def fit(file: str, chunk: TableChunk, proposal: Proposal, *, is_text: bool, is_j
             continue
         if array is None:
             array = pa.nulls(rows, pa.large_string())
-        if field.data_type is DataType.JSON and chunk.is_verbatim:
+        if pa.types.is_decimal(array.type):  # Its digits are exact as a string, an integer or JSON.
+            parsed = _convert_decimals(field.data_type, array.cast(pa.large_string()))
+        elif field.data_type is DataType.JSON and chunk.is_verbatim:
             parsed = documents(array, is_any=True, is_verbatim=True)
         elif field.data_type is DataType.JSON:
             parsed = _documents(array, is_text=is_text, is_json=is_json)
@@ -161,6 +163,10 @@ def _is(compare: Callable[[Any, int], Any], numbers: Any, limit: int) -> Mask:
 
 def _is_list(kind: pa.DataType) -> bool:
     return bool(pa.types.is_large_list(kind) or pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind))
+
+
+def _convert_decimals(kind: DataType, digits: pa.Array) -> ParsedColumn:
+    return _all_valid(digits) if kind is DataType.JSON else convert(kind, digits, ParseConventions())
 
 
 def _convert_typed(field: FieldProposal, array: pa.Array, spelling: ParseConventions) -> ParsedColumn:

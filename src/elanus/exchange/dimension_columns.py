@@ -54,7 +54,7 @@ def _find_runs(chunk: TableChunk) -> dict[str, list[str]]:
 def _has_fraction(column: pa.Array) -> bool:
     if pa.types.is_large_string(column.type):
         return bool(pc.any(pc.match_substring_regex(column, _FRACTION)).as_py())
-    return bool(pa.types.is_floating(column.type))
+    return bool(pa.types.is_floating(column.type) or pa.types.is_decimal(column.type))
 
 
 def _join(parts: list[pa.Array]) -> pa.Array:

@@ -1,12 +1,10 @@
 """Reads files as chunks of columns, from text formats, whose types must be inferred, and from typed formats.
 
-Typed columns are normalized to a few types: booleans, numbers, strings, timestamps, lists, sparse vectors
-(`SPARSE_TYPE`), and bytes, which hold JSON documents.
+`typed_columns` lists the types that the columns of typed formats have.
 """
 
 from __future__ import annotations
 
-import base64
 import gzip
 import json
 import mmap
@@ -19,27 +17,21 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 import msgspec
-import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
-import pyarrow.ipc
 
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.core_reservation import available_cores
 from elanus.exchange.array_files import ARRAY_EXTENSIONS, open_arrays
+from elanus.exchange.columnar_files import read_arrow, read_parquet
 from elanus.exchange.delimited import UnreadableError, blocks_of, find_dialect, find_encoding, open_bytes
 from elanus.exchange.dimension_columns import join_dimensions
-from elanus.exchange.json_tables import batch_of, encode_documents, rows_of_document
+from elanus.exchange.json_tables import batch_of, rows_of_document
 from elanus.exchange.lancedb_chroma import stored_table
-from elanus.exchange.shards import Shard, find_shards
+from elanus.exchange.shards import Shard, find_shards, partition_types
 from elanus.exchange.table_detection import Block, Layout, TableChunk, find_layout, split_chunks
-from elanus.exchange.value_parsing import first_rounded
-from elanus.exchange.vector_inference import VECTOR_NAME
+from elanus.exchange.typed_columns import normalize_batch
 from elanus.exchange.workbooks import read_sheet
-from elanus.rows.from_arrow import SPARSE_TYPE
 from elanus.rows.from_json import WrittenValueError
 from elanus.rows.json_reader import json_objects_of
-from elanus.rows.parquet import READERS_MAX, parquet_batches
 
 _BATCH_ROWS: Final = 4096
 _HEAD_BYTES: Final = 4096
@@ -97,30 +89,40 @@ def _reading(path: str) -> Iterator[None]:
 
 def open_sources(paths: Sequence[str], choices: TextFileOptions) -> list[list[TableSource]]:
     """Open each path, which may be a directory of shards. Rows that get numbers are numbered across all files."""
-    found: list[list[TableSource]] = []
+    listings = [_list_shards(path) for path in paths]
+    types = partition_types([shard for shards, _ in listings for shard in shards])
+    groups: list[list[TableSource]] = []
     first_id = 0
-    for path in paths:
-        is_sharded = os.path.isdir(path) and stored_table(path) is None
-        shards, notes = find_shards(path, _SHARDS) if is_sharded else ([Shard(path, {})], [])
-        found.append([])
+    for shards, notes in listings:
+        sources = []
         for shard in shards:
-            source = _with_partition(open_source(shard.path, choices, first_id), shard.partition)
-            first_id += source.array_rows
-            found[-1].append(source)
-        found[-1][0].notes.extend(notes)
-    return found
+            sources.append(_with_partition(open_source(shard.path, choices, first_id), shard.partition, types))
+            first_id += sources[-1].array_rows
+        sources[0].notes.extend(notes)
+        groups.append(sources)
+    return groups
 
 
-def _with_partition(source: TableSource, partition: Mapping[str, str | None]) -> TableSource:
-    """Add a constant column for each value in the file's path. In a typed file, whole numbers are integers."""
+def _list_shards(path: str) -> tuple[list[Shard], list[str]]:
+    if not os.path.isdir(path) or stored_table(path) is not None:
+        return [Shard(path, {})], []
+    with _reading(path):
+        return find_shards(path, _SHARDS)
 
-    def constant(value: str | None, count: int) -> pa.Array:
-        is_integer = not source.is_text and re.fullmatch(r"0|-?[1-9][0-9]{0,17}", value or "")
-        return pa.repeat(int(value) if value and is_integer else pa.scalar(value, pa.large_string()), count)
+
+def _with_partition(
+    source: TableSource, partition: Mapping[str, str | None], types: Mapping[str, pa.DataType]
+) -> TableSource:
+    """Add a constant column for each value in the file's path. `types` apply unless the file is untyped text."""
+    values = {name: pa.scalar(value, pa.large_string()) for name, value in partition.items()}
+    if not source.is_text:
+        values = {name: value.cast(types[name]) for name, value in values.items()}
 
     def read() -> Iterator[TableChunk]:
         for chunk in source.read():
-            added = {name: constant(value, len(chunk.lines)) for name, value in partition.items()}
+            for name in sorted(values.keys() & chunk.columns.keys()):
+                _note(source.notes, f"{name} is read from the file, not from its directory's name")
+            added = {name: pa.repeat(value, len(chunk.lines)) for name, value in values.items()}
             yield chunk._replace(columns={**added, **chunk.columns})
 
     return source._replace(read=read) if partition else source
@@ -145,7 +147,7 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
     notes: list[str] = []
     name = path.lower().removesuffix(".gz")
     if (batches := stored_table(path)) is not None:
-        return TableSource(path, False, False, lambda: _read_chunks(batches()), [])
+        return _typed_source(path, batches, notes)
     if not os.path.exists(path):
         raise UnreadableError(f"{path}: there is no such file")
     if unsupported := _UNSUPPORTED.search(name):
@@ -154,22 +156,16 @@ def _open(path: str, choices: TextFileOptions, first_id: int) -> TableSource:
         raise UnreadableError(f"{path}: only text files may be gzipped; decompress it first")
     if name.endswith(ARRAY_EXTENSIONS) or os.path.isdir(path):
         table = open_arrays(path, first_id)
-        source = TableSource(path, False, False, lambda: _read_chunks(table.batches()), table.notes)
+        source = _typed_source(path, table.batches, table.notes)
         return source._replace(metric=table.metric, array_rows=table.row_count)
     if name.endswith(_PARQUET):
-        return TableSource(path, False, False, lambda: _read_chunks(_parquet(path)), [])
+        return _typed_source(path, partial(read_parquet, path), notes)
     if name.endswith(_ARROW):
-        return TableSource(path, False, False, lambda: _read_chunks(_arrow(path)), [])
+        return _typed_source(path, partial(read_arrow, path), notes)
     if name.endswith(_OBJECTS):
         are_lines = name.endswith((".jsonl", ".ndjson"))
-        return TableSource(
-            path,
-            False,
-            False,
-            lambda: _read_chunks(_objects(path, are_lines, choices.encoding, notes)),
-            notes,
-            is_json=True,
-        )
+        source = _typed_source(path, partial(_objects, path, are_lines, choices.encoding, notes), notes)
+        return source._replace(is_json=True)
     if name.endswith(_SHEETS):
         sheet = read_sheet(path, notes)
         return _text_source(path, lambda: iter((sheet,)), notes, has_commas=True)
@@ -205,56 +201,16 @@ def _text_source(
 
 
 # --- typed formats --------------------------------------------------------------------------------------------------
-def _read_chunks(batches: Iterator[pa.RecordBatch]) -> Iterator[TableChunk]:
-    """Convert record batches to chunks. Their line numbers are 1-based row numbers."""
-    start = 1
-    for batch in batches:
-        columns = {name: _plain(name, column) for name, column in zip(batch.schema.names, batch.columns, strict=True)}
-        if len(columns) < batch.num_columns:
-            twice = next(name for name in columns if batch.schema.names.count(name) > 1)
-            raise ValueError(f"two columns are named {twice}")
-        yield TableChunk(columns, np.arange(start, start + batch.num_rows))
-        start += batch.num_rows
+def _typed_source(path: str, batches: Callable[[], Iterator[pa.RecordBatch]], notes: list[str]) -> TableSource:
+    """Return a source of record batches. Its line numbers are 1-based row numbers."""
 
+    def read() -> Iterator[TableChunk]:
+        first_line = 1
+        for batch in batches():
+            yield normalize_batch(batch, first_line, partial(_note, notes))
+            first_line += batch.num_rows
 
-def _plain(name: str, column: pa.Array) -> pa.Array:
-    """Normalize a column. Vectors that are stored as bytes become base64, and batches of one vector are unwrapped."""
-    kind = column.type
-    is_bytes = pa.types.is_binary(kind) or pa.types.is_large_binary(kind) or pa.types.is_fixed_size_binary(kind)
-    if is_bytes:
-        try:
-            column.cast(pa.large_binary()).cast(pa.large_string())
-        except pa.ArrowInvalid:
-            if not VECTOR_NAME.search(name):
-                raise ValueError(f"the column {name} holds bytes that are not UTF-8 text") from None
-            return pa.array([value and base64.b64encode(value) for value in column.to_pylist()], pa.large_string())
-    column = plain_column(column)
-    if VECTOR_NAME.search(name) and pa.types.is_large_list(column.type) and pa.types.is_nested(column.type.value_type):
-        is_batch = not pa.types.is_struct(column.type.value_type)
-        if is_batch and pc.all(pc.equal(pc.list_value_length(column), 1)).as_py():
-            return plain_column(pc.list_element(column, 0))
-    return column
-
-
-def _parquet(path: str) -> Iterator[pa.RecordBatch]:
-    try:
-        yield from parquet_batches(path, _BATCH_ROWS, min(READERS_MAX, available_cores()))
-    except pa.ArrowInvalid as error:
-        raise UnreadableError(f"{path}: {error}") from None
-
-
-def _arrow(path: str) -> Iterator[pa.RecordBatch]:
-    with pa.memory_map(path) as file:
-        try:
-            reader = pa.ipc.open_file(file)
-            for position in range(reader.num_record_batches):
-                yield reader.get_batch(position)
-        except pa.ArrowInvalid:
-            file.seek(0)
-            try:
-                yield from pa.ipc.open_stream(file)
-            except pa.ArrowInvalid as error:
-                raise UnreadableError(f"{path}: {error}") from None
+    return TableSource(path, False, False, read, notes)
 
 
 def _objects(path: str, are_lines: bool, encoding: str, notes: list[str]) -> Iterator[pa.RecordBatch]:
@@ -299,38 +255,3 @@ def _object(notes: list[str], text: memoryview) -> dict[str, Any]:
 def _note(notes: list[str], text: str) -> None:
     if text not in notes:
         notes.append(text)
-
-
-def plain_column(array: pa.Array) -> pa.Array:
-    """Normalize a column to one of the types listed in the module docstring."""
-    if pa.types.is_dictionary(array.type):
-        array = array.dictionary_decode()
-    if isinstance(array.type, pa.FixedShapeTensorType):
-        array = array.storage
-    kind = array.type
-    if pa.types.is_struct(kind) and {part.name for part in kind} == {part.name for part in SPARSE_TYPE}:
-        return array
-    if pa.types.is_struct(kind) or pa.types.is_map(kind):
-        return encode_documents([dict(one) if isinstance(one, list) else one for one in array.to_pylist()])
-    if pa.types.is_decimal(kind):
-        texts = array.cast(pa.large_string())
-        values = texts.cast(pa.float64())
-        return values if first_rounded(texts, values) is None else texts
-    if pa.types.is_date(kind) or pa.types.is_timestamp(kind):
-        times = array.cast(pa.timestamp("us", getattr(kind, "tz", None)), safe=False)
-        return times if times.type.tz else times.cast(pa.timestamp(times.type.unit, "UTC"))
-    if (
-        pa.types.is_string(kind)
-        or pa.types.is_string_view(kind)
-        or pa.types.is_time(kind)
-        or pa.types.is_duration(kind)
-    ):
-        return array.cast(pa.large_string())
-    if pa.types.is_binary(kind):
-        try:
-            return array.cast(pa.large_string())
-        except pa.ArrowInvalid:
-            raise UnreadableError("a column holds bytes that are not UTF-8 text") from None
-    if pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind):
-        return array.cast(pa.large_list(kind.value_type))
-    return array

@@ -13,6 +13,8 @@ from elanus.exchange.delimited import UnreadableError
 
 Row = dict[str, Any]
 _CHROMA_COLUMNS: Final = {"ids": "id", "documents": "document", "embeddings": "embedding", "uris": "uri"}
+DOCUMENTS_KEY: Final = b"elanus.documents"
+"""In a batch's metadata: its large binaries are JSON documents."""
 _NAMES_SHOWN: Final = 20
 
 
@@ -94,7 +96,8 @@ def chroma_rows(result: Mapping[str, Any]) -> list[Row]:
 def batch_of(rows: Sequence[Row]) -> pa.RecordBatch:
     """Convert rows to columns, with nulls where a row lacks a key."""
     names = dict.fromkeys(name for row in rows for name in row)
-    return pa.RecordBatch.from_arrays([_column([row.get(name) for row in rows]) for name in names], names=list(names))
+    columns = [_column([row.get(name) for row in rows]) for name in names]
+    return pa.RecordBatch.from_arrays(columns, names=list(names), metadata={DOCUMENTS_KEY: b""})
 
 
 def _column(values: list[Any]) -> pa.Array:
@@ -102,10 +105,18 @@ def _column(values: list[Any]) -> pa.Array:
     kinds = set(map(type, values))
     if dict not in kinds and not {bool, float} <= kinds:  # Arrow would turn true into 1.0.
         try:
-            return pa.array(values)
+            array = pa.array(values)
+            if not _holds_objects(array.type):  # Arrow would give each object the keys of all.
+                return array
         except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError):
             pass
     return encode_documents(values)
+
+
+def _holds_objects(kind: pa.DataType) -> bool:
+    while pa.types.is_list(kind):
+        kind = kind.value_type
+    return bool(pa.types.is_struct(kind))
 
 
 def encode_documents(values: Sequence[Any]) -> pa.Array:

@@ -208,12 +208,15 @@ class SurveyResult(NamedTuple):
     row_count: int
     faults: tuple[RowFault, ...]
     fault_count: int
+    unsupported: Mapping[str, str] = {}
+    """The columns that are left out, because no field type holds some of their values, each with the reason."""
 
 
 def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> SurveyResult:
     """Read every row once and collect statistics. `progress` receives the number of rows read so far."""
     columns: dict[str, ColumnSurvey] = {}
     faults: list[RowFault] = []
+    unsupported: dict[str, str] = {}
     row_count = fault_count = 0
     for source in sources:
         for chunk in source.read():
@@ -226,11 +229,19 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
                     column.retained.append(array)
             for name in columns.keys() - chunk.columns.keys():
                 columns[name].has_nulls = True
+            unsupported |= chunk.unsupported
             fault_count += len(chunk.faults)
             faults += chunk.faults[: FAULTS_SHOWN - len(faults)]
             row_count += len(chunk.lines)
             progress(row_count)
-    return SurveyResult(columns, row_count, tuple(faults), fault_count)
+    columns = {name: column for name, column in columns.items() if name not in unsupported}
+    if unsupported and not columns:
+        raise ProposalError(f"no column can be imported: {'; '.join(_describe_unsupported(unsupported))}")
+    return SurveyResult(columns, row_count, tuple(faults), fault_count, unsupported)
+
+
+def _describe_unsupported(reasons: Mapping[str, str]) -> list[str]:
+    return [f"{name} is left out, because {reason}" for name, reason in reasons.items()]
 
 
 def collection_name(paths: Sequence[str]) -> str:
@@ -316,6 +327,9 @@ def has_proved(found: SurveyResult, proposal: Proposal, sources: Sequence[TableS
     vectors = [column for name, column in surveys if proposal.fields[name].data_type.is_vector]
     if any(column.has_nulls or not column.vectors.is_regular for column in vectors):
         return False
+    documents = [column for name, column in surveys if proposal.fields[name].data_type is DataType.JSON]
+    if any(pa.types.is_nested(kind) for column in documents for kind in column.types):
+        return False  # Their size as JSON is not known yet.
     longest = max((column.longest for column in found.columns.values()), default=0)
     are_alike = len({source.is_text for source in sources}) == 1
     return are_alike and not found.fault_count and not proposal.embed and longest <= min(TEXT_BYTES_MAX, JSON_BYTES_MAX)
@@ -323,6 +337,9 @@ def has_proved(found: SurveyResult, proposal: Proposal, sources: Sequence[TableS
 
 def require_columns(proposal: Proposal, found: SurveyResult, schema: CollectionSchema | None = None) -> None:
     """Raise ProposalError if the files lack a field that the proposal, or the existing collection, requires."""
+    for name, field in proposal.fields.items():
+        if not field.auto and (reason := found.unsupported.get(field.source or name)):
+            raise ProposalError(f"{name} cannot be imported, because {reason}; remove it from --schema")
     filled = {*_surveys(proposal, found), *(name for name in proposal.fields if name.rstrip("_") == PLACEHOLDER)}
     required = [name for name, field in proposal.fields.items() if not (field.nullable or field.auto)]
     if schema is not None:
@@ -351,6 +368,7 @@ def notes_on(
             paths.setdefault(note, []).append(source.path)
     notes = [f"{list_names(files)}: {note}" for note, files in paths.items()]
     notes += [f"{proposal.collection} exists already; rows with the same keys are replaced"] if is_there else []
+    notes += _describe_unsupported(found.unsupported)
     notes += [f"it has no field for {', '.join(left_out)}"] if left_out else []
     for name, field in proposal.fields.items():
         column = surveys.get(name)

@@ -57,6 +57,8 @@ class TableChunk(NamedTuple):
     faults: tuple[RowFault, ...] = ()
     is_verbatim: bool = False
     """The cells are as `elanus export` wrote them: not trimmed, and an empty string is not null."""
+    unsupported: Mapping[str, str] = {}
+    """The columns that no field type can hold, each with the reason. They are not in `columns`."""
 
 
 class Layout(NamedTuple):

@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.lossy_values import AmbiguousValue, LossyValues
-from elanus.exchange.value_parsing import DateOrder, ParseConventions, convert
+from elanus.exchange.value_parsing import ERROR_CELL, DateOrder, ParseConventions, convert, exact_doubles
 from elanus.exchange.vector_inference import VECTOR_NUMBERS_MIN as VECTOR_NUMBERS_MIN
 from elanus.exchange.vector_inference import VectorSurvey
 from elanus.model.types import DataType
@@ -102,6 +102,8 @@ class ColumnSurvey:
         self.vectors = VectorSurvey(name)
         self._quantity_count = 0
         self._first_quantity: AmbiguousValue | None = None
+        self._first_error_cell: AmbiguousValue | None = None
+        self._has_long_decimals = False
         self._lossy = LossyValues(name)
         self._largest_integer = 0
         """The largest magnitude among typed integers, also those inside lists."""
@@ -133,19 +135,25 @@ class ColumnSurvey:
             if pa.types.is_integer(numbers.type):
                 extremes = pc.min_max(numbers).as_py().values()
                 self._largest_integer = max(self._largest_integer, *(abs(one or 0) for one in extremes))
+                self.is_beyond |= any((extreme or 0) > INTEGER_RANGES[DataType.INT64][1] for extreme in extremes)
             if pa.types.is_large_list(array.type):
                 self.widths |= set(pc.unique(pc.list_value_length(present)).to_pylist())
                 self.has_null_elements |= present.flatten().null_count > 0
-            elif pa.types.is_uint64(array.type):
-                self.is_beyond |= pc.max(present).as_py() > INTEGER_RANGES[DataType.INT64][1]
             elif pa.types.is_floating(array.type):
-                self.are_whole &= bool(pc.all(pc.equal(pc.floor(present), present)).as_py())
+                self.are_whole &= _are_whole(present)
+            elif pa.types.is_decimal(array.type):
+                self._has_long_decimals |= exact_doubles(present) is None
+                self.are_whole &= _are_whole(present.cast(pa.large_string()).cast(pa.float64()))
         self.count += len(present)
 
     def _see_texts(self, present: pa.Array, lines: npt.NDArray[np.int64]) -> None:
         if len(self.sample) < SAMPLE_TEXTS_MAX:
             spread = present[:: -(-len(present) // _SAMPLE_TEXTS_PER_CHUNK)]
             self.sample += pc.utf8_slice_codeunits(spread, 0, _SAMPLE_CHARACTERS).to_pylist()
+        if self._first_error_cell is None:
+            position = pc.index(pc.match_substring_regex(present, ERROR_CELL), True).as_py()
+            if position >= 0:
+                self._first_error_cell = AmbiguousValue(int(lines[position]), present[position].as_py())
         positions = np.flatnonzero(np.asarray(pc.match_substring_regex(present, _QUANTITY)))
         self._quantity_count += len(positions)
         if len(positions) and self._first_quantity is None:
@@ -240,12 +248,17 @@ class ColumnSurvey:
             count, first = self.wrong[_way(kind, spelling)]
             if first is not None and 2 * count <= self.count:
                 return f"{self.name} is text, not {word}: line {first.line} has {first.value[:40]!r}"
+        if self._first_error_cell is not None:
+            return f"{self.name} is text, and {self._first_error_cell}, which is a spreadsheet's error"
         if 2 * self._quantity_count >= self.count:
             return f"{self.name} is text, not numbers, so it sorts and filters as text: {self._first_quantity}"
         return ""
 
     def _found_typed(self, spelling: ParseConventions) -> ColumnType:
         kinds = {_kind_of(one) for one in self.types}
+        if self._has_long_decimals and kinds <= {DataType.INT64, DataType.DOUBLE}:
+            note = f"{self.name} has numbers, but as texts: a DOUBLE would round them"
+            return ColumnType(DataType.VARCHAR, note=note)
         if kinds == {DataType.INT64, DataType.DOUBLE} and self._largest_integer <= _DOUBLE_EXACT_MAX:
             return ColumnType(DataType.DOUBLE)
         if len(kinds) > 1:
@@ -270,9 +283,14 @@ class ColumnSurvey:
         if elements == {DataType.INT64, DataType.DOUBLE} and self._largest_integer <= _DOUBLE_EXACT_MAX:
             elements = {DataType.DOUBLE}
         element = elements.pop() if len(elements) == 1 else DataType.JSON
-        if element not in _ELEMENTS or max(self.widths, default=0) > 4096:
+        if element not in _ELEMENTS or self.is_beyond or max(self.widths, default=0) > 4096:
             return ColumnType(DataType.JSON)
         return ColumnType(DataType.ARRAY, element=element)
+
+
+def _are_whole(floats: pa.Array) -> bool:
+    numbers = floats.to_numpy()
+    return bool(((np.floor(numbers) == numbers) & (np.abs(numbers) < 2.0**63)).all())
 
 
 def _way(kind: DataType, spelling: ParseConventions) -> Interpretation:
@@ -282,14 +300,14 @@ def _way(kind: DataType, spelling: ParseConventions) -> Interpretation:
 
 
 def _kind_of(kind: pa.DataType) -> DataType:
-    """Return the field type for one of the Arrow types that `file_readers` produces."""
+    """Return the field type for one of the Arrow types that `typed_columns` produces."""
     if pa.types.is_null(kind):
         return DataType.NONE
     if pa.types.is_boolean(kind):
         return DataType.BOOL
     if pa.types.is_integer(kind):
         return DataType.INT64
-    if pa.types.is_floating(kind):
+    if pa.types.is_floating(kind) or pa.types.is_decimal(kind):
         return DataType.DOUBLE
     if pa.types.is_timestamp(kind):
         return DataType.TIMESTAMPTZ

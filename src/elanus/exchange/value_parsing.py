@@ -43,6 +43,8 @@ class ParsedColumn(NamedTuple):
 
 ABSENT: Final = ("", "na", "n/a", "#n/a", "nan", "null", "none", "nil", "-", "--", "?", "\\n", "<na>", "nat")
 """Lower-case markers that mean null in a column that is not text."""
+ERROR_CELL: Final = r"^(?:#[\p{Lu}¡¿][\p{Lu}/0_ ]*[!?]|#N/?[ADV]|#{3,}|Err:\d{3})$"
+"""What a spreadsheet shows for a failed formula, in any language: #DIV/0!, #WERT!, #NAME?, Err:502."""
 FORMULA_START: Final = r"'*[=+\-@\t\r]"
 """The start of a string that a spreadsheet would run as a formula, or that looks like such a string after masking."""
 MASKED_FORMULA: Final = f"^'({FORMULA_START})"
@@ -180,6 +182,13 @@ def first_rounded(texts: pa.Array, values: pa.Array, decimal: str = ".") -> int 
         if f"{abs(value):.{len(digits) - 1}e}".partition("e")[0].replace(".", "") != digits:
             return int(positions[index])
     return None
+
+
+def exact_doubles(decimals: pa.Array) -> pa.Array | None:
+    """Return decimals as doubles, or None if one would lose significant digits."""
+    texts = decimals.cast(pa.large_string())
+    doubles = texts.cast(pa.float64())
+    return doubles if first_rounded(texts, doubles) is None else None
 
 
 def _significant_digits(texts: pa.Array) -> pa.Array:

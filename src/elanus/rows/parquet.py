@@ -30,7 +30,8 @@ decoding them.
 def open_parquet(file: str | memoryview, metadata: pq.FileMetaData | None = None) -> pq.ParquetFile:
     """Open a file from a path or from bytes, reusing `metadata` if it was already read."""
     source = file if isinstance(file, str) else pa.BufferReader(pa.py_buffer(file))
-    return pq.ParquetFile(source, metadata=metadata)
+    # In nanoseconds, the default, Spark's times wrap around outside the years 1677 to 2262.
+    return pq.ParquetFile(source, metadata=metadata, coerce_int96_timestamp_unit="us", page_checksum_verification=True)
 
 
 def parquet_batches(file: str | memoryview, rows: int, threads: int) -> Iterator[pa.RecordBatch]:

@@ -41,6 +41,7 @@ NATIVE_MARK = "native_role"
 
 PUBLIC_MODULES = (
     "elanus.functions.rankers",
+    "elanus.testing.conformance.analyzer",
     "elanus.index.calibrate",
     "elanus.index.contract",
     "elanus.index.declaration",

@@ -271,7 +271,8 @@ class FileIndexType(IndexType, Protocol):
         """Build the index on `threads` cores and return its file as consecutive buffers.
 
         `vectors` is float32 (n, dim) for dense types, uint8 (n, dim / 8) for binary types, and a large_binary array for
-        sparse types. For vector arrays it holds all the element vectors.
+        sparse types. For vector arrays it holds all the element vectors. A plug-in may return any bytes, also as one
+        buffer: Elanus frames them, and passes `load` exactly those.
         """
         ...
 

@@ -32,6 +32,7 @@ from elanus.index.errors import IndexBuildError, IndexParameterError, IndexTypeN
 from elanus.index.extensions import find_extension
 from elanus.index.faiss_factory import FaissFactoryIndex
 from elanus.index.file import read_trailer
+from elanus.index.framing import FramedIndexType, strip_frame
 from elanus.index.graphs.diskann import DiskAnn
 from elanus.index.graphs.hnsw import Hnsw
 from elanus.index.graphs.hnsw_quantized import HnswPq, HnswPrq, HnswSq
@@ -212,6 +213,8 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, non_null: Bools |
     untyped error from the index type or its library.
     """
     kind = _file_type(resolved.index_type)
+    if resolved.index_type not in _BY_FILE:
+        kind = FramedIndexType(kind)
     try:
         if isinstance(vectors, MultiVectors):
             if resolved.metric in LIST_METRICS:
@@ -307,6 +310,8 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
     kind = _file_type(trailer.index_type)
 
     def open_one(inner: memoryview) -> VectorIndex:
+        if trailer.index_type not in _BY_FILE:
+            inner = strip_frame(inner)
         if file is not None and isinstance(kind, DiskIndexType):
             return kind.load_with(inner, file, in_memory)
         return kind.load(copy_to_heap(inner) if in_memory else inner)

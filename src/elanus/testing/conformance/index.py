@@ -24,6 +24,7 @@ from elanus.index.columns.custom_metric import column_for_metric
 from elanus.index.columns.minhash import BANDS, BITS
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, ResolvedIndex, RowMask, VectorIndex
+from elanus.index.framing import strip_frame
 from elanus.index.planner import VectorSearch, nearest, search_planned
 from elanus.index.scan.faiss_kernels import initialize_thread
 from elanus.index.vectors import Vectors
@@ -172,17 +173,17 @@ def check_search_and_effort(case: IndexCase) -> None:
         found = nearest(index, case.column, VectorSearch(data.queries, K, case.metric), K, params)
         assert_well_formed(found, scores, K, case.metric)
         recalls.append(recall_by_score(found, scores, truth, case.metric))
-    assert recalls[1] >= case.recall_min
+    assert recalls[1] >= case.recall_min, f"the strong parameters reach a recall of only {recalls[1]:.2f}"
     assert recalls[1] >= recalls[0]
     weak, strong = (index.cost_us(index.candidates(K, params), params) for params in (case.weak, case.strong))
-    assert weak < strong
+    assert weak < strong or case.weak == case.strong, "cost_us is no higher for the strong parameters"
 
 
 def check_file(case: IndexCase) -> None:
     """Check that results are bit-identical across loads, memory-mapping and batching, and that damage is detected."""
     queries, column = case.data.queries, case.column
     first, second = open_index(case), open_index(case)
-    assert first.size_bytes == len(build_index(case))
+    assert first.size_bytes == len(strip_frame(memoryview(build_index(case)))), "size_bytes is not len(data)"
     one, two = (index.search(queries, K, None, case.strong) for index in (first, second))
     _assert_same_bits(one, two)
     with tempfile.TemporaryDirectory() as directory:

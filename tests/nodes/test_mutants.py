@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, cast
@@ -27,7 +28,7 @@ from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector, files_of
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
-from elanus.nodes.protocols.contracts import CompactTask, DeleteRange, SegmentRead
+from elanus.nodes.protocols.contracts import CompactTask, DeleteRange
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.recovery import ChannelRecovery
@@ -295,15 +296,17 @@ class Blind(QueryNode):
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None:
         return
 
-    def _ready(self, read: SegmentRead) -> list[SealedSegment]:
-        return super()._ready(msgspec.structs.replace(read, deletes_through=ORIGIN))
+    def __init__(self, *arguments: Any, **named: Any) -> None:
+        super().__init__(*arguments, **named)
+        find_ready = self._loaded.find_ready
+        self._loaded.find_ready = lambda read: find_ready(msgspec.structs.replace(read, deletes_through=ORIGIN))
 
 
 class Timeless(QueryNode):
     """Ignores the read timestamp and reads the latest state."""
 
-    def plan_read(self, *arguments: Any) -> None:
-        """Decline, so that the delegator calls `query`."""
+    def start_read(self, read: Any, filter_: Any, visibility: Any, budget: Any) -> Any:
+        return super().start_read(read, filter_, dataclasses.replace(visibility, timestamp=TIMESTAMP_MAX), budget)
 
     async def query(self, read: Any) -> Any:
         late = msgspec.structs.replace(read.read, at_timestamp=TIMESTAMP_MAX)

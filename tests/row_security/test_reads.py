@@ -15,8 +15,7 @@ from elanus.model.errors import SchemaChangedError
 from elanus.model.reads import ShardRead
 from elanus.model.requests import CollectionRequest, Consistency, SearchRequest
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.streaming.delegator import SEARCHED_SEGMENTS
-from elanus.quotas.rates import Quota
+from elanus.nodes.streaming.shard_reader import SEARCHED_SEGMENTS
 from elanus.testing.client import Client
 from elanus.testing.harness.standalone import Options, World, play
 from elanus.wire.proto.messages import messages
@@ -314,7 +313,7 @@ def test_alternating_principals_share_no_plan_filter_or_iterator(codec: bool) ->
     async def scenario(world: World) -> None:
         server = await _owned(world)
         client = Client(world)
-        for turn in range(3):
+        for _ in range(3):
             for owner, principal in enumerate(PRINCIPALS[:2]):
                 own = [key for key in range(ROW_COUNT) if key // 2 % 2 == owner and key not in (7, 8, 30)]
                 for filter in ("", "weight > 0"):
@@ -322,10 +321,9 @@ def test_alternating_principals_share_no_plan_filter_or_iterator(codec: bool) ->
                     assert sorted(key for key, _ in hits) == own
                 for key in (0, 2, 1, 3):
                     assert await client.ids(f"id in [{key}]", principal=principal) == [key] * (key in own)
-                for filter in () if codec else ("", "weight > 0"):
-                    request = _small_search(principal, filter)
-                    bound = world.proxy.read_inline(Quota.SEARCH, request, True)
-                    assert turn == 0 or (len(bound.keys) == 5 and set(bound.keys) <= set(own))
+                for filter in ("", "weight > 0"):
+                    keys = (await world.proxy.search(_small_search(principal, filter))).keys.values
+                    assert len(keys) == 5 and set(keys) <= set(own)
 
         first = await Reader(server, "c", "ada", "").search_page(0)
         cursor = first.results.search_iterator_v2_results

@@ -16,7 +16,7 @@ from elanus.model.caller import Caller
 from elanus.model.errors import CallerError
 from elanus.model.requests import AlterPropertiesRequest, CollectionRequest
 from elanus.model.types import DataType
-from elanus.nodes.streaming.delegator import count_reads
+from elanus.nodes.streaming.shard_reader import count_reads
 from elanus.testing.harness.standalone import World
 from elanus.wire.auth.authorize import AccessGate
 from elanus.wire.convert import decode_data

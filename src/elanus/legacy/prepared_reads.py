@@ -10,8 +10,9 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from elanus.model.reads import Hits, ShardRead, VectorQuery
+from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.search.grouping.reduce import merge_searched
+from elanus.search.plan.searches import without_hits
 
 PlannedSearchCall = Callable[[], Any]
 SealedSearchPlanner = Callable[..., Any]
@@ -39,6 +40,15 @@ class Searchers(NamedTuple):
     nodes: Any = None
     execution: Any = None
     interims: Any = None
+
+
+class EarlierSearchers(Searchers):
+    """`Searchers` under its earlier paths, where three arguments mean that `channels` is left out."""
+
+    def __new__(cls, *arguments: Any, **keywords: Any) -> Any:
+        if len(arguments) + len(keywords) == 3 and "channels" not in keywords:
+            arguments = (None, *arguments)
+        return super().__new__(cls, *arguments, **keywords)
 
 
 class SegmentPlan(NamedTuple):
@@ -110,6 +120,18 @@ class PreparedSegmentRead:
     def plan(self, run: ReadRun, segments: Sequence[Any], timestamp: int, plans: Any) -> bool:
         """Return False: the segments must be read on the general path."""
         return False
+
+    def ready(self, *arguments: Any, **keywords: Any) -> None:
+        """Return None: the segments must be read on the general path."""
+
+    def nothing(self, run: ReadRun, timestamp: int) -> Hits | QueryResult:
+        """Return the result of a run that has no part."""
+        if run.read.vector is None:
+            return QueryResult(row_count=0, read_timestamp=timestamp)
+        return without_hits((), len(run.argument), (), timestamp)
+
+    def release_segment(self, segment: Any) -> None:
+        """Do nothing: it references no segment."""
 
 
 def prepares_reads(node: object) -> bool:

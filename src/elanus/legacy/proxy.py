@@ -69,7 +69,7 @@ def init_proxy(
     if guard is not None:
         for name in _GUARDED_CALLS:
             setattr(self, name, partial(_call_guarded, guard, name, getattr(self, name)))
-        self.read_inline = lambda *_: None  # It would bypass the guard.
+        self._reads = None  # `read_inline` would bypass the guard.
 
 
 async def _call_guarded(guard: Guard, name: str, call: Callable[..., Awaitable[Any]], request: Any) -> Any:

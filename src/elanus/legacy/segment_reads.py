@@ -3,20 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from inspect import isawaitable
 from typing import Any, Generic, NamedTuple, TypeVar
+
+import msgspec
+import numpy as np
 
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import INLINE_US_MAX, run_or_offload
 from elanus.expr import effort
-from elanus.index.contract import RowMask
-from elanus.model.reads import Hits, QueryResult, ShardRead, TermStatistics, TermStatisticsRequest
-from elanus.nodes.streaming import delegator
+from elanus.index.contract import BestRows, RowMask
+from elanus.model.reads import Hits, QueryResult, ShardRead, TermStatistics, TermStatisticsRequest, VectorQuery
+from elanus.model.types import ConsistencyLevel, Metric
+from elanus.nodes.streaming import shard_reader
 from elanus.search import masks
 from elanus.search.fulltext.bm25_stats import plan_term_count
 from elanus.search.key_order_scan import scan_in_key_order
 from elanus.search.merging.reduce import merging_us
+from elanus.search.plan import searches
+from elanus.search.plan.filtering import without_nulls
 from elanus.search.sizing import CHUNK_BYTES, SMALL_ROWS, check_response_size
-from elanus.segment.reader import SegmentReader
+from elanus.segment.reader import SegmentReader, Visibility
 
 P = TypeVar("P", Hits, QueryResult)
 
@@ -32,6 +41,118 @@ class SegmentSearch(NamedTuple):
     boosts: Any
     lists: Any
     loop_time: Any
+
+    @property
+    def passing(self) -> int:
+        """The number of rows to search."""
+        return len(self.vectors) if self.mask is None else self.mask.count
+
+    @property
+    def first_k(self) -> int:
+        """The number of nearest rows to fetch in the first round."""
+        return _target_of(self).first_k
+
+    def of_queries(self, queries: np.ndarray) -> SegmentSearch:
+        """Return the same search for other queries."""
+        return self._replace(vector=msgspec.structs.replace(self.vector, queries=queries))
+
+    def next_k(self, k: int, nearest: BestRows, hits: Hits) -> int:
+        """Return k for the next round, or 0 if `hits`, made from the `k` nearest rows, are final."""
+        if not self.reader.may_repeat_keys or k >= self.passing:
+            return 0
+        may_miss = searches._may_miss_hits(_target_of(self), self.vector.k, nearest, hits)
+        return min(searches.GROWTH * k, self.passing) if may_miss else 0
+
+    def hits(self, nearest: BestRows, field_ids: Sequence[int], timestamp: int) -> Hits:
+        """Convert the nearest rows to hits."""
+        return _plan_of(self, field_ids, timestamp, None)._fetch_hits(self.reader, _target_of(self), nearest)
+
+
+def _target_of(search: SegmentSearch) -> searches.SearchTarget:
+    vector = search.vector
+    repeats = search.reader.may_repeat_keys
+    orders_ties = repeats and vector.boosting is None and vector.segment_chain is None
+    k = min(vector.k + orders_ties, search.passing)
+    return searches.SearchTarget(
+        None, search.metric, search.vectors, search.mask, search.lists, search.passing, repeats, orders_ties, 0.0, k
+    )
+
+
+def _plan_of(
+    search: SegmentSearch, field_ids: Sequence[int], timestamp: int, masking: Any
+) -> searches.SegmentSearchPlan:
+    """Return a plan that only converts rows to hits, and so needs no schema or filter."""
+    unused: Any = None
+    plan = searches.SegmentSearchPlan(
+        [search.reader],
+        read=ShardRead(vchannel="", level=ConsistencyLevel.EVENTUALLY, output_field_ids=tuple(field_ids)),
+        schema=unused,
+        filter=unused,
+        visibility=Visibility(timestamp),
+        masking=masking,
+        vector=msgspec.structs.replace(search.vector, boosting=None, queries=np.empty((0, 0), np.float32)),
+        threads=1,
+    )
+    plan.vector = search.vector
+    plan._boosts = search.boosts
+    return plan
+
+
+def as_hits(self: Any, one: SegmentSearch, nearest: BestRows, field_ids: Sequence[int], timestamp: int) -> Hits:
+    """Convert the nearest rows to hits: apply boosts and the segment chain, and keep each key once."""
+    return _plan_of(one, field_ids, timestamp, self.masking)._rank_hits(one.reader, _target_of(one), nearest)
+
+
+def _larger_is_better(vector: VectorQuery) -> bool:
+    return Metric(vector.metric).larger_is_better
+
+
+larger_is_better = staticmethod(_larger_is_better)
+
+
+def search_mask(self: Any, reader: SegmentReader, filter_: Any, visibility: Any, field_id: int) -> RowMask | None:
+    """Return the rows that are visible, match the filter and have a vector. None means all."""
+    return without_nulls(reader, field_id, masks.row_mask(reader, filter_, visibility, self.masking))
+
+
+def init_grouped_search(self: Any, *arguments: Any, **keywords: Any) -> None:
+    """Take an awaitable `nearest`. The first release passed the number of rows for `mask`, and none to `nearest`."""
+    names = ("reader", "vector", "grouping", "mask", "larger_is_better", "nearest")
+    fields = dict(zip(names, arguments, strict=False)) | keywords
+    fields.pop("compute", None)
+    passing = fields.pop("passing", fields.get("mask"))
+    if isinstance(passing, int):
+        fields["mask"] = None
+        fields["nearest"] = partial(_find_within_mask, fields["nearest"], passing)
+    self.__init__(*[fields[name] for name in names])
+
+
+async def _find_within_mask(nearest: Any, passing: int, queries: Any, k: int, mask: RowMask | None) -> BestRows:
+    """Return the `k` nearest rows in `mask`, padded, from a search that takes no mask."""
+    best = await nearest(queries, min(k, passing) if mask is None else passing)
+    rows = best.rows if mask is None else np.where(mask.keep[best.rows], best.rows, -1)
+    order = np.argsort(rows < 0, axis=1, kind="stable")[:, :k]
+    padding = ((0, 0), (0, k - order.shape[1]))
+    scores = np.pad(np.take_along_axis(best.scores, order, 1), padding)
+    return BestRows(scores, np.pad(np.take_along_axis(rows, order, 1), padding, constant_values=-1))
+
+
+async def run_grouped_search(self: Any, read: ShardRead) -> Any:
+    """Return the best groups of each query."""
+
+    def find_nearest(*arguments: Any) -> Any:
+        return (yield 0.0, partial(self.nearest, *arguments))
+
+    steps = replace(self, nearest=find_nearest).steps(read.output_field_ids, read.at_timestamp)
+    result = None
+    while True:
+        try:
+            _, call = steps.send(result)
+        except StopIteration as end:
+            return end.value
+        result = call()
+        if isawaitable(result):
+            result = await result
 
 
 async def first_matching_rows(
@@ -113,5 +234,5 @@ def counted_rows(reader: SegmentReader, filter_: Any, visibility: Any, schema: A
 
 def count_segments(searched: int, ruled_out: int) -> None:
     """Record a read's searched and pruned segments in the metrics."""
-    delegator.SEARCHED_SEGMENTS.inc(searched)
-    delegator.PRUNED_SEGMENTS.inc(ruled_out)
+    shard_reader.SEARCHED_SEGMENTS.inc(searched)
+    shard_reader.PRUNED_SEGMENTS.inc(ruled_out)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from elanus.base.runtime.interfaces import Compute, Random
@@ -14,6 +15,7 @@ from elanus.expr.row_policies import restrict
 from elanus.model.reads import ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.search.masks import MaskCache, MaskContext
+from elanus.search.pending import StartedRead, WaitReason, defer, finish
 from elanus.search.plan.disk_searches import DiskSearchPlan, rescores_late
 from elanus.search.plan.drivers import Offloader
 from elanus.search.plan.filtering import FilteredPlan
@@ -26,10 +28,20 @@ from elanus.segment.reader import SegmentReader, Visibility
 class SegmentExecutor:
     """Reads segments on at most `threads` threads, and owns the mask cache.
 
-    A request may spend `inline_us_max` of estimated work on the event loop.
+    A request may spend `inline_us_max` of estimated work on the event loop. With `checks_plans`, each cached plan is
+    compared with a fresh one.
     """
 
-    def __init__(self, compute: Compute, rng: Random, threads: int, *, inline_us_max: float = INLINE_US_MAX) -> None:
+    def __init__(
+        self,
+        compute: Compute,
+        rng: Random,
+        threads: int,
+        *,
+        inline_us_max: float = INLINE_US_MAX,
+        checks_plans: bool = False,
+    ) -> None:
+        self.checks_plans = checks_plans
         self._compute = compute
         self.threads = threads
         self.inline_us_max = inline_us_max
@@ -65,10 +77,22 @@ class SegmentExecutor:
                 masking=self.masking,
                 vector=read.vector,
                 threads=self.threads,
+                checks_plans=self.checks_plans,
             )
         kind = FirstRowsPlan if fetches_late(readers, read, filter_) else SegmentQueryPlan
         kind = kind if read.terms is None else TermCountPlan
         return kind(readers, read=read, schema=schema, filter=filter_, visibility=visibility, masking=self.masking)
+
+    def start(self, plan: FilteredPlan[Any], budget: LoopBudget, stage_name: str) -> StartedRead:
+        """Run the plan's steps while the budget covers them, and leave the others to threads."""
+        span = new_stage(stage_name)
+        if span is not None:
+            span.note(segments=len(plan.readers))
+            plan.record(span)
+        result: StartedRead | None = plan.run_inline(budget)
+        if result is None:
+            return defer(WaitReason.THREADS, partial(self.offloader.run, plan))
+        return result
 
     async def read(
         self, readers: Sequence[SegmentReader], read: ShardRead, schema: CollectionSchema, visibility: Visibility
@@ -79,6 +103,4 @@ class SegmentExecutor:
         )
         visibility = visibility if read.expiry is None else replace(visibility, expiry=read.expiry)
         plan = self.plan(readers, read, schema, filter_, visibility)
-        if (span := new_stage("steps")) is not None:
-            plan.record(span)
-        return plan.run_inline(LoopBudget(self.inline_us_max)) or await self.offloader.run(plan)
+        return await finish(self.start(plan, LoopBudget(self.inline_us_max), "steps"))

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import numpy as np
 
-from elanus.base.lru import LruCache
 from elanus.model.columns import Mask, Values
 from elanus.model.segment import RANGE_CHARACTERS_MAX, SegmentEntry
 from elanus.segment.growing_columns import GrowingArray
@@ -24,7 +23,6 @@ UNFILTERED_SEGMENTS_MAX: Final = 4
 KEYS_PER_SEGMENT_MAX: Final = 2
 TESTS_MAX: Final = 1 << 17
 """More keys for each segment would hit most of them, and more keys times segments would hold the event loop."""
-CACHED_RESULTS_MAX: Final = 4096
 _PASS_ALL: Final = (0, 1)
 """The span of a segment whose filter is not loaded: one word with all bits set."""
 
@@ -67,8 +65,6 @@ class SegmentKeys:
         self._lows, self._low_ranks = _ranked([one and one.lowest for one in ranges], unknown=-1)
         self._highs, self._high_ranks = _ranked([one and one.highest for one in ranges], unknown=len(entries))
         self._unknown_count = len(entries) - len(self._lows)
-        self._results: LruCache[bytes, Sequence[SegmentEntry]] = LruCache(CACHED_RESULTS_MAX)
-        """Equal results are the same object, by which their plans are cached."""
         self._index_filters()
 
     def _index_filters(self) -> None:
@@ -99,12 +95,9 @@ class SegmentKeys:
             slot, pattern = probe_of(listed[0]) if is_single else (one[:, None] for one in probes_of(keys))
             may_hold &= self._words.take(self._offsets + (self._lengths * slot >> 32)) & pattern == pattern
         (positions,) = (may_hold if is_single else may_hold.any(0)).nonzero()
-        found = self._results.peek(signature := positions.tobytes())
-        if found is None:
-            found = [self._entries[position] for position in positions.tolist()]
-            if len(found) <= UNFILTERED_SEGMENTS_MAX:
-                self._results.put(signature, found)
-        return self._entries if len(found) == count else found
+        if len(positions) == count:
+            return self._entries
+        return [self._entries[position] for position in positions.tolist()]
 
 
 def _ranked(bounds: Sequence[Any], unknown: int) -> tuple[list[Any], np.ndarray]:

@@ -1,5 +1,6 @@
 """Runs the calls of `wire.rpc_table`: access control, quotas, metrics and error handling.
 
+- gRPC, REST and prepared statements differ only in their encoding: each call is authenticated and admitted here.
 - Every error is returned as a `Status` in the call's own response type. Only an unparsable request gets none.
 - `RpcDispatcher.handle_bytes` turns every exception into a response. The client gets a generic message with code 5, and
   the exception goes to the `report` callback, whose owner decides whether the role keeps running. A broken invariant is
@@ -49,10 +50,6 @@ _DECODED_BYTE_US: Final = 0.004
 
 class Gate(Protocol):
     """The access control hook. A call is authenticated before it is decoded and authorized before it runs."""
-
-    def epoch(self) -> object:
-        """Return a value that stays equal while `identify` and `check` decide alike. Raises UnavailableError."""
-        ...
 
     async def identify(self, caller: Caller) -> str:
         """Return the authenticated user's name. Raises CallerError if authentication fails."""
@@ -124,42 +121,6 @@ class RpcDispatcher:
         """Like `handle_bytes`, for a request that is already decoded."""
         return self._run(caller, call, request, b"")
 
-    def handle_inline(self, call: Call, data: bytes, caller: Caller) -> bytes | None:
-        """Return what `handle_bytes` would for a search or query that succeeds without awaiting, and otherwise None."""
-        if self.gate is not None or _DECODED_BYTE_US * len(data) > INLINE_US_MAX:
-            return None
-        try:
-            request = call.decode(data, caller.database)
-        except Exception:  # `handle_bytes` meets the same error, and counts or reports it.
-            return None
-        return self.read_inline(caller, "", call, request, None)
-
-    def read_inline(
-        self, caller: Caller, user: str, call: Call, request: Any, encode_rows: Callable[[Any], bytes] | None
-    ) -> bytes | None:
-        """Run a read that the gate has allowed, and return its response; or return None and leave it all to `_run`.
-
-        `encode_rows` replaces the call's own encoding, and takes `PlainRows` too.
-        """
-        name, observer, started_s, code = call.name, self.observer, self._monotonic_s(), 0
-        if observer is not None and observer.is_alert and observer.may_profile(name, request):
-            return None
-        failure: Exception | None = None
-        try:
-            if (reply := self._frontend.read_inline(call.quota, request, encode_rows is not None)) is None:
-                return None
-            response: bytes | None = call.encode(request, reply) if encode_rows is None else encode_rows(reply)
-        except Exception as error:
-            reply, code, response = None, _code_of(error), self._encode_error(call, request, error)
-            failure = error
-        if self.audit is not None:
-            self.audit.record_end(caller, user, call, request, reply, failure)
-        seconds = self._monotonic_s() - started_s
-        self._observe(name, code, seconds)
-        if observer is not None and observer.count(name, request, reply, code, seconds):
-            observer.report(EndedRequest(name, caller, str(user), request, code, seconds, None))
-        return response
-
     def handle_call(self, caller: Caller, call: Call, request: Any) -> Coroutine[Any, Any, Any]:
         """Like `handle`, for a call that need not be in the table."""
         return self._run(caller, call, request, None)
@@ -206,15 +167,10 @@ class RpcDispatcher:
                 observer.report(EndedRequest(name, caller, str(user), request, code, seconds, recording))
 
     async def _run_handler(self, caller: Caller, call: Call, request: Any, user: str) -> Any:
-        """Check privileges and quota, run and audit the call, and return the filtered reply."""
+        """Admit, run and audit the call, and return the filtered reply."""
         audit = self.audit
         try:
-            if self.gate is not None:
-                request = await self.gate.check(user, call, request)
-                if call.sign is not None:
-                    request = call.sign(request, str(user))
-            if call.quota is not Quota.NONE:
-                await self._frontend.admit(call.quota, request)
+            request = await self._admit(user, call, request)
             if audit is not None and call.mutates:
                 await audit.record_start(caller, user, call, request)
             reply = await call.handle(self._frontend, request)
@@ -225,6 +181,16 @@ class RpcDispatcher:
         if audit is not None:
             audit.record_end(caller, user, call, request, reply, None)
         return reply if self.gate is None else self.gate.seen(user, call, reply)
+
+    async def _admit(self, user: str, call: Call, request: Any) -> Any:
+        """Check privileges and quotas. Return the request with the collection and the principal that it may use."""
+        if self.gate is not None:
+            request = await self.gate.check(user, call, request)
+            if call.sign is not None:
+                request = call.sign(request, str(user))
+        if call.quota is not Quota.NONE:
+            await self._frontend.admit(call.quota, request)
+        return request
 
     def _encode_error(self, call: Call, request: Any, error: Exception) -> bytes | None:
         """Return the response to a failed call, and report the error if it is unexpected."""

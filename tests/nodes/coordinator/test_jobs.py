@@ -48,7 +48,7 @@ from elanus.nodes.coordinator.jobs.task_slots import TaskSlots
 from elanus.nodes.data.memory import FREE_BYTES_TTL_S, WAIT_S_MAX, TaskMemory
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data
-from elanus.nodes.query import node as query_node
+from elanus.nodes.query import interim_indexes
 from elanus.testing.fakes.virtual_time import run as virtual
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from elanus.testing.harness.standalone import Options, World
@@ -210,7 +210,9 @@ def test_a_merged_segment_has_its_index_before_it_replaces_others() -> None:
 @pytest.mark.slow
 def test_sealed_rows_have_an_interim_index_until_theirs_is_built(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interim, "EXACT_US_MIN", 0.0)  # Build one even for small segments, where a scan is faster.
-    monkeypatch.setattr(query_node, "build_interim_head", lambda vectors, metric, params: TwoBitCodes(vectors, metric))
+    monkeypatch.setattr(
+        interim_indexes, "build_interim_head", lambda vectors, metric, params: TwoBitCodes(vectors, metric)
+    )
     wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "32"})
     vectors = np.random.default_rng(3).normal(size=(ROWS, 32)).astype(np.float32)
 
@@ -220,7 +222,7 @@ def test_sealed_rows_have_an_interim_index_until_theirs_is_built(monkeypatch: py
         await client.insert([{"id": number, "vector": vector} for number, vector in enumerate(vectors.tolist())])
         await client.flush()
         await world.sleep(5)
-        (segment,) = world.process.query[1]._segments.values()
+        (segment,) = world.process.query[1]._loaded.segments.values()
         (field_id,) = segment.entry.vectors
         assert isinstance(segment.index(field_id), InterimIndex)
         assert (await client.search(vectors[7].tolist(), 1))[0][0] == 7

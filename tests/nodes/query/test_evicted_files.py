@@ -21,8 +21,9 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.protocols.contracts import SegmentLoad, SegmentRead
 from elanus.nodes.query import node as node_module
+from elanus.nodes.query.interim_indexes import InterimIndexes
 from elanus.nodes.query.node import QueryNode
-from elanus.nodes.streaming.delegator import count_reads
+from elanus.nodes.streaming.shard_reader import count_reads
 from elanus.testing.fakes.small_cache import CACHE_BYTES_MAX, CachingRoles
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import ID, Client, refused, row, rows, run
@@ -97,7 +98,7 @@ def test_release_frees_all_cached_files() -> None:
         await world.settle()
         node = world.process.query[1]
         assert isinstance(node, QueryNode) and not node.held
-        assert node._file_cache.resident_bytes == 0 and not node._decoded._held
+        assert node._loaded.file_cache.resident_bytes == 0 and not node._loaded._decoded._held
 
     run(scenario, parts=CachingRoles)
 
@@ -111,7 +112,7 @@ def test_a_segment_released_while_it_is_read_is_forgotten() -> None:
             await asyncio.sleep(0)
         await node.release(node.held, world.process.leader.term)
         await asyncio.gather(*reading, return_exceptions=True)
-        assert dict(node._decoded._held.items()).keys() <= set(node._segments.values())
+        assert dict(node._loaded._decoded._held.items()).keys() <= set(node._loaded.segments.values())
 
     run(scenario)
 
@@ -162,7 +163,7 @@ def test_function_chain_covers_all_segments_of_node() -> None:
     async def scenario(world: World) -> None:
         await filled(world)
         node = world.process.query[1]
-        (field_id,) = next(iter(node._segments.values())).entry.vectors
+        (field_id,) = next(iter(node._loaded.segments.values())).entry.vectors
         query = np.zeros((1, 2), np.float32)
         vector = VectorQuery(field_id=field_id, metric="L2", k=10, queries=query, node_chain=Chain((Limit(2, 0),), {}))
         read = ShardRead(vchannel="", level=ConsistencyLevel.STRONG, at_timestamp=1 << 62, vector=vector)
@@ -180,7 +181,7 @@ def test_failed_background_fetch_does_not_stop_server(monkeypatch: pytest.Monkey
 
     async def scenario(world: World) -> None:
         client = await filled(world)
-        monkeypatch.setattr(QueryNode, "_improve", full)
+        monkeypatch.setattr(InterimIndexes, "_improve", full)
         await world.sleep(10)
         assert await client.count() == SEGMENTS * ROWS
         await world.sleep(10)
@@ -200,7 +201,7 @@ async def near_after_load(world: World, client: Client, **properties: str) -> se
 
 def near_files(world: World) -> set[str]:
     """Return the suffixes of the resident files."""
-    return {file.ref.key.rpartition(".")[2] for file in world.process.query[1]._file_cache._near}
+    return {file.ref.key.rpartition(".")[2] for file in world.process.query[1]._loaded.file_cache._near}
 
 
 def test_warm_up_is_chosen_as_in_milvus() -> None:
@@ -276,7 +277,7 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
         (held,) = node.held
         for steps in range(0, 60, 2):
             await node.release((held,), load.coordinator_term)
-            assert node._file_cache.resident_bytes == 0
+            assert node._loaded.file_cache.resident_bytes == 0
             first = asyncio.ensure_future(node.load(load))
             for _ in range(steps):
                 await asyncio.sleep(0)
@@ -284,7 +285,9 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
             await node.load(load)
             await asyncio.gather(first, return_exceptions=True)
             assert node.held == (held,)
-            assert set(node._file_cache._near) <= {file for files in node._files.values() for file in files.all}
+            assert set(node._loaded.file_cache._near) <= {
+                file for files in node._loaded.files.values() for file in files.all
+            }
 
     run(scenario, Options(compacts=False), parts=RoomyRoles)
 
@@ -305,7 +308,7 @@ def test_search_works_without_index_that_does_not_fit_cache() -> None:
         await client.wait_indexed()
         await world.settle()
         node = world.process.query[1]
-        segments = list(node._segments.values())
+        segments = list(node._loaded.segments.values())
         (field_id,) = segments[0].entry.vectors
         assert sum(segment.can_search_without_index(field_id) for segment in segments) >= 2
         for _ in range(3):
@@ -315,7 +318,7 @@ def test_search_works_without_index_that_does_not_fit_cache() -> None:
                 assert [one["id"] for one in found] == np.argsort(squares, kind="stable")[:5].tolist()
                 assert found[0]["vector"] == vectors[number].tolist()
             await world.sleep(2)
-        assert node._file_cache.chunk_cache.nbytes, "rows were read alone"
+        assert node._loaded.file_cache.chunk_cache.nbytes, "rows were read alone"
         assert any(segment.indexes[field_id].value is not None for segment in segments)
 
     run(scenario, Options(compacts=False), parts=RoomyRoles)

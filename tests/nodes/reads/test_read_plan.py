@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import gc
-import inspect
 import random
-import textwrap
 import weakref
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -20,15 +18,13 @@ from elanus.base.errors import ElanusError, UnavailableError
 from elanus.index.planner import VectorSearchPlan, plan_vector_search
 from elanus.index.scan import interim
 from elanus.model.columns import Column
-from elanus.model.reads import ShardRead
 from elanus.model.requests import AddFieldRequest, Consistency, SearchReply, SearchRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.proxy.reads.inline import InlineReader
 from elanus.nodes.proxy.reads.search_plan import is_plain_search, search_plan
-from elanus.nodes.streaming import delegator, shard_plan
+from elanus.nodes.streaming import sealed_sources, shard_plan, shard_reader
 from elanus.search.plan import searches
 from elanus.testing.harness.standalone import Options, World
 from elanus.wire.convert import encode_data
@@ -103,18 +99,14 @@ def queried(client: Client, text: str, **shape: Any) -> Awaitable[Any]:
 def awaiting(world: World) -> Iterator[None]:
     """Plan every read afresh, call the query node as a cluster does, and run all steps on threads."""
 
-    def plan_afresh(shard: Any, view: Any, read: Any, filter_: Any) -> shard_plan.ShardPlan:
-        return shard_plan.ShardPlan(view, view.manifest.segments, shard_plan.visibility_of(shard, view, read, 0))
-
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(delegator, "plan_shard", plan_afresh)
-        patch.setattr(delegator.Delegator, "plan_inline", lambda *_: None)
-        patch.setattr(InlineReader, "search", lambda *_: None)
-        patch.setattr(InlineReader, "query", lambda *_: None)
+        patch.setattr(shard_reader, "find_plan", lambda *read, checks: (shard_plan._new_plan(*read), False))
+        patch.setattr(shard_reader, "prune_segments", lambda *_: None)
+        patch.setattr(sealed_sources, "LocalSegments", type(None))
         for node in world.process.query.values():
-            patch.setattr(node._execution, "inline_us_max", -1.0)
-            patch.setattr(node._execution.masks, "plans_of", lambda mask: None)
-            for segment in node._segments.values():
+            patch.setattr(node._loaded._execution, "inline_us_max", -1.0)
+            patch.setattr(node._loaded._execution.masks, "plans_of", lambda mask: None)
+            for segment in node._loaded.segments.values():
                 patch.setattr(segment, "plans", None)
         yield
 
@@ -123,12 +115,12 @@ class Drivers:
     """Counts the shard reads since its creation, by driver."""
 
     def __init__(self) -> None:
-        self._before = delegator.count_reads()
+        self._before = shard_reader.count_reads()
 
     @property
     def counts(self) -> tuple[int, int]:
         """The inline and the awaited reads."""
-        (inline, awaited), now = self._before, delegator.count_reads()
+        (inline, awaited), now = self._before, shard_reader.count_reads()
         return now[0] - inline, now[1] - awaited
 
 
@@ -215,55 +207,6 @@ def play(seed: int, steps: list[Any] | None = None) -> None:
 def test_drivers_agree_on_random_histories(first: int) -> None:
     for seed in range(first, first + 4):
         play(seed)
-
-
-PARTITION_STEPS = ["seal", "partition", ("insert", [8, 9, 10, 11], "p"), "seal", ("insert", [7], "p"), ("delete", [1])]
-MUTANTS = {
-    "plan ignores partitions": (shard_plan, "plan_shard", "read.partition_ids, len(", "len("),
-    "plan ignores pruning": (shard_plan, "plan_shard", "id(needed), ", ""),
-    "plan keeps its timestamp": (shard_plan.ShardPlan, "bind", "timestamp != seen.timestamp", "not seen.timestamp"),
-    "target ignores the limit": (searches.SegmentSearchPlan, "__post_init__", "vector.metric, vector.k,", ""),
-}
-
-
-def mutate(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, old: str, new: str) -> None:
-    """Replace a piece of a function's source, for all its callers."""
-    function = getattr(owner, name)
-    source = textwrap.dedent(inspect.getsource(function))
-    assert source.count(old) == 1
-    names: dict[str, Any] = {}
-    exec("from __future__ import annotations\n" + source.replace(old, new), function.__globals__, names)
-    monkeypatch.setattr(function, "__code__", names[name].__code__)
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("mutant", MUTANTS)
-def test_comparison_detects_a_stale_plan(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    mutate(monkeypatch, *MUTANTS[mutant])
-    with pytest.raises(AssertionError):
-        for seed in range(20):
-            play(seed, PARTITION_STEPS)
-
-
-@pytest.mark.parametrize("is_mutant", [False, True])
-def test_cached_plan_hides_a_partition_as_soon_as_it_is_dropped(
-    is_mutant: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The shard applies the drop before it gets a new view."""
-
-    async def scenario(world: World) -> None:
-        client = Client(world)
-        await client.create()
-        await client.insert(rows(range(3)))
-        assert await client.ids("id >= 0") == [0, 1, 2]
-        (shard,) = world.process.streaming.shards()
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(shard, "dropped_partitions", set(shard.partition_ids))
-            assert await client.ids("id >= 0") == ([0, 1, 2] if is_mutant else [])
-
-    if is_mutant:
-        mutate(monkeypatch, shard_plan, "plan_shard", ", len(shard.dropped_partitions)", "")
-    run(scenario)
 
 
 @pytest.mark.parametrize("shard_count", [1, 2])
@@ -354,7 +297,7 @@ def test_plan_of_filtered_search_is_evicted_with_its_mask(monkeypatch: pytest.Mo
         (mask,) = masks
         assert mask() is not None
         (node,) = world.process.query.values()
-        node._execution.masks.evict(1 << 30)
+        node._loaded._execution.masks.evict(1 << 30)
         assert mask() is None
 
     monkeypatch.setattr(searches, "plan_search", noted)
@@ -378,7 +321,7 @@ def test_first_search_of_many_growing_rows_waits_for_their_interim_index(monkeyp
 
 @pytest.mark.parametrize("shard_count", [1, 2])
 def test_search_over_the_inline_budget_goes_on_in_one_batch(shard_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A shard's remaining segments share one hand-off to a thread, and only the first such read repeats a step."""
+    """A shard's remaining segments share one hand-off to a thread, and no step is repeated."""
     searched: list[object] = []
 
     def plan_noting(*arguments: Any) -> VectorSearchPlan:
@@ -398,8 +341,7 @@ def test_search_over_the_inline_budget_goes_on_in_one_batch(shard_count: int, mo
         compute, hand_offs = world.process.runtime.compute, []
         run_on_thread = compute.run
         monkeypatch.setattr(compute, "run", lambda *call: (hand_offs.append(call), run_on_thread(*call))[1])
-        monkeypatch.setattr(node._execution, "inline_us_max", 150.0)
-        assert await outcome(client, [9, 0]) == expected
+        monkeypatch.setattr(node._loaded._execution, "inline_us_max", 150.0)
         searched.clear()
         hand_offs.clear()
         assert await outcome(client, [9, 0]) == expected
@@ -420,7 +362,7 @@ def test_cached_plans_keep_no_released_segment_alive() -> None:
         for text in ("", "id > 2"):
             await outcome(client, [0, 0], filter=text)
         (node,) = world.process.query.values()
-        (segment,) = node._segments.values()
+        (segment,) = node._loaded.segments.values()
         assert segment.plans
         references = weakref.ref(segment), weakref.ref(segment.vectors(segment.schema.vector_fields[0].field_id).values)
         del segment
@@ -430,19 +372,6 @@ def test_cached_plans_keep_no_released_segment_alive() -> None:
         assert [one() for one in references] == [None, None]
 
     run(scenario)
-
-
-def test_every_field_of_a_shard_read_is_known_to_the_inline_driver() -> None:
-    """Decide where a new field takes effect. One that only `Delegator.read` or a query node's `search` and `query` act
-    on must make `Delegator.read_inline` or `QueryNode.plan_read` decline."""
-    before_both_drivers = "vchannel level guarantee_timestamp profiled"
-    in_shard_plan = "at_timestamp partition_ids dropped_partition_ids ignore_growing expire_before expiry living_at_us"
-    in_filter = "filter templates timezone casts schema_version"
-    in_segment_plan = "vector limit count_only order aggregation terms output_field_ids answer_bytes_max with_deleted"
-    in_segment_executor = "policy"
-    declined = "corpus"
-    known = " ".join((before_both_drivers, in_shard_plan, in_filter, in_segment_executor, in_segment_plan, declined))
-    assert sorted(known.split()) == sorted(ShardRead.__struct_fields__)
 
 
 @pytest.mark.parametrize("feature", [{"highlighter": {}}, {"ids": Column(np.array([1]))}, {"pattern": 1}])

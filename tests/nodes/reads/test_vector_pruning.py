@@ -133,7 +133,7 @@ def test_few_segments_are_opened_and_fewer_with_approximate_pruning(monkeypatch:
         assert min(count for _, count in opened) >= 20 and len(shares) == 20 and np.mean(shares) < 0.2
         opened.clear()
         for owned in world.process.streaming._channels.values():
-            owned.delegator.segment_ratio = 0.4
+            owned.delegator.services.segment_ratio = 0.4
         for query in queries:
             assert len(await history.client.search(query, 10)) == 10
             assert len(await history.client.search(query, 1500)) == 1500

@@ -22,12 +22,10 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.codec import encode
 from elanus.nodes.protocols.contracts import SegmentRead
-from elanus.nodes.protocols.prepared_reads import DECLINED
 from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, ShardReads, run_read
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
-from elanus.nodes.streaming.prepared_reads import PreparedShardReader
 from elanus.nodes.streaming.query_batching import BatchingCaller
 from elanus.testing.fakes import virtual_time
 from elanus.testing.fakes.network import MemoryTransport
@@ -121,7 +119,7 @@ def test_a_read_takes_one_call_to_each_node(calls: Counter[tuple[str, str]]) -> 
         assert calls == {("streaming 1", "read_shards"): 1, ("query 1", "read_segments"): 1}
         calls.clear()
         await client.search([7.0, 0.0], consistency=EVENTUALLY)
-        assert calls == {("streaming 1", "read_prepared"): 1, ("query 1", "read_prepared"): 1}
+        assert calls == {("streaming 1", "read_shards"): 1, ("query 1", "read_segments"): 1}
 
     play_cluster(scenario, ClusterOptions(pchannel_count=SHARDS, streaming=1, query=1))
 
@@ -134,9 +132,6 @@ def test_older_nodes_get_unbatched_calls(
     async def refuse(*_: Any, **__: Any) -> None:
         raise NotOfferedError("does not offer this call")
 
-    async def decline(*_: Any) -> bytes:
-        return DECLINED
-
     async def scenario(world: ClusterWorld) -> None:
         client, _ = await filled(world)
         calls.clear()
@@ -145,7 +140,6 @@ def test_older_nodes_get_unbatched_calls(
         assert sum(count for (_, call), count in calls.items() if call in ("search", "query")) >= 2 * SHARDS
 
     monkeypatch.setattr(kind, name, refuse)
-    monkeypatch.setattr(PreparedShardReader, "read", decline)
     play_cluster(scenario, ClusterOptions(pchannel_count=SHARDS, query=1))
 
 

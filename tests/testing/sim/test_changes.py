@@ -30,7 +30,7 @@ async def flush_repairs_both_nodes(cluster: VirtualCluster) -> None:
     shard.last_target = replace(shard.last_target, locations={segment_id: (999,)})
     nodes = [one.query for one in cluster.shape.processes.values() if one.query is not None]
     for node in nodes:
-        node._unload(segment_id)
+        node._loaded.unload(segment_id)
     await client.insert(rows([20]))
     await client.flush()
     await cluster.sleep(0.3)

@@ -162,7 +162,6 @@ class ClusterProcess:
         self.proxy = self._roles.proxy(
             self._active(retry_timeout_s), peers.streaming, retry_timeout_s, self._is_remote, self._context.protocol
         )
-        self.proxy.access.outlives_refresh = self._context.settings.access.keep_stale_policy
         return {ProxyCache: self.proxy}
 
     async def _announce(self) -> None:

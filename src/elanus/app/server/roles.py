@@ -84,6 +84,8 @@ class ProcessContext:
     """What the process knows about its data directory."""
     inline_us_max: float = INLINE_US_MAX
     """The estimated work that one read may do on the event loop."""
+    checks_plans: bool = False
+    """Whether each cached read plan is compared with a fresh one, as in tests and in the simulator."""
 
 
 class RoleBoundary(Protocol):
@@ -129,6 +131,7 @@ class Roles:
             context.runtime.random,
             context.serving_threads,
             inline_us_max=context.inline_us_max,
+            checks_plans=context.checks_plans,
         )
         self.monitor = context.monitor or ProcessMonitor(context.runtime.memory, context.events)
         try:
@@ -238,6 +241,8 @@ class Roles:
             recall_sampling=RecallSampling(monitoring.recall_sample_ratio, monitoring.recall_time_share),
             is_remote=is_remote,
             protocol=protocol,
+            checks_plans=context.checks_plans,
+            keeps_stale_policy=protocol is not None and context.settings.access.keep_stale_policy,
         )
 
     def start_policy_refresh(self, proxy: Proxy, node_id: int) -> None:

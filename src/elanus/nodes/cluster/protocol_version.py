@@ -56,8 +56,6 @@ WRITE_IDS: Final = 2
 """From this version, every owner remembers write ids, so a proxy resends a write whose outcome is unknown."""
 FENCES_CACHES: Final = 2
 """From this version, shards obey `CollectionSchema.fence_version`, so DDL need not wait for a slow proxy."""
-PREPARES_READS: Final = 2
-"""From this version, proxies send small searches and lookups as `protocols.prepared_reads`."""
 RECORDS_HISTORY: Final = 2
 """From this version, every coordinator records when a collection's history restarts, so earlier states can be read."""
 STAGES_OUTPUTS: Final = 2

@@ -199,13 +199,6 @@ class Frontend(DdlCalls, Monitoring, Explaining, Protocol):
         """Charge a call against its quotas before running it. Raises RateLimitError or DeniedError."""
         ...
 
-    def read_inline(self, quota: Quota, request: SearchRequest | QueryRequest, as_rows: bool = True) -> Any:
-        """Return what `admit` and then `search` or `query` would, if they succeed without awaiting; otherwise None.
-
-        With `as_rows`, a result of numbers and strings may be returned as `model.statements.PlainRows`.
-        """
-        ...
-
     @reads
     async def describe_collection(self, request: CollectionRequest) -> CollectionReply: ...
     @reads

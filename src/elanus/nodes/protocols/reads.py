@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -18,6 +18,8 @@ from elanus.model.reads import Hits, QueryResult, ShardRead, VectorQuery
 from elanus.nodes.protocols.call_traits import Effect, call
 
 ReadOutcome: TypeAlias = Hits | QueryResult | ElanusError
+
+DECLINED: Final = b""
 
 
 class ShardReads(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,7 +92,7 @@ class ShardReading(Protocol):
 
     @call(Effect.NOTHING, is_raw=True)
     async def read_prepared(self, data: bytes) -> bytes:
-        """Run an encoded `prepared_reads.ShardCall`, and return its `RemoteRows` or `DECLINED`."""
+        """Return `DECLINED`. Only nodes of release 0.2.0 call this, and they then send the whole read."""
         ...
 
 
@@ -108,7 +110,7 @@ class SegmentReading(Protocol):
 
     @call(Effect.NOTHING, is_raw=True)
     async def read_prepared(self, data: bytes) -> bytes:
-        """Like `ShardReading.read_prepared`, for a `prepared_reads.SegmentCall`."""
+        """Like `ShardReading.read_prepared`."""
         ...
 
 
@@ -134,10 +136,11 @@ async def run_reads_singly(node: _Reading, reads: ShardReads | SegmentReads) -> 
 
 async def gather_outcomes(calls: Iterable[Awaitable[Hits | QueryResult]]) -> tuple[ReadOutcome, ...]:
     """Run the calls concurrently and return each one's result or error."""
-    return tuple(await asyncio.gather(*map(_outcome, calls)))
+    return tuple(await asyncio.gather(*map(outcome_of, calls)))
 
 
-async def _outcome(call: Awaitable[Hits | QueryResult]) -> ReadOutcome:
+async def outcome_of(call: Awaitable[Hits | QueryResult]) -> ReadOutcome:
+    """Return the call's result or error."""
     try:
         return await call
     except InvariantError:

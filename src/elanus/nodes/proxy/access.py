@@ -24,7 +24,14 @@ REFRESH_S: Final = 2.0
 class PolicyCache:
     """Caches the newest known RBAC policy, prepared for authorization checks."""
 
-    def __init__(self, clock: Clock, coordinator: Coordinator, unheard_s_max: float = POLICY_TTL_S) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        coordinator: Coordinator,
+        unheard_s_max: float = POLICY_TTL_S,
+        *,
+        outlives_refresh: bool = False,
+    ) -> None:
         self._clock = clock
         self.coordinator = coordinator
         self._stale_s_max = unheard_s_max
@@ -32,7 +39,7 @@ class PolicyCache:
         self._privileges = Authorizer(self._policy)
         self._refreshed_s = float("-inf")
         """When the last successful refresh was sent; later revocations may be unknown here."""
-        self.outlives_refresh = False
+        self.outlives_refresh = outlives_refresh
         """Whether a policy that was fetched once stays in force while refreshes fail."""
 
     def take(self, policy: Policy) -> None:

@@ -29,7 +29,10 @@ Key = tuple[str, str] | int
 class CollectionCache:
     """Implements `contracts.ProxyCache`."""
 
-    def __init__(self, coordinator: Coordinator, services: Services, tasks: Tasks) -> None:
+    def __init__(
+        self, coordinator: Coordinator, services: Services, tasks: Tasks, *, checks_plans: bool = False
+    ) -> None:
+        self._checks_plans = checks_plans
         self._tasks = tasks
         self._coordinator = coordinator
         self._services = services
@@ -51,7 +54,7 @@ class CollectionCache:
         """Fetch a fresh entry from the coordinator and cache it. Waits for a coordinator's failover."""
         generation = self.generation
         view = await self._coordinator.describe(resolve_database(request.about_same(CollectionRequest)))
-        entry = CollectionEntry(view, self._services)
+        entry = CollectionEntry(view, self._services, checks_plans=self._checks_plans)
         if generation == self.generation:
             self._keep(key_of(request), entry)
         return entry

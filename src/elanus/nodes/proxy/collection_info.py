@@ -36,6 +36,7 @@ class CollectionEntry(RowRules):
     __slots__ = (
         "_ignored",
         "casts",
+        "checks_plans",
         "collection_id",
         "denied",
         "functions",
@@ -59,7 +60,7 @@ class CollectionEntry(RowRules):
         "window_max",
     )
 
-    def __init__(self, view: CollectionView, services: Services) -> None:
+    def __init__(self, view: CollectionView, services: Services, *, checks_plans: bool = False) -> None:
         description = view.description
         super().__init__(description.schema, description.properties)
         self.view = view
@@ -92,6 +93,8 @@ class CollectionEntry(RowRules):
         has_rates = not RATE_LIMIT_PROPERTIES.isdisjoint(description.properties)
         self.has_limits = bool(view.denied or description.full_partition_ids or has_rates)
         self.plans: LruCache[Any, Any] = LruCache(PLAN_COUNT_MAX)
+        self.checks_plans = checks_plans
+        """Whether each cached plan is compared with a fresh one."""
         self._ignored: set[tuple[str, str]] = set()
 
     def guarded(self, guard: RowGuard) -> CollectionEntry:

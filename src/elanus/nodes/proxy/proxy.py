@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from elanus.access.authorize import Authorizer
 from elanus.access.policy import Policy
@@ -16,8 +15,6 @@ from elanus.model.errors import (
 from elanus.model.requests import (
     NO_COLLECTION,
     CollectionRequest,
-    QueryRequest,
-    SearchRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.cluster.process_monitor import ProcessMonitor
@@ -56,7 +53,7 @@ from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.upsert import Upserter
 from elanus.nodes.proxy.writes.writer import Writer
 from elanus.objects.store import ObjectStore
-from elanus.quotas.rates import NO_LIMITS, Quota, QuotaLimits
+from elanus.quotas.rates import NO_LIMITS, QuotaLimits
 
 
 class Proxy(Frontend, ProxyCache):
@@ -80,14 +77,16 @@ class Proxy(Frontend, ProxyCache):
         recall_sampling: RecallSampling | None = None,
         is_remote: IsRemote = no_zones,
         protocol: ClusterProtocol | None = None,
+        checks_plans: bool = False,
+        keeps_stale_policy: bool = False,
     ) -> None:
         services = services or Services(runtime)
         self.runtime = runtime
         self.is_in_cluster = protocol is not None
-        """Whether its streaming nodes are in other processes, so that `read_inline` always declines."""
-        self.access = PolicyCache(runtime.clock, coordinator)
+        """Whether its streaming nodes are in other processes."""
+        self.access = PolicyCache(runtime.clock, coordinator, outlives_refresh=keeps_stale_policy)
         self.files = None if objects is None else StoredFiles(runtime, coordinator, objects)
-        self._cache = cache = CollectionCache(coordinator, services, runtime.tasks)
+        self._cache = cache = CollectionCache(coordinator, services, runtime.tasks, checks_plans=checks_plans)
         self._admission = CallAdmission(runtime.clock, cache, limits)
         self.row_security = RowSecurity(runtime, coordinator)
         routes = ShardRouter(
@@ -127,9 +126,6 @@ class Proxy(Frontend, ProxyCache):
         )
         bind_calls(self, Frontend, parts, {name: forward(coordinator, name) for name in FORWARDED})
 
-    def read_inline(self, quota: Quota, request: SearchRequest | QueryRequest, as_rows: bool = True) -> Any:
-        return self._reads.read_inline(request, as_rows) if self._admission.is_free(quota, request) else None
-
     async def invalidate(self, collection_id: int) -> None:
         """Evict the collection from the cache (0: all collections)."""
         await self._cache.invalidate(collection_id)
@@ -145,11 +141,6 @@ class Proxy(Frontend, ProxyCache):
     def rights(self) -> Authorizer:
         """Return the current privileges. Raises UnavailableError if the cached policy has expired."""
         return self.access.rights()
-
-    @property
-    def names_version(self) -> int:
-        """See `wire.auth.authorize.AccessState`."""
-        return self._cache.generation
 
     async def resolve(self, request: CollectionRequest) -> tuple[str, str, int]:
         """Return the database, name and id of a collection; see `wire.auth.authorize.AccessState`."""

@@ -81,7 +81,7 @@ class RowSecurity:
         self._now_s = runtime.clock.monotonic_s
         self._coordinator = coordinator
         self.node_id = 0
-        self._principals = LruCache[tuple[int, str], _Principal](bytes_max=CACHED_BYTES_MAX)
+        self._principals = LruCache[tuple[int, str], _Principal](bytes_max=CACHED_BYTES_MAX, budget=runtime.memory)
         """By collection id and name. The empty name stands for the requests that skip the policies."""
         self._version = 0
         self._renewed_s = -math.inf
@@ -100,11 +100,6 @@ class RowSecurity:
         name = "" if request.skip_rls else request.principal
         known = self._principals.get((entry.collection_id, name)) or await self._fetch(entry.collection_id, name)
         return known.view(entry, request, action_of(request) if action is None else action)
-
-    def restrict_inline(self, entry: CollectionEntry, request: RowRequest) -> CollectionEntry | None:
-        """Like `restrict` for a read, but return None if the coordinator must be asked first."""
-        known = self._principals.get((entry.collection_id, "" if request.skip_rls else request.principal))
-        return known.view(entry, request, action_of(request)) if known is not None and self._keep_lease() else None
 
     async def _fetch(self, collection_id: int, name: str) -> _Principal:
         """Fetch a principal's access. It is not cached if a change overtook it, but this request preceded that."""

@@ -218,10 +218,6 @@ class ShardRouter:
                 entry = await self._newest(request, entry)
             fresh = True
 
-    def restrict_inline(self, entry: CollectionEntry, request: RowRequest) -> CollectionEntry | None:
-        """Return the entry that `with_entry` would pass for a protected collection, or None if that must be awaited."""
-        return None if self._row_security is None else self._row_security.restrict_inline(entry, request)
-
     async def _newest(self, request: CollectionRequest, entry: CollectionEntry) -> CollectionEntry:
         """Fetch a fresh entry. If no coordinator responds, return the old one: the shard may recover in place."""
         return await self._cache.try_fetch(request) or entry

@@ -32,8 +32,10 @@ from elanus.base.errors import (
     UnavailableError,
 )
 from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.base.runtime.offload import LoopBudget
 from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.telemetry.events import Events
+from elanus.expr import Filter
 from elanus.meta.follow import follow
 from elanus.meta.manifests import Manifests
 from elanus.meta.records import SHARDS, NodeRecord, ShardPointer, decode
@@ -43,9 +45,13 @@ from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ProxyCache, Query, SegmentLoad, ShardTarget, Streaming
+from elanus.nodes.protocols.local_segments import LocalSegments
 from elanus.nodes.protocols.monitoring import ProcessMonitoring
+from elanus.nodes.protocols.reads import SegmentRead
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.read_workers.protocol import Records, WorkerMetrics
+from elanus.search.pending import StartedRead
+from elanus.segment.reader import Visibility
 from elanus.wal.worker_feed import FeedingLog, StoredRecord
 
 if TYPE_CHECKING:
@@ -143,6 +149,8 @@ class ReadWorkers:
         elif protocol is Query:
             self._query = cast("Query", role)
             instead = {"load": self._load, "release": self._release}
+            if isinstance(role, LocalSegments):
+                return cast("T", _InterceptedQueryNode(role, instead))
         return cast("T", _InterceptedRole(role, protocol, instead)) if instead else cast("T", role)
 
     async def _load(self, load: SegmentLoad) -> None:
@@ -370,8 +378,17 @@ class _InterceptedRole:
     def __init__(self, role: object, protocol: type, instead: dict[str, Callable[..., Any]]) -> None:
         for name in methods(protocol):
             setattr(self, name, instead.get(name) or getattr(role, name))
-        if hasattr(role, "plan_read"):
-            self.plan_read = role.plan_read
+
+
+class _InterceptedQueryNode(_InterceptedRole, LocalSegments):
+    """Wraps a query node of this process, which stays local to its delegators."""
+
+    def __init__(self, role: LocalSegments, instead: dict[str, Callable[..., Any]]) -> None:
+        super().__init__(role, Query, instead)
+        self._role = role
+
+    def start_read(self, read: SegmentRead, filter_: Filter, visibility: Visibility, budget: LoopBudget) -> StartedRead:
+        return self._role.start_read(read, filter_, visibility, budget)
 
 
 def _sent(data: Payload | StoredRecord) -> np.ndarray | StoredRecord:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import NoReturn, Protocol, TypeVar
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.interfaces import Runtime
@@ -17,7 +17,6 @@ from elanus.meta.store import Compare, Item, Operation, Snapshot, TransactionRes
 from elanus.model.channel import Position
 from elanus.model.errors import CollectionNotLoadedError, UnsupportedError
 from elanus.model.reads import Hits, QueryResult, ShardRead
-from elanus.nodes.protocols.bound_reads import BoundRead, BoundResult
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ShardWrite, Streaming, WriteReply
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_reads_singly
@@ -136,9 +135,6 @@ class LocalStreamingNode(Protocol):
     async def search(self, read: ShardRead) -> Hits: ...
     async def query(self, read: ShardRead) -> QueryResult: ...
     async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]: ...
-    def read_inline(self, read: ShardRead) -> Any: ...
-    @property
-    def read_bound(self) -> Callable[[BoundRead], BoundResult | None]: ...
 
 
 class LocalFirstReads:
@@ -150,7 +146,6 @@ class LocalFirstReads:
                 setattr(self, name, getattr(owner, name))
         self._near = near
         self._owner = owner
-        self.read_inline, self.read_bound = near.read_inline, near.read_bound
 
     async def search(self, read: ShardRead) -> Hits:
         return await self._read(read, self._near.search, self._owner.search)

@@ -185,6 +185,7 @@ class Channel:
         node: ChannelNode,
         *,
         log_is_shared: bool,
+        skipped_records: frozenset[str] = frozenset(),
         protocol: ClusterProtocol | None = None,
     ) -> None:
         self._protocol = protocol or ClusterProtocol()
@@ -224,7 +225,7 @@ class Channel:
         self.confirmed: Position | None = None
         """For a follower of the owner: an owner has applied everything through this position (`replication`)."""
         self.tail = WalTail(runtime.clock)
-        self.skipped_records: frozenset[str] = frozenset()
+        self.skipped_records = skipped_records
         """The `record_name` of each write that the operator has given up. It is applied as an empty write."""
 
     # --- ownership --------------------------------------------------------------------------------------------------

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Mapping
-from typing import Any
+from collections.abc import Mapping
+from functools import partial
 
 import msgspec
 
 from elanus.base.errors import (
+    ElanusError,
+    InvariantError,
     QuarantinedError,
 )
 from elanus.base.process.memory_budget import Consumer
@@ -40,10 +42,9 @@ from elanus.nodes.protocols.contracts import (
 )
 from elanus.nodes.protocols.monitoring import WalUsage
 from elanus.nodes.protocols.profiling import shard_read, with_profile
-from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, gather_outcomes
+from elanus.nodes.protocols.reads import DECLINED, ReadOutcome, ShardReads, gather_outcomes, outcome_of
 from elanus.nodes.protocols.target_changes import apply_target_change
 from elanus.nodes.streaming.backpressure import Backpressure
-from elanus.nodes.streaming.bound_reads import BoundReader
 from elanus.nodes.streaming.channel import RETAINED_DDL_RECORDS_MAX, Channel
 from elanus.nodes.streaming.delegator import Delegator
 from elanus.nodes.streaming.dropped_shards import DroppedShards
@@ -54,7 +55,6 @@ from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.ownership import ChannelOwnership, ChannelServices
-from elanus.nodes.streaming.prepared_reads import PreparedShardReader
 from elanus.nodes.streaming.query_batching import UNBATCHED, BatchingCaller, QueryNodeCaller
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.replication import ReplicationPeers, ReplicationService
@@ -63,6 +63,7 @@ from elanus.nodes.streaming.term_check import TermCheck
 from elanus.nodes.streaming.usage_report import wal_usage
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.search.execute import SegmentExecutor
+from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish, finish_all
 from elanus.wal.log import Log, SharedLog
 
 
@@ -87,7 +88,6 @@ class StreamingNode:
         self._limits = limits
         self._events = events
         self._channels = OpenChannels()
-        self.read_bound = BoundReader(self._channels, execution).read
         self.backpressure = Backpressure(storage, limits, self._channels)
         self.recovery = self.recovery_kind(storage, log, events)
         self._truncator = WalTruncator(storage, log, events)
@@ -112,7 +112,6 @@ class StreamingNode:
         self._coordinator = coordinator
         self._nodes = nodes
         self._replicas = ReplicaChooser(self._storage.runtime.clock, self._storage.runtime.tasks, nodes, is_remote)
-        self._prepared = PreparedShardReader(self._channels, self._execution, nodes, self._replicas)
         self._flusher = Flusher(self._storage, coordinator, self._limits.retention_ms)
         runtime, channels = self._storage.runtime, self._channels
         self._scheduler = FlushScheduler(runtime, channels, self._flusher, self._truncator, self._events)
@@ -145,15 +144,33 @@ class StreamingNode:
     def _new_channel(self, pchannel: str) -> OpenChannel:
         runtime = self._storage.runtime
         is_shared, protocol = isinstance(self._log, SharedLog), self._storage.protocol
-        channel = Channel(runtime, pchannel, self._coordinator, self, log_is_shared=is_shared, protocol=protocol)
-        channel.skipped_records = self._limits.skipped_records
+        channel = Channel(
+            runtime,
+            pchannel,
+            self._coordinator,
+            self,
+            log_is_shared=is_shared,
+            protocol=protocol,
+            skipped_records=self._limits.skipped_records,
+        )
         term_check = TermCheck(runtime.clock, lambda: self._ownership.current_term(channel))
-        delegator = Delegator(runtime, channel, term_check, self._nodes, self._execution, self._interims)
-        delegator.segment_ratio, delegator.replicas = self._limits.segment_ratio, self._replicas
-        if (replication := self._replication) is not None:
+        if self._replication is not None:
             term_check.add_fallback(runtime.tasks, lambda: self._ownership.term_from_wal(channel))
-            delegator.followers_confirm = lambda: replication.protocol.active >= CONFIRMING_FOLLOWERS
+        delegator = Delegator(
+            runtime,
+            channel,
+            term_check,
+            self._nodes,
+            self._execution,
+            self._interims,
+            replicas=self._replicas,
+            segment_ratio=self._limits.segment_ratio,
+            followers_confirm=self._followers_confirm,
+        )
         return OpenChannel(channel, delegator, term_check)
+
+    def _followers_confirm(self) -> bool:
+        return self._replication is not None and self._replication.protocol.active >= CONFIRMING_FOLLOWERS
 
     def new_shard(self, change: ShardChange, before: Position) -> Shard:
         """Create the shard for a creation record that directly follows `before`."""
@@ -236,46 +253,50 @@ class StreamingNode:
                 shard.adopt_schema(stored.record.schema)
 
     async def search(self, read: ShardRead) -> Hits:
-        hits: Hits = self.read_inline(read) or await self._read(read)
+        hits = await self._read(read, LoopBudget(self._execution.inline_us_max), UNBATCHED)
+        assert isinstance(hits, Hits)
         return hits
 
     async def query(self, read: ShardRead) -> QueryResult:
-        result: QueryResult = self.read_inline(read) or await self._read(read)
+        result = await self._read(read, LoopBudget(self._execution.inline_us_max), UNBATCHED)
+        assert isinstance(result, QueryResult)
         return result
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadOutcome, ...]:
-        each, budget = reads.each, LoopBudget(self._execution.inline_us_max)
-        outcomes: list[ReadOutcome] = []
-        for read in each:
-            if (result := self._read_inline(read, budget)) is None:
-                break
-            outcomes.append(result)
-        if left := each[len(outcomes) :]:
-            caller = BatchingCaller(self._storage.runtime.clock)
-            outcomes += await gather_outcomes(self._read(one, caller) for one in left)
-        return tuple(outcomes)
+        budget = LoopBudget(self._execution.inline_us_max)
+        caller = BatchingCaller(self._storage.runtime.clock)
+        if reads.read.profiled:  # Each shard's profile needs the context of a task.
+            return await gather_outcomes(self._read(read, budget, caller) for read in reads.each)
+        started: list[ReadOutcome | PendingRead] = []
+        for read in reads.each:
+            try:
+                started.append(self._start_read(read, budget, caller))
+            except InvariantError:
+                raise  # The node is at fault, not this shard.
+            except ElanusError as error:
+                started.append(error)
+        return tuple(await finish_all(started, lambda pending: outcome_of(finish(pending))))
 
-    def read_prepared(self, data: bytes) -> Coroutine[Any, Any, bytes]:
-        return self._prepared.read(data)
+    async def read_prepared(self, data: bytes) -> bytes:
+        return DECLINED
 
-    def read_inline(self, read: ShardRead) -> Any:
-        """For a proxy in this process, like `read_bound`: return the result unless something must be awaited."""
-        return self._read_inline(read, LoopBudget(self._execution.inline_us_max))
-
-    def _read_inline(self, read: ShardRead, budget: LoopBudget) -> Any:
-        """Return the read's result if nothing must be awaited for it, and otherwise None."""
-        owned = self._channels.get(pchannel_of(read.vchannel))
-        if owned is None or read.profiled or owned.channel.deferred or owned.delegator.must_wait(read):
-            return None
-        return owned.delegator.read_inline(read, budget)
-
-    async def _read(self, read: ShardRead, caller: QueryNodeCaller = UNBATCHED) -> Any:
+    async def _read(self, read: ShardRead, budget: LoopBudget, caller: QueryNodeCaller) -> ReadResult:
         if read.profiled:
             now_s = self._storage.runtime.clock.monotonic_s
             span = record_apart("shard", now_s, f"streaming node {self.node_id}", shard=read.vchannel)
-            return await with_profile(span, self._read(shard_read(read, profiled=False), caller))
+            return await with_profile(span, self._read(shard_read(read, profiled=False), budget, caller))
+        return await finish(self._start_read(read, budget, caller))
+
+    def _start_read(self, read: ShardRead, budget: LoopBudget, caller: QueryNodeCaller) -> StartedRead:
+        owned = self._channels.of_shard(read.vchannel)
+        shard = owned.channel.shards.get(read.vchannel)
+        if shard is None or read.vchannel in owned.channel.deferred or read.schema_version > shard.schema.version:
+            return defer(WaitReason.RECOVERY, partial(self._prepare_and_start, read, budget, caller))
+        return owned.delegator.start(read, budget, caller)
+
+    async def _prepare_and_start(self, read: ShardRead, budget: LoopBudget, caller: QueryNodeCaller) -> StartedRead:
         await self._prepare_shard(read.vchannel, read.schema_version)
-        return await self._channels.of_shard(read.vchannel).delegator.read(read, caller)
+        return self._channels.of_shard(read.vchannel).delegator.start(read, budget, caller)
 
     async def set_target(self, target: ShardTarget) -> None:
         await self._ownership.recover(target.manifest.vchannel)

@@ -7,8 +7,8 @@ the same read are batched, because a call returns with its slowest part, and rea
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, cast
+from collections.abc import Awaitable, Sequence
+from typing import Any, Final, NamedTuple, cast
 
 from elanus.base.errors import ElanusError, ReplyLostError
 from elanus.base.runtime.interfaces import Clock
@@ -18,13 +18,10 @@ from elanus.nodes.protocols.contracts import Query, SegmentRead
 from elanus.nodes.protocols.reads import ReadOutcome, SegmentReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 TURNS: Final = 2
 """Event loop iterations that the first part waits for others.
 
-A shard with growing rows or several nodes to call issues its request one iteration later than other shards.
+A shard with several sources to await issues its request one iteration later than other shards.
 """
 
 
@@ -34,10 +31,6 @@ class QueryNodeCaller:
     def read(self, node: Query, read: SegmentRead) -> Awaitable[Hits | QueryResult]:
         """Return the node's result of a search or query."""
         return run_read(node, read)
-
-    def before(self, growing: Callable[P, Awaitable[R]]) -> Callable[P, Awaitable[R]]:
-        """Wrap the local read `growing` so that it starts after the calls to the query nodes are sent."""
-        return growing
 
 
 UNBATCHED: Final = QueryNodeCaller()
@@ -57,15 +50,6 @@ class BatchingCaller(QueryNodeCaller):
         self._clock = clock
         self._waiting: dict[Query, list[_Part]] = {}
         """For each node about to be called, the parts to send with the first one."""
-
-    def before(self, growing: Callable[P, Awaitable[R]]) -> Callable[P, Awaitable[R]]:
-        async def later(*positional: P.args, **named: P.kwargs) -> R:
-            while self._waiting:
-                await self._clock.sleep(0)
-            await self._clock.sleep(0)  # Sockets are written between event loop iterations.
-            return await growing(*positional, **named)
-
-        return later
 
     async def read(self, node: Query, read: SegmentRead) -> Hits | QueryResult:
         if node in self._waiting:

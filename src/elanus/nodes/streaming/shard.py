@@ -27,7 +27,6 @@ from typing import Any, Final
 import numpy as np
 
 from elanus.base.errors import InvariantError, QuarantinedError, UnavailableError, check
-from elanus.base.limits import MIB
 from elanus.base.lru import LruCache
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Values
@@ -45,9 +44,7 @@ from elanus.segment.deletes import DeleteLog, Deletes
 from elanus.segment.growing import GrowingReader, GrowingSegment
 from elanus.segment.reader import backfill_column
 
-PLANS_PER_VIEW_MAX: Final = 64
-BOUND_PLANS_MAX: Final = 256
-BOUND_PLAN_BYTES_MAX: Final = 4 * MIB
+PLANS_PER_VIEW_MAX: Final = 256
 SCHEMA_STEPS_MAX: Final = 8
 """Schema changes to remember. A proxy with an even older schema must refetch it from the coordinator."""
 _MEMORY_BYTES: Final[Callable[[GrowingSegment], int]] = attrgetter("memory_bytes")
@@ -158,8 +155,6 @@ class Shard:
         self._segment_keys: tuple[object, SegmentKeys] | None = None
         self.last_target: ShardTarget | None = None
         """What the coordinator's next `TargetChange` builds on."""
-        self.bound_plans: LruCache[object, Any] = LruCache(BOUND_PLANS_MAX, bytes_max=BOUND_PLAN_BYTES_MAX)
-        """The plans of recent reads (`bound_reads`). Every change of what a read sees clears them."""
         self.awaited = False
         self.quarantine = ""
         """Why the state in memory may be wrong. If set, the shard is not read, written or flushed."""
@@ -272,7 +267,6 @@ class Shard:
             case ChangeKind.ALTER_SCHEMA if change.schema is not None:
                 self._alter_schema(change.schema)
         self.partition_ids -= self.dropped_partitions
-        self.bound_plans.clear()
 
     def check_schema(self, schema: CollectionSchema) -> None:
         """Raise BadParameterError if a new field cannot be filled in for existing rows.
@@ -334,8 +328,6 @@ class Shard:
     def advance_to(self, timestamp: int) -> None:
         """Note that every record up to `timestamp` is applied."""
         self.last_timestamp = max(self.last_timestamp, timestamp)
-        if self.bound_plans:
-            self.bound_plans.clear()
 
     # --- growing segments -------------------------------------------------------------------------------------------
     def growing(self) -> tuple[GrowingSegment, ...]:
@@ -501,7 +493,6 @@ class Shard:
             await self._turned.wait()
 
     def _retire(self) -> None:
-        self.bound_plans.clear()
         self._old_views = [view for view in self._old_views if view.is_pinned]
         if self.view is not None and self.view.is_pinned:
             self._old_views.append(self.view)

@@ -1,8 +1,7 @@
 """Which sealed segments a read of a shard needs, and on which nodes they are.
 
-A plan is a function of a view, the segments that the filter does not rule out, and the partitions. It is cached in the
-view, so it ends with it. What depends on the time (the read timestamp, the TTL and the choice of a replica) is decided
-on each call.
+A plan is a function of a view and a read's shape. It is cached in the view, so it survives inserts and deletes. The
+arguments apply on each call: the filter prunes segments, and the read timestamp and the TTL hide rows.
 """
 
 from __future__ import annotations
@@ -10,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
+from elanus.base.telemetry.metrics import METRICS
 from elanus.expr import Filter
 from elanus.expr.row_policies import bind_condition, restrict
 from elanus.model.errors import PartitionNotLoadedError
+from elanus.model.read_shape import check_plan, shape_of
 from elanus.model.reads import ShardRead
 from elanus.model.segment import SegmentEntry
 from elanus.nodes.streaming.shard import Shard, View
@@ -25,33 +26,43 @@ UNPRUNED_SEGMENTS_MAX: Final = 4
 """Looking keys up in this many segments of one node is cheaper than comparing them with the segments' bounds."""
 
 
+_PLANS: Final = METRICS.counter(
+    "elanus_read_plans_total", "Plans of shard searches and queries, by whether they were cached.", ("kind", "outcome")
+)
+SEARCH_PLANS: Final = {True: _PLANS.of("search", "cached"), False: _PLANS.of("search", "new")}
+_QUERY_PLANS: Final = {True: _PLANS.of("query", "cached"), False: _PLANS.of("query", "new")}
+
+
 class ShardPlan:
-    """The `entries` of a view that a read of some partitions needs. `pruned_count` were ruled out by its filter."""
+    """The `entries` of a view that are among `needed` and in the partitions of `visibility`."""
 
     def __init__(self, view: View, needed: Sequence[SegmentEntry], visibility: Visibility) -> None:
-        self._needed = needed  # The cache's key is its id.
         self._locations = view.locations
-        self._visibility = visibility
+        self._partition_ids = visibility.partition_ids
+        self._dropped_ids = visibility.dropped_partitions
         self.pruned_count = len(view.manifest.segments) - len(needed)
         self.entries = [entry for entry in needed if _is_in_partitions(entry, visibility)]
         self.has_regions = len(self.entries) > 1 and any(entry.regions for entry in self.entries)
         """Whether a search's query vectors may rule out further segments (`search.vector_pruning`)."""
-        self.awaited_turns = 0
-        """How many of the next reads should not be tried inline."""
-        self._routes = self._route(self.entries)
+        self._routes = self._group_by_nodes(self.entries)
         self._all_written_at = max((entry.timestamp_min for entry in self.entries), default=0)
         self._none_expired_at = min((entry.timestamp_max for entry in self.entries), default=0)
 
-    def bind(self, read: ShardRead, timestamp: int) -> tuple[Visibility, Sequence[Route]]:
-        """Return what the read sees at `timestamp`, and the segments that may have such a row, grouped by nodes."""
-        seen, before, expiry = self._visibility, read.expire_before, read.expiry
-        if timestamp != seen.timestamp or before != seen.expire_before or expiry is not seen.expiry:
-            seen = self._visibility = Visibility(timestamp, seen.partition_ids, seen.dropped_partitions, before, expiry)
-        if timestamp >= self._all_written_at and before <= self._none_expired_at:
-            return seen, self._routes
-        return seen, self._route([entry for entry in self.entries if is_seen(entry, seen)])
+    def route(
+        self, read: ShardRead, timestamp: int, candidates: Sequence[SegmentEntry] | None = None
+    ) -> tuple[Visibility, Sequence[Route]]:
+        """Return what the read sees at `timestamp`, and the segments that may have such a row, grouped by nodes.
 
-    def _route(self, entries: Sequence[SegmentEntry]) -> Sequence[Route]:
+        `candidates` are the segments that the filter leaves; None means all.
+        """
+        visibility = Visibility(timestamp, self._partition_ids, self._dropped_ids, read.expire_before, read.expiry)
+        if candidates is None:
+            if timestamp >= self._all_written_at and read.expire_before <= self._none_expired_at:
+                return visibility, self._routes
+            candidates = self.entries
+        return visibility, self._group_by_nodes([entry for entry in candidates if is_seen(entry, visibility)])
+
+    def _group_by_nodes(self, entries: Sequence[SegmentEntry]) -> Sequence[Route]:
         routes: dict[tuple[int, ...], list[int]] = {}
         for entry in entries:
             routes.setdefault(self._locations[entry.segment_id], []).append(entry.segment_id)
@@ -59,27 +70,44 @@ class ShardPlan:
 
 
 def prunes(view: View, filter_: Filter) -> bool:
-    """Return whether the filter is compared with the segments' statistics, so that the plan depends on it."""
+    """Return whether the filter is compared with the segments' statistics."""
     is_few = len(view.manifest.segments) <= UNPRUNED_SEGMENTS_MAX and not view.is_spread
     return filter_.root is not None and (filter_.keys is None or not is_few)
 
 
-def plan_shard(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> ShardPlan:
-    """Return the plan of a read, from the view's cache if possible."""
+def find_plan(shard: Shard, view: View, read: ShardRead, *, checks: bool) -> tuple[ShardPlan, bool]:
+    """Return the read's plan, and whether the view had cached it. With `checks`, compare that with a fresh one."""
+    # A shard drops a partition before it gets a new view. The set only grows, so its size identifies it.
+    key = (shape_of(read), len(shard.dropped_partitions))
+    plan: ShardPlan | None = view.plans.peek(key)
+    is_cached = plan is not None
+    if plan is None:
+        plan = _new_plan(shard, view, read)
+        view.plans.put(key, plan)
+    elif checks:
+        check_plan(vars(plan), vars(_new_plan(shard, view, read)))
+    counters = _QUERY_PLANS if read.vector is None else SEARCH_PLANS
+    counters[is_cached].value += 1
+    return plan, is_cached
+
+
+def _new_plan(shard: Shard, view: View, read: ShardRead) -> ShardPlan:
+    return ShardPlan(view, view.manifest.segments, visibility_of(shard, view, read, 0))
+
+
+def prune_segments(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> Sequence[SegmentEntry] | None:
+    """Return the segments that the filter and the row policies do not rule out; None means all."""
     if read.policy:
         filter_ = _with_policy(shard, view, read, filter_)
-    needed: Sequence[SegmentEntry] = view.manifest.segments
-    if prunes(view, filter_):
-        by_key = None if filter_.keys is None else shard.segments_with_keys(view, filter_.keys)
+    if filter_.root is None or not prunes(view, filter_):
+        return None
+    candidates = None
+    if filter_.keys is not None:
         # Further conditions on the rows of a few keys are cheaper to evaluate than to prune by.
-        needed = view.ranges.needed(filter_) if by_key is None else by_key
-    # Partitions are only ever added to the dropped ones, so their number identifies them.
-    key = id(needed), read.partition_ids, len(shard.dropped_partitions)
-    plan: ShardPlan | None = view.plans.peek(key)
-    if plan is None:
-        plan = ShardPlan(view, needed, visibility_of(shard, view, read, 0))
-        view.plans.put(key, plan)
-    return plan
+        candidates = shard.segments_with_keys(view, filter_.keys)
+    if candidates is None:
+        candidates = view.ranges.needed(filter_)
+    return candidates if len(candidates) < len(view.manifest.segments) else None
 
 
 def _with_policy(shard: Shard, view: View, read: ShardRead, filter_: Filter) -> Filter:

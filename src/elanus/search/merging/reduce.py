@@ -26,7 +26,7 @@ _READ_POSITION: Final = attrgetter("read_position")
 _SEARCHED_ROW_COUNT: Final = attrgetter("searched_row_count")
 
 
-def merging_us(parts: Sequence[Hits] | Sequence[QueryResult]) -> float:
+def merging_us(parts: Sequence[Hits | QueryResult]) -> float:
     """Estimate the cost of merging these results."""
     cost_us = 0.0
     for part in parts:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from functools import partial
 from typing import Final
 
@@ -10,7 +9,7 @@ from msgspec.structs import replace
 
 from elanus.base.runtime.offload import LoopBudget
 from elanus.base.telemetry.profile import stage
-from elanus.index.contract import BestRows, RowMask, VectorIndex
+from elanus.index.contract import BestRows
 from elanus.index.effort import EFFORT, scaled_params
 from elanus.index.inverted_file.ivf import IvfIndex
 from elanus.index.planner import EXACT, VectorSearch, plan_estimates
@@ -21,7 +20,6 @@ from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import SEGMENT_US
 from elanus.search.plan.searches import SearchTarget, SegmentSearchPlan
 from elanus.search.profiling import note_vector_search
-from elanus.segment.reader import SegmentReader
 
 HITS_MAX: Final = 1 << 18
 """Beyond this many hits from all segments together, their candidates would take too much memory."""
@@ -40,11 +38,6 @@ class DiskSearchPlan(SegmentSearchPlan, kw_only=True):
 
     def _fetches_late(self) -> bool:
         return True
-
-    def _new_target(self, reader: SegmentReader, index: VectorIndex | None, mask: RowMask | None) -> SearchTarget:
-        """Keep a target that reads the disk out of bound plans, which run on the event loop."""
-        target = super()._new_target(reader, index, mask)
-        return target if _codes_of(target) is None else replace(target, cost_us=math.inf)
 
     def _search_target(self, position: int, target: SearchTarget, budget: LoopBudget) -> Steps[None] | None:
         if (codes := _codes_of(target)) is None:

@@ -87,6 +87,14 @@ class ReadPlan(msgspec.Struct, Generic[T], eq=False):
         return result
 
     @property
+    def pending_us(self) -> float:
+        """The cost of the step at which `run_inline` stopped, or 0."""
+        if self._pending is None:
+            return 0.0
+        _, (cost_us, _) = self._pending
+        return cost_us
+
+    @property
     def unfinished_count(self) -> int:
         """The segments that `run_inline` has not read to the end."""
         return len(self.readers) - self._started + (self._pending is not None)

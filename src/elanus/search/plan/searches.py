@@ -24,13 +24,14 @@ from elanus.index.inverted_index.sparse_index import PostingsIndex
 from elanus.index.planner import VectorSearch, VectorSearchPlan
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Rows
+from elanus.model.read_shape import ReadShape, check_plan, shape_of
 from elanus.model.reads import Hits, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
 from elanus.search.grouping.keys import row_groups_us, rows_among
 from elanus.search.grouping.reduce import group_positions, merge_searched
 from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HIT, GroupedSearch
-from elanus.search.masks import among_elements, cache_mask, row_mask, uncached_mask
+from elanus.search.masks import among_elements, row_mask, uncached_mask
 from elanus.search.merging.reduce import empty_hits, merge_hits, merging_us
 from elanus.search.plan.drivers import Steps
 from elanus.search.plan.filtering import SEGMENT_US, FilteredPlan, row_bytes, take_fields, take_keys, without_nulls
@@ -49,7 +50,6 @@ from elanus.search.sizing import (
 )
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader
-from elanus.segment.sealed import SealedSegment
 from elanus.segment.vector_columns import query_array
 
 PARALLEL_QUERIES_MIN: Final = 16
@@ -94,8 +94,9 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     vector: VectorQuery
     threads: int
     params: dict[str, Any] = {}
-    shape: tuple[object, ...] = ()
-    """All that `_new_target` reads of the request."""
+    checks_plans: bool = False
+    shape: ReadShape | None = None
+    """The key of the cached targets. It is computed when the first sealed segment needs it."""
     _early_ids: Sequence[int] = ()
     """The output fields that each segment fetches. If they follow the merge instead, `_positions` is set."""
     _positions: dict[SegmentReader, int] | None = None
@@ -113,9 +114,7 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             bind = partial(parse_filter, schema=self.schema, timezone=read.timezone, casts=read.casts)
             self._boosts = [bind(boost.filter) for boost in vector.boosting.boosts]
         self.params, self.is_background = params, BACKGROUND in params
-        self._is_rescored = rescored = vector.boosting is not None or vector.segment_chain is not None
-        shape = vector.field_id, vector.metric, vector.k, len(queries), rescored, read.output_field_ids
-        self.shape = shape, *params.items()
+        self._is_rescored = vector.boosting is not None or vector.segment_chain is not None
         if read.output_field_ids and self._fetches_late():
             self._positions = {reader: position for position, reader in enumerate(self.readers)}
         else:
@@ -156,31 +155,6 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             return None
         return self._search(position, target) if target.passing else None
 
-    def cache_targets(self, budget: LoopBudget) -> list[tuple[SegmentReader, dict[object, Any]]] | None:
-        """Return the segments that have rows to search, each with a cache that holds its target under `shape`.
-
-        Return None unless the budget covers their filters, and then all of their first rounds.
-        """
-        caches, filter_, masking = [], self.filter, self.masking
-        if filter_.cache_key is None:
-            return None
-        for reader in self.readers:
-            if isinstance(reader, SealedSegment) and masking.cache.living.pending_us(reader, self.visibility):
-                return None
-            if filter_.root is not None and (uncached := uncached_mask(reader, filter_, masking.cache)) is not None:
-                if not budget.covers(SEGMENT_US + uncached.cost_us(filter_)):
-                    return None
-                cache_mask(uncached, uncached.compute(filter_), masking.cache)
-            mask = row_mask(reader, filter_, self.visibility, masking)
-            if mask is not None and not mask.count:
-                continue
-            targets = {} if isinstance(reader, GrowingReader) else self._targets_of(reader, mask)
-            target = None if targets is None else self._find_target(reader, mask, targets)
-            if targets is None or target is None or not budget.covers(target.cost_us):
-                return None
-            caches.append((reader, targets))
-        return caches
-
     def _targets_of(self, reader: SegmentReader, mask: RowMask | None) -> dict[object, Any] | None:
         """Return the cache of a sealed segment's targets. A target references its mask, and is evicted with it."""
         return reader.plans if mask is None or reader.plans is None else self.masking.cache.plans_of(mask)
@@ -190,16 +164,21 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
     ) -> SearchTarget | None:
         """Return the segment's target, from `targets` if possible, or None if all its vectors are null."""
         index = reader.index(self.vector.field_id)
-        target: SearchTarget | None = None if targets is None else targets.get(self.shape)
-        if target is None or target.vector_index is not index:
-            valid = reader.column(self.vector.field_id).valid
-            if valid is not None and not valid.any():
-                return None  # The field may be virtual, and reading its vectors would fill it in.
-            target = self._new_target(reader, index, mask)
-            if targets is not None and target.kernel is not None:
-                if len(targets) >= TARGETS_PER_SEGMENT_MAX:
-                    targets.clear()
-                targets[self.shape] = target
+        if targets is not None:
+            self.shape = self.shape or shape_of(self.read)
+            cached: SearchTarget | None = targets.get(self.shape)
+            if cached is not None and cached.vector_index is index:
+                if self.checks_plans:
+                    check_plan(_decisions_of(cached), _decisions_of(self._describe_target(reader, index, mask)))
+                return cached
+        valid = reader.column(self.vector.field_id).valid
+        if valid is not None and not valid.any():
+            return None  # The field may be virtual, and reading its vectors would fill it in.
+        target = self._new_target(reader, index, mask)
+        if targets is not None and target.kernel is not None:
+            if len(targets) >= TARGETS_PER_SEGMENT_MAX:
+                del targets[next(iter(targets))]
+            targets[self.shape] = target
         return target
 
     def _search(self, position: int, target: SearchTarget) -> Steps[None]:
@@ -227,7 +206,8 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
             count, field_ids = len(self.vector.queries), self.read.output_field_ids
             self.parts[0] = without_hits(self.readers, count, field_ids, self.visibility.timestamp)
 
-    def _new_target(self, reader: SegmentReader, index: VectorIndex | None, mask: RowMask | None) -> SearchTarget:
+    def _describe_target(self, reader: SegmentReader, index: VectorIndex | None, mask: RowMask | None) -> SearchTarget:
+        """Return the segment's target without a kernel."""
         vector, metric = self.vector, Metric(self.vector.metric)
         column, mask = reader.vectors(vector.field_id), without_nulls(reader, vector.field_id, mask)
         lists = column if isinstance(column, MultiVectors) and not metric.compares_lists else None
@@ -240,16 +220,22 @@ class SegmentSearchPlan(FilteredPlan[Hits], kw_only=True):
         may_repeat_keys = reader.may_repeat_keys
         orders_ties = may_repeat_keys and not self._is_rescored
         size_bytes, k = row_bytes(reader, self.read.output_field_ids), min(vector.k + orders_ties, passing)
-        target = SearchTarget(index, metric, vectors, mask, lists, passing, may_repeat_keys, orders_ties, size_bytes, k)
+        return SearchTarget(index, metric, vectors, mask, lists, passing, may_repeat_keys, orders_ties, size_bytes, k)
+
+    def _new_target(self, reader: SegmentReader, index: VectorIndex | None, mask: RowMask | None) -> SearchTarget:
+        vector = self.vector
+        target = self._describe_target(reader, index, mask)
+        k = target.first_k
         # The cost of a sparse query or of a list of vectors depends on its values. A mask of the non-null vectors is
         # in no cache, so nothing would account for it.
         has_nulls = reader.column(vector.field_id).valid is not None
-        if not passing or has_nulls or isinstance(column, MultiVectors | SparseVectors):
+        is_dense = target.lists is None and not isinstance(target.vectors, (MultiVectors, SparseVectors))
+        if not target.passing or has_nulls or not is_dense:
             return target
-        kernel = _plan_kernel(target, VectorSearch(vector.queries, k, metric, self.params))
+        kernel = _plan_kernel(target, VectorSearch(vector.queries, k, target.metric, self.params))
         if self._is_rescored or k * len(vector.queries) > SMALL_ROWS:
             return replace(target, kernel=kernel)
-        hits_us = k * len(vector.queries) * (2 * HIT_US + BYTE_US * size_bytes)
+        hits_us = k * len(vector.queries) * (2 * HIT_US + BYTE_US * target.row_bytes)
         return replace(target, kernel=kernel, cost_us=SEGMENT_US + kernel.cost_us + hits_us)
 
     def _search_many(self, reader: SegmentReader, target: SearchTarget) -> Steps[Hits]:
@@ -438,6 +424,11 @@ def _full_counts(query_count: int, k: int) -> Rows:
     counts = np.full(query_count, k)
     counts.flags.writeable = False
     return counts
+
+
+def _decisions_of(target: SearchTarget) -> tuple[object, ...]:
+    """Return what determines a target's hits. Its costs may change while it is cached, and with them its kernel."""
+    return target.metric, id(target.mask), target.passing, target.may_repeat_keys, target.orders_ties, target.first_k
 
 
 def _plan_kernel(target: SearchTarget, request: VectorSearch) -> VectorSearchPlan:

@@ -225,7 +225,7 @@ class ClusterWorld:
         if zone:
             labelled = msgspec.structs.replace(settings.cluster, labels=f"zone={zone}")
             settings = msgspec.structs.replace(settings, cluster=labelled)
-        context = ProcessContext(runtime, meta, self.objects, log, events, settings, lambda: 1 << 40)
+        context = ProcessContext(runtime, meta, self.objects, log, events, settings, lambda: 1 << 40, checks_plans=True)
         transport = self.network.transport(tasks, name, codec=self.options.codec)
         process = await ClusterProcess.start(self._make(context), transport, role)
         self.members[name] = Member(name, runtime, tasks, meta, log, process)

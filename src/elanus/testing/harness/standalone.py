@@ -217,6 +217,7 @@ class World:
             self.options.settings(),
             partial(runtime.files.free_bytes, directory),
             inline_us_max=self.options.inline_us_max,
+            checks_plans=True,
         )
 
     async def stop(self) -> None:

@@ -134,6 +134,7 @@ class Cluster:
             lambda: 1 << 40,
             protocol=protocol,
             inline_us_max=self.plan.inline_us_max,
+            checks_plans=True,
         )
         transport = SimTransport(self.network, host)
         try:

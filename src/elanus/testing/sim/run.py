@@ -29,7 +29,8 @@ from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.election import Leadership
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
 from elanus.nodes.protocols.contracts import Frontend
-from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S, count_reads
+from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S
+from elanus.nodes.streaming.shard_reader import count_reads
 from elanus.testing.client import Client
 from elanus.testing.fakes.virtual_time import Deadlock
 from elanus.testing.history import GuaranteeViolation

@@ -140,7 +140,9 @@ class Standalone:
             events = Events(runtime.clock.now_ms, level=Level.ERROR, sink=discard)
             meta, log = PrimaryMeta(origin), PrimaryLog(runtime, origin, name)
             return self._parts(
-                ProcessContext(runtime, meta, objects, log, events, self._options.settings(), lambda: 1 << 40)
+                ProcessContext(
+                    runtime, meta, objects, log, events, self._options.settings(), lambda: 1 << 40, checks_plans=True
+                )
             )
 
         try:

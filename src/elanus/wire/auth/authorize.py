@@ -58,11 +58,6 @@ class AccessState(Protocol):
         """Return the rights of the newest policy. Raises UnavailableError if the cached policy has expired."""
         ...
 
-    @property
-    def names_version(self) -> int:
-        """A number that rises whenever `resolve` may return something else."""
-        ...
-
     async def resolve(self, request: CollectionRequest) -> tuple[str, str, int]:
         """Return the database, name and id of the collection that a name, alias or id refers to.
 
@@ -93,9 +88,6 @@ class AccessGate:
     def __init__(self, known: AccessState, logins: Authenticator) -> None:
         self._known = known
         self._logins = logins
-
-    def epoch(self) -> object:
-        return self._known.rights(), self._known.names_version
 
     async def identify(self, caller: Caller) -> str:
         while True:

@@ -26,7 +26,6 @@ from elanus.wire.convert.statements import CODECS
 from elanus.wire.dispatch import Gate, Observe, Report, RpcDispatcher, too_large
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.dispatch import RestDispatcher
-from elanus.wire.rpc_spec import Call
 from elanus.wire.rpc_table import CALLS
 from elanus.wire.serving import reflection
 from elanus.wire.serving.addresses import address_in_use, socket_path
@@ -90,9 +89,6 @@ class HttpServer:
             check_write=guard,
             audit=audit,
         )
-        # A program's own frontend or gate may be older than these methods.
-        self._has_statements = hasattr(frontend, "read_inline") and (gate is None or hasattr(gate, "epoch"))
-        self._reads_inline = self._has_statements and not getattr(frontend, "is_in_cluster", False)
         self._reader_token = reader_token
         self.certificates = certificates
         self.token = token
@@ -107,13 +103,11 @@ class HttpServer:
 
     def _build_site(self) -> Site:
         runtime, calls, allowed = self._runtime, self.calls, self._web_origins
-        inline_names = ("Search", "Query") if self._reads_inline and calls.gate is None else ()
         methods = {
             f"/{SERVICE}/{name}".encode(): Method(
                 partial(self._handle, name),
                 runs_to_end=CALLS[name].mutates,
-                prepare=partial(self._prepare, name) if name in CODECS and self._has_statements else None,
-                handle_inline=partial(self._handle_inline, CALLS[name]) if name in inline_names else None,
+                prepare=partial(self._prepare, name) if name in CODECS else None,
             )
             for name in calls.names
         }
@@ -173,10 +167,6 @@ class HttpServer:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
         return _respond(self.calls.handle_bytes(name, data, caller))
 
-    def _handle_inline(self, read: Call, data: bytes, call: GrpcCall) -> bytes | None:
-        caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
-        return self.calls.handle_inline(read, data, caller)
-
     async def _prepare(self, name: str, message: bytes, call: GrpcCall) -> Method:
         caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
         try:
@@ -187,7 +177,6 @@ class HttpServer:
         return Method(
             lambda arguments, _: _respond(statement.run(arguments)),
             runs_to_end=CALLS[name].mutates,
-            handle_inline=statement.run_inline,
         )
 
 

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Final
 
-from elanus.base.errors import ElanusError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.base.telemetry.profile import is_recording
 from elanus.model.history import AS_OF_PARAMETER
 from elanus.model.requests import (
     HybridSearchRequest,
@@ -25,7 +23,6 @@ from elanus.nodes.proxy.reads.as_of import pin_to_time
 from elanus.nodes.proxy.reads.facets import FacetReader
 from elanus.nodes.proxy.reads.highlights import AnySearch, highlighted, search_highlighted
 from elanus.nodes.proxy.reads.hybrid import HybridReader
-from elanus.nodes.proxy.reads.inline import InlineReader
 from elanus.nodes.proxy.reads.legacy_iterator import LegacyIteratorReader, is_range_page_request
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.search_iterator import IteratorReader, is_page_request
@@ -41,30 +38,13 @@ class ReadDispatcher:
         self._runtime = runtime
         self._reader = reader
         self._cache = cache
-        self._inline = InlineReader(reader, routes)
         self._routes = routes
         self._hybrid = HybridReader(reader, routes)
         self._facets = FacetReader(reader, routes)
         self._pages = IteratorReader(runtime, reader, routes)
         self._range_pages = LegacyIteratorReader(reader, routes)
 
-    def read_inline(self, request: SearchRequest | QueryRequest, as_rows: bool = False) -> Any:
-        """Return the reply to a small read if it succeeds without awaiting anything, and otherwise None."""
-        if (entry := self._cache.peek(request)) is None:
-            return None
-        try:
-            if entry.is_protected and (entry := self._routes.restrict_inline(entry, request)) is None:
-                return None
-            if isinstance(request, SearchRequest):
-                return self._inline.search(request, entry, as_rows)
-            return self._inline.query(request, entry, as_rows)
-        except ElanusError:
-            return None  # The awaited read meets the same error, and knows whether to retry.
-
     async def search(self, request: SearchRequest) -> SearchReply:
-        reply: SearchReply | None = None if is_recording() else self.read_inline(request)
-        if reply is not None:
-            return reply
         check_known_name(request)
         search: Callable[[SearchRequest], Awaitable[SearchReply]] = self._reader.search
         if request.aggregation:
@@ -83,9 +63,6 @@ class ReadDispatcher:
         if AS_OF_PARAMETER in request.params:
             check_collection(request)
             request = await pin_to_time(self._cache, request)
-        reply: QueryReply | None = None if is_recording() else self.read_inline(request)
-        if reply is not None:
-            return reply
         check_collection(request)
         return await self._reader.query(request)
 

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from elanus.model.errors import BadParameterError
+from elanus.model.read_shape import check_plan, shape_of
 from elanus.model.reads import Aggregate, Aggregation, OrderKey, ShardRead
 from elanus.model.requests import QueryRequest
 from elanus.model.schema import FieldSchema
@@ -62,7 +63,7 @@ class QueryPlan(NamedTuple):
     row_names: tuple[str, ...] | None = None
     """The names of the output fields, if all are numbers or strings."""
     identity: object = None
-    """Stands for the plan in cache keys."""
+    """Unused, like the two fields above. Programs for release 0.2.0 may pass or read them."""
 
     @property
     def needs_limit(self) -> bool:
@@ -84,12 +85,14 @@ class QueryPlan(NamedTuple):
 
 def query_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
     """Return the cached plan, or validate the query's parameters and make one. Raises client-facing errors."""
-    key = (tuple(request.params.items()), request.output_fields)
-    plan: QueryPlan | None = entry.plans.peek(key)
+    shape = shape_of(request)
+    plan: QueryPlan | None = entry.plans.peek(shape)
     if plan is None:
         plan = _new_plan(entry, request)
         if plan.cursor is None:
-            entry.remember_plan(key, plan)
+            entry.remember_plan(shape, plan)
+    elif entry.checks_plans:
+        check_plan(plan, _new_plan(entry, request))
     return plan
 
 
@@ -143,7 +146,7 @@ def _new_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
         ignore_growing=plan.ignore_growing,
     )
     is_lookup = plan.needs_limit and not (order or offset or is_iterator) and entry.partition_key is not entry.primary
-    return plan._replace(read=read, is_lookup=is_lookup, row_names=plan.outputs.plain_names, identity=object())
+    return plan._replace(read=read, is_lookup=is_lookup, row_names=plan.outputs.plain_names)
 
 
 def _check_identity(entry: CollectionEntry, params: Mapping[str, str]) -> None:

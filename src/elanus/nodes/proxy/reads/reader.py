@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import msgspec
 import numpy as np
-import pyarrow as pa
 
 from elanus.base.chunked_numpy import distinct
 from elanus.base.limits import (
@@ -29,15 +28,13 @@ from elanus.expr import Filter
 from elanus.functions.chains import Stage
 from elanus.functions.rankers import MAX, MmrRanker
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
-from elanus.model.columns import STRING, Column, Rows
+from elanus.model.columns import Column, Rows
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.reads import BoostSet, Corpus, Hits, QueryResult, ShardRead, VectorQuery
 from elanus.model.recall import TARGET_RECALL
 from elanus.model.requests import FunctionScore, QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.model.types import DataType, Metric
-from elanus.nodes.protocols.bound_reads import BoundResult
 from elanus.nodes.protocols.contracts import ShardRoute
-from elanus.nodes.protocols.prepared_reads import RemoteRows
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.isolation import check_pinned
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
@@ -66,7 +63,6 @@ from elanus.rows.defaults import fixed_bytes
 from elanus.rows.routing import shards_of
 from elanus.search.fulltext.bm25_stats import apply_idf, is_bm25_search, pin_read_timestamp, statistics_read
 from elanus.search.grouping.collapse import BEST, collapse_elements
-from elanus.search.masks import lists_keys_only
 from elanus.search.merging.order_by import ordered_hits
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
@@ -78,7 +74,6 @@ RESPONSE_COPIES: Final = 4
 VARIABLE_VALUE_BYTES: Final = 256
 """The size assumed for a string, JSON or array value before it is read."""
 _TEXT: Final = DataType.VARCHAR
-_FLOAT_VECTOR: Final = DataType.FLOAT_VECTOR
 
 
 class Reader:
@@ -104,14 +99,8 @@ class Reader:
         if is_plain_search(plan, request):
             read = await self.search_read(entry, request, plan, freshness(request.consistency, entry))
             assert read.vector is not None
-            queries, rows = read.vector.queries, None
-            if request.query_type is plan.field.data_type is _FLOAT_VECTOR and not plan.order:
-                rows = await self._shards.read_prepared(entry.shards, read, queries.tobytes())
-            if rows is None:
-                parts = await self._shards.read_once(entry.shards, read, Hits)
-            else:
-                parts = (hits_of(entry, rows.keys, rows.scores, rows.fields, rows),)
-            self.recall.offer(entry, read, queries)
+            parts = await self._shards.read_once(entry.shards, read, Hits)
+            self.recall.offer(entry, read, read.vector.queries)
             if len(parts) == 1:
                 return page_reply(entry, plan, parts[0])
             with stage("reduce", parts=len(parts)):
@@ -193,24 +182,16 @@ class Reader:
             zone = plan.read.timezone or entry.timezone
             with stage("plan"):
                 bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
-        partition_ids = _searched_partitions(entry, plan, bound)
+        partition_ids = searched_partitions(entry, plan, bound)
         function = entry.functions.filling(plan.field.field_id) if request.query_type is _TEXT else None
         if function is None:
             queries = checked_queries(plan, request)
         else:
             with stage("embed", field=plan.field.name):
                 queries = await function.queries(request.queries.tolist(), request.params)
-        return self._bind_search(entry, request, plan, fresh, partition_ids, queries)
+        return self._complete_search(entry, request, plan, fresh, partition_ids, queries)
 
-    def short_search_read(self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan) -> ShardRead:
-        """Like `search_read`, for a search of vectors whose filter is short."""
-        bound = None
-        if request.filter:
-            bound = checked_filter(entry, request.filter, request.templates, zone=plan.read.timezone)
-        partition_ids, fresh = _searched_partitions(entry, plan, bound), freshness(request.consistency, entry)
-        return self._bind_search(entry, request, plan, fresh, partition_ids, checked_queries(plan, request))
-
-    def _bind_search(
+    def _complete_search(
         self,
         entry: CollectionEntry,
         request: SearchRequest,
@@ -222,11 +203,11 @@ class Reader:
         read, vector = plan.read, msgspec.structs.replace(plan.vector, queries=queries)
         if request.function_score is not None or request.chains:
             read, vector = self._with_rescoring(entry, request, plan, vector)
-        read = self._bind(entry, read, request, fresh, partition_ids, vector, RESPONSE_BYTES_MAX)
+        read = self._with_arguments(entry, read, request, fresh, partition_ids, vector, RESPONSE_BYTES_MAX)
         needs_effort = self.recall.has_shortfall or TARGET_RECALL in vector.params
         return self.recall.with_effort(entry, read) if needs_effort else read
 
-    def _bind(
+    def _with_arguments(
         self,
         entry: CollectionEntry,
         read: ShardRead,
@@ -383,35 +364,33 @@ class Reader:
         plan = query_plan(entry, request)
         read, bound = await self.query_read(entry, request, plan)
         is_few = bound.keys is not None and len(bound.keys) <= SMALL_ROWS
-        if is_few and plan.is_lookup and lists_keys_only(bound) and bound.keys is not None and len(bound.keys):
-            rows = await self._shards.read_prepared(queried_shards(entry, bound), read, bound.keys.tolist())
-            if rows is not None:
-                found = QueryResult(row_count=len(rows.keys), fields=rows.fields, read_timestamp=rows.read_timestamp)
-                return query_reply(entry, plan, read, [found])
-        async with self._runtime.memory.reserve(0 if is_few else working_bytes(entry, read)):
-            parts = await self.query_shards(queried_shards(entry, bound), read, one_timestamp=plan.is_iterator)
-            with stage("reply", parts=len(parts)):
-                return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
+        shards = queried_shards(entry, bound)
+        size_bytes = 0 if is_few else working_bytes(entry, read)
+        if not size_bytes:
+            return await self._query_and_reply(entry, plan, read, shards)
+        async with self._runtime.memory.reserve(size_bytes):
+            return await self._query_and_reply(entry, plan, read, shards)
+
+    async def _query_and_reply(
+        self, entry: CollectionEntry, plan: QueryPlan, read: ShardRead, shards: Sequence[ShardRoute]
+    ) -> QueryReply:
+        parts = await self.query_shards(shards, read, one_timestamp=plan.is_iterator)
+        with stage("reply", parts=len(parts)):
+            return await run_or_offload(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
 
     async def query_read(
         self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan
     ) -> tuple[ShardRead, Filter]:
         """Build the shard read from the cached plan and this request's filter, which is also returned."""
-        _check_loaded(entry, request)
+        check_loaded(entry, request)
         zone = plan.time_form.zone or entry.timezone
         with stage("plan"):
             bound = await checked_filter_offloaded(self.compute, entry, request.filter, request.templates, zone)
-        return self._bind_query(entry, request, plan, bound), bound
+        return self._complete_query(entry, request, plan, bound), bound
 
-    def short_query_read(
-        self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan
-    ) -> tuple[ShardRead, Filter]:
-        """Like `query_read`, for a short filter."""
-        _check_loaded(entry, request)
-        bound = checked_filter(entry, request.filter, request.templates, zone=plan.time_form.zone)
-        return self._bind_query(entry, request, plan, bound), bound
-
-    def _bind_query(self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan, bound: Filter) -> ShardRead:
+    def _complete_query(
+        self, entry: CollectionEntry, request: QueryRequest, plan: QueryPlan, bound: Filter
+    ) -> ShardRead:
         if bound.keys is None and plan.needs_limit and plan.limit < 0 and is_always_true(bound):
             raise BadParameterError("empty expression should be used with limit")
         if bound.elements is not None:
@@ -423,7 +402,7 @@ class Reader:
         # Skipped rows and dynamic keys that are not asked for are read, but do not count against the output limit.
         is_cut = plan.read.limit != plan.limit or bool(plan.outputs.keys)
         limit_bytes = INTERNAL_MESSAGE_BYTES_MAX if is_cut else OUTPUT_BYTES_MAX
-        return self._bind(entry, plan.read, request, fresh, partition_ids, None, limit_bytes)
+        return self._with_arguments(entry, plan.read, request, fresh, partition_ids, None, limit_bytes)
 
     async def query_shards(
         self, shards: Sequence[ShardRoute], read: ShardRead, *, one_timestamp: bool = False
@@ -435,7 +414,7 @@ class Reader:
         return [found for (found,) in by_shard]
 
 
-def _searched_partitions(entry: CollectionEntry, plan: SearchPlan, bound: Filter | None) -> tuple[int, ...] | None:
+def searched_partitions(entry: CollectionEntry, plan: SearchPlan, bound: Filter | None) -> tuple[int, ...] | None:
     """Check a search's filter against its plan, and return the partitions in which a row may match."""
     partition_ids = plan.read.partition_ids
     if bound is not None and bound.elements is not None:
@@ -446,7 +425,8 @@ def _searched_partitions(entry: CollectionEntry, plan: SearchPlan, bound: Filter
     return partition_ids if bound is None else pinned_partitions(entry, bound, partition_ids)
 
 
-def _check_loaded(entry: CollectionEntry, request: QueryRequest) -> None:
+def check_loaded(entry: CollectionEntry, request: QueryRequest) -> None:
+    """Raise unless the query's partitions exist and its collection is loaded."""
     if request.partitions or not entry.is_loaded:
         entry.check_partitions(request.partitions)
         entry.require_loaded("query")
@@ -465,24 +445,6 @@ def working_bytes(entry: CollectionEntry, read: ShardRead) -> int:
     fields = [field for field in entry.schema.fields if field.field_id in read.output_field_ids]
     row_bytes = HIT_BYTES + sum(fixed_bytes(field) or VARIABLE_VALUE_BYTES for field in fields)
     return (RESPONSE_COPIES + len(entry.shards) - 1) * min(row_count * row_bytes, read.answer_bytes_max)
-
-
-def hits_of(
-    entry: CollectionEntry,
-    keys: list[Any],
-    scores: list[float],
-    fields: dict[int, Column],
-    of: BoundResult | RemoteRows,
-) -> Hits:
-    """Return the result of a bound search as the hits of one query."""
-    return Hits(
-        counts=np.array([len(keys)]),
-        keys=Column(pa.array(keys, STRING) if entry.primary.data_type.is_string else np.array(keys, np.int64)),
-        scores=np.array(scores, np.float32),
-        fields=fields,
-        read_timestamp=of.read_timestamp,
-        searched_row_count=of.searched_row_count,
-    )
 
 
 def page_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> SearchReply:

@@ -1,7 +1,7 @@
 """Parses search parameters into a reusable plan, which includes the read to send to the shards.
 
-A plan depends on the collection entry, on the request's parameters, partitions and output fields, and on whether it
-searches by primary keys. It is cached in `CollectionEntry.plans`, so a schema or index change discards it.
+A plan depends on the collection entry and the request's shape. It is cached in `CollectionEntry.plans`, so a schema or
+index change discards it.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from elanus.index.registry import search_refusal, validate_auto_search, validate
 from elanus.model.columns import Column, as_stored
 from elanus.model.elements import vector_bytes
 from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.read_shape import check_plan, shape_of
 from elanus.model.reads import Grouping, OrderKey, ShardRead, VectorQuery
 from elanus.model.recall import ENABLE_RECALL_CALCULATION, TARGET_RECALL, collection_target, parse_target
 from elanus.model.requests import SearchRequest
@@ -116,8 +117,8 @@ class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the reply is a few hits, merged from one call to each shard. See `is_plain_search`."""
     row_names: tuple[str, ...] | None = None
     """The names of the output fields, if the reply is just the nearest rows with numbers and strings."""
-    identity: object = msgspec.field(default_factory=object)
-    """Stands for the plan in cache keys."""
+    identity: object = None
+    """Unused, like `row_names`. Programs for release 0.2.0 may pass or read both."""
 
     @property
     def metric(self) -> str:
@@ -183,16 +184,17 @@ def is_plain_search(plan: SearchPlan, request: SearchRequest) -> bool:
 
 def search_plan(entry: CollectionEntry, request: SearchRequest, *, is_part: bool = False) -> SearchPlan:
     """Return the cached plan, or make one. `is_part` marks a sub-search of a hybrid search."""
-    key = (tuple(request.params.items()), request.partitions, request.output_fields, request.ids is None)
-    plan = entry.plans.peek(key)
+    shape = shape_of(request)
+    plan: SearchPlan | None = entry.plans.peek(shape)
     if plan is None:
         plan = _new_plan(entry, request)
         if plan.iterator is None:
-            entry.remember_plan(key, plan)
+            entry.remember_plan(shape, plan)
+    elif entry.checks_plans:
+        check_plan(plan, _new_plan(entry, request))
     if plan.collapse is not None and not is_part:
         raise BadParameterError("element_scope is only supported in the searches of a hybrid search")
-    found: SearchPlan = plan
-    return found
+    return plan
 
 
 def _new_plan(entry: CollectionEntry, request: SearchRequest) -> SearchPlan:

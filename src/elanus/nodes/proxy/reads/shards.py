@@ -4,27 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
 from elanus.base.errors import ElanusError, InvariantError
-from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.base.telemetry.profile import Span, is_recording, stage
-from elanus.expr.filters import parsing_us
 from elanus.model.reads import Hits, QueryResult, ShardRead
-from elanus.nodes.cluster.protocol_version import PREPARES_READS
 from elanus.nodes.protocols.contracts import ShardRoute, Streaming
-from elanus.nodes.protocols.prepared_reads import (
-    FILTER_BYTES_MAX,
-    Argument,
-    PlanCache,
-    RemoteRows,
-    decode_rows,
-    encode_filter,
-    encode_message,
-    merge_replies,
-)
 from elanus.nodes.protocols.profiling import shard_read
 from elanus.nodes.protocols.reads import ReadOutcome, ShardReads, run_read, run_reads_singly
 from elanus.nodes.protocols.transport import NotOfferedError
@@ -33,51 +20,12 @@ from elanus.nodes.proxy.shard_router import ShardRouter
 
 P = TypeVar("P", Hits, QueryResult)
 
-SKIPPED_TURNS_MAX: Final = 64
-"""A plan that keeps being declined is tried again after at most this many whole reads."""
-
 
 class ShardFanOut:
     """Sends reads to shards and aligns their read timestamps."""
 
     def __init__(self, routes: ShardRouter) -> None:
         self._routes = routes
-        self._plans = PlanCache()
-
-    async def read_prepared(
-        self, shards: Sequence[ShardRoute], read: ShardRead, argument: Argument
-    ) -> RemoteRows | None:
-        """Return the merged rows of a small search or a lookup, or None if the whole read has to be sent instead."""
-        routes, first = self._routes, shards[0]
-        if routes.protocol is None or routes.protocol.active < PREPARES_READS or is_recording():
-            return None
-        if read.expire_before or read.expiry is not None or read.at_timestamp:
-            return None  # Each such read would have a plan of its own.
-        if read.filter and parsing_us(read.filter, read.templates) > INLINE_US_MAX:
-            return None
-        plan, filter_ = self._plans.prepare(read_of_shard(read, first)), encode_filter(read)
-        if plan.skipped_turns or len(filter_) > FILTER_BYTES_MAX:
-            plan.skipped_turns = max(0, plan.skipped_turns - 1)
-            return None
-        arguments = read.level, read.guarantee_timestamp, filter_, argument
-        if len(shards) == 1 and not first.followers:
-            call = encode_message((plan.id, plan.register(first.node_id), (first.vchannel,), *arguments))
-            reply = await routes.node(first).read_prepared(call)
-        else:
-
-            def read_at(node_id: int, node: Streaming, positions: Sequence[int]) -> Awaitable[bytes]:
-                vchannels = [shards[position].vchannel for position in positions]
-                return node.read_prepared(encode_message((plan.id, plan.register(node_id), vchannels, *arguments)))
-
-            replies = await routes.call_delegators(shards, read_at)
-            reply = replies[0] if len(replies) == 1 else merge_replies(replies, read)
-        if reply:
-            plan.declined_count = 0
-            return decode_rows(reply)
-        plan.registered.clear()
-        plan.skipped_turns = min(SKIPPED_TURNS_MAX, plan.declined_count**2)
-        plan.declined_count += 1
-        return None
 
     async def read_once(self, shards: Sequence[ShardRoute], read: ShardRead, kind: type[P]) -> Sequence[P]:
         """Return each shard's result of one read."""

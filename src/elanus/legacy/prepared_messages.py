@@ -1,13 +1,4 @@
-"""Prepared reads: how a small search or a lookup of keys crosses the wire, to run as bound plans (`search.plan.bound`).
-
-A *plan* is a read without its arguments: the query vector or keys, the filter, and the consistency or timestamp. Its id
-is a digest of its bytes, so an id never stands for another read, such as one under another row policy. A caller sends
-the bytes with its first call to a node, and then only the id.
-
-A reply has the rows in their final order, so a delegator forwards that of a single query node as it is. Or it is
-`DECLINED`, because the node has evicted the plan or cannot run it as a bound one. The proxy then sends the whole read,
-which meets any error and knows how to recover.
-"""
+"""The messages of the prepared reads of release 0.2.0. Nodes no longer send them, and reply with `DECLINED`."""
 
 from __future__ import annotations
 
@@ -25,23 +16,21 @@ from msgspec.structs import replace
 
 from elanus.base.limits import MIB
 from elanus.base.lru import LruCache
+from elanus.legacy.bound_reads import Location, fetch_columns, merge_locations, rows_by_segment
 from elanus.model.columns import STRING, Column
 from elanus.model.reads import ShardRead
 from elanus.model.types import ConsistencyLevel
 from elanus.nodes.protocols.codec import decode, decode_few_rows, encode, encode_few_rows
-from elanus.nodes.protocols.reads import SegmentRead
-from elanus.search.plan.bound import Location, fetch_columns, merge_locations, rows_by_segment
+from elanus.nodes.protocols.reads import DECLINED, SegmentRead
 
 R = TypeVar("R", ShardRead, SegmentRead)
 
 Argument: TypeAlias = bytes | list[Any]
 """A float32 query vector, or sorted distinct primary keys."""
 
-DECLINED: Final = b""
 PLANS_MAX: Final = 4096
 PLAN_BYTES_MAX: Final = 4 * MIB
 """The encoded size of all plans that one role has prepared, or that are registered with it."""
-FILTER_BYTES_MAX: Final = 4096
 REPLY_BYTES_MAX: Final = 2 * MIB
 """A larger reply is declined, because it cannot be spilled."""
 _ID_BYTES: Final = 16
@@ -92,10 +81,16 @@ class RemoteRows(msgspec.Struct, array_like=True, eq=False, dict=True):
 
 
 encode_message: Final = msgspec.msgpack.Encoder().encode
-decode_shard_call: Final = msgspec.msgpack.Decoder(ShardCall).decode
-decode_segment_call: Final = msgspec.msgpack.Decoder(SegmentCall).decode
 decode_rows: Final = msgspec.msgpack.Decoder(RemoteRows).decode
 _decode_filter: Final = msgspec.msgpack.Decoder(tuple[str, dict[str, Any]]).decode
+
+
+def decode_shard_call(data: bytes) -> ShardCall:
+    return msgspec.msgpack.decode(data, type=ShardCall)
+
+
+def decode_segment_call(data: bytes) -> SegmentCall:
+    return msgspec.msgpack.decode(data, type=SegmentCall)
 
 
 class PreparedPlan:

@@ -1,4 +1,4 @@
-"""In a cluster, a prepared read returns the bytes of the whole read after any change. Mutants show what that needs."""
+"""In a cluster, a read with cached plans returns the bytes of an unpruned one with new plans, after any change."""
 
 from __future__ import annotations
 
@@ -10,23 +10,17 @@ import pytest
 from msgspec.structs import replace
 
 from elanus.model.row_policies import PutRowPolicyRequest, RowAction, SetTagsRequest
-from elanus.nodes.protocols import prepared_reads
-from elanus.nodes.proxy.reads.shards import ShardFanOut
-from elanus.nodes.query.prepared_reads import PreparedSegmentReader
-from elanus.nodes.streaming.delegator import PREPARED_READS
-from elanus.nodes.streaming.prepared_reads import PreparedShardReader
+from elanus.nodes.streaming import shard_plan, shard_reader
+from elanus.nodes.streaming.delegator import Delegator
 from elanus.testing.client import Client, row
 from elanus.testing.sim.plan import plan_of
 from elanus.testing.sim.run import play as play_plan
 from elanus.testing.sim.scenario import VirtualCluster, simulate
-from tests.nodes.reads.test_read_plan import SESSION, Player, draw_steps, mutate
+from tests.nodes.reads.test_read_plan import SESSION, Player, draw_steps
+from tests.support.mutation import mutate
 from tests.testing.sim.mutants import with_lagging_followers
 
 pytestmark = pytest.mark.slow
-
-
-async def _declines(*_: Any) -> None:
-    """Stands in for `ShardFanOut.read_prepared`, so that the whole read is sent."""
 
 
 class _World:
@@ -49,7 +43,8 @@ class _ClusterPlayer(Player):
             shape = {**shape, "consistency": replace(SESSION, guarantee_timestamp=self.written)}
         cached = await read(**shape)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(ShardFanOut, "read_prepared", _declines)
+            patch.setattr(shard_reader, "find_plan", lambda *read, checks: (shard_plan._new_plan(*read), False))
+            patch.setattr(shard_reader, "prune_segments", lambda *_: None)
             whole = await read(**shape)
         assert cached[0] == whole[0] == (await read(**shape))[0], (read, shape)
 
@@ -74,43 +69,21 @@ def play(seed: int, steps: list[Any] | None = None) -> None:
     ],
     ids=["few", "more", "many"],
 )
-def test_prepared_reads_equal_whole_ones(seeds: range) -> None:
-    before = PREPARED_READS.value
+def test_cached_plans_equal_new_ones(seeds: range) -> None:
+    before = shard_plan.SEARCH_PLANS[True].value
     for seed in seeds:
         play(seed)
-    assert PREPARED_READS.value - before > 10 * len(seeds)
-
-
-STEPS = ["seal", ("insert", [7, 8], "p"), ("delete", [1, 2]), "seal", ("upsert", [3, 4], "p"), ("delete", [0, 7])]
-MUTANTS = {
-    "a delegator's plan ignores the filter": (PreparedShardReader, "_find_plan", "else call.filter", 'else b""'),
-    "a query node's plan ignores the filter": (PreparedSegmentReader, "_bind", "call.filter if", 'b"" if'),
-    "one node's reply is forwarded despite growing rows": (
-        PreparedShardReader,
-        "_run",
-        " and not searched_row_count and not found",
-        "",
-    ),
-}
+    assert shard_plan.SEARCH_PLANS[True].value - before > 10 * len(seeds)
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("mutant", MUTANTS)
-def test_comparison_detects_a_wrong_plan(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    mutate(monkeypatch, *MUTANTS[mutant])
-    with pytest.raises(AssertionError):
-        for seed in range(40):
-            play(seed, STEPS)
-
-
-@pytest.mark.extended
-def test_simulator_detects_a_prepared_read_that_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    mutate(monkeypatch, PreparedShardReader, "read", "await _wait(behind, call)", "pass")
+def test_simulator_detects_a_read_that_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    mutate(monkeypatch, Delegator, "_wait_and_start", "await self.wait(read)", "pass")
     failures = (play_plan(with_lagging_followers(plan_of(seed, "cluster"))).failure for seed in range(1, 9))
     assert "T1" in next(filter(None, failures), "")
 
 
-def test_plans_of_principals_differ_and_survive_their_eviction(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_principals_share_a_plan_and_see_their_own_rows() -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         await cluster.sleep(1)
         client, text = Client(cluster), "value == $current_principal_tags['value']"
@@ -124,10 +97,9 @@ def test_plans_of_principals_differ_and_survive_their_eviction(monkeypatch: pyte
                 SetTagsRequest(collection="c", principal=str(value), tags={"value": value})
             )
         await cluster.sleep(5)
-        before = PREPARED_READS.value
+        before = shard_plan.SEARCH_PLANS[True].value
         for value in 5 * [0, 1, 0, 1, 2]:
             assert sorted(key for key, _ in await client.search([0, 0], principal=str(value))) == [value, value + 3]
-        assert PREPARED_READS.value - before > 15
+        assert shard_plan.SEARCH_PLANS[True].value - before > 15
 
-    monkeypatch.setattr(prepared_reads, "PLANS_MAX", 2)
     simulate(scenario)

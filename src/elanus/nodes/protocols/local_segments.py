@@ -1,0 +1,20 @@
+"""The call that a query node offers only to delegators in its own process."""
+
+from __future__ import annotations
+
+from elanus.base.runtime.offload import LoopBudget
+from elanus.expr import Filter
+from elanus.nodes.protocols.reads import SegmentRead
+from elanus.search.pending import StartedRead
+from elanus.segment.reader import Visibility
+
+
+class LocalSegments:
+    """The base class of a query node that is behind no RPC boundary."""
+
+    def start_read(self, read: SegmentRead, filter_: Filter, visibility: Visibility, budget: LoopBudget) -> StartedRead:
+        """Start what `search` or `query` would run, with the filter and visibility that the caller already has.
+
+        Raises SegmentNotFoundError or DeletesBehindError, before any work, if a segment is not ready.
+        """
+        raise NotImplementedError

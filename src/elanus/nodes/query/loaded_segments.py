@@ -1,0 +1,159 @@
+"""The sealed segments of a query node: their files, the memory that they use, and the lifetime of their plans."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from elanus.base.process.memory_budget import Consumer
+from elanus.base.runtime.interfaces import Runtime
+from elanus.model.errors import DeletesBehindError, SchemaChangedError, SegmentNotFoundError
+from elanus.model.segment import FileRef, SegmentEntry
+from elanus.nodes.protocols.contracts import SegmentRead
+from elanus.nodes.query.interim_memory import InterimMemory
+from elanus.objects.store import ObjectStore
+from elanus.search.execute import SegmentExecutor
+from elanus.segment.cache.column_cache import DecodedMemory
+from elanus.segment.cache.file_cache import CachedSegmentFiles, FileCache
+from elanus.segment.sealed import SealedSegment
+
+DECODED_SHARE: Final = 4
+"""Decoded columns may use the process's memory divided by this."""
+RAW_VECTORS_SHARE: Final = 3
+"""Recall is measured while the raw vectors take at most the process's memory divided by this."""
+IN_MEMORY_SHARE: Final = 2
+"""Files read into memory may use the process's memory divided by this; further ones are memory-mapped anyway."""
+
+
+class LoadedSegments:
+    """The `segments` that can be read, and the `files` of those and of the ones that are being loaded, by id."""
+
+    def __init__(
+        self, runtime: Runtime, objects: ObjectStore, execution: SegmentExecutor, process_bytes_max: int
+    ) -> None:
+        self.segments: dict[int, SealedSegment] = {}
+        self.files: dict[int, CachedSegmentFiles] = {}
+        self.manifest_versions: dict[int, int] = {}
+        """The manifest from which each segment was last loaded."""
+        self.file_cache = FileCache(runtime, objects, self._stop_caching_plans)
+        self.interims = InterimMemory(process_bytes_max)
+        self._execution = execution
+        self._is_cache_full = False
+        self._decoded = DecodedMemory(process_bytes_max // DECODED_SHARE)
+        self._process_bytes_max = process_bytes_max
+        self._vector_bytes = 0
+        """The size of the loaded segments' vector files."""
+        execution.masks.set_budget(process_bytes_max)
+        runtime.memory.track(Consumer.CACHES, lambda: self._decoded.total_bytes, self._decoded.evict)
+        runtime.memory.track(Consumer.CACHES, lambda: execution.masks.nbytes, execution.masks.evict)
+        runtime.memory.track(Consumer.INDEXES, lambda: self.file_cache.copied_bytes + self.interims.total_bytes)
+
+    def publish(self, segment: SealedSegment, manifest_version: int) -> None:
+        """Let reads use a segment that is up to date with this manifest."""
+        segment_id = segment.entry.segment_id
+        if segment_id not in self.segments:
+            self._count_vectors(_vector_bytes(segment.entry))
+        self.segments[segment_id] = segment
+        self.manifest_versions[segment_id] = manifest_version
+        self.update_plan_caching(segment)
+
+    def adopt_files(self, segment: SealedSegment, entry: SegmentEntry) -> None:
+        """Record that the segment now uses the indexes, vectors and texts of `entry`."""
+        self._forget_plans(segment)
+        if self.segments.get(entry.segment_id) is segment:
+            self._count_vectors(_vector_bytes(entry) - _vector_bytes(segment.entry))
+        segment.entry = replace(segment.entry, indexes=entry.indexes, vectors=entry.vectors, texts=entry.texts)
+
+    def unload(self, *segment_ids: int) -> None:
+        """Drop these segments with their files, masks and plans."""
+        for segment_id in segment_ids:
+            segment, files = self.segments.pop(segment_id, None), self.files.pop(segment_id, None)
+            self.manifest_versions.pop(segment_id, None)
+            self.interims.forget(segment_id)
+            self._execution.masks.forget_segment(segment_id)
+            if segment is not None:
+                self._count_vectors(-_vector_bytes(segment.entry))
+                self._forget_plans(segment)
+                segment.plans = None
+                self._decoded.forget(segment)
+            if files is not None:
+                files.drop(files.all)
+        if self._is_cache_full:
+            needed_bytes = sum(file.size_bytes for held in self.files.values() for file in held.all)
+            self._is_cache_full = needed_bytes > self.file_cache.bytes_max
+
+    def find_ready(self, read: SegmentRead) -> list[SealedSegment]:
+        """Return the read's segments. Raises SegmentNotFoundError, DeletesBehindError or SchemaChangedError."""
+        through = read.deletes_through
+        segments = []
+        for segment_id in read.segment_ids:
+            segment = self.segments.get(segment_id)
+            if segment is None:
+                raise SegmentNotFoundError(segment_id)
+            if segment.deletes_through < through:
+                raise DeletesBehindError(f"segment {segment_id} has deletes through {segment.deletes_through}")
+            if segment.schema.version < read.schema_version:
+                raise DeletesBehindError(f"segment {segment_id} has schema version {segment.schema.version}")
+            if segment.schema.version > read.schema_version:
+                # The read's field names may refer to other fields in this schema.
+                raise SchemaChangedError(segment.schema.name)
+            segments.append(segment)
+        if segments:
+            self.files[read.segment_ids[0]].was_read = True
+        return segments
+
+    def _forget_plans(self, segment: SealedSegment) -> None:
+        """Drop the cached plans that may reference the segment's indexes."""
+        self._execution.masks.forget_plans()
+        if segment.plans:
+            segment.plans.clear()
+
+    def update_plan_caching(self, segment: SealedSegment) -> None:
+        """Let a segment cache plans and be read inline, unless a limited cache has to see each use of its files.
+
+        That is so while an index waits to be fetched, and once it evicts files, which a plan would keep mapped.
+        """
+        is_resident = not self._is_cache_full and all(index.value is not None for index in segment.indexes.values())
+        if is_resident or not self.file_cache.is_limited:
+            segment.plans = {} if segment.plans is None else segment.plans
+        elif segment.plans is not None:
+            self._forget_plans(segment)
+            segment.plans = None
+
+    def _stop_caching_plans(self) -> None:
+        if not self._is_cache_full:
+            self._is_cache_full = True
+            for segment in self.segments.values():
+                self.update_plan_caching(segment)
+
+    def _count_vectors(self, added_bytes: int) -> None:
+        """Account for vector files, and have searches planned again if the total has crossed the memory limit."""
+        self._vector_bytes += added_bytes
+        exceeds = 0 < self._process_bytes_max < self._vector_bytes
+        if exceeds != self._execution.vectors_exceed_memory:
+            self._execution.vectors_exceed_memory = exceeds
+            for segment in self.segments.values():
+                self._forget_plans(segment)
+
+    def has_memory(self, file: FileRef | None) -> bool:
+        """Return whether the file fits in the budget for files read into memory."""
+        needed = self.file_cache.copied_bytes + (0 if file is None else file.size_bytes)
+        return not self._process_bytes_max or needed <= self._process_bytes_max // IN_MEMORY_SHARE
+
+    def can_hold_vectors(self, read: SegmentRead) -> bool:
+        """Return whether an exact search can read the raw vectors without displacing what other reads use."""
+        held = (self.files[one] for one in read.segment_ids if one in self.files)
+        missing_bytes = sum(file.size_bytes for files in held for file in files.all if file.value is None)
+        fits_cache = self.file_cache.resident_bytes + missing_bytes <= self.file_cache.bytes_max
+        return fits_cache and not 0 < self._process_bytes_max < RAW_VECTORS_SHARE * self._vector_bytes
+
+    def note_decoded(self, *segments: SealedSegment) -> None:
+        """Account for the segments' decoded columns after a read, unless they were released meanwhile."""
+        for segment in segments:
+            if self.segments.get(segment.entry.segment_id) is segment:
+                self._decoded.note(segment)
+
+
+def _vector_bytes(entry: SegmentEntry) -> int:
+    return sum(file.size_bytes for file in entry.vectors.values())

@@ -80,6 +80,7 @@ nav:
           - guides/monitoring.md
           - guides/logs.md
           - guides/recovery.md
+          - guides/disaster-recovery.md
           - guides/upgrades.md
           - guides/troubleshooting.md
       - Extending:

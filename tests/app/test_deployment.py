@@ -416,6 +416,16 @@ def test_optional_resources_are_valid_and_refer_to_each_other() -> None:
 
 
 @pytest.mark.slow
+def test_chart_backs_up_continuously_with_a_deployment() -> None:
+    backup = {"enabled": True, "existingClaim": "backups", "every": "30s", "from": "https://east:19530"}
+    (workload,) = [document for document in render({"backup": backup}) if document["metadata"]["name"] == "e-backup"]
+    pod = workload["spec"]["template"]
+    assert (workload["kind"], pod["spec"]["restartPolicy"]) == ("Deployment", "Always")
+    assert workload["spec"]["selector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+    args = command_line().parse_args(pod["spec"]["containers"][0]["args"])
+    assert (args.server, args.every_ms, args.keep_for_ms, args.keep) == (backup["from"], 30_000, 604_800_000, None)
+
+
 def test_chart_ships_the_dashboard_and_the_alerts_unchanged() -> None:
     yaml = pytest.importorskip("yaml", reason="needs pyyaml, which kubernetes-validate brings")
     documents = render({"monitoring": {"alerts": {"enabled": True}, "dashboard": {"enabled": True}}})

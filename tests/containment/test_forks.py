@@ -42,6 +42,8 @@ def test_damage_to_a_linked_file_is_reported_and_repaired_in_both(
 
     assert serve(directory, damage_and_check) == BOTH
     assert sorted(problem["collection"] for problem in problems(capsys, directory)) == BOTH
+    mistyped = ("--allow-data-loss", "--from-backup", f"{template.backup}-typo")
+    assert run_command(capsys, "repair", directory, "--yes", *mistyped)[0] == 2
     code, output = run_command(capsys, "repair", directory, "--yes", "--from-backup", template.backup)
     assert (code, problems(capsys, directory)) == (0, []), output
     assert serve(directory, ids) == [C_IDS, C_IDS]

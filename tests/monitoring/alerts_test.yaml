@@ -177,3 +177,19 @@ tests:
       - expr: count by (job) (ALERTS{alertname="ElanusRecallLow", alertstate="firing"})
         eval_time: 35m
         exp_samples: [{labels: '{job="bad"}', value: 2}]
+
+  - name: backups have stopped
+    interval: 1m
+    input_series:
+      - {series: 'elanus_backup_age_seconds{job="bad", instance="continuous"}', values: 0+60x20}
+      - {series: 'elanus_backup_interval_seconds{job="bad", instance="continuous"}', values: 30x20}
+      - {series: 'elanus_backup_age_seconds{job="bad", instance="daily"}', values: 100000x20}
+      - {series: 'elanus_backup_interval_seconds{job="bad", instance="daily"}', values: 0x20}
+      - {series: 'elanus_backup_age_seconds{job="good", instance="continuous"}', values: 40x20}
+      - {series: 'elanus_backup_interval_seconds{job="good", instance="continuous"}', values: 30x20}
+      - {series: 'elanus_backup_age_seconds{job="good", instance="daily"}', values: 80000x20}
+      - {series: 'elanus_backup_interval_seconds{job="good", instance="daily"}', values: 0x20}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="ElanusBackupOverdue", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{job="bad"}', value: 2}]

@@ -26,10 +26,13 @@ def test_open_accepts_only_a_hole_that_a_crash_can_leave(size_bytes: int, in_fli
             last = await writer.append([bytes(size_bytes)])
         await store.delete(paths.log_slot("p", 1, 1))
         keys = await store.list("")
-        with pytest.raises(CorruptedError, match="held acknowledged writes"):
+        with pytest.raises(CorruptedError, match="is missing"):
             await ObjectLog(runtime, store).open("p", 2, ORIGIN, confirmed)
         assert await store.list("") == keys
         await store.delete(paths.log_slot("p", 1, last.sequence))
         assert (await ObjectLog(runtime, store).open("p", 3, ORIGIN, confirmed)).end.sequence == 0
+        await store.delete(paths.log_slot("p", 1, 1))  # now the fence that leads to term 3
+        with pytest.raises(CorruptedError, match="is missing"):
+            await ObjectLog(runtime, store).open("p", 4, ORIGIN, confirmed)
 
     run(main)

@@ -129,13 +129,16 @@ monitoring:
     enabled: false
     labels: {grafana_dashboard: "1"}
 
-# A CronJob that runs `elanus backup`.
+# A CronJob that runs `elanus backup`, or with `every` a Deployment that backs up continuously.
 backup:
   enabled: false
   schedule: "0 3 * * *"
   location: ""      # s3://bucket/prefix, az://… or gs://…, with the credentials of `credentialsSecret`
   existingClaim: "" # or a volume
   keep: 7
+  every: ""         # such as 30s; replaces `schedule` and `keep`
+  keepFor: 7d       # with `every`
+  from: ""          # this release; on a standby, the primary's address
 
 # The backup job and `helm test`, which are clients of the release. They log in as root if `env` or `credentialsSecret`
 # has ELANUS_ROOT_PASSWORD.

@@ -64,6 +64,8 @@ class BackupManifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     access: AccessRecord | None = None
     complete_from_ms: int = 0
     """No collection has been dropped since this time, so none is missing from an earlier state; 0 if unknown."""
+    timely_from_ms: int = 0
+    """Since this time, timestamps have not run ahead of the clock."""
     is_export: bool = False
     resource_groups: dict[str, ResourceGroupConfig] = {}
     file_resources: tuple[FileResource, ...] = ()

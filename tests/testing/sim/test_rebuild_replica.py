@@ -50,6 +50,15 @@ def run_primary(seed: int) -> Primary:
 
     async def scenario(cluster: VirtualCluster) -> None:
         bucket = cluster.shape.bucket
+        primary.ever_stored |= {name: bucket.look(name) or b"" for name in bucket.stored_keys()}
+        put = bucket.put
+
+        async def replicate(key: str, content: bytes) -> None:
+            await put(key, content)
+            if not primary.ended_s:
+                primary.ever_stored[key] = content
+
+        bucket.put = replicate  # type: ignore[method-assign]
         for name, shard_count in SHARD_COUNTS.items():
             await Client(cluster, name).create(shard_count=shard_count)
         for step in range(70):
@@ -57,14 +66,12 @@ def run_primary(seed: int) -> Primary:
             value = step if rng.random() < 0.8 else None
             reply = await (client.delete_ids([key]) if value is None else client.upsert([row(key, value)]))
             primary.writes.append((reply.timestamp, client.name, key, value))
-            primary.ever_stored |= {name: bucket.look(name) or b"" for name in bucket.stored_keys()}
             if rng.random() < 0.12 and step < 55:
                 await client.flush()
                 await cluster.sleep(1)
             if step == 30 and seed % 2:
                 await cluster.stop()
                 await cluster.start()
-        primary.ever_stored |= {name: bucket.look(name) or b"" for name in bucket.stored_keys()}
         primary.live_keys, primary.ended_s = bucket.stored_keys(), cluster.now_s()
 
     simulate(scenario, seed=seed)

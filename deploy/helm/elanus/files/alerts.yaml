@@ -180,6 +180,18 @@ groups:
             It is retried, but flushes, compactions or garbage collection may fall behind. `loop.failed` in the log has
             the reason, which is usually an unreachable object store or etcd.
 
+      - alert: ElanusBackupOverdue
+        expr: >-
+          elanus_backup_age_seconds > 2 * (elanus_backup_interval_seconds > 0) + 300
+          or (elanus_backup_age_seconds > 26 * 3600 and elanus_backup_interval_seconds == 0)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The last complete backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old
+          description: >-
+            The writes since then would be lost with the site. The output of `elanus backup` has the reason, which is
+            usually an unreachable location, expired credentials, or a store that has a new cluster id.
+
       - alert: ElanusCertificateExpiring
         expr: elanus_certificate_end_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -68,16 +68,16 @@ class BackupSummary:
 
 def summarize(name: str, point: BackupManifest) -> BackupSummary:
     """Return the summary of a backup's manifest."""
-    store_from_ms = point.complete_from_ms or _NEVER_MS
+    store_from_ms = max(point.complete_from_ms or _NEVER_MS, point.timely_from_ms)
     collections_from_ms = {}
     for entry in point.collections:
         created, removed = entry.collection.created_timestamp, _last_removal(entry)
-        from_ms = physical_ms(max(created, removed)) + 1
+        from_ms = max(physical_ms(max(created, removed)) + 1, point.timely_from_ms)
         collections_from_ms[sys.intern(entry.database), sys.intern(entry.collection.name)] = from_ms
         if removed > created:  # Otherwise a restore of an earlier time just leaves the collection out.
             store_from_ms = max(store_from_ms, from_ms)
     definitions = tuple(replace(entry, manifests=()) for entry in point.collections)
-    catalog = replace(point, timestamp=0, complete_from_ms=0, collections=definitions)
+    catalog = replace(point, timestamp=0, complete_from_ms=0, timely_from_ms=0, collections=definitions)
     files = point.files
     return BackupSummary(
         name=name,

@@ -13,6 +13,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
+from elanus.app.admin.backup_location import BackupError
 from elanus.app.admin.catalog_replay import CatalogDraft
 from elanus.app.admin.check import Problem, ProblemKind, StoppedStore
 from elanus.app.admin.rebuild import newest_snapshot, rebuild_meta
@@ -100,7 +101,13 @@ async def _find_in_backups(
 ) -> dict[FileRef, tuple[FileRef, ObjectStore]]:
     """Return intact copies of the damaged files, each with its backup, by `_content_of`."""
     copies: dict[FileRef, tuple[FileRef, ObjectStore]] = {}
-    for file in (problem.file for problem in problems if problem.file is not None):
+    damaged_files = [problem.file for problem in problems if problem.file is not None]
+    for backup in backups if damaged_files else ():
+        if not await backup.list(paths.COLLECTIONS_PREFIX):  # Otherwise a typo would have these files given up.
+            raise BackupError(
+                "a location of --from-backup holds no files of a backup: check it, and that it is mounted"
+            )
+    for file in damaged_files:
         for backup in backups:
             if _content_of(file) not in copies and not await file_fault(runtime, backup, file):
                 copies[_content_of(file)] = (file, backup)

@@ -31,6 +31,8 @@ class TimestampOracle:
         self._guard = guard
         self._floor = 0
         self._bound = 0
+        self.timely_from_ms = clock.now_ms()
+        """From when timestamps are known to tell the time. They run ahead after a restart or a step of the clock."""
         self._lock = asyncio.Lock()
 
     async def start(self) -> None:
@@ -43,6 +45,8 @@ class TimestampOracle:
 
         If the clock steps back, windows continue from the last one, because an owner's timestamps must not decrease.
         """
+        if physical_ms(self._floor) > self._clock.now_ms():
+            self.timely_from_ms = max(self.timely_from_ms, physical_ms(self._floor) + 1)
         first = self._floor = max(compose(self._clock.now_ms()), self._floor)
         end = compose(physical_ms(first) + TIMESTAMP_WINDOW_MS)
         if end > self._bound:

@@ -34,6 +34,7 @@ from elanus.meta.store import WatchBatch
 from elanus.model.channel import Position, pchannel_name, pchannel_of
 from elanus.model.reads import QueryResult, ShardRead
 from elanus.nodes.cluster.protocol_version import NEWEST_VERSION, ClusterProtocol, IncompatibleReleaseError
+from elanus.nodes.protocols.backup import Backups
 from elanus.nodes.protocols.contracts import Frontend, ShardStatus
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.testing.harness.standalone import World
@@ -144,7 +145,7 @@ class Cluster:
             return
         self.processes[host.name], self._logs[host.name] = process, log
         if process.proxy is not None:
-            self.network.serve(host, {Frontend: process.proxy}, host.name)
+            self.network.serve(host, {Frontend: process.proxy, Backups: process.proxy.files}, host.name)
         self.trace.note(host.name, "serves", f"node {process.node_id}")
 
     def _noting(self, host: Host) -> Callable[[Event], None]:

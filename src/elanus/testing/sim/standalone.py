@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from elanus.app.prefork.read_worker import ReadWorkerRoles
 from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
@@ -19,7 +19,9 @@ from elanus.base.errors import Action, ElanusError, UnavailableError
 from elanus.base.runtime.deferred_removal import keep_removing
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events, Level, discard
-from elanus.nodes.protocols.contracts import Frontend
+from elanus.nodes.protocols.backup import Backups
+from elanus.nodes.protocols.contracts import Coordinator, Frontend
+from elanus.nodes.proxy.backups import StoredFiles
 from elanus.nodes.read_workers.protocol import Primary
 from elanus.nodes.read_workers.worker import PrimaryLog, PrimaryMeta
 from elanus.objects.posix import open_posix
@@ -116,7 +118,10 @@ class Standalone:
         except ElanusError as error:
             self._exit("start", error)
             return
-        self.network.serve(host, {Frontend: world.proxy}, ADDRESS)
+        files = StoredFiles(
+            world.process.runtime, cast("Coordinator", world.process.coordinator), world.process.objects
+        )
+        self.network.serve(host, {Frontend: world.proxy, Backups: files}, ADDRESS)
         self.trace.note(host.name, "serves", "")
         for worker in self._read_workers:
             self._start_read_worker(worker)

@@ -106,20 +106,28 @@ class Slots:
         return below
 
     async def is_hole(self, absent: Key) -> bool:
-        """Return whether later slots of its term prove that an absent slot was stored once.
+        """Return whether a later term, or later slots of its own, prove that an absent slot was stored once.
 
         A writer that dies leaves slots after an absent one too, but only those that it had in flight with it. Beyond
         `SLOTS_EAGER`, each of those is full or ends at a stride. A new owner fences ahead only at a stride.
         """
+        names = await self._store.list(paths.log_prefix(self.pchannel))
+        keys = (Key(*parsed) for parsed in map(paths.parse_log_slot, names) if parsed is not None)
+        has_later_term = any(paths.parse_log_term(name) > absent.term for name in names)
+        if has_later_term or await self._exceed_flight([key for key in keys if key > absent]):
+            return await self.get(absent) is None  # A live writer may have stored it meanwhile.
+        return False
+
+    async def _exceed_flight(self, later_keys: list[Key]) -> bool:
         in_flight = 1
-        for key in [key for key in await self.keys(absent.term) if key > absent]:
+        for key in later_keys:
             slot = await self.get(key)
             if slot is None or (slot.is_fence and key.sequence % SLOT_STRIDE == 0):
                 continue
             in_flight += 1
             is_full = len(slot.data) >= SLOT_BYTES // 2 or slot.next.sequence % SLOT_STRIDE == 0
             if slot.is_fence or in_flight > (SLOTS_IN_FLIGHT_MAX if is_full else SLOTS_EAGER):
-                return await self.get(absent) is None  # A live writer may have stored it meanwhile.
+                return True
         return False
 
     async def beginning(self, after: Position) -> Key:

@@ -73,8 +73,7 @@ class ChainSurvey:
         if end < Key(after.term, after.sequence):
             return ChainExtent(fault=missing)
         extent.term_ends[end.term] = end.sequence
-        names = await self._store.list(paths.log_prefix(self._pchannel))
-        if any(paths.parse_log_term(name) > end.term for name in names) or await self._slots.is_hole(end):
+        if await self._slots.is_hole(end):
             extent.fault = missing
         return extent
 

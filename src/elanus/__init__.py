@@ -11,18 +11,41 @@ from typing import TYPE_CHECKING
 
 from elanus.app.embedded import address, connect, connect_async, stop
 from elanus.base import compat
+from elanus.base.errors import ElanusError, InUseError, StorageError, UnavailableError
 
 if TYPE_CHECKING:
+    from elanus.client.async_client import AsyncElanusClient
+    from elanus.client.sync_client import ElanusClient
     from elanus.exchange import read, write
 
 __version__ = "0.2.0"
-__all__ = ["__version__", "address", "connect", "connect_async", "read", "stop", "write"]
+__all__ = [
+    "AsyncElanusClient",
+    "ElanusClient",
+    "ElanusError",
+    "InUseError",
+    "StorageError",
+    "UnavailableError",
+    "__version__",
+    "address",
+    "connect",
+    "connect_async",
+    "read",
+    "stop",
+    "write",
+]
+_LAZY_NAMES = {
+    "read": "elanus.exchange",
+    "write": "elanus.exchange",
+    "ElanusClient": "elanus.client.sync_client",
+    "AsyncElanusClient": "elanus.client.async_client",
+}
 
 compat.install()
 
 
 def __getattr__(name: str) -> object:
-    """Import `read` and `write` lazily, since they load Arrow and `import elanus` should stay fast."""
-    if name in ("read", "write"):
-        return getattr(import_module("elanus.exchange"), name)
+    """Import the names that load Arrow or pymilvus on first use, since `import elanus` should stay fast."""
+    if name in _LAZY_NAMES:
+        return getattr(import_module(_LAZY_NAMES[name]), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -19,6 +19,7 @@ from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import AsyncExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
 from elanus.client.internals import database_of, verify_client, view_of
+from elanus.client.signatures import AsyncTypedCalls
 from elanus.client.stubs import AsyncDirectStub
 
 _CONNECTS_LAZILY: Final = iscoroutinefunction(AsyncMilvusClient._get_connection)
@@ -56,7 +57,7 @@ def _fast(name: str) -> Callable[..., Any]:
     return method
 
 
-class AsyncElanusClient(AsyncExplainCalls, AsyncMilvusClient):
+class AsyncElanusClient(AsyncExplainCalls, AsyncTypedCalls, AsyncMilvusClient):
     """An `AsyncMilvusClient` for any Milvus server, which is faster with an Elanus server. Use it on one event loop."""
 
     def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:
@@ -67,7 +68,7 @@ class AsyncElanusClient(AsyncExplainCalls, AsyncMilvusClient):
         self._connections: _Connections | None = None
         super().__init__(*args, **options)
 
-    if not TYPE_CHECKING:  # type checkers and editors see the inherited signatures
+    if not TYPE_CHECKING:  # type checkers and editors see the signatures of `AsyncTypedCalls`
         search = _fast("search")
         query = _fast("query")
         get = _fast("get")

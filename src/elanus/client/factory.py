@@ -13,13 +13,14 @@ from pymilvus import AsyncMilvusClient, MilvusClient, MilvusException
 
 from elanus.client.endpoint import EmbeddedServer, IncompatiblePymilvusError
 from elanus.client.explain import AsyncExplainCalls, ExplainCalls
+from elanus.client.signatures import AsyncTypedCalls, TypedCalls
 from elanus.model.errors import UnsupportedError
 
 _unusable: set[str] = set()
 """The modules whose client does not work with the installed pymilvus."""
 
 
-class PlainClient(ExplainCalls, MilvusClient):
+class PlainClient(ExplainCalls, TypedCalls, MilvusClient):
     """pymilvus's client, with the further members of `ElanusClient`. The channel keeps an embedded server running."""
 
     is_direct = False
@@ -31,7 +32,7 @@ class PlainClient(ExplainCalls, MilvusClient):
         _refuse(path)
 
 
-class AsyncPlainClient(AsyncExplainCalls, AsyncMilvusClient):
+class AsyncPlainClient(AsyncExplainCalls, AsyncTypedCalls, AsyncMilvusClient):
     """pymilvus's asynchronous client, with the further members of `AsyncElanusClient`."""
 
     is_direct = False

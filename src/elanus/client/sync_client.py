@@ -16,6 +16,7 @@ from elanus.client.endpoint import EmbeddedServer
 from elanus.client.explain import ExplainCalls
 from elanus.client.fast_path import HANDED_OVER, FastPath
 from elanus.client.internals import database_of, verify_client, view_of
+from elanus.client.signatures import TypedCalls
 from elanus.client.stubs import DirectStub
 from elanus.client.transport import ConnectionPool
 
@@ -51,7 +52,7 @@ def _fast(name: str) -> Callable[..., Any]:
     return method
 
 
-class ElanusClient(ExplainCalls, MilvusClient):
+class ElanusClient(ExplainCalls, TypedCalls, MilvusClient):
     """A `MilvusClient` for any Milvus server. With an Elanus server it is faster, and has further methods."""
 
     def __init__(self, *args: Any, embedded: EmbeddedServer | None = None, **options: Any) -> None:
@@ -63,7 +64,7 @@ class ElanusClient(ExplainCalls, MilvusClient):
         super().__init__(*args, **options)
         self._bind()
 
-    if not TYPE_CHECKING:  # type checkers and editors see the inherited signatures
+    if not TYPE_CHECKING:  # type checkers and editors see the signatures of `TypedCalls`
         search = _fast("search")
         query = _fast("query")
         get = _fast("get")

@@ -32,7 +32,8 @@ class FramedIndexType:
         output: Any = self._plugin.build(resolved, vectors, threads)
         if isinstance(output, bytes | bytearray | memoryview | np.ndarray):
             output = [output]
-        parts = [_flat_bytes(view) for view in map(memoryview, output) if view.nbytes]
+        views = [memoryview(buffer) for buffer in output]
+        parts = [_flat_bytes(view) for view in views if view.nbytes]
         tail = b"".join(part[-len(MAGIC) :] for part in parts[-len(MAGIC) :])
         if tail.endswith(MAGIC):
             return parts

@@ -52,6 +52,7 @@ nav:
           - guides/writes.md
           - guides/unique-keys.md
           - guides/undo.md
+          - guides/erasure.md
           - guides/query.md
           - guides/multitenancy.md
           - guides/row-security.md

@@ -45,7 +45,7 @@ WRAPPERS = {
     "faiss": ("index/",),
     "sqlite3": ("meta/sqlite.py",),
     "pymilvus": ("exchange/", "client/", "app/embedded.py", "app/commands/"),
-    "rich": ("app/commands/demo.py", "app/commands/index_wait.py", "app/commands/tables.py"),
+    "rich": ("app/commands/demo.py", "app/commands/erase.py", "app/commands/index_wait.py", "app/commands/tables.py"),
     "uvloop": ("base/platform/",),
     "numba": ("base/jit.py", "base/native/compiler.py"),
     "llvmlite": ("base/native/compiler.py", "index/native/simd.py"),

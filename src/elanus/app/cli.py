@@ -18,6 +18,7 @@ from elanus.app.commands import (
     backup_args,
     check_args,
     cluster_args,
+    erase_args,
     explain_args,
     flags,
     fork_args,
@@ -116,6 +117,7 @@ def parser() -> argparse.ArgumentParser:
     backup_args.add(commands)
     fork_args.add(commands)
     history_args.add(commands)
+    erase_args.add(commands)
     check_args.add(commands)
     table_args.add(commands)
     explain_args.add(commands)

@@ -209,7 +209,11 @@ def assign(channel: ChannelRecords | None, name: str, owner: int) -> tuple[Trans
 
 
 def advance_replay(
-    channel: ChannelRecords, position: Position, timestamp: int, write_ids: SavedWriteIds | None = None
+    channel: ChannelRecords,
+    position: Position,
+    timestamp: int,
+    write_ids: SavedWriteIds | None = None,
+    oldest_write: int | None = None,
 ) -> Transaction:
     """Build a transaction that advances the replay start, guarded by the term that was read.
 
@@ -218,8 +222,10 @@ def advance_replay(
     """
     old = channel.replay_from
     check(position >= old.record.position, f"{old.record.name}: replay cannot go back to {position}")
-    moved = replace(old, ReplayFrom(name=old.record.name, position=position, timestamp=timestamp, write_ids=write_ids))
-    return Transaction((owns(channel.owner),)) + moved
+    new = ReplayFrom(
+        name=old.record.name, position=position, timestamp=timestamp, write_ids=write_ids, oldest_write=oldest_write
+    )
+    return Transaction((owns(channel.owner),)) + replace(old, new)
 
 
 # --- running --------------------------------------------------------------------------------------------------------

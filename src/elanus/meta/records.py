@@ -20,6 +20,7 @@ from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import KIB
 from elanus.index.scalars.text_index import word_indexes
 from elanus.model.channel import ORIGIN, Position
+from elanus.model.erasure import ErasurePoint
 from elanus.model.imports import Groups, ImportState
 from elanus.model.index import IndexDefinition
 from elanus.model.requests import PartitionInfo
@@ -280,6 +281,12 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
     history_from: int = 0
     """When it was last truncated, or lost a partition or field. Its files no longer hold the states before that."""
     row_policies: tuple[RowPolicy, ...] = ()
+    erasure: ErasurePoint | None = None
+    """The last request to erase its dead rows, which are not retained up to that point."""
+    fields_dropped_at: dict[int, int] = {}
+    """The timestamp of each dropped field's drop, by field id."""
+    origin_id: int = 0
+    """If it is a fork or was restored: the id of the first collection in that line."""
 
     @property
     def has_row_security(self) -> bool:
@@ -550,6 +557,8 @@ class ReplayFrom(CatalogRecord, frozen=True, kw_only=True):
     position: Position = ORIGIN
     timestamp: int = 0
     write_ids: SavedWriteIds | None = None
+    oldest_write: int | None = None
+    """The timestamp of the oldest write whose bytes the WAL may still hold; 0 if none, None if not recorded."""
 
     @property
     def key(self) -> str:

@@ -24,7 +24,15 @@ ReadShape = NewType("ReadShape", bytes)
 
 _FILTER: Final = ("filter", "templates")
 _CALLER: Final = ("principal", "skip_rls", "skip_denied_to")
-_TIME: Final = ("level", "guarantee_timestamp", "at_timestamp", "expire_before", "expiry", "living_at_us")
+_TIME: Final = (
+    "level",
+    "guarantee_timestamp",
+    "at_timestamp",
+    "expire_before",
+    "expiry",
+    "living_at_us",
+    "retained_from",
+)
 _RERANKING: Final = ("function_score", "chains", "highlighter")
 """These may hold the text of the query."""
 ARGUMENTS: Final[Mapping[type[msgspec.Struct], tuple[str, ...]]] = {

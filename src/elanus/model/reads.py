@@ -189,6 +189,8 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     """Set if the collection has a per-row TTL field."""
     living_at_us: int = 0
     """The time at which row expiry was evaluated, if an earlier read may have fixed it."""
+    retained_from: int = 0
+    """Where the retention period starts, if a client chose `at_timestamp`. Rows that died earlier must not be read."""
     answer_bytes_max: int = 0
     """A larger answer is refused before it is built; 0 means no limit."""
     profiled: bool = False

@@ -102,13 +102,15 @@ class Cells(msgspec.Struct, frozen=True):
 class DeletionVector(msgspec.Struct, frozen=True):
     """A file of `row_count` deleted rows of one segment; see `segment.formats.deletion_vectors`.
 
-    No delete in it has a position above `through` or a timestamp above `timestamp_max`.
+    No delete in it has a position above `through` or a timestamp above `timestamp_max`. `timestamp_min` is that of the
+    oldest; 0 if not recorded.
     """
 
     through: Position
     row_count: int
     timestamp_max: int
     file: FileRef
+    timestamp_min: int = 0
 
 
 class StagedOutputs(msgspec.Struct, frozen=True):
@@ -143,6 +145,8 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     - `ranges`: min/max statistics by scalar field id, for pruning. A field without them may hold any value.
     - `regions`: bounding spheres of a vector clustering key, for pruning searches.
     - `deleted_count`: the rows that are marked in `deleted_at`; 0 if not recorded. `deleted_until`: the newest mark.
+      `deleted_since`: the oldest; 0 if not recorded.
+    - `scalar_field_ids`: the fields whose values are in the scalar file; empty if not recorded.
     - `large_field_ids`: the scalar fields whose space is worth a rewrite if they are dropped.
     - `field_bytes`: the decoded size of each scalar field whose values vary in size; empty if not recorded.
     """
@@ -171,6 +175,8 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     field_bytes: dict[int, int] = {}
     staged: dict[int, tuple[StagedOutputs, ...]] = {}
     skipped: dict[int, SkippedRows] = {}
+    deleted_since: int = 0
+    scalar_field_ids: tuple[int, ...] = ()
 
     def lacks_output(self, field_id: int) -> bool:
         """Return whether a function output field has yet to be backfilled."""
@@ -256,6 +262,8 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
     imports: tuple[OpenImport, ...] = ()
     expired_us: int = 0
     """Rows whose per-row TTL had expired by this time may have been removed."""
+    delete_periods: tuple[tuple[int, int], ...] = ()
+    """Ascending (first, last) timestamps that cover the flushed deletes; see `nodes.streaming.retention`."""
 
     def segment(self, segment_id: int) -> SegmentEntry | None:
         return next((entry for entry in self.segments if entry.segment_id == segment_id), None)

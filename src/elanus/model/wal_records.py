@@ -53,6 +53,11 @@ class DdlOperation(msgspec.Struct, frozen=True, kw_only=True):
     values: dict[str, bytes] = {}
     removed: tuple[str, ...] = ()
 
+    @property
+    def is_noop(self) -> bool:
+        """Whether the record changes nothing, and only lets truncation delete the records before it."""
+        return self.number == 0
+
 
 @dataclass(frozen=True, slots=True)
 class WriteRecord:

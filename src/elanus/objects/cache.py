@@ -13,8 +13,8 @@ The directory can be wiped at any time, even while in use, and is then refilled.
 its content, which is verified on first use after a start. A damaged or partial copy is downloaded again and never
 served.
 
-An object that another process deletes stays readable here until it is evicted. That is fine for files that a manifest
-lists, but not for the WAL, which therefore reads the remote store directly.
+An object that another process deletes stays readable here until it is evicted or purged. That is fine for files that a
+manifest lists, but not for the WAL, which therefore reads the remote store directly.
 
 Small objects are also cached in memory, up to `memory_bytes_max`. Puts, deletes, lists and stats go to the remote
 store. A put does not populate the cache, because writers rarely read their own objects.
@@ -40,6 +40,7 @@ from elanus.base.lru import LruCache
 from elanus.base.runtime.interfaces import Runtime, is_absolute
 from elanus.base.runtime.tasks import create_detached_future, settle
 from elanus.model.segment import FileRef
+from elanus.objects import paths
 from elanus.objects.store import (
     Content,
     CopyingStore,
@@ -181,6 +182,17 @@ class CachedObjectStore:
         check_key(key)
         copy = self._copies.get(_name(key))
         return None if copy is None else copy.path
+
+    async def purge(self) -> None:
+        """Drop every copy except those of the collections' existing files, since the others may hold erased rows."""
+        self._small.clear()
+        if self._fetching:
+            await asyncio.wait(list(self._fetching.values()))
+        names = set(self._copies)  # before the listing, which may miss newer objects
+        if names:
+            keys = await self._remote.list(paths.COLLECTIONS_PREFIX)
+            for name in sorted(await self._runtime.compute.run_io(names.difference, map(_name, keys))):
+                await self._drop(name)
 
     # --- pinning ----------------------------------------------------------------------------------------------------
     @property

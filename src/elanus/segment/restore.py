@@ -124,9 +124,17 @@ async def restore_segment(
         texts=texts,
         deleted_count=len(deleted.rows),
         deleted_until=int(deleted.timestamps.max(initial=0)),
+        deleted_since=_deleted_since(deleted, origin),
         deletion_vectors=(),
         staged={},
     )
+
+
+def _deleted_since(deleted: RowDeletes, origin: SourceShard) -> int:
+    """Return the oldest delete's timestamp, or 0. Hidden rows count as deleted at the restore timestamp."""
+    if not len(deleted.rows):
+        return 0
+    return int(deleted.timestamps[deleted.timestamps != HIDDEN].min(initial=origin.timestamp))
 
 
 def _mark_deleted(

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
+import pyarrow as pa
 
 from elanus.model.columns import Column, Rows, concatenate, take_across
 
@@ -48,7 +49,11 @@ def stacked(columns: Sequence[Column], runs: Sequence[Run]) -> Column:
     arrays = [one.values for one in slices if isinstance(one.values, np.ndarray) and one.valid is None]
     if 1 < len(arrays) == len(slices) and arrays[0].ndim == 2:
         return StackedVectors(arrays)
-    return concatenate(slices or [columns[0].slice(0, 0)])
+    column = concatenate(slices or [columns[0].slice(0, 0)])
+    if len(slices) == 1 and isinstance(column.values, pa.Array) and len(column) < ends[-1]:
+        # Arrow pads a slice in a file with the bytes that follow it, which may be those of a purged row.
+        return Column(pa.concat_arrays([column.values]), column.valid)
+    return column
 
 
 class StackedVectors(Column):

@@ -24,6 +24,7 @@ from elanus.wal.log import (
     LogWriter,
     PlacingWriter,
     ProvingWriter,
+    RollingWriter,
     SharedLog,
     StoredAt,
     TruncationNote,
@@ -100,6 +101,10 @@ class _RecordingWriter:
     def stored_at(self, position: Position) -> StoredAt | None:
         """Delegate to the wrapped writer if it is a `PlacingWriter`."""
         return self._writer.stored_at(position) if isinstance(self._writer, PlacingWriter) else None
+
+    def roll(self) -> None:
+        if isinstance(self._writer, RollingWriter):
+            self._writer.roll()
 
     async def close(self) -> None:
         await self._writer.close()

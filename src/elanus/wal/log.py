@@ -119,6 +119,15 @@ class PlacingWriter(Protocol):
 
 
 @runtime_checkable
+class RollingWriter(Protocol):
+    """A writer that puts many batches into one file, which truncation deletes only as a whole."""
+
+    def roll(self) -> None:
+        """Start a new file with the next batch that is appended."""
+        ...
+
+
+@runtime_checkable
 class ProvingWriter(LogWriter, Protocol):
     """A writer that can tell, without appending, that it has no successor."""
 

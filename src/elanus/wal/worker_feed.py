@@ -18,7 +18,7 @@ from elanus.base.errors import FencedError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
-from elanus.wal.log import Confirm, Log, LogWriter, OpenReport, PlacingWriter, StoredAt, TruncatedError
+from elanus.wal.log import Confirm, Log, LogWriter, OpenReport, PlacingWriter, RollingWriter, StoredAt, TruncatedError
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload
@@ -171,6 +171,10 @@ class _FedWriter:
         self._feed.add(first, records, location)
         return first
 
+    def roll(self) -> None:
+        if isinstance(self._writer, RollingWriter):
+            self._writer.roll()
+
     async def close(self) -> None:
         await self._writer.close()
 
@@ -196,7 +200,11 @@ class FeedingLog:
         return self._log.read(pchannel, after)
 
     async def truncate(self, pchannel: str, before: Position) -> None:
-        await self._log.truncate(pchannel, self._feed(pchannel).needed_from(before))
+        await self._log.truncate(pchannel, self.needed_from(pchannel, before))
+
+    def needed_from(self, pchannel: str, position: Position) -> Position:
+        """Return how far the followers let a truncation at `position` go."""
+        return self._feed(pchannel).needed_from(position)
 
     def replayed(self, pchannel: str, through: Position) -> None:
         """Record that the owner has opened and replayed the log. Call it before the first append."""

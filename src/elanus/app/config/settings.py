@@ -32,6 +32,7 @@ from elanus.app.config.sections import Section
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import GIB, INTERNAL_MESSAGE_BYTES_MAX, KIB, MIB
 from elanus.base.platform import SYSTEM
+from elanus.model.erasure import DEADLINE_S
 
 ENVIRONMENT_PREFIX = "ELANUS_"
 ROOT_PASSWORD_VARIABLE = "ELANUS_ROOT_PASSWORD"
@@ -348,6 +349,20 @@ class CompactionSettings(Section, frozen=True, kw_only=True):
     ] = 300_000
 
 
+class ErasureSettings(Section, frozen=True, kw_only=True):
+    """The removal of deleted, replaced, expired and dropped rows from all files."""
+
+    deadline_s: Annotated[
+        float,
+        Meta(
+            ge=1,
+            le=10**10,
+            description="Seconds after a row's retention period by which its bytes have left segments, indexes, "
+            "caches and the WAL. It holds even if compaction is off.",
+        ),
+    ] = DEADLINE_S
+
+
 class ComputeSettings(Section, frozen=True, kw_only=True):
     """Search threads."""
 
@@ -538,6 +553,7 @@ class Settings(Section, frozen=True, kw_only=True):
     log: LogSettings = LogSettings()
     segment: SegmentSettings = SegmentSettings()
     compaction: CompactionSettings = CompactionSettings()
+    erasure: ErasureSettings = ErasureSettings()
     index: IndexSettings = IndexSettings()
     compute: ComputeSettings = ComputeSettings()
     quotas: QuotaSettings = QuotaSettings()

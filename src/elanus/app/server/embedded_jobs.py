@@ -1,7 +1,8 @@
 """The work that an embedded store's helper finishes before it exits, so that a store of short scripts gets indexed.
 
 It flushes the shards that are slow to replay, and waits for index builds, compactions and bulk imports, which run on
-low-priority threads. What it leaves undone starts again with the next helper.
+low-priority threads. It also does what the erasure deadline has made due, and deletes replaced files, since no timer
+fires in so short a life. What it leaves undone starts again with the next helper.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Final
 from elanus.app.server.roles import AllRoles
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
+from elanus.meta.records import SHARDS
 from elanus.model.status import JobSummary, StatusReport
 
 FLUSH_BYTES_MIN: Final = MIB
@@ -36,11 +38,22 @@ async def finish_jobs(roles: AllRoles) -> None:
         flushing = await _flushing_shards(roles)
         report = await roles.known_coordinator.status_report()
         flushing += await _start_flushes(roles, report)
-        if not flushing and not any(map(_is_awaited, report.jobs)):
+        if not flushing and not any(map(_is_awaited, report.jobs)) and await _finish_erasure(roles):
             return
         if watch.is_stalled(_state(report), time.monotonic(), time.process_time() - time.thread_time()):
             return
         await asyncio.sleep(POLL_S)
+
+
+async def _finish_erasure(roles: AllRoles) -> bool:
+    """Roll the WALs that are due, and release replaced files. Return whether nothing was left to do."""
+    leader = roles.coordinator.leader
+    if leader.is_reconciling or leader.background.is_busy:
+        return False
+    pointers = await leader.context.meta.range(SHARDS)
+    await roles.streaming.roll_due_wals()
+    await leader.collector.supersede_all()
+    return pointers == await leader.context.meta.range(SHARDS)
 
 
 def _is_awaited(job: JobSummary) -> bool:

@@ -6,6 +6,7 @@ knows the deployment mode.
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -19,10 +20,12 @@ from elanus.app.config.settings import Settings, SettingsError
 from elanus.base.addresses import is_loopback, parse_origins
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import INLINE_US_MAX
+from elanus.base.runtime.periodic import Loop, LoopSchedule
 from elanus.base.telemetry.events import Events
 from elanus.functions.contract import Services
 from elanus.functions.providers.models import Models
 from elanus.meta.store import MetaStore
+from elanus.model.erasure import CLEANUP_SHARE
 from elanus.model.health import Condition
 from elanus.nodes.cluster.coordinator_client import sole_coordinator
 from elanus.nodes.cluster.membership import Peers
@@ -48,6 +51,7 @@ from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.flush import Storage
 from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.node import StreamingNode
+from elanus.objects.cache import CachedObjectStore
 from elanus.objects.export_locations import ExportLocations
 from elanus.objects.store import ObjectStore
 from elanus.search.execute import SegmentExecutor
@@ -140,6 +144,15 @@ class Roles:
         except ValueError as error:
             raise SettingsError(f"a setting under models is invalid: {error}") from error
         self._crash_journals: list[CrashJournal] = []
+        if isinstance(context.objects, CachedObjectStore):
+            self._start_cache_purges(context.objects)
+
+    def _start_cache_purges(self, cache: CachedObjectStore) -> None:
+        """Purge on request, periodically, and now, since objects may have been deleted while the process was down."""
+        context = self.context
+        self.monitor.purge_cache = cache.purge
+        schedule = LoopSchedule(CLEANUP_SHARE * context.settings.erasure.deadline_s)
+        Loop(context.runtime, "cache purge", cache.purge, schedule, context.events).start(at_once=True)
 
     def set_unattended(self, is_unattended: bool) -> None:
         """Set whether the process runs without a user: it then calls no model, and its death counts against no job."""
@@ -186,6 +199,7 @@ class Roles:
             log_age_s_max=settings.log.age_s_max,
             eager_shards_max=settings.log.eager_shards_max,
             skipped_records=frozenset(settings.log.skip_records.replace(",", " ").split()),
+            erasure_deadline_s=math.inf if settings.storage.read_only else settings.erasure.deadline_s,
         )
         if settings.storage.read_only:  # A flush would only copy rows within memory.
             limits = msgspec.structs.replace(limits, growing_idle_s=NEVER_S, log_age_s_max=NEVER_S)
@@ -266,6 +280,7 @@ class Roles:
             compacts=compaction.enabled,
             merge_count_min=compaction.segment_count_min,
             deleted_ratio_min=compaction.deleted_ratio_min,
+            erasure_deadline_s=settings.erasure.deadline_s,
         )
         scrub = ScrubLimits(settings.storage.scrub_interval_s, settings.storage.scrub_bytes_per_s)
         storage, counts = settings.quotas.limits().storage, settings.quotas.counts()

@@ -72,6 +72,8 @@ class CollectionRelocator:
             old,
             collection_id=destination.collection_id,
             vchannels=destination.vchannels,
+            origin_id=old.origin_id or old.collection_id,
+            erasure=None,
             partitions=tuple(
                 msgspec.structs.replace(partition, partition_id=partition_ids[partition.partition_id])
                 for partition in old.partitions

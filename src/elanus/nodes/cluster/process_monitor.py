@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -43,6 +43,7 @@ class ProcessMonitor:
         """The progress of the data node's builds, if the process has one."""
         self.recall: Callable[[], tuple[IndexRecall, ...]] = tuple
         """A proxy registers its measurements here when it is created."""
+        self.purge_cache: Callable[[], Awaitable[None]] | None = None
 
     @property
     def log_level(self) -> str:
@@ -63,6 +64,10 @@ class ProcessMonitor:
 
     async def ping(self) -> None:
         """Do nothing: the reply shows that the process is running."""
+
+    async def purge_own_cache(self) -> None:
+        if self.purge_cache is not None:
+            await self.purge_cache()
 
     async def own_slow_queries(self) -> tuple[SlowQuery, ...]:
         return tuple(self.slow_queries)

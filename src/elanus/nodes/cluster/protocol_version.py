@@ -62,6 +62,8 @@ STAGES_OUTPUTS: Final = 2
 """From this version, a backfill stores its embeddings before it rewrites a segment."""
 ENFORCES_ROW_POLICIES: Final = 2
 """From this version, a collection can have row-level security."""
+ERASES_ROWS: Final = 3
+"""From this version, every node knows no-op WAL records and requested erasures, and records when rows were deleted."""
 BUILDS_FMINDEX: Final = 3
 """From this version, every node knows the index type FMINDEX."""
 LOADS_CUSTOM_MODELS: Final = 3

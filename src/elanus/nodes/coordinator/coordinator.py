@@ -11,6 +11,7 @@ from elanus.nodes.coordinator.api.base import DdlRunner
 from elanus.nodes.coordinator.api.collections import CollectionDdl
 from elanus.nodes.coordinator.api.compaction import Compaction
 from elanus.nodes.coordinator.api.databases import DatabaseDdl
+from elanus.nodes.coordinator.api.erasure import Erasure
 from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.api.imports import BulkImport
 from elanus.nodes.coordinator.api.indexes import IndexService
@@ -59,6 +60,7 @@ class Coordinator:
             ResourceGroups(ddl),
             BalanceService(ddl),
             Compaction(ddl),
+            Erasure(ddl),
             indexing,
             BulkImport(ddl),
             backups,

@@ -130,7 +130,7 @@ class Leader:
         self.ddl_lock = DdlLog(context, self.ids, self.snapshots, self.channels, pchannel_name(0), self.term)
         self.node_groups = GroupReconciler(context, self.catalog, peers, self.guard)
         self.placement = Placement(context, self.catalog, self.channels, peers, self.node_groups, self.term)
-        self.collector = Collector(context, self.guard, self.channels.open_term)
+        self.collector = Collector(context, self.guard, self.channels.open_term, limits.background.erasure_deadline_s)
         workers = TaskSlots(context, peers, self.collector.abandon)
         self.background = BackgroundScheduler(
             context, self.catalog, self.placement, self.ids, workers, limits.background, self.collector.note_commit
@@ -259,6 +259,12 @@ class Leader:
         self._marked[collection_id] = None
         self._placement_loop.wake()
         self.background.mark(collection_id)
+
+    @property
+    def is_reconciling(self) -> bool:
+        """Whether placement or garbage collection has work left, other than work that fails."""
+        is_retrying = any(not state.failure for state in self._unsettled.values())
+        return bool(self._marked or self._placing) or is_retrying
 
     def prioritize(self, collection_id: int) -> None:
         """Move a collection that a client asks for to the head of the queue, which holds all of them after a start."""

@@ -68,6 +68,7 @@ async def _resolve_segment(
         through=task.files[-1].through,
         row_count=sum(len(part.rows) for part in parts),
         timestamp_max=max(int(part.timestamps.max()) for part in parts),
+        timestamp_min=min(int(part.timestamps.min()) for part in parts),
         file=await write_file(runtime, objects, key, await run(encode_deletion_vector, parts)),
     )
     return (*entry.deletion_vectors[:retained], vector)

@@ -76,13 +76,14 @@ from elanus.model.resource_groups import (
 )
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Cells, DeleteFile, DeletionVector, IndexFile, Manifest, SegmentEntry, StagedOutputs
+from elanus.model.timestamp import compose
 from elanus.model.ttl import Expiry
 from elanus.model.wal_records import DdlOperation, ShardChange
 from elanus.model.write_ids import WriteId
 from elanus.nodes.protocols.backup import CoordinatorBackupCalls, StreamingBackupCalls
 from elanus.nodes.protocols.balancing import BalanceControl
 from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
-from elanus.nodes.protocols.data_management import ImportJobs, ImportTasks, SchemaChanges, Snapshots
+from elanus.nodes.protocols.data_management import Erasures, ImportJobs, ImportTasks, SchemaChanges, Snapshots
 from elanus.nodes.protocols.explain import Explaining
 from elanus.nodes.protocols.health import ConditionSource, StoreHealth
 from elanus.nodes.protocols.monitoring import Monitoring, StoreMonitoring, WalUsageSource
@@ -95,7 +96,7 @@ __all__ = ["Hits", "QueryResult", "SegmentRead", "ShardChange", "ShardRead", "Ve
 
 
 # --- client-facing calls --------------------------------------------------------------------------------------------
-class DdlCalls(ImportJobs, RowPolicyCalls, SchemaChanges, Snapshots, Protocol):
+class DdlCalls(Erasures, ImportJobs, RowPolicyCalls, SchemaChanges, Snapshots, Protocol):
     """DDL calls on collections, partitions, indexes and so on.
 
     A proxy validates and forwards them to the coordinator.
@@ -293,6 +294,15 @@ class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
     """Which of `DENIABLE` the database denies."""
     replica_count: int = 0
     has_history: bool = False
+    retention_ms: int | None = None
+    """How long dead rows stay readable; None if the coordinator is of an earlier release."""
+    erased_timestamp: int = 0
+
+    def retained_from(self, now_ms: int) -> int:
+        """Return the timestamp at which the retention period starts."""
+        if self.retention_ms is None:
+            return 0
+        return max(self.erased_timestamp, compose(max(0, now_ms - self.retention_ms)))
 
 
 class Range(msgspec.Struct, frozen=True):
@@ -511,6 +521,11 @@ class Streaming(StreamingBackupCalls, ShardReading, ConditionSource, WalUsageSou
     @idempotent
     async def flush(self, vchannel: str) -> FlushReply:
         """Start sealing everything applied so far."""
+        ...
+
+    @call(Effect.SAME, lasts=True)
+    async def roll_wal(self, pchannel: str) -> None:
+        """Flush the channel's shards, and return once its WAL holds no write that was acknowledged before the call."""
         ...
 
     @idempotent

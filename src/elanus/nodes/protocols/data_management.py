@@ -1,4 +1,4 @@
-"""The RPCs for schema changes, bulk imports and snapshots, mixed into the protocols in `contracts`.
+"""The RPCs for schema changes, bulk imports, snapshots and erasure, mixed into the protocols in `contracts`.
 
 A snapshot is a backup point (`protocols.backup`) of one collection, retained until it is dropped. An exported snapshot
 is a backup of that collection, which any server can restore.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from elanus.model.erasure import ErasureState
 from elanus.model.history import HistoryReply
 from elanus.model.imports import (
     ImportedSegment,
@@ -129,4 +130,17 @@ class Snapshots(Protocol):
     @reads
     async def snapshot_restores(self, request: RestoreJobsRequest) -> tuple[SnapshotRestoreReply, ...]:
         """List restore jobs, newest first."""
+        ...
+
+
+class Erasures(Protocol):
+    """Erases a collection's dead rows now, instead of by their deadline."""
+
+    async def erase(self, request: CollectionRequest) -> None:
+        """End the collection's history, and start to erase the rows that were dead before the call."""
+        ...
+
+    @idempotent
+    async def erasure_state(self, request: CollectionRequest) -> ErasureState:
+        """Return the progress of the last erasure, which this call resumes after a failover. Raises its error."""
         ...

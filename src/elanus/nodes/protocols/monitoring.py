@@ -23,7 +23,7 @@ from elanus.model.status import (
     StatusReport,
     StatusWarning,
 )
-from elanus.nodes.protocols.call_traits import idempotent, reads
+from elanus.nodes.protocols.call_traits import Effect, call, idempotent, reads
 
 
 class ProcessReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,6 +79,10 @@ class ProcessMonitoring(Protocol):
     async def set_own_log_level(self, level: str) -> None: ...
     @reads
     async def ping(self) -> None: ...
+    @call(Effect.SAME, lasts=True)
+    async def purge_own_cache(self) -> None:
+        """Remove the copies of deleted objects from the process's disk cache, if it has one."""
+        ...
 
 
 class StoreMonitoring(Protocol):

@@ -69,7 +69,7 @@ from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX, run_or_offload
 from elanus.base.runtime.tasks import settle
-from elanus.model.channel import ORIGIN, Position
+from elanus.model.channel import ORIGIN, Position, control_channel
 from elanus.model.columns import FEW_ROWS
 from elanus.model.errors import (
     ChannelNotAvailableError,
@@ -94,13 +94,13 @@ from elanus.nodes.streaming.applied_writes import AppliedWrites
 from elanus.nodes.streaming.deferred_shard import DeferredShard
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.timestamp_allocator import TimestampAllocator
-from elanus.nodes.streaming.usage import GrowingUsage, LogMeter
+from elanus.nodes.streaming.usage import GrowingUsage, LogMeter, WriteAges
 from elanus.nodes.streaming.wal_tail import WalTail
 from elanus.nodes.streaming.write_conflicts import TouchedKeys
 from elanus.objects import paths
 from elanus.segment.growing import APPEND_BYTE_US
 from elanus.wal.compact_records import encode_compact
-from elanus.wal.log import LogWriter, ProvingWriter
+from elanus.wal.log import LogWriter, ProvingWriter, RollingWriter
 from elanus.wal.records import encode_record
 
 if TYPE_CHECKING:
@@ -202,6 +202,7 @@ class Channel:
         """The session and number of the writes that are being appended."""
         self.usage = GrowingUsage()
         self.log_meter = LogMeter()
+        self.write_ages = WriteAges()
         self._ddl_records: deque[tuple[int, Position]] = deque()
         """The number and preceding position of each DDL record that a catalog checkpoint may not cover yet."""
         self._defined = 0
@@ -356,6 +357,22 @@ class Channel:
     async def change(self, change: ShardChange | DdlOperation) -> WriteReply:
         """Log a DDL change and apply it."""
         return await self._submit(None, change, 0)
+
+    async def roll(self) -> Position:
+        """Return a position at which a truncation deletes every write that was acknowledged before this call.
+
+        It appends two no-op records, since a WAL in an object store or a broker retains the batch before the position.
+        A file WAL starts a new file with the second: a term's first file may begin with copies of older batches.
+        """
+        noop = DdlOperation(vchannel=control_channel(self.pchannel), number=0, after=0)
+        writer = self._writer
+        await self.change(noop)
+        if isinstance(writer, RollingWriter):
+            writer.roll()
+        reply = await self.change(noop)
+        if self._writer is not writer:
+            raise UnavailableError(f"{self.pchannel} was reopened while it was rolled")
+        return reply.position
 
     async def _submit(
         self, write: ShardWrite | None, change: ShardChange | DdlOperation | None, size_bytes: int
@@ -561,7 +578,7 @@ class Channel:
 
     def _is_new(self, pending: _Pending, definition: DdlOperation) -> bool:
         """Return whether the DDL record is not yet logged. A retry after a lost reply is acknowledged here."""
-        if definition.number <= self._defined:
+        if definition.number <= self._defined and not definition.is_noop:
             settle(pending.reply, WriteReply(self.stamps.last, self.applied))
             return False
         return True
@@ -621,13 +638,16 @@ class Channel:
         self.stamps.raise_floor(record.timestamp)
         if isinstance(record, DdlRecord):
             self._defined = max(self._defined, record.operation.number)
-            self._retain_ddl(record.operation.number, before)
+            if not record.operation.is_noop:
+                self._retain_ddl(record.operation.number, before)
             return
         if isinstance(record, ChangeRecord):
             if record.change.intent:
                 self._retain_ddl(record.change.intent_id, before)
-        elif record.write_id is not None:
-            self.applied_writes.add(record.write_id, record.timestamp, position)
+        else:
+            self.write_ages.add(record.timestamp)
+            if record.write_id is not None:
+                self.applied_writes.add(record.write_id, record.timestamp, position)
         if record.vchannel not in self.deferred:
             self.apply_to_shard(record, position, before)
 

@@ -42,6 +42,7 @@ from elanus.model.timestamp import compose
 from elanus.nodes.cluster.protocol_version import ClusterProtocol
 from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import Coordinator
+from elanus.nodes.streaming.retention import add_delete_periods
 from elanus.nodes.streaming.shard import Shard
 from elanus.objects import paths
 from elanus.objects.checksums import write_file
@@ -105,7 +106,7 @@ class Flusher:
             work = self._begin(shard)
             if work is None:
                 return None
-            if work.last_purged:
+            if work.deletes or work.last_purged:
                 work = await self._with_history(work, shard.manifest.collection_id)
             fencing_token = paths.owner_of_term(term)
             with self._storage.runtime.memory.charge(
@@ -268,6 +269,7 @@ def _flush_edit(work: _Work, entries: tuple[SegmentEntry, ...], delete_file: Del
             intent_id=max(manifest.intent_id, work.intent_id),
             segments=manifest.segments + retained,
             deletes=deletes,
+            delete_periods=add_delete_periods(manifest.delete_periods, work.deletes, work.purge_before),
         )
 
     return edit

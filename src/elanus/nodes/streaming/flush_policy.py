@@ -24,6 +24,7 @@ from elanus.nodes.streaming.flush_scheduler import FlushScheduler
 from elanus.nodes.streaming.limits import GROWING_SHARE_FLUSH, StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.shard import Shard
+from elanus.nodes.streaming.wal_rolling import WalRoller
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 
 GROWING_SHARE_AFTER_FLUSH: Final = 0.15
@@ -47,7 +48,9 @@ class FlushPolicy:
         channels: OpenChannels,
         scheduler: FlushScheduler,
         truncator: WalTruncator,
+        roller: WalRoller | None = None,
     ) -> None:
+        self._roller = roller
         self._runtime = runtime
         self._limits = limits
         self._channels = channels
@@ -69,6 +72,8 @@ class FlushPolicy:
         self._bound_wal(owned)
         self._bound_wal_objects(owned)
         self._bound_memory()
+        if owned.roll_timer is None and self._roller is not None:
+            self._roller.schedule(owned)
 
     def forget(self, shards: Iterable[Shard]) -> None:
         """Let go of shards that were dropped or have moved to another node."""

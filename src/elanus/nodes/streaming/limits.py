@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from elanus.base.limits import GIB, MIB
+from elanus.model.erasure import DEADLINE_S
 
 GROWING_SHARE_FLUSH: Final = 0.2
 """When growing rows take more than this share of the memory budget, the largest segments are flushed."""
@@ -48,3 +49,4 @@ class StreamingLimits(msgspec.Struct, frozen=True):
     """A channel with more shards opens before they are recovered (`recovery`)."""
     skipped_records: frozenset[str] = frozenset()
     """See `Channel.skipped_records`."""
+    erasure_deadline_s: float = DEADLINE_S

@@ -61,6 +61,7 @@ from elanus.nodes.streaming.replication import ReplicationPeers, ReplicationServ
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.term_check import TermCheck
 from elanus.nodes.streaming.usage_report import wal_usage
+from elanus.nodes.streaming.wal_rolling import WalRoller
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.search.execute import SegmentExecutor
 from elanus.search.pending import PendingRead, ReadResult, StartedRead, WaitReason, defer, finish, finish_all
@@ -115,7 +116,8 @@ class StreamingNode:
         self._flusher = Flusher(self._storage, coordinator, self._limits.retention_ms)
         runtime, channels = self._storage.runtime, self._channels
         self._scheduler = FlushScheduler(runtime, channels, self._flusher, self._truncator, self._events)
-        self._policy = FlushPolicy(runtime, self._limits, channels, self._scheduler, self._truncator)
+        self._roller = WalRoller(self._storage, self._limits, self._scheduler, self._truncator, self._events)
+        self._policy = FlushPolicy(runtime, self._limits, channels, self._scheduler, self._truncator, self._roller)
         runtime.memory.track(Consumer.GROWING, channels.growing_bytes, self._policy.reclaim)
         services = ChannelServices(
             self._new_channel, self.recovery, self._flusher, self._policy, self._truncator, self._limits, replication
@@ -373,6 +375,16 @@ class StreamingNode:
         shard = self._channels.of_shard(vchannel).channel.shard(vchannel)
         self._scheduler.flush(shard)
         return FlushReply(shard.last_timestamp, shard.last_position, is_sealing=shard.has_unflushed)
+
+    async def roll_wal(self, pchannel: str) -> None:
+        if not self.is_open(pchannel):
+            raise ChannelNotAvailableError(pchannel)
+        await self._roller.roll(self._channels[pchannel])
+
+    async def roll_due_wals(self) -> None:
+        """Do the rolls that are due now, for a process that is about to exit."""
+        for owned in list(self._channels.values()):
+            await self._roller.roll_if_due(owned)
 
     def batch_applied(self, shards: list[Shard]) -> None:
         """Start the flushes that are due after these shards of one channel were written."""

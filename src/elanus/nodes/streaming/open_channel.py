@@ -8,10 +8,11 @@ from operator import attrgetter
 from typing import Final
 
 from elanus.base.errors import UnavailableError
+from elanus.base.runtime.interfaces import Job
 from elanus.meta.catalog import StoredRecord, owns
 from elanus.meta.records import Pchannel
 from elanus.meta.store import Compare
-from elanus.model.channel import pchannel_of
+from elanus.model.channel import ORIGIN, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.delegator import Delegator
@@ -34,6 +35,10 @@ class OpenChannel:
         self.following: ChannelFollower | None = None
         self.truncating = asyncio.Lock()
         """Serializes WAL truncation, which every shard of the channel requests after its flush."""
+        self.truncated_before = ORIGIN
+        """The position of this node's last complete truncation."""
+        self.rolling = asyncio.Lock()
+        self.roll_timer: Job | None = None
 
     def continues(self, term: int) -> bool:
         """Return whether no other node can have owned the channel between the term in memory and `term`."""

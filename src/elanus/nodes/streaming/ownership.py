@@ -285,6 +285,7 @@ class ChannelOwnership:
         if followed:
             await self._recovery.take_newest(channel)
         channel.stamps.raise_floor(record.replay_from.record.timestamp)
+        channel.write_ages.restore(record.replay_from.record)
         for shard in channel.shards.values():
             channel.stamps.raise_floor(max(shard.last_timestamp, shard.manifest.timestamp_max))
         owned.owner = record.owner
@@ -303,6 +304,8 @@ class ChannelOwnership:
                 await owned.following.stop()
             await owned.channel.close()
             self._policy.forget(owned.channel.shards.values())
+            if owned.roll_timer is not None:
+                owned.roll_timer.cancel()
 
     async def close(self) -> None:
         """Drop every channel."""

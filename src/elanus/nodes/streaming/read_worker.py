@@ -22,7 +22,9 @@ class PrimaryStreamingNode(StreamingNode):
     def batch_applied(self, shards: list[Shard]) -> None:
         super().batch_applied(shards)
         assert isinstance(self._log, FeedingLog)
-        for pchannel in {pchannel_of(shard.vchannel) for shard in shards} & self._channels.keys():
+        # A batch without a shard is sent too, or the workers would hold back a truncation at its position.
+        pchannels = {pchannel_of(shard.vchannel) for shard in shards} or set(self.owned)
+        for pchannel in pchannels & self._channels.keys():
             self._log.applied(pchannel, self._channels[pchannel].channel.applied)
 
     async def assign(self, pchannel: str, term: int) -> None:

@@ -34,6 +34,7 @@ from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.key_filters import KeyFilterLoader
 from elanus.nodes.streaming.query_batching import QueryNodeCaller
+from elanus.nodes.streaming.retention import check_retention
 from elanus.nodes.streaming.sealed_sources import ReadState, SealedSources
 from elanus.nodes.streaming.shard import Shard, View
 from elanus.nodes.streaming.shard_plan import (
@@ -130,6 +131,7 @@ class ShardReader(msgspec.Struct, eq=False):
             services.channel.check_confirmed()
         if read.at_timestamp:
             _check_readable(view, read)
+            check_retention(shard, view, read)
         plan, visibility, routes = self._route(view, filter_)
         if read.vector is not None and read.vector.refusal:
             _check_parameters(view, read.vector, visibility)

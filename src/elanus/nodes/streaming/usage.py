@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from elanus.base.limits import KIB
+from elanus.meta.records import ReplayFrom
 from elanus.model.channel import ORIGIN, Position
 
 MARK_BYTES: Final = 16 * KIB
@@ -71,3 +72,27 @@ class LogMeter:
         self._truncated_bytes = self.total_bytes - self.bytes_after(position)
         count = bisect_right(self._positions, position)
         del self._positions[:count], self._totals[:count]
+
+
+@dataclass(slots=True)
+class WriteAges:
+    """The timestamps of the writes whose bytes a channel's WAL may still hold, flushed or not. 0 stands for none."""
+
+    newest: int = 0
+    oldest: int = 0
+    oldest_since_roll: int = 0
+    """What `oldest` becomes when the running roll ends."""
+
+    def add(self, timestamp: int) -> None:
+        """Count the next write."""
+        self.newest = timestamp
+        if not self.oldest_since_roll:
+            self.oldest_since_roll = timestamp
+            self.oldest = self.oldest or timestamp
+
+    def restore(self, replay_from: ReplayFrom) -> None:
+        """Add the writes before the start of the replay."""
+        oldest = replay_from.timestamp if replay_from.oldest_write is None else replay_from.oldest_write
+        if oldest:
+            self.oldest = min(oldest, self.oldest or oldest)
+            self.newest = self.newest or replay_from.timestamp

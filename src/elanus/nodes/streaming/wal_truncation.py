@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from elanus.base.errors import ElanusError
 from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.base.telemetry.events import Events
-from elanus.meta.catalog import advance_replay, fetch, fetch_channel, run
+from elanus.meta.catalog import advance_replay, fetch, fetch_channel, replace, run
 from elanus.meta.records import SAVED_DEFINITION, SavedDefinition
 from elanus.model.channel import ORIGIN, Position
 from elanus.nodes.streaming.flush import Storage, replay_position
 from elanus.nodes.streaming.open_channel import OpenChannel
 from elanus.wal.log import BucketLog, Log, TruncationNote
+from elanus.wal.worker_feed import FeedingLog
 
 
 class WalTruncator:
@@ -42,10 +45,26 @@ class WalTruncator:
             if self._bucket_log is not None:
                 note = TruncationNote(flushed_through=flushed, ddl_number=await self._checkpointed_ddl_number())
                 self._bucket_log.annotate_truncation(channel.pchannel, note)
-            advance = advance_replay(record, position, channel.stamps.last, channel.applied_writes.save(position))
+            write_ids = channel.applied_writes.save(position)
+            advance = advance_replay(record, position, channel.stamps.last, write_ids, channel.write_ages.oldest)
             await run(meta, advance, (owned.guard,))
             channel.log_meter.truncate(position)
+            position = self.needed_from(channel.pchannel, position)
             await self._log.truncate(channel.pchannel, position)
+            owned.truncated_before = max(owned.truncated_before, position)
+
+    def needed_from(self, pchannel: str, position: Position) -> Position:
+        """Return `position`, or the lower one that a read worker has reached."""
+        return self._log.needed_from(pchannel, position) if isinstance(self._log, FeedingLog) else position
+
+    async def save_write_ages(self, owned: OpenChannel) -> None:
+        """Record for the next owner how old the writes in the WAL are."""
+        channel, meta = owned.channel, self._storage.meta
+        async with owned.truncating:
+            record = await fetch_channel(meta, channel.pchannel)
+            if record is not None:
+                changed = msgspec.structs.replace(record.replay_from.record, oldest_write=channel.write_ages.oldest)
+                await run(meta, replace(record.replay_from, changed), (owned.guard,))
 
     async def _checkpointed_ddl_number(self) -> int:
         saved = await fetch(self._storage.meta, SavedDefinition, SAVED_DEFINITION)

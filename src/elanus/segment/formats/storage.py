@@ -116,6 +116,8 @@ async def write_segment(
         texts=texts,
         deleted_count=len(marks),
         deleted_until=int(marks.max(initial=0)),
+        deleted_since=int(marks.min()) if len(marks) else 0,
+        scalar_field_ids=tuple(sorted(data.batch.columns.keys() - vectors.keys() - texts.keys())),
         field_bytes={
             field_id: column.nbytes
             for field_id, column in data.batch.columns.items()

@@ -11,7 +11,14 @@ from typing import Any
 
 import msgspec
 
-from elanus.app.config.settings import CompactionSettings, LogSettings, SegmentSettings, Settings, StorageSettings
+from elanus.app.config.settings import (
+    CompactionSettings,
+    ErasureSettings,
+    LogSettings,
+    SegmentSettings,
+    Settings,
+    StorageSettings,
+)
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import StorageError
 from elanus.base.runtime.interfaces import Runtime
@@ -40,6 +47,7 @@ class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
     compacts: bool = True
     eager_shards_max: int = 32
     inline_us_max: float = INLINE_US_MAX
+    erasure_deadline_s: float = ErasureSettings().deadline_s
 
     def settings(self) -> Settings:
         """Return the `Settings` used to create the roles."""
@@ -53,6 +61,7 @@ class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
                 loaded_bytes_max=self.loaded_bytes_max,
             ),
             compaction=CompactionSettings(retention_ms=self.retention_ms, enabled=self.compacts),
+            erasure=ErasureSettings(deadline_s=self.erasure_deadline_s),
         )
 
 

@@ -57,6 +57,11 @@ class Admission:
         return bool(self._waiting)
 
     @property
+    def submitted_count(self) -> int:
+        """The number of batches so far, which is the next one's sequence number."""
+        return self._next_sequence
+
+    @property
     def next_sequence(self) -> int:
         """Sequence number of the first queued batch."""
         return self._waiting[0].batch.sequence

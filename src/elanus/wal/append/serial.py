@@ -54,6 +54,11 @@ class AppendQueue:
         """Whether no run is being written or queued."""
         return self._job is None
 
+    @property
+    def next_sequence(self) -> int:
+        """The number that the next batch gets."""
+        return self._waiting.submitted_count
+
     def put_inline(self, records: Sequence[Payload], size: int, write: Callable[[Sequence[LogBatch]], Outcome]) -> int:
         """Like `put` on an idle queue, but block in `write`. `size` is the batch's encoded size."""
         batch = self._waiting.number(records, size)

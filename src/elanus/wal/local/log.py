@@ -112,6 +112,9 @@ class FileWriter:
             sequence = await queue.put(records)
         return Position(self._term, sequence, 0)
 
+    def roll(self) -> None:
+        self._tail.roll_before = self._queue.next_sequence
+
     def stored_at(self, position: Position) -> StoredAt | None:
         return self._locations.get(position.sequence)
 

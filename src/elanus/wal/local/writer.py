@@ -65,6 +65,8 @@ class ChainWriter:
         """Whether a batch is being written, or was when an error occurred."""
         self._closed: list[ChainFile] = []
         self._locations: list[tuple[int, StoredAt]] = []
+        self.roll_before = -1
+        """The sequence number of a batch that must start a new file. The event loop may set it during a write."""
 
     @property
     def active(self) -> ChainFile:
@@ -73,6 +75,8 @@ class ChainWriter:
 
     def is_quick(self, size: int) -> bool:
         """Return whether writing batches of this encoded size takes only one small write and one sync."""
+        if self.roll_before > self._header.name.first_sequence:
+            return False
         end = self._offset + size
         needs_filler = end > self._filled and self._small_batches >= FILL_AFTER_BATCHES
         return size < BY_REFERENCE_BYTES_MIN and end <= self._file_bytes_max and not needs_filler
@@ -174,7 +178,10 @@ class ChainWriter:
             raise DiskFullError(f"{self._directory}: {free} bytes free, {needed} needed")
 
     def _is_full(self, batch: LogBatch) -> bool:
-        return self._offset + batch.size > self._file_bytes_max and self._offset > self._header.own_from
+        if self._offset == self._header.own_from:
+            return False
+        is_requested = self._header.name.first_sequence < self.roll_before <= batch.sequence
+        return is_requested or self._offset + batch.size > self._file_bytes_max
 
     def _roll(self, first_sequence: int) -> None:
         link = Predecessor(*self._header.name, self._offset)

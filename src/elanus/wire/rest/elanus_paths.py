@@ -7,6 +7,7 @@ from typing import Final
 
 from elanus.wire.console.paths import CONSOLE_PATHS
 from elanus.wire.rest.api_keys import API_KEY_PATHS
+from elanus.wire.rest.erasure import ERASURE_PATHS
 from elanus.wire.rest.explain import EXPLAIN_PATHS
 from elanus.wire.rest.history import HISTORY_PATHS
 from elanus.wire.rest.monitoring import MONITORING
@@ -18,6 +19,7 @@ ELANUS_PATHS: Final[Mapping[str, Route]] = {
     **MONITORING,
     **EXPLAIN_PATHS,
     **HISTORY_PATHS,
+    **ERASURE_PATHS,
     **ROW_POLICY_PATHS,
     **API_KEY_PATHS,
     **CONSOLE_PATHS,

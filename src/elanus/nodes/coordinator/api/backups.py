@@ -6,6 +6,7 @@ import math
 
 import msgspec
 
+from elanus.base.errors import suppress_transient
 from elanus.meta.backup_manifest import BackupManifest, encode_backup_manifest
 from elanus.meta.catalog import create_or_replace, fetch, replace, run
 from elanus.meta.records import CLUSTER, LAST_BACKUP, Cluster, GroupConfigs, LastBackup, RestoreState
@@ -91,6 +92,8 @@ class Backups(Service):
             for collection_id in record.collection_ids:
                 await self.ddl.announce(collection_id)
             await self._access.push_policy()
+        with suppress_transient():  # Its min/max statistics should not outlive the rows. Otherwise it expires.
+            await leader.context.objects.delete(key)
 
     async def _restore_settings(self, point: BackupManifest) -> None:
         """Restore the file resources, and the resource groups, which need their nodes before replicas are placed."""

@@ -58,6 +58,13 @@ async def flush_before(leader: Leader, collections: Sequence[Collection]) -> Non
     await _with_timeout(leader, FLUSH_S_MAX, _flush(leader, collections, await leader.oracle.next()))
 
 
+async def flush_through_now(leader: Leader, collection: Collection) -> int:
+    """Return a timestamp above every past write and below every future one, once the collection's files cover it."""
+    timestamp = await _with_timeout(leader, TAKE_S_MAX, _advance_channels(leader, 0))
+    await _with_timeout(leader, TAKE_S_MAX, _flush(leader, [collection], timestamp))
+    return timestamp
+
+
 def collections_of(leader: Leader) -> list[Collection]:
     """Return all collections in the CREATED state."""
     records = (one.record for one in leader.catalog.collections.values())

@@ -145,6 +145,11 @@ class FilePins:
         found = await fetch_all(self._meta, BackupPointRecord, BACKUP_POINTS)
         return [stored for stored in found if stored.record.snapshot is not None]
 
+    async def running_backups(self) -> set[int]:
+        """Return the ids of the backup points that are not snapshots."""
+        points = await fetch_all(self._meta, BackupPointRecord, BACKUP_POINTS)
+        return {stored.record.moment_id for stored in points if stored.record.snapshot is None}
+
     async def change_snapshot(self, stored: StoredRecord[BackupPointRecord], snapshot: SnapshotMetadata) -> None:
         """Update a snapshot's record. Raises ConflictError if it was changed concurrently."""
         changed = msgspec.structs.replace(stored.record, snapshot=snapshot)
@@ -200,6 +205,12 @@ class FilePins:
         await run(self._meta, replace(stored, record), (self._guard,))
         await self._context.objects.delete(_plan_of(stored.record))
         return await self.restore(record.restore_id)
+
+    async def delete_used_plans(self) -> None:
+        """Delete the plans of committed restores, whose min/max statistics would outlive the rows."""
+        for stored in await fetch_all(self._meta, RestoreRecord, RESTORES):
+            if stored.record.state is RestoreState.DONE:
+                await self._context.objects.delete(_plan_of(stored.record))
 
     async def renew_restore(self, restore_id: int) -> tuple[int, ...]:
         """Extend a restore's pin and return its collection ids. Raises LetGoError if it has expired."""

@@ -18,8 +18,10 @@ from elanus.base.runtime.error_isolation import isolate_errors
 from elanus.meta.catalog import elected
 from elanus.meta.manifests import CommitResult, EditRefusal, ShardEdit
 from elanus.meta.records import Collection, CollectionState
+from elanus.model.erasure import DEADLINE_S
 from elanus.model.properties import AUTO_COMPACTION_PROPERTY, is_enabled
 from elanus.model.segment import Manifest
+from elanus.model.timestamp import compose
 from elanus.nodes.cluster.protocol_version import RESOLVES_DELETES
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -47,6 +49,7 @@ class BackgroundLimits(msgspec.Struct, frozen=True):
     merge_count_min: int = 4
     deleted_ratio_min: float = 0.2
     index_rows_min: int = INDEX_ROWS_MIN
+    erasure_deadline_s: float = DEADLINE_S
 
 
 class TaskKind(Enum):
@@ -164,5 +167,15 @@ class BackgroundTasks:
 
     def purge_ms(self, collection: Collection) -> int:
         """Return the time before which deleted and expired rows may be purged; pinned reads cannot see them."""
-        retention_ms = self._catalog.history_ms(collection) or self.limits.retention_ms
-        return max(0, self.context.runtime.clock.now_ms() - retention_ms)
+        now_ms = self.context.runtime.clock.now_ms()
+        erased_ms = 0 if collection.erasure is None else min(collection.erasure.time_ms, now_ms)
+        return max(erased_ms, now_ms - self.retention_ms(collection))
+
+    def purge_before(self, collection: Collection) -> int:
+        """Return the timestamp through which deleted rows may be purged."""
+        erased = 0 if collection.erasure is None else collection.erasure.timestamp
+        return max(erased, compose(self.purge_ms(collection)))
+
+    def retention_ms(self, collection: Collection) -> int:
+        """Return how long the collection's dead rows stay readable at earlier timestamps."""
+        return self._catalog.history_ms(collection) or self.limits.retention_ms

@@ -3,7 +3,7 @@
 Compaction aims for few, large segments, because queries have a per-segment cost. Small segments of one partition are
 merged once there are enough of them. A segment is rewritten to reclaim space: when a large part of it is deleted, when
 rows have expired, or when a large field was dropped. Deletes count only once they are older than the retention period,
-since an earlier rewrite would have to keep their rows.
+since an earlier rewrite would have to keep their rows. `erasure_policy` adds the rewrites that a deadline demands.
 
 Deletion vectors say exactly which rows a segment has lost. Until a cluster's protocol version allows them, deletes stay
 in the shard's delete files, and the policy estimates which segments they hit.
@@ -299,13 +299,14 @@ def needs_index(
 
 
 def replace_segments(
-    inputs: Sequence[SegmentEntry], outputs: Sequence[SegmentEntry], purge_before: int
+    inputs: Sequence[SegmentEntry], outputs: Sequence[SegmentEntry], purge_before: int, expired_ms: int | None = None
 ) -> Callable[[Manifest], Manifest | EditRefusal]:
     """Return the manifest edit that commits a compaction by replacing `inputs` with `outputs`.
 
     All inputs must be present, and unchanged except for indexes, dropped fields and deletes that the outputs have too.
-    The outputs omit the rows that were deleted or expired at `purge_before`.
+    The outputs omit the rows that were deleted at `purge_before`, or had expired at `expired_ms` (by default, then).
     """
+    expired_us = 1000 * (physical_ms(purge_before) if expired_ms is None else expired_ms)
 
     def edit(manifest: Manifest) -> Manifest | EditRefusal:
         names = {entry.segment_id for entry in inputs}
@@ -324,7 +325,7 @@ def replace_segments(
             with_segments(manifest, segments),
             # Capped at the manifest's last timestamp, which no delete exceeds, so pinned reads of an idle shard work.
             readable_from=max(manifest.readable_from, min(purge_before, manifest.timestamp_max)),
-            expired_us=max(manifest.expired_us, 1000 * physical_ms(purge_before)),
+            expired_us=max(manifest.expired_us, expired_us),
         )
 
     return edit

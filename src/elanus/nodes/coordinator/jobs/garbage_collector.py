@@ -66,6 +66,7 @@ from elanus.meta.records import (
 )
 from elanus.meta.store import Compare
 from elanus.model.channel import pchannel_of
+from elanus.model.erasure import CLEANUP_SHARE, DEADLINE_S
 from elanus.model.segment import Manifest
 from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
@@ -129,12 +130,19 @@ class FencingState:
 class Collector:
     """Finds and deletes unreferenced files in the object store."""
 
-    def __init__(self, context: CoordinatorContext, guard: Compare, open_term: Callable[[str], int]) -> None:
+    def __init__(
+        self,
+        context: CoordinatorContext,
+        guard: Compare,
+        open_term: Callable[[str], int],
+        erasure_deadline_s: float = DEADLINE_S,
+    ) -> None:
         """`open_term` returns the term under which a channel is open, or 0."""
         self._runtime = context.runtime
         self._meta = context.meta
         self._objects = context.objects
         self._guard = guard
+        self._superseded_s_max = CLEANUP_SHARE * erasure_deadline_s
         self._manifests = context.manifests
         self._known: dict[str, set[str]] = {}
         self._seen_version: dict[str, int] = {}
@@ -303,15 +311,11 @@ class Collector:
 
     async def _retire_previous(self, vchannel: str) -> None:
         """Commit the shard's manifest again if no other commit follows it in time."""
-
-        def edit(manifest: Manifest) -> Manifest:
-            return msgspec.structs.replace(manifest) if manifest.version == version else manifest
-
         while True:
             version = self._retiring[vchannel]
-            await self._runtime.clock.sleep(SUPERSEDED_S)
+            await self._runtime.clock.sleep(min(SUPERSEDED_S, self._superseded_s_max))
             try:
-                await self._manifests.commit((ShardEdit(vchannel, edit),), (self._guard,))
+                await self.supersede(vchannel, version)
             except ElanusError as error:
                 if error.action is Action.FENCED:
                     raise
@@ -320,6 +324,27 @@ class Collector:
             if self._retiring[vchannel] == version:
                 del self._retiring[vchannel]
                 return
+
+    async def supersede(self, vchannel: str, version: int) -> None:
+        """Commit the shard's manifest again if it still has this version, so that older files become garbage."""
+
+        def edit(manifest: Manifest) -> Manifest:
+            return msgspec.structs.replace(manifest) if manifest.version == version else manifest
+
+        await self._manifests.commit((ShardEdit(vchannel, edit),), (self._guard,))
+
+    async def supersede_all(self) -> None:
+        """Release the files that only previous manifests reference, without waiting for `SUPERSEDED_S`."""
+        for vchannel, version in list(self._retiring.items()):
+            await self.supersede(vchannel, version)
+
+    def has_collected(self, vchannel: str, version: int) -> bool:
+        """Return whether the shard's garbage is deleted, as of this version of its manifest or a later one."""
+        return vchannel not in self._due and self._seen_version.get(vchannel, -1) >= version
+
+    def unknown_files(self, vchannel: str, keys: Iterable[str]) -> set[str]:
+        """Return those of a shard's files that are neither in use nor about to be deleted."""
+        return set(keys) - self._known.get(vchannel, set())
 
     async def _named_before(self, pointer: ShardPointer) -> set[str]:
         """Return the keys of the previous manifest and its files, often cached from the last run."""

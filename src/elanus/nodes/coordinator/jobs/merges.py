@@ -45,6 +45,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     shard_reclaimable_from,
     without_segments,
 )
+from elanus.nodes.coordinator.jobs.erasure_policy import ErasurePolicy
 from elanus.nodes.coordinator.jobs.index_builds import IndexBuilds
 from elanus.nodes.coordinator.jobs.manual_compaction import ManualCompactions, Merge
 from elanus.nodes.protocols.contracts import CompactTask, Data
@@ -62,6 +63,7 @@ class _MergeResult(NamedTuple):
     inputs: tuple[SegmentEntry, ...]
     outputs: tuple[SegmentEntry, ...]
     purge_before: int
+    expired_ms: int
 
 
 class MergePlan(NamedTuple):
@@ -115,13 +117,14 @@ class Merges:
                 self._start(collection, merge)
             replaced |= merge.segment_ids
         replaced |= self.manual.in_passes(manifest)
-        if not self._tasks.compacts(collection):
-            return MergePlan(replaced, msgspec.structs.replace(manifest, segments=()), False)
         builds = self._tasks.of(collection.collection_id, TaskKind.BUILD)
         building = {segment_id for task in builds for segment_id in task.segment_ids}
         free = without_segments(manifest, replaced | building)
         few = msgspec.structs.replace(policy, merge_count_min=2)
-        for inputs in plan_compactions(free, few if is_idle else policy):
+        compacts = self._tasks.compacts(collection)
+        plans = plan_compactions(free, few if is_idle else policy) if compacts else []
+        unplanned = without_segments(free, {entry.segment_id for inputs in plans for entry in inputs})
+        for inputs in plans + self._plan_erasure(collection, unplanned, policy):
             bytes_max, clustered_by = bytes_allowed(inputs[0], self._tasks.merged_bytes_max), inputs[0].clustered_by
             # A single segment is split if data nodes have run out of memory.
             divides = len(inputs) == 1 and self._tasks.merged_bytes_max < self._limits.segment_bytes_max
@@ -129,9 +132,22 @@ class Merges:
             self._start(collection, merge)
             merging.append(merge.segment_ids)
             replaced |= merge.segment_ids
+        if not compacts:
+            return MergePlan(replaced, msgspec.structs.replace(manifest, segments=()), False)
         waits = bool(plan_compactions(without_segments(free, replaced), few))
         replaced |= merged_soon(manifest, merging, few)
         return MergePlan(replaced, without_segments(free, replaced), waits)
+
+    def erasure_policy(self, collection: Collection) -> ErasurePolicy:
+        return ErasurePolicy(collection, self._tasks.purge_ms(collection), self._limits.erasure_deadline_s)
+
+    def _plan_erasure(
+        self, collection: Collection, manifest: Manifest, policy: CompactionPolicy
+    ) -> list[tuple[SegmentEntry, ...]]:
+        """Return the rewrites that erasure needs now, even if compaction is off, except those that a backfill does."""
+        erasure = self.erasure_policy(collection)
+        due = (entry for entry in manifest.segments if erasure.due_in_s(entry) <= 0)
+        return [(entry,) for entry in due if not any(map(entry.lacks_output, policy.output_ids))]
 
     def split(self, collection: Collection, vchannel: str, entry: SegmentEntry) -> None:
         """Split a segment into halves or smaller, which are not merged again."""
@@ -192,14 +208,14 @@ class Merges:
             inputs=tuple(entry.segment_id for entry in merge.inputs),
             output_ids=tuple(range(ids.first, ids.end)),
             schema=collection.schema,
-            purge_before=compose(purge_ms),
+            purge_before=self._tasks.purge_before(collection),
             expire_before=expire_before(ttl_ms(collection.properties), purge_ms),
             expiry=expiry_of_rows(collection.properties, collection.schema, purge_ms),
             token=token,
             clustered_by=merge.clustered_by,
             cells=merge.cells,
         )
-        return _MergeResult(merge.inputs, await node.compact(task), task.purge_before)
+        return _MergeResult(merge.inputs, await node.compact(task), task.purge_before, purge_ms)
 
     async def _index_outputs(self, collection_id: int, merge: Merge, merged: _MergeResult) -> _MergeResult:
         """Index a merge's outputs before they are committed.
@@ -241,7 +257,9 @@ class Merges:
         """Commit a merge and return the new segments, or none if the inputs are gone."""
         bytes_max = merge.bytes_max if merge.bytes_max < self._limits.segment_bytes_max else 0
         outputs = tuple(msgspec.structs.replace(entry, bytes_max=bytes_max) for entry in merged.outputs)
-        edit = ShardEdit(merge.vchannel, replace_segments(merged.inputs, outputs, merged.purge_before))
+        edit = ShardEdit(
+            merge.vchannel, replace_segments(merged.inputs, outputs, merged.purge_before, merged.expired_ms)
+        )
         outcome = await self._tasks.commit(edit)
         if isinstance(outcome, EditRefusal):
             files = [file for entry in outputs for file in (entry.scalars, *(index.file for index in entry.indexes))]

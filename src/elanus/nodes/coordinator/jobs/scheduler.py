@@ -61,6 +61,8 @@ IDLE_S: Final = 1.0
 TIMER_S_MIN: Final = 0.1
 UPGRADE_CHECK_S: Final = 60.0
 """How often a shard with delete files checks whether the cluster may write deletion vectors."""
+ERASURE_CHECK_S_MAX: Final = 3600.0
+"""Timers stand still while a machine sleeps, and the deadline does not."""
 CHECKS_MAX: Final = 8
 """Collections checked concurrently."""
 TASKS_MAX: Final = 4096
@@ -91,6 +93,7 @@ class BackgroundScheduler:
         self.backfills = Backfills(self._tasks, self.merges)
         self._compactions = self.merges.manual
         self._checking: set[int] = set()
+        self._merge_failures: dict[int, str] = {}
         self._dirty: OrderedDict[int, float] = OrderedDict()
         """When each collection that awaits a look last changed, oldest first."""
         self._timers: dict[int, tuple[float, Job]] = {}
@@ -114,6 +117,19 @@ class BackgroundScheduler:
     def purge_ms(self, collection: Collection) -> int:
         """See `BackgroundTasks.purge_ms`."""
         return self._tasks.purge_ms(collection)
+
+    def retention_ms(self, collection: Collection) -> int:
+        """See `BackgroundTasks.retention_ms`."""
+        return self._tasks.retention_ms(collection)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a task is planned or running, or a changed collection has yet to be checked."""
+        return bool(self._tasks.count or self._dirty or self._checking)
+
+    def merge_failure(self, collection_id: int) -> str:
+        """Return why the collection's last merge failed; empty if it did not."""
+        return self._merge_failures.get(collection_id, "")
 
     def replan(self, collection_id: int) -> None:
         """Check all of a collection's segments again, because a property of its database has changed."""
@@ -146,6 +162,7 @@ class BackgroundScheduler:
                 self.backfills.forget(collection_id)
                 self._settled.forget(collection_id)
                 self._cancel_timer(collection_id)
+                self._merge_failures.pop(collection_id, None)
                 return
             if self._quarantine.reason(collection_id):
                 return
@@ -172,6 +189,11 @@ class BackgroundScheduler:
     def _task_ended(self, collection_id: int, task: BackgroundTask, error: ElanusError | None) -> None:
         """Check the collection again, unless the task failed for good."""
         self._loop.wake()
+        if task.kind is TaskKind.MERGE:
+            self._merge_failures.pop(collection_id, None)
+            if error is not None:
+                self._merge_failures[collection_id] = error.message
+                self._check_in(collection_id, ERASURE_CHECK_S_MAX)  # The deadline holds after any failure.
         if task.is_backfill:
             self.backfills.task_ended(collection_id, task, error)
         if error is not None and self._report_failure(collection_id, task.vchannel, error):
@@ -199,6 +221,7 @@ class BackgroundScheduler:
             await self._merge_delete_files(collection, manifest)
         changed = self._settled.unsettled(collection, manifest)
         policy = self.merges.policy(collection, manifest)
+        self._await_erasure(collection, changed)  # first, so that no segment becomes due unnoticed in between
         replaced, idle, merges_wait = self.merges.start_due(collection, changed, policy, is_idle)
         self._await_reclaimable(collection, idle, policy)
         if self._tasks.resolves_deletes:
@@ -238,6 +261,13 @@ class BackgroundScheduler:
             times_ms += (row_expiry_of(one, expiry.field_id) / 1000 for one in segments)
         wait_s = (min(times_ms, default=math.inf) - self._tasks.purge_ms(collection)) / 1000 + 1
         self._check_in(collection.collection_id, max(1.0, wait_s))
+
+    def _await_erasure(self, collection: Collection, manifest: Manifest) -> None:
+        """Check the collection again when the erasure deadline makes the next of its segments due."""
+        waits_s = map(self.merges.erasure_policy(collection).due_in_s, manifest.segments)
+        wait_s = min((wait_s for wait_s in waits_s if wait_s > 0), default=math.inf)
+        if math.isfinite(wait_s):
+            self._check_in(collection.collection_id, min(wait_s, ERASURE_CHECK_S_MAX))
 
     def _check_in(self, collection_id: int, wait_s: float) -> None:
         """Check the collection again within `wait_s`, unless that is infinite."""

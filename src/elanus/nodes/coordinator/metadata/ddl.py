@@ -507,12 +507,14 @@ def with_schema(collection: Collection, change: AlterSchema) -> Collection:
     """Return the collection's record after the schema change."""
     known = {field.field_id for field in change.schema.fields}
     indexes = tuple(index for index in collection.indexes if index.field_id in known)
+    dropped = {field.field_id: change.timestamp for field in collection.schema.fields if field.field_id not in known}
     return msgspec.structs.replace(
         collection,
         schema=change.schema,
         indexes=indexes if change.index is None else (*indexes, change.index),
         properties=collection.properties if change.properties is None else change.properties,
         updated_timestamp=change.timestamp,
+        fields_dropped_at=collection.fields_dropped_at | dropped,
         history_from=change.timestamp if drops_field(collection.schema, change.schema) else collection.history_from,
     )
 

@@ -48,6 +48,8 @@ FORWARDED: Final[Mapping[str, tuple[Step, ...]]] = {
     "compact": _ON_COLLECTION,
     "compaction_state": (),
     "compaction_tasks": _ON_COLLECTION,
+    "erase": _ON_COLLECTION,
+    "erasure_state": _ON_COLLECTION,
     "begin_import": (check_import,),
     "import_jobs": (_check_optional_collection,),
     "commit_import": (),

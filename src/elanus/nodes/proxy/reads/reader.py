@@ -221,13 +221,14 @@ class Reader:
 
         One shard's response may have `limit_bytes`, or less if the memory budget cannot hold that.
         """
-        now_ms = self._runtime.clock.now_ms() if entry.has_ttl else 0
+        now_ms = self._runtime.clock.now_ms() if entry.has_ttl or fresh.at_timestamp else 0
         budget_bytes = self._runtime.memory.request_bytes_max // (RESPONSE_COPIES + len(entry.shards) - 1)
         return msgspec.structs.replace(
             read,
             level=fresh.level,
             guarantee_timestamp=fresh.guarantee_timestamp,
             at_timestamp=fresh.at_timestamp,
+            retained_from=entry.view.retained_from(now_ms) if fresh.at_timestamp else 0,
             partition_ids=partition_ids,
             filter=request.filter,
             templates=request.templates,

@@ -185,7 +185,9 @@ class IteratorReader:
             scores=found.scores,
             read_timestamp=found.timestamp,
         )
-        if not len(found.scores) or not read.output_field_ids:
+        # Only the shards know whether a cached row has left the retention period.
+        is_retained = found.timestamp >= read.retained_from
+        if not len(found.scores) or (is_retained and not read.output_field_ids):
             return hits
         values = found.keys.values
         listed = values.tolist() if isinstance(values, np.ndarray) else values.to_pylist()

@@ -1,0 +1,103 @@
+"""The implementation of `elanus erase`."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+from rich.console import Console
+from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
+
+from elanus.app.commands.explain import connected
+from elanus.base.errors import ElanusError
+from elanus.base.runtime.backoff import Backoff
+from elanus.model.erasure import ErasureStage, ErasureState
+
+POLL_S: Final = 0.05
+POLL_S_MAX: Final = 0.5
+LINE_S: Final = 10.0
+"""Without a terminal, the progress is printed as a line at this interval."""
+_TITLES: Final = {
+    ErasureStage.WAL: "Rolling the WAL",
+    ErasureStage.SEGMENTS: "Rewriting segments",
+    ErasureStage.FILES: "Deleting replaced files",
+    ErasureStage.CACHES: "Purging caches",
+}
+
+
+def run(args: argparse.Namespace) -> None:
+    """Run `elanus erase`. Raises ElanusError unless the user confirms."""
+    with connected(args) as client:
+        if not args.yes:
+            _confirm(args.collection)
+        _post(client, "/elanus/erase", args.collection)
+        try:
+            state = _wait(partial(_post, client, "/elanus/erase/describe", args.collection))
+        except KeyboardInterrupt:
+            sys.stderr.write("The erasure has not finished. Run the command again to wait for its end.\n")
+            raise
+    text = msgspec.json.format(msgspec.json.encode(state).decode()) if args.json else _report(args.collection, state)
+    sys.stdout.write(text + "\n")
+
+
+def _post(client: Any, route: str, collection: str) -> ErasureState:
+    return msgspec.convert(client._post(route, {"collectionName": collection}), ErasureState)
+
+
+def _confirm(collection: str) -> None:
+    warning = f"ends the history of {collection}: no earlier delete or update can be undone afterwards"
+    if not sys.stdin.isatty():
+        raise ElanusError(f"cannot ask for confirmation without a terminal; pass --yes to erase, which {warning}")
+    sys.stderr.write(f"This {warning}. Erase? [y/N] ")
+    sys.stderr.flush()
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise ElanusError("nothing was erased")
+
+
+def _wait(poll: Callable[[], ErasureState]) -> ErasureState:
+    """Show the progress until the erasure is done. Each stage and each segment is one step of the bar."""
+    console, pauses = Console(stderr=True), Backoff(None, POLL_S, POLL_S_MAX)
+    columns = (BarColumn(), TimeElapsedColumn(), TextColumn("{task.description}", markup=False))
+    line_s = time.monotonic() + LINE_S
+    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
+        task = bar.add_task("", total=None)
+        while (state := poll()).stage is not ErasureStage.DONE:
+            steps = list(_TITLES).index(state.stage) + state.segments_total - state.segments_left
+            bar.update(task, description=_activity(state), completed=steps, total=len(_TITLES) + state.segments_total)
+            if not console.is_terminal and time.monotonic() >= line_s:
+                sys.stderr.write(_activity(state) + "\n")
+                line_s = time.monotonic() + LINE_S
+            time.sleep(pauses.next_s())
+    return state
+
+
+def _activity(state: ErasureState) -> str:
+    text = _TITLES[state.stage]
+    if state.segments_left:
+        text += f", {state.segments_left:,} left"
+    if state.waiting_for:
+        text += f": waiting for {state.waiting_for}"
+    return text
+
+
+def _report(collection: str, state: ErasureState) -> str:
+    forks = list(state.forks)
+    if state.forks_elsewhere:
+        forks.append(f"{state.forks_elsewhere} in other databases")
+    lines = [
+        f"Erased the rows of {collection} that were deleted, replaced, expired or dropped by {state.as_of}.",
+        "",
+        "Not reached, and may still hold them:",
+        f"  snapshots: {', '.join(state.snapshots) or 'none'}",
+        f"  forks and their sources: {', '.join(forks) or 'none'}",
+        "  backups and exports that were made earlier",
+        "  a broker's retention, if the WAL is in Kafka or Pulsar",
+        "  a bucket's versions, if it keeps deleted objects",
+    ]
+    lines += (f"  left by a failed flush until the next restart: {key}" for key in state.orphaned_files)
+    return "\n".join(lines)

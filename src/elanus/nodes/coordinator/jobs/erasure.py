@@ -1,0 +1,181 @@
+"""Runs a requested erasure to its end, one stage after another.
+
+The request itself is `Collection.erasure`, for which the scheduler rewrites the segments. The job hastens the other
+steps that the deadline would bring, and waits for each. They are idempotent, so a new leader begins again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from elanus.base.errors import TRANSIENT_ACTIONS, Action, ElanusError
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.error_isolation import isolate_errors
+from elanus.meta.records import Collection
+from elanus.model.channel import Position, pchannel_of
+from elanus.model.erasure import ErasurePoint, ErasureStage, ErasureState
+from elanus.model.errors import ChannelNotAvailableError
+from elanus.model.history import format_time
+from elanus.model.requests import CollectionRequest
+from elanus.model.segment import Manifest
+from elanus.nodes.coordinator.jobs.compaction_policy import LiveDefinitions, has_dropped
+from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.protocols.contracts import Streaming
+from elanus.objects import paths
+
+POLL_S: Final = 0.05
+POLL_S_MAX: Final = 1.0
+ORPHANS_SHOWN_MAX: Final = 100
+
+
+class ErasureJob:
+    """One collection's erasure under one leader. `error` is set if it has failed for good."""
+
+    def __init__(self, leader: Leader, collection_id: int, point: ErasurePoint) -> None:
+        self.leader = leader
+        self.point = point
+        self.state = ErasureState(as_of=format_time(point.time_ms))
+        self.error: ElanusError | None = None
+        self.is_superseded = False
+        """Set to end the job, because that of a later request covers its rows."""
+        self._collection_id = collection_id
+        self._flushed_files: list[str] = []
+        """What flushes had written when the job began."""
+        self._flushed_through: dict[str, Position] = {}
+        self._clean_versions: dict[str, int] = {}
+        """By shard, the version of a manifest that references nothing to erase."""
+        self._backup_ids: set[int] | None = None
+        self._purged_node_ids: set[int] = set()
+
+    @property
+    def _collection(self) -> Collection:
+        """Raises CollectionNotFoundError after a drop, and QuarantinedError."""
+        self.leader.quarantine.check(self._collection_id)
+        return self.leader.catalog.collection(CollectionRequest(collection_id=self._collection_id)).record
+
+    async def run(self) -> None:
+        events = self.leader.context.events
+        steps = (
+            (ErasureStage.WAL, self._roll_wals),
+            (ErasureStage.SEGMENTS, self._check_segments),
+            (ErasureStage.FILES, self._release_files),
+            (ErasureStage.FILES, self._check_files),
+            (ErasureStage.CACHES, self._purge_caches),
+        )
+        try:
+            for stage, step in steps:
+                self._update(stage=stage, waiting_for="")
+                await self._repeat(step)
+                if self.is_superseded:
+                    return
+        except ElanusError as error:
+            if error.action is Action.FENCED:
+                raise
+            self.error = error
+            events.warning("erasure.failed", collection=self._collection_id, error=error.message)
+        else:
+            self._update(stage=ErasureStage.DONE, waiting_for="")
+            events.info("erasure.finished", collection=self._collection_id, as_of=self.state.as_of)
+
+    def _update(self, **changes: Any) -> None:
+        self.state = replace(self.state, **changes)
+
+    async def _repeat(self, step: Callable[[], Awaitable[str]]) -> None:
+        """Repeat a step for as long as it returns what it waits for, or raises a transient error."""
+        backoff = Backoff(None, POLL_S, POLL_S_MAX)
+        while not self.is_superseded:
+            try:
+                with isolate_errors(self.leader.tasks, f"erasure of collection {self._collection_id}"):
+                    waiting_for = await step()
+            except ElanusError as error:
+                if error.action not in TRANSIENT_ACTIONS:
+                    raise
+                waiting_for = f"a retry: {error.message}"
+            if not waiting_for:
+                return
+            self._update(waiting_for=waiting_for)
+            await self.leader.context.runtime.clock.sleep(backoff.next_s())
+
+    async def _manifests(self) -> list[Manifest]:
+        manifests = []
+        for vchannel in self._collection.vchannels:
+            head = await self.leader.context.manifests.read(vchannel)
+            if head is None:
+                raise ChannelNotAvailableError(vchannel)
+            manifests.append(head.manifest)
+        return manifests
+
+    async def _list_files(self) -> list[str]:
+        return await self.leader.context.objects.list(paths.collection_prefix(self._collection_id))
+
+    async def _roll_wals(self) -> str:
+        self._flushed_through = {manifest.vchannel: manifest.flushed_through for manifest in await self._manifests()}
+        self._flushed_files = list(filter(_is_flushed, await self._list_files()))
+        for pchannel in sorted(set(map(pchannel_of, self._flushed_through))):
+            await self.leader.channels.call_owner(pchannel, partial(_roll_wal, pchannel))
+        return ""
+
+    async def _check_segments(self) -> str:
+        manifests = await self._manifests()
+        collection, background = self._collection, self.leader.background
+        policy = background.merges.erasure_policy(collection)
+        entries = [entry for manifest in manifests for entry in manifest.segments if policy.is_requested(entry)]
+        self._update(segments_left=len(entries), segments_total=max(self.state.segments_total, len(entries)))
+        if entries:
+            output_ids = [field.field_id for field in collection.schema.fields if field.is_function_output]
+            if any(entry.lacks_output(field_id) for entry in entries for field_id in output_ids):
+                return "the backfill of a function"
+            failure = background.merge_failure(self._collection_id)
+            return f"a retry: {failure}" if failure else "the rewrite of segments"
+        for manifest in manifests:
+            if any(file.after < self._flushed_through[manifest.vchannel] for file in manifest.deletes):
+                return "the end of a bulk import" if manifest.imports else "the resolution of deletes"
+            if has_dropped(manifest, LiveDefinitions(collection.schema, collection.built_indexes)):
+                return "the removal of dropped fields and indexes"
+        self._clean_versions = {manifest.vchannel: manifest.version for manifest in manifests}
+        return ""
+
+    async def _release_files(self) -> str:
+        collector = self.leader.collector
+        running = await self.leader.pins.running_backups()
+        self._backup_ids = running if self._backup_ids is None else self._backup_ids & running
+        if self._backup_ids:
+            return "the end of a backup or restore"
+        await self.leader.pins.delete_used_plans()
+        for vchannel, version in self._clean_versions.items():
+            await collector.supersede(vchannel, version)
+        collector.schedule_scan(self._clean_versions)
+        return ""
+
+    async def _check_files(self) -> str:
+        collector, vchannels = self.leader.collector, self._collection.vchannels
+        await self.leader.reconcile(self._collection_id)
+        if not all(collector.has_collected(vchannel, self._clean_versions[vchannel] + 1) for vchannel in vchannels):
+            return self.leader.load_failure(self._collection_id) or "reads that use the replaced segments"
+        orphans = set(self._flushed_files)
+        for vchannel in vchannels:
+            orphans = collector.unknown_files(vchannel, orphans)
+        orphans.intersection_update(await self._list_files())
+        self._update(orphaned_files=tuple(sorted(orphans)[:ORPHANS_SHOWN_MAX]))
+        return ""
+
+    async def _purge_caches(self) -> str:
+        for node_id, process in sorted(self.leader.peers.monitors.items()):
+            if node_id not in self._purged_node_ids:
+                await process.purge_own_cache()
+                self._purged_node_ids.add(node_id)
+        return ""
+
+
+async def _roll_wal(pchannel: str, owner: Streaming) -> None:
+    await owner.roll_wal(pchannel)
+
+
+def _is_flushed(key: str) -> bool:
+    """Return whether a channel's owner wrote the file. If it never commits it, the file stays until the next term."""
+    token = paths.fencing_token_of(paths.token_of(key) or "")
+    return token is not None and token.committer is paths.Committer.OWNER

@@ -1,0 +1,81 @@
+"""Decides when a segment is rewritten for its dead rows or dropped fields, however little space that reclaims.
+
+Each segment waits for its own share of the deadline, counted from when its oldest dead row could first be purged. So
+one delete that hits every segment spreads their rewrites over days, and a trickle of deletes costs a segment at most
+four rewrites per deadline. A requested erasure makes its segments due at once.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from elanus.meta.records import Collection
+from elanus.model.erasure import REWRITE_SHARE_MAX, REWRITE_SHARE_MIN
+from elanus.model.segment import SegmentEntry
+from elanus.model.timestamp import physical_ms
+from elanus.model.ttl import expiry_of_rows, ttl_ms
+from elanus.nodes.coordinator.jobs.compaction_policy import LiveDefinitions
+
+_GOLDEN_RATIO: Final = 0x9E3779B97F4A7C15
+"""Fibonacci hashing, which spreads consecutive ids evenly."""
+
+
+class ErasurePolicy(msgspec.Struct, frozen=True):
+    """The erasure rules of one collection. A rewrite would now purge the rows that were dead by `purge_ms`."""
+
+    collection: Collection
+    purge_ms: int
+    deadline_s: float
+
+    def due_in_s(self, entry: SegmentEntry) -> float:
+        """Return the least time until the segment must be rewritten; infinite if none of its rows is going to die."""
+        if self.is_requested(entry):
+            return 0.0
+        deleted_ms = [physical_ms(oldest or newest) + 1 for oldest, newest in self._deletes(entry)]
+        # A row may be written with an expiry time that has long passed.
+        expired_ms = max(self._expired_ms(entry), physical_ms(entry.timestamp_min))
+        dead_ms = min([expired_ms, *deleted_ms])
+        return (dead_ms - self.purge_ms) / 1000 + _deadline_share(entry.segment_id) * self.deadline_s
+
+    def is_requested(self, entry: SegmentEntry) -> bool:
+        """Return whether the segment may hold something that the last requested erasure covers."""
+        point = self.collection.erasure
+        if point is None or entry.timestamp_min > point.timestamp:
+            return False
+        if not entry.scalar_field_ids:  # An earlier release wrote it, and recorded too little.
+            return True
+        if self._expired_ms(entry) <= min(point.time_ms, self.purge_ms):
+            return True
+        return any(oldest <= point.timestamp for oldest, _ in self._deletes(entry))
+
+    def _deletes(self, entry: SegmentEntry) -> Iterator[tuple[int, int]]:
+        """Yield the oldest (0: not recorded) and newest timestamp of each set of deletes and each dropped field."""
+        if entry.deleted_count:
+            yield entry.deleted_since, entry.deleted_until
+        for vector in entry.deletion_vectors:
+            yield vector.timestamp_min, vector.timestamp_max
+        collection = self.collection
+        field_ids = entry.scalar_field_ids or (*entry.ranges, *entry.field_bytes)
+        if entry.schema_version < collection.schema.version:
+            for field_id in filter(LiveDefinitions(collection.schema, ()).has_left, field_ids):
+                yield collection.fields_dropped_at.get(field_id, 0), collection.history_from
+
+    def _expired_ms(self, entry: SegmentEntry) -> float:
+        """Return the time by which the segment's first row has expired, or infinity."""
+        properties = self.collection.properties
+        if lifetime_ms := ttl_ms(properties):
+            return physical_ms(entry.timestamp_min) + lifetime_ms + 1
+        expiry = expiry_of_rows(properties, self.collection.schema, 0)
+        times_us = None if expiry is None else entry.ranges.get(expiry.field_id)
+        if times_us is None or not isinstance(times_us.lowest, int):
+            return math.inf
+        return -(-times_us.lowest // 1000)
+
+
+def _deadline_share(segment_id: int) -> float:
+    fraction = segment_id * _GOLDEN_RATIO % (1 << 64) / (1 << 64)
+    return REWRITE_SHARE_MIN + fraction * (REWRITE_SHARE_MAX - REWRITE_SHARE_MIN)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol, TypeVar, runtime_checkable
+from typing import Any, Final, Protocol, TypeAlias, TypeVar, runtime_checkable
 
 import numpy as np
 
@@ -14,6 +14,9 @@ SHRED_ENTRIES_MAX: Final = 32
 SHRED_BYTES_MAX: Final = 256 * 1024 * 1024
 SHRED_ROW_BYTES: Final = 64
 """A large source may cache this much per row, enough for two JSON paths. Its process's budget still applies."""
+
+PlannedLookups: TypeAlias = dict[object, Any]
+"""The index lookup of each leaf on one source, or None. A filter's estimate and its evaluation share them."""
 
 
 class Source(Protocol):
@@ -100,9 +103,12 @@ class Scope:
     `trace`, if given, collects how each leaf was evaluated: an index type or `scan`.
     """
 
-    __slots__ = ("count", "rows", "source", "trace")
+    __slots__ = ("count", "lookups", "rows", "source", "trace")
 
-    def __init__(self, source: Source, rows: Rows | None, trace: list[str] | None = None) -> None:
+    def __init__(
+        self, source: Source, rows: Rows | None, trace: list[str] | None = None, lookups: PlannedLookups | None = None
+    ) -> None:
+        self.lookups = {} if lookups is None else lookups
         self.source = source
         self.rows = rows
         self.trace = trace
@@ -115,7 +121,7 @@ class Scope:
 
     def narrow(self, positions: Rows) -> Scope:
         """Return the sub-scope of the rows at these offsets within this scope."""
-        return Scope(self.source, positions if self.rows is None else self.rows[positions], self.trace)
+        return Scope(self.source, positions if self.rows is None else self.rows[positions], self.trace, self.lookups)
 
     def note(self, served_by: str) -> None:
         """Record in the trace how a leaf was evaluated."""
@@ -124,7 +130,7 @@ class Scope:
 
     def is_sorted_by(self, field_id: int) -> bool:
         """Return whether the scope is a whole source sorted by this field."""
-        return self.rows is None and isinstance(self.source, SortedSource) and self.source.sorted_field_id == field_id
+        return self.rows is None and getattr(self.source, "sorted_field_id", None) == field_id
 
     def full(self, value: bool) -> Mask:
         """Return a mask filled with `value`."""

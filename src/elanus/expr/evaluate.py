@@ -20,9 +20,9 @@ from elanus.base.errors import check
 from elanus.base.runtime.interfaces import Random
 from elanus.base.telemetry.profile import Span, stage
 from elanus.expr.binding.bound_tree import Always, And, Filter, Leaf, MatchElements, Not, Or, Tree, cost, operands
-from elanus.expr.column_source import Scope, Source
+from elanus.expr.column_source import PlannedLookups, Scope, Source
 from elanus.expr.execution.index_lookup import INDEXED, Lookup, lookup_of, normalize_for_lookup, run_lookup, scan_leaf
-from elanus.expr.execution.predicates import Truth
+from elanus.expr.execution.predicates import Truth, count_unparsed_rows
 from elanus.expr.execution.struct_elements import ElementSource, satisfies_quantifier
 from elanus.model.columns import Mask, Rows
 
@@ -47,13 +47,14 @@ def evaluate(
     rng: Random | None = None,
     among: Mask | None = None,
     trace: list[str] | None = None,
+    lookups: PlannedLookups | None = None,
 ) -> Mask:
     """Return the mask of the rows where `filter` is TRUE, over all of `source` or over `rows` in their order.
 
     `among` further restricts the result. `rng` is required by `random_sample`, which keeps a fraction of the rows
     that pass the rest. `trace` receives how each leaf was evaluated.
     """
-    scope = Scope(source, rows, trace)
+    scope = Scope(source, rows, trace, lookups)
     mask = scope.full(True) if filter.root is None else _true_rows(filter.root, scope)
     mask = mask if among is None else mask & among
     if filter.sample is None:
@@ -62,11 +63,16 @@ def evaluate(
     return _sample(mask, filter, rng) if rng is not None else mask
 
 
-def effort(filter: Filter, source: Source, decode_cost: DecodeCost = lambda field_id, row_count: 0.0) -> float:
+def effort(
+    filter: Filter,
+    source: Source,
+    decode_cost: DecodeCost = lambda field_id, row_count: 0.0,
+    lookups: PlannedLookups | None = None,
+) -> float:
     """Estimate the cost of `select_rows`, or else of `evaluate` over all rows, in numeric comparisons."""
     if filter.root is None:
         return 0.0
-    scope = Scope(source, None)
+    scope = Scope(source, None, lookups=lookups)
     listing = _listing(filter.root, scope) if scope.count >= LISTED_ROWS_MIN else None
     if listing is None:
         return _effort(filter.root, scope, decode_cost)
@@ -80,18 +86,21 @@ def _effort(tree: Tree, scope: Scope, decode_cost: DecodeCost) -> float:
         case And(children) | Or(children):
             return sum(_effort(child, scope, decode_cost) for child in children)
     lookup = lookup_of(tree, scope)
-    return cost(tree) * scope.count + _decoding(tree, scope.count, decode_cost) if lookup is None else lookup.cost
+    if lookup is not None:
+        return lookup.cost
+    read_count = count_unparsed_rows(tree.leaf if isinstance(tree, Not) else tree, scope)
+    return cost(tree) * scope.count + (_decoding(tree, read_count, decode_cost) if read_count else 0.0)
 
 
 def _decoding(tree: Tree, row_count: int, decode_cost: DecodeCost) -> float:
     return sum(decode_cost(operand.field_id, row_count) for operand in operands(tree))
 
 
-def select_rows(filter: Filter, source: Source) -> Rows | None:
+def select_rows(filter: Filter, source: Source, lookups: PlannedLookups | None = None) -> Rows | None:
     """Return the ascending rows where `filter` is TRUE if indexes show that they are few, and otherwise None."""
     if filter.root is None or filter.sample is not None or source.row_count < LISTED_ROWS_MIN:
         return None
-    listing = _listing(filter.root, Scope(source, None))
+    listing = _listing(filter.root, Scope(source, None, lookups=lookups))
     return None if listing is None else listing.run()
 
 

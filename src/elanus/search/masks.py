@@ -22,6 +22,7 @@ from elanus.base.runtime.interfaces import Random
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.expr import Filter, Source, effort, element_mask, evaluate, select_rows
 from elanus.expr.binding.bound_tree import And, Tree, cost, operands
+from elanus.expr.column_source import PlannedLookups
 from elanus.expr.evaluate import LISTED_ROWS_MIN, LISTED_SHARE
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows, Values
@@ -250,15 +251,16 @@ def _key(segment: SealedSegment, filter_: Filter) -> tuple[object, ...]:
     return (segment.entry.segment_id, filter_.cache_key)
 
 
-def filter_mask(segment: SealedSegment, filter_: Filter) -> RowMask:
+def filter_mask(segment: SealedSegment, filter_: Filter, lookups: PlannedLookups | None = None) -> RowMask:
     """Return the rows that match the filter, whether visible or not. If they are few, the mask is a list."""
     row_count = segment.row_count
-    rows = select_rows(filter_, segment)
+    lookups = {} if lookups is None else lookups
+    rows = select_rows(filter_, segment, lookups)
     if rows is None and (rows := _rows_of_candidate_blocks(segment, filter_)) is not None and len(rows):
-        rows = rows[evaluate(filter_, segment, rows)]
+        rows = rows[evaluate(filter_, segment, rows, lookups=lookups)]
     if rows is not None:
         return RowMask.of_rows(rows, row_count)
-    mask = RowMask.of(evaluate(filter_, segment))
+    mask = RowMask.of(evaluate(filter_, segment, lookups=lookups))
     is_selective = row_count >= LISTED_ROWS_MIN and mask.count * LISTED_SHARE <= row_count
     return RowMask.of_rows(mask.rows, row_count) if is_selective else mask
 
@@ -296,11 +298,14 @@ class UncachedMask(NamedTuple):
     key: str
     source: Source
     start: int
+    lookups: PlannedLookups | None = None
 
     def compute(self, filter_: Filter) -> RowMask | Mask:
         """Evaluate the filter, for `cache_mask`."""
         source = self.source
-        return filter_mask(source, filter_) if isinstance(source, SealedSegment) else evaluate(filter_, source)
+        if isinstance(source, SealedSegment):
+            return filter_mask(source, filter_, self.lookups)
+        return evaluate(filter_, source)
 
     def cost_us(self, filter_: Filter) -> float:
         """Estimate the cost of `compute`, including the columns that it has to decode."""
@@ -316,7 +321,9 @@ class UncachedMask(NamedTuple):
         scan_us = COMPARISON_US * cost(filter_.root) * row_count
         if scan_us <= _UNESTIMATED_US_MAX and not any(read_us(one, row_count) for one in filter_.field_ids):
             return scan_us
-        return COMPARISON_US * effort(filter_, self.source, lambda one, count: read_us(one, count) / COMPARISON_US)
+        return COMPARISON_US * effort(
+            filter_, self.source, lambda one, count: read_us(one, count) / COMPARISON_US, self.lookups
+        )
 
 
 def filter_row_us(reader: SegmentReader, filter_: Filter) -> float:
@@ -343,7 +350,7 @@ def uncached_mask(reader: SegmentReader, filter_: Filter, cache: MaskCache) -> U
     if key is None:
         return None
     if isinstance(reader, SealedSegment):
-        return UncachedMask(reader, key, reader, 0) if cache.get((reader.entry.segment_id, key)) is None else None
+        return UncachedMask(reader, key, reader, 0, {}) if cache.get((reader.entry.segment_id, key)) is None else None
     if isinstance(reader, GrowingReader) and (start := reader.segment.masks.row_count(key)) < reader.row_count:
         return UncachedMask(reader, key, _Tail(reader.held(filter_.field_ids), start), start)
     return None

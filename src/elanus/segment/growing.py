@@ -362,7 +362,7 @@ class GrowingReader:
 
     @property
     def texts(self) -> ShredCache:
-        """The segment's cache of analyzed text."""
+        """The segment's cache of analyzed text and shredded JSON paths."""
         return self._segment.texts
 
     def vectors(self, field_id: int) -> Vectors | ScoredVectors:

@@ -14,8 +14,7 @@ from weakref import WeakValueDictionary
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
-from elanus.index.inverted_index.sparse_index import PostingsIndex
-from elanus.index.inverted_index.sparse_interim import SparseInterim, build_postings, is_worth_postings
+from elanus.index.inverted_index.sparse_interim import SparseHead, SparseInterim, extend_postings, is_worth_postings
 from elanus.index.scan.interim import InterimIndex, build_head, is_worth_a_head
 from elanus.index.scan.two_bit import TwoBitCodes
 from elanus.index.vectors import Vectors
@@ -26,14 +25,14 @@ def build_interim_head(
     vectors: Vectors | ScoredVectors,
     metric: Metric,
     params: Mapping[str, object],
-    before: TwoBitCodes | PostingsIndex | None = None,
-) -> TwoBitCodes | PostingsIndex | None:
+    before: TwoBitCodes | SparseHead | None = None,
+) -> TwoBitCodes | SparseHead | None:
     """Build the head over these rows. Return None if it would not speed up searches.
 
     `params` are the parameters of those searches. `before` is the previous head, if any.
     """
     if isinstance(vectors, SparseVectors):
-        return build_postings(vectors, metric, params)
+        return extend_postings(before if isinstance(before, SparseHead) else None, vectors, metric, params)
     if isinstance(vectors, Vectors):
         return build_head(vectors, metric, before if isinstance(before, TwoBitCodes) else None)
     return None
@@ -43,7 +42,7 @@ class InterimHeads:
     """The heads of one segment, by field."""
 
     def __init__(self) -> None:
-        self._heads: dict[int, TwoBitCodes | PostingsIndex] = {}
+        self._heads: dict[int, TwoBitCodes | SparseHead] = {}
         self._busy: set[int] = set()
         self._indexes: WeakValueDictionary[tuple[int, int], VectorIndex] = WeakValueDictionary()
         """Those in use, by the ids of their head and vectors. A cached plan is valid only for the same object."""
@@ -55,13 +54,13 @@ class InterimHeads:
             return None
         key = id(head), id(vectors)
         index = self._indexes.get(key)
-        if index is None and isinstance(head, PostingsIndex) and isinstance(vectors, SparseVectors):
+        if index is None and isinstance(head, SparseHead) and isinstance(vectors, SparseVectors):
             index = self._indexes[key] = SparseInterim(head, vectors)
         elif index is None and isinstance(head, TwoBitCodes) and isinstance(vectors, Vectors):
             index = self._indexes[key] = InterimIndex(head, vectors)
         return index
 
-    def head(self, field_id: int) -> TwoBitCodes | PostingsIndex | None:
+    def head(self, field_id: int) -> TwoBitCodes | SparseHead | None:
         """Return the current head, which the next build can extend."""
         return self._heads.get(field_id)
 
@@ -92,16 +91,16 @@ class InterimHeads:
         if field_id in self._busy:
             return False
         if isinstance(vectors, SparseVectors):
-            return is_worth_postings(vectors, head if isinstance(head, PostingsIndex) else None, metric)
+            return is_worth_postings(vectors, head if isinstance(head, SparseHead) else None, metric)
         if isinstance(vectors, Vectors):
-            return is_worth_a_head(vectors, None if isinstance(head, PostingsIndex) else head, metric)
+            return is_worth_a_head(vectors, None if isinstance(head, SparseHead) else head, metric)
         return False
 
     def record_failure(self, field_id: int) -> None:
         """Record that the build failed, so that another may start."""
         self._busy.discard(field_id)
 
-    def end(self, field_id: int, head: TwoBitCodes | PostingsIndex | None) -> None:
+    def end(self, field_id: int, head: TwoBitCodes | SparseHead | None) -> None:
         """Publish the built head.
 
         None means that a head does not pay off for this field, and disables further builds.

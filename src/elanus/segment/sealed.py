@@ -37,6 +37,7 @@ from elanus.segment.formats.mapped_column import MappedColumn, MappedVectors
 from elanus.segment.formats.open_files import FileHandle, VectorFile
 from elanus.segment.formats.text_files import TextLocatorColumn, TextSource
 from elanus.segment.interim_index import InterimHeads
+from elanus.segment.key_lookup import plan_key_lookup
 from elanus.segment.pk_index import Key, KeyBound
 from elanus.segment.reader import Visibility, backfill_column, visible_rows
 from elanus.segment.vector_columns import searchable
@@ -302,6 +303,8 @@ class SealedSegment:
         if isinstance(leaf, ColumnCompare):
             return None
         field_id = leaf.operand.field_id
+        if field_id == self.sorted_field_id and (by_key := plan_key_lookup(self.key_index, leaf)) is not None:
+            return by_key
         indexes = [one.built.get() for one in self.scalar_indexes if one.file.field_id == field_id]
         found = [lookup for index in indexes if (lookup := index.lookup(leaf)) is not None]
         return min(found, key=lambda lookup: lookup.cost, default=None)

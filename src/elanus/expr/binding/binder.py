@@ -18,12 +18,14 @@ from elanus.expr.binding.bound_tree import (
     Always,
     Between,
     Compare,
+    Contains,
     Exists,
     InSet,
     IsNull,
     Not,
     Operand,
     OperandKind,
+    Or,
     Tree,
     conjunction,
     disjunction,
@@ -43,7 +45,7 @@ from elanus.expr.binding.operands import (
     template_value,
 )
 from elanus.expr.errors import FilterError
-from elanus.expr.operators.sets import NumberSet, StringSet
+from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, build_sets
 from elanus.expr.operators.timestamps import iso_microseconds, parse_interval
 from elanus.expr.parsing import parse_tree
 from elanus.model.columns import NUMPY_DTYPES
@@ -54,6 +56,9 @@ from elanus.model.types import DataType
 DEPTH_MAX: Final = 180
 
 _BLANKS: Final = re.compile(r"""("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')|\s+""")
+
+_MERGED_SET_MAX: Final = 4096
+"""A larger IN list is not merged with the other terms of an OR, since that converts it to Python values."""
 
 
 class Context(NamedTuple):
@@ -357,20 +362,47 @@ def _merge_bounds(trees: list[Tree]) -> list[Tree]:
 
 
 def _merge_equalities(trees: list[Tree]) -> list[Tree]:
-    """Rewrite `f == 1 or f == 2 or …` as one IN per field.
-
-    Comparisons of JSON paths and array elements are left alone, because their semantics differ from those of IN.
-    """
-    groups: dict[Operand, list[Compare]] = {}
+    """Rewrite the terms of an OR that list values of one operand as one set operation."""
+    groups: dict[tuple[Operand, bool], list[Compare | InSet | Contains]] = {}
+    merged: list[Tree] = []
     for tree in trees:
-        if isinstance(tree, Compare) and tree.operator == "==" and _is_mergeable(tree.operand):
-            groups.setdefault(tree.operand, []).append(tree)
-    merged = {operand: group for operand, group in groups.items() if len(group) > 1}
-    if not merged:
-        return trees
-    gone = {id(tree) for group in merged.values() for tree in group}
-    rest = [tree for tree in trees if id(tree) not in gone]
-    return rest + [_equalities(operand, [tree.value for tree in group]) for operand, group in merged.items()]
+        for term in tree.children if isinstance(tree, Or) else (tree,):
+            if isinstance(term, Compare | InSet | Contains) and _lists_values(term):
+                groups.setdefault((term.operand, isinstance(term, Contains)), []).append(term)
+            else:
+                merged.append(term)
+    for (operand, is_containment), terms in groups.items():
+        if len(terms) == 1:
+            merged += terms
+            continue
+        values = [value for term in terms for value in _listed_values(term)]
+        if is_containment:
+            merged.append(Contains(operand, tuple(values), every=False))
+        elif operand.kind is OperandKind.JSON:
+            merged += [InSet(operand, members) for members in build_sets(values)]
+        else:
+            merged.append(_equalities(operand, values))
+    return merged
+
+
+def _lists_values(leaf: Compare | InSet | Contains) -> bool:
+    """Return whether the leaf is TRUE exactly where its operand is, or contains, one of `_listed_values`."""
+    if isinstance(leaf, Contains):
+        return len(leaf.values) == 1 if leaf.every else bool(leaf.values)
+    if leaf.operand.kind is not OperandKind.JSON and not _is_mergeable(leaf.operand):
+        return False
+    if isinstance(leaf, InSet):
+        return not isinstance(leaf.values, BoolSet) and 0 < len(leaf.values.values) <= _MERGED_SET_MAX
+    return leaf.operator == "==" and not isinstance(leaf.value, list)
+
+
+def _listed_values(leaf: Compare | InSet | Contains) -> list[Any]:
+    if isinstance(leaf, Compare):
+        return [leaf.value]
+    if isinstance(leaf, Contains):
+        return list(leaf.values)
+    assert not isinstance(leaf.values, BoolSet)
+    return list(leaf.values.values.tolist())
 
 
 def _is_mergeable(operand: Operand) -> bool:

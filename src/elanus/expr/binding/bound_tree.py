@@ -8,6 +8,7 @@ intersection or union of its children's TRUE rows, and only leaves deal with UNK
 from __future__ import annotations
 
 from enum import Enum
+from functools import cached_property
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -15,7 +16,7 @@ import msgspec
 from elanus.expr.operators.bloom_roaring import BloomFilter, RoaringBitmap
 from elanus.expr.operators.geometry import SpatialTest
 from elanus.expr.operators.like import LikePattern
-from elanus.expr.operators.sets import ValueSet
+from elanus.expr.operators.sets import ValueSet, build_sets
 from elanus.expr.operators.timestamps import Interval
 from elanus.expr.parsing.parse_tree import PathStep
 from elanus.model.types import DataType
@@ -148,12 +149,22 @@ class Exists(msgspec.Struct, frozen=True, eq=False):
     operand: Operand
 
 
-class Contains(msgspec.Struct, frozen=True, eq=False):
+class Contains(msgspec.Struct, frozen=True, eq=False, dict=True):
     """An ARRAY or JSON array contains all (`every`) or at least one of `values`."""
 
     operand: Operand
     values: tuple[Any, ...]
     every: bool
+
+    @cached_property
+    def sets(self) -> tuple[ValueSet, ...]:
+        """The values other than lists, as one set for each of their types."""
+        return build_sets(self.values)
+
+    @cached_property
+    def lists(self) -> list[list[Any]]:
+        """The values that are lists, which only a JSON array can contain."""
+        return [value for value in self.values if isinstance(value, list)]
 
 
 class Spatial(msgspec.Struct, frozen=True, eq=False):
@@ -314,7 +325,7 @@ def _operand_cost(operand: Operand) -> int:
     if operand.kind is OperandKind.JSON or operand.data_type is DataType.GEOMETRY:
         return 40
     if operand.data_type is DataType.ARRAY:
-        return 6 if operand.value_type is not DataType.VARCHAR else 20
+        return 20 if operand.element_type is DataType.VARCHAR else 6
     return 8 if operand.data_type.is_string else 1
 
 

@@ -35,6 +35,8 @@ _LEAVES: Final = METRICS.counter(
 )
 SCANNED: Final = _LEAVES.of("scan")
 INDEXED: Final = _LEAVES.of("index")
+_PARSE_COST: Final = 1000
+"""Cost of parsing one JSON document. A path that has an index is rarely in the cache of shredded paths."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,8 +89,15 @@ def lookup_of(tree: Tree, scope: Scope) -> Lookup | None:
     leaf = normalize_for_lookup(tree).leaf
     if isinstance(leaf, MatchElements) or (isinstance(leaf, IsNull) and leaf.operand.kind is OperandKind.ELEMENT):
         return None
-    found = scope.source.lookup(leaf)
-    return found if found is not None and found.cost < cost(leaf) * scope.count else None
+    if tree not in scope.lookups:
+        scope.lookups[tree] = scope.source.lookup(leaf)
+    lookup: Lookup | None = scope.lookups[tree]
+    if lookup is None:
+        return None
+    scan_cost = cost(leaf) * scope.count
+    if operands(leaf)[0].kind is OperandKind.JSON:
+        scan_cost += _PARSE_COST * scope.count
+    return lookup if lookup.cost < scan_cost else None
 
 
 def _has_indexes(source: Source) -> TypeGuard[IndexedSource]:

@@ -2,7 +2,8 @@
 
 Arrow joins a block of documents into one JSON array, and msgspec decodes it in C with a type that names only the path,
 so everything else is skipped rather than built. The little per-row Python code (picking the leaf and its type) runs
-once per source and path, because the result is cached in the source's `ShredCache`.
+once per source and path, because the result is cached in the source's `ShredCache`. A growing source extends
+the cached result by its new rows.
 
 msgspec rejects some valid JSON (a number beyond the double range, a lone surrogate, very deep nesting), which fails the
 whole block. Such a block is decoded one document at a time: the number becomes infinity, the surrogate becomes `?`, and
@@ -12,11 +13,11 @@ a document too deep for the stack has no value at any path.
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import chain, compress
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 import numpy as np
@@ -27,13 +28,15 @@ import pyarrow.compute as pc
 from elanus.base.chunked_numpy import repeat_in_chunks
 from elanus.base.errors import CorruptedError
 from elanus.base.jit import is_compiled
-from elanus.expr.column_source import Scope, ShredSource
+from elanus.expr.column_source import Scope, ShredCache, Source
 from elanus.expr.compiled import scan
 from elanus.expr.operators.arrays import take_values
 from elanus.expr.parsing.parse_tree import PathStep
 from elanus.model.columns import Column, Mask, Rows
 
 BLOCK_ROWS: Final = 1 << 16
+BLOCK_BYTES: Final = 1 << 20
+"""Decoding this much holds the GIL for a few milliseconds."""
 PATH_TYPES_MAX: Final = 256
 TYPED_STEPS_MAX: Final = 32
 """Longer paths use the per-document decoder, because msgspec builds nested decoders recursively."""
@@ -89,6 +92,18 @@ class Shred:
         lists = 0 if self.lists is None else self.lists.nbytes
         return int(self.kinds.nbytes * 18 + self.strings.nbytes + lists)
 
+    def append(self, later: Shred) -> Shred:
+        """Return these values followed by `later`."""
+        return _concatenate([self, later])
+
+    def slice(self, start: int, stop: int) -> Shred:
+        """Return the rows [start, stop) without copying."""
+        span = np.s_[start:stop]
+        lists = None if self.lists is None else self.lists[span]
+        return Shred(
+            self.kinds[span], self.integers[span], self.numbers[span], self.strings[span], self.solid[span], lists
+        )
+
     def take(self, rows: Rows, *, texts: bool = True) -> Shred:
         """Return the values at these rows. `strings` is expensive to gather, so it is left empty unless `texts`."""
         return Shred(
@@ -115,12 +130,28 @@ class ListShred:
         """Size in memory."""
         return int(self.is_list.nbytes * 2 + self.offsets.nbytes + self.elements.nbytes)
 
+    def __len__(self) -> int:
+        return len(self.is_list)
+
+    def append(self, later: ListShred) -> ListShred:
+        """Return these arrays followed by `later`."""
+        return _concatenate_lists([self, later])
+
+    def slice(self, start: int, stop: int) -> ListShred:
+        """Return the rows [start, stop) without copying their elements."""
+        offsets = self.offsets[start : stop + 1]
+        elements = self.elements.slice(offsets.item(0), offsets.item(-1))
+        return ListShred(self.is_list[start:stop], self.is_missing[start:stop], offsets - offsets[0], elements)
+
     def take(self, rows: Rows) -> ListShred:
         """Return the arrays at these rows."""
         lengths = np.diff(self.offsets)[rows]
         offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(lengths)))
         positions = np.arange(offsets[-1]) + repeat_in_chunks(self.offsets[:-1][rows] - offsets[:-1], lengths)
         return ListShred(self.is_list[rows], self.is_missing[rows], offsets, self.elements.take(positions))
+
+
+_AnyShred = TypeVar("_AnyShred", Shred, ListShred)
 
 
 def scalars(scope: Scope, field_id: int, path: Path, *, texts: bool, numeric_texts: bool = False) -> Shred:
@@ -133,15 +164,10 @@ def scalars(scope: Scope, field_id: int, path: Path, *, texts: bool, numeric_tex
         found = shred_column(column, path)
         return with_numbers(found) if numeric_texts else found
 
-    if not isinstance(scope.source, ShredSource):
-        return made(scope.column(field_id))
     key = (field_id, path, "numbers" if numeric_texts else "scalars")
-    shred = scope.source.shreds.get(key, Shred)
+    shred = _shred_source(scope, key, Shred, made)
     if shred is None:
-        if not _is_worth_caching(scope):
-            return made(scope.column(field_id))
-        shred = made(scope.source.column(field_id))
-        scope.source.shreds.put(key, shred)
+        return made(scope.column(field_id))
     return shred if scope.rows is None else shred.take(scope.rows, texts=texts)
 
 
@@ -160,20 +186,49 @@ def with_numbers(found: Shred) -> Shred:
 
 def lists(scope: Scope, field_id: int, path: Path) -> ListShred:
     """Return the arrays at `path`, using the source's cache if it has one."""
-    if not isinstance(scope.source, ShredSource):
-        return shred_lists(scope.column(field_id), path)
-    key = (field_id, path, "lists")
-    shred = scope.source.shreds.get(key, ListShred)
+    shred = _shred_source(scope, (field_id, path, "lists"), ListShred, lambda column: shred_lists(column, path))
     if shred is None:
-        if not _is_worth_caching(scope):
-            return shred_lists(scope.column(field_id), path)
-        shred = shred_lists(scope.source.column(field_id), path)
-        scope.source.shreds.put(key, shred)
+        return shred_lists(scope.column(field_id), path)
     return shred if scope.rows is None else shred.take(scope.rows)
 
 
-def _is_worth_caching(scope: Scope) -> bool:
-    return scope.rows is None or len(scope.rows) * NARROW_FACTOR >= scope.source.row_count
+def _shred_source(
+    scope: Scope, key: tuple[int, Path, str], kind: type[_AnyShred], parse: Callable[[Column], _AnyShred]
+) -> _AnyShred | None:
+    """Return a path's values in all rows of the scope's source, parsing and caching those that the cache lacks.
+
+    Return None if the caller should parse just the scope's rows. Extending an entry copies it, so that is left to a
+    scan which reads a good share of it.
+    """
+    cache, start = _cache_of(scope.source)
+    if cache is None:
+        return None
+    stop = start + scope.source.row_count
+    shred = cache.get(key, kind)
+    if shred is None or len(shred) < stop:
+        if scope.count * NARROW_FACTOR < stop:
+            return None
+        column = getattr(scope.source, "whole_column", scope.source.column)(key[0])
+        shred = parse(column) if shred is None else shred.append(parse(column.slice(len(shred), stop)))
+        cache.put(key, shred)
+    return shred if len(shred) == stop - start else shred.slice(start, stop)
+
+
+def count_uncached_rows(source: Source, field_id: int, path: Path, *, lists: bool) -> int:
+    """Return how many of the source's documents `scalars`, or `lists`, would have to parse."""
+    cache, start = _cache_of(source)
+    if cache is None:
+        return source.row_count
+    shred = cache.get((field_id, path, "lists"), ListShred) if lists else cache.get((field_id, path, "scalars"), Shred)
+    stop = start + source.row_count
+    missing_count = max(0, stop - (0 if shred is None else len(shred)))
+    return source.row_count if missing_count and source.row_count * NARROW_FACTOR < stop else missing_count
+
+
+def _cache_of(source: Source) -> tuple[ShredCache | None, int]:
+    """Return the cache of a `ShredSource` or `GrowingSource`, and where the source's rows start in its entries."""
+    # `isinstance` with a protocol would cost more than a small scan.
+    return getattr(source, "shreds", None) or getattr(source, "texts", None), getattr(source, "first_row", 0)
 
 
 def shred_column(column: Column, path: Path) -> Shred:
@@ -246,13 +301,16 @@ def _overwrite_rows(found: Shred, rows: Rows, rest: Shred) -> Shred:
 
 def decoded_column(column: Column, path: Path) -> Shred:
     """Shred `path` by decoding every document."""
-    blocks = [classify_values(decoded_values(block, path)) for block in _blocks(column)]
+    blocks = [classify_values(decoded_values(block, path)) for block in split_into_blocks(column)]
     return blocks[0] if len(blocks) == 1 else _concatenate(blocks)
 
 
 def shred_lists(column: Column, path: Path) -> ListShred:
     """Decode the arrays at `path` of a JSON column."""
-    parts = [classify_lists(decoded_values(block, path)) for block in _blocks(column)]
+    return _concatenate_lists([classify_lists(decoded_values(block, path)) for block in split_into_blocks(column)])
+
+
+def _concatenate_lists(parts: Sequence[ListShred]) -> ListShred:
     lengths = np.concatenate([np.diff(part.offsets) for part in parts])
     return ListShred(
         np.concatenate([part.is_list for part in parts]),
@@ -262,9 +320,11 @@ def shred_lists(column: Column, path: Path) -> ListShred:
     )
 
 
-def _blocks(column: Column) -> list[Column]:
-    starts = range(0, max(len(column), 1), BLOCK_ROWS)
-    return [column.slice(start, min(start + BLOCK_ROWS, len(column))) for start in starts]
+def split_into_blocks(column: Column) -> list[Column]:
+    """Return at least one consecutive part of a JSON column, each small enough to be decoded with the GIL held."""
+    size_bytes = max(1, column.values.nbytes)
+    step = max(1, min(BLOCK_ROWS, len(column) * BLOCK_BYTES // size_bytes))
+    return [column.slice(start, min(start + step, len(column))) for start in range(0, max(len(column), 1), step)]
 
 
 def _concatenate(blocks: Sequence[Shred]) -> Shred:

@@ -8,6 +8,8 @@ a null element equals nothing.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import reduce
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -32,16 +34,17 @@ from elanus.expr.binding.bound_tree import (
     RowLeaf,
     ShiftedCompare,
     Spatial,
+    Tree,
 )
 from elanus.expr.binding.constant_folding import BITWISE, COMPARISONS, is_number
 from elanus.expr.column_source import Scope, ShredSource
 from elanus.expr.execution import json_shredding
-from elanus.expr.operators.arrays import ListView, compare_values, sorted_span
+from elanus.expr.operators.arrays import ListView, compare_values, sorted_span, take_values
 from elanus.expr.operators.geometry import Shapes
 from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet
 from elanus.expr.operators.text_match import matching_rows
 from elanus.expr.operators.timestamps import add_interval
-from elanus.model.columns import Mask, Values
+from elanus.model.columns import Mask, Rows, Values
 
 _WHOLE_SHARE: Final = 8
 """All geometries of a source are decoded and cached once at least one in this many is needed."""
@@ -92,6 +95,14 @@ def truth(leaf: RowLeaf, scope: Scope) -> Truth:
         case IsNull(operand):
             return Truth(_is_null(operand, scope), None)
     return _exists(leaf, scope)
+
+
+def count_unparsed_rows(leaf: Tree, scope: Scope) -> int:
+    """Estimate how many values a scan of the whole source reads from its column: all, unless a JSON path is cached."""
+    if not isinstance(leaf, Compare | Between | InSet | Like | Exists | Contains) or leaf.operand.numeric_texts:
+        return scope.count
+    reads_lists = isinstance(leaf, Contains) or (isinstance(leaf, Compare) and isinstance(leaf.value, list))
+    return json_shredding.count_uncached_rows(scope.source, leaf.operand.field_id, leaf.operand.path, lists=reads_lists)
 
 
 def _load(operand: Operand, scope: Scope) -> _Loaded:
@@ -287,18 +298,51 @@ def _contains(leaf: Contains, scope: Scope) -> Truth:
         # Decided without looking at the row, NULL or not.
         return Truth(scope.full(leaf.every), None)
     if operand.kind is OperandKind.JSON:
-        view = json_shredding.lists(scope, operand.field_id, operand.path)
-        hits = [_holds(view.elements, value) for value in leaf.values]
-        rows = ListView(view.offsets, view.elements.kinds)
-        known = _valid(operand, scope)
-    else:
-        column = scope.column(operand.field_id)
-        rows = ListView.of(column.values)
-        hits = [rows.equal(value) for value in leaf.values]
-        known = column.valid
-    if leaf.every:
-        return Truth(np.logical_and.reduce([rows.any(hit) for hit in hits]), known)
-    return Truth(rows.any(np.logical_or.reduce(hits)), known)
+        return Truth(_json_contains(leaf, scope), _valid(operand, scope))
+    column = scope.column(operand.field_id)
+    arrays = ListView.of(column.values)
+    hits = reduce(np.logical_or, [members.contains(arrays.flat) for members in leaf.sets])
+    if arrays.non_null is not None:
+        hits = hits & arrays.non_null
+    if not leaf.every:
+        return Truth(arrays.any(hits), column.valid)
+
+    def equals(positions: Rows, value: Any) -> Mask:
+        return compare_values(take_values(arrays.flat, positions), "==", value)
+
+    return Truth(_contains_all(leaf, arrays.offsets, hits, equals), column.valid)
+
+
+def _json_contains(leaf: Contains, scope: Scope) -> Mask:
+    arrays = json_shredding.lists(scope, leaf.operand.field_id, leaf.operand.path)
+    elements = arrays.elements
+    hits = np.zeros(len(elements), np.bool_)
+    for members in leaf.sets:
+        hits |= _json_in_set(elements, members)
+    if leaf.lists and elements.lists is not None:
+        nested = StringSet.of(map(json_shredding.canonical, leaf.lists))
+        hits |= (elements.kinds == json_shredding.LIST) & nested.contains(elements.lists)
+    if not leaf.every:
+        return ListView(arrays.offsets, elements.kinds).any(hits)
+    return _contains_all(leaf, arrays.offsets, hits, lambda positions, value: _holds(elements.take(positions), value))
+
+
+def _contains_all(leaf: Contains, offsets: Rows, hits: Mask, equals: Callable[[Rows, Any], Mask]) -> Mask:
+    """Return the rows that contain every value, given the `hits`: the elements that equal any of them.
+
+    Each value is compared only with the hits of rows that contain all earlier values.
+    """
+    positions = np.flatnonzero(hits)
+    owners = offsets.searchsorted(positions, "right") - 1
+    mask = np.zeros(len(offsets) - 1, np.bool_)
+    for value in leaf.values:
+        if not len(positions):
+            break
+        mask[owners] = False
+        mask[owners[equals(positions, value)]] = True
+        remains = mask[owners]
+        positions, owners = positions[remains], owners[remains]
+    return mask
 
 
 def _holds(elements: json_shredding.Shred, value: Any) -> Mask:

@@ -23,6 +23,10 @@ from elanus.model.columns import Mask
 
 PATTERN_POSITIONS_MAX: Final = 4096
 """Limits the partial matches that RE2 may have to advance for each byte of a text. Plain text needs no limit."""
+_RE2_NEEDLE_BYTES_MAX: Final = 256
+_RE2_SETUP_BYTES: Final = 32768
+_RE2_ROW_BYTES: Final = 48
+"""Compiling a pattern, and starting RE2 on one row, cost as much as Arrow's substring search does for so many bytes."""
 
 _PLAIN_TEXT: Final = re.compile(r"(?:[^\\.+*?()|\[\]{}^$]|\\[ -/:-@\[-`{-~])++")
 """A regular expression without operators; its punctuation may be escaped."""
@@ -62,12 +66,20 @@ class LikePattern(msgspec.Struct, frozen=True):
             case LikeShape.SUFFIX:
                 found = pc.ends_with(values, self.text)
             case LikeShape.INFIX:
-                found = pc.match_substring(values, self.text)
+                found = _match_substring(values, self.text)
             case LikeShape.GENERAL:
                 found = pc.match_substring_regex(values.cast(pa.large_binary()), self.text)
             case LikeShape.REGEX:
                 found = pc.match_substring_regex(values, self.text)
         return np.asarray(found.to_numpy(zero_copy_only=False), np.bool_)
+
+
+def _match_substring(values: pa.Array, text: str) -> pa.Array:
+    """Search long strings with RE2, which skips ahead with `memchr`. Arrow's own search advances byte by byte."""
+    needle = text.encode()
+    if len(needle) > _RE2_NEEDLE_BYTES_MAX or values.nbytes < _RE2_SETUP_BYTES + _RE2_ROW_BYTES * len(values):
+        return pc.match_substring(values, text)
+    return pc.match_substring_regex(values.cast(pa.large_binary()), "".join(f"\\x{byte:02x}" for byte in needle))
 
 
 def compile_like(pattern: str) -> LikePattern:

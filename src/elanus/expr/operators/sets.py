@@ -133,3 +133,21 @@ class BoolSet:
 
 
 ValueSet = NumberSet | StringSet | BoolSet
+
+
+def build_sets(constants: Iterable[Any]) -> tuple[ValueSet, ...]:
+    """Return one set for each type among the constants, since each type compares differently. Lists are left out."""
+    by_type: dict[type, list[Any]] = {}
+    for constant in constants:
+        by_type.setdefault(type(constant), []).append(constant)
+    by_type.pop(list, None)
+    return tuple(map(_build_set, by_type.values()))
+
+
+def _build_set(constants: list[Any]) -> ValueSet:
+    first = constants[0]
+    if isinstance(first, str):
+        return StringSet.of(constants)
+    if isinstance(first, bool):
+        return BoolSet(False in constants, True in constants)
+    return NumberSet.of(constants, "<i8" if isinstance(first, int) else np.dtype(type(first)).str)

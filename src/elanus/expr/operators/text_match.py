@@ -28,7 +28,7 @@ class GrowingSource(Protocol):
 
     @property
     def texts(self) -> ShredCache:
-        """The cache of analyzed text for the columns."""
+        """The cache of analyzed text and shredded JSON paths for the columns."""
         ...
 
     def whole_column(self, field_id: int) -> Column:

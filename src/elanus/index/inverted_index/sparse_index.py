@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from elanus.base.chunked_numpy import repeat_in_chunks
+from elanus.base.chunked_numpy import repeat_in_chunks, stable_order
 from elanus.base.errors import check
 from elanus.index.columns.sparse import Dimensions, SparseVectors, query_terms
 from elanus.index.columns.whole_query_scan import ScoredVectors
@@ -283,10 +283,11 @@ class PostingsIndex(ExactIndex):
     def _best_among(self, query: TermLists, rows: Rows, k: int, scoring: SparseScoringParams) -> tuple[Floats, Rows]:
         """Score the given ascending rows on all terms and return the top k."""
         lists, sums, touched = self._lists, np.zeros(len(rows)), np.zeros(len(rows), np.bool_)
+        narrow_rows = rows.astype(lists.rows.dtype)  # Otherwise NumPy widens each whole posting list.
         for start, stop, weight in zip(query.starts, query.stops, query.weights, strict=True):
             own = lists.rows[start:stop]
-            at = np.minimum(np.searchsorted(own, rows), len(own) - 1)
-            met = np.flatnonzero(own[at] == rows)
+            at = np.minimum(own.searchsorted(narrow_rows), len(own) - 1)
+            met = np.flatnonzero(own[at] == narrow_rows)
             positions = start + at[met]
             if self.metric is Metric.BM25:
                 sums[met] += scoring.saturation.added(lists.counts[positions], lists.lengths[rows[met]]) * weight
@@ -347,7 +348,7 @@ def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str,
     """Build the file sections for a column. `saturation` is set for BM25."""
     entries = column.read_entries()
     rows = repeat_in_chunks(np.arange(len(column), dtype=np.int32), np.diff(entries.offsets))
-    order = np.argsort(entries.dimensions, kind="stable")
+    order = stable_order(entries.dimensions)
     ordered = entries.dimensions[order]
     first = np.flatnonzero(np.concatenate((np.ones(1, np.bool_), ordered[1:] != ordered[:-1])) if len(ordered) else [])
     starts = np.append(first, len(ordered)).astype(np.int64)

@@ -1,13 +1,15 @@
 """The interim index of a sparse column, the counterpart of `scan.interim` for dense vectors.
 
-The first rows (the *head*) have postings, and rows added since (the *tail*) are scanned. Results are exact.
+The first rows (the *head*) have postings, and rows added since (the *tail*) are scanned. Results are exact. The head
+consists of immutable chunks. The tail becomes a new chunk, which absorbs the small chunks before it, so they stay few.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cached_property
-from typing import Final
+from itertools import accumulate, pairwise
+from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
 
@@ -16,12 +18,45 @@ from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import scored_cost_us, search_scored
 from elanus.index.contract import BestRows, ExactIndex, ResolvedIndex, RowMask, SearchParams
 from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseInverted, as_scored
-from elanus.index.scan.brute_force import best_of, empty_best_rows
 from elanus.model.types import Metric
 
 TAIL_SHARE_MIN: Final = 0.5
+"""A new chunk absorbs the preceding one if it has at least this fraction of its rows."""
 SCAN_US_MIN: Final = 1000.0
-"""The head is rebuilt once the tail is this fraction of its size and takes this long to scan."""
+"""A column gets postings once it takes this long to scan."""
+TAIL_SCAN_SHARE: Final = 0.2
+"""After that, the tail becomes a chunk once its scan takes this fraction of `SCAN_US_MIN`."""
+
+
+class PostingChunks:
+    """The postings of a column's first rows. Chunk i has the rows `bounds[i]:bounds[i + 1]`."""
+
+    def __init__(self, chunks: Sequence[PostingsIndex]) -> None:
+        self.chunks = tuple(chunks)
+        self.bounds = [0, *accumulate(chunk.row_count for chunk in chunks)]
+        self.row_count = self.bounds[-1]
+        self.metric = chunks[0].metric
+        self.dimension = max(chunk.dimension for chunk in chunks)
+        self.size_bytes = sum(chunk.size_bytes for chunk in chunks)
+
+
+SparseHead: TypeAlias = PostingsIndex | PostingChunks
+
+
+def _as_chunks(head: SparseHead) -> PostingChunks:
+    return head if isinstance(head, PostingChunks) else PostingChunks([head])
+
+
+def extend_postings(
+    head: SparseHead | None, vectors: SparseVectors, metric: Metric, params: Mapping[str, object]
+) -> SparseHead:
+    """Return postings of all these rows that reuse the large chunks of `head`."""
+    chunks = [] if head is None or head.metric is not metric else list(_as_chunks(head).chunks)
+    start = sum(chunk.row_count for chunk in chunks)
+    while chunks and len(vectors) - start >= TAIL_SHARE_MIN * chunks[-1].row_count:
+        start -= chunks.pop().row_count
+    newest = build_postings(SparseVectors(vectors.values[start:]), metric, params)
+    return PostingChunks([*chunks, newest]) if chunks else newest
 
 
 def build_postings(vectors: SparseVectors, metric: Metric, params: Mapping[str, object]) -> PostingsIndex:
@@ -32,13 +67,22 @@ def build_postings(vectors: SparseVectors, metric: Metric, params: Mapping[str, 
     return PostingsIndex(memoryview(b"".join(kind.build(resolved, vectors.values, 1))))
 
 
-def is_worth_postings(vectors: SparseVectors, head: PostingsIndex | None, metric: Metric) -> bool:
-    """Return whether to replace `head` with postings of all these rows."""
+def is_worth_postings(vectors: SparseVectors, head: SparseHead | None, metric: Metric) -> bool:
+    """Return whether to extend `head` to all these rows."""
     known = 0 if head is None or head.metric is not metric else head.row_count
     tail = len(vectors) - known
-    if tail < max(1, TAIL_SHARE_MIN * known):
+    if tail < 1:
         return False
-    return vectors.cost_us(np.empty(1)) * tail / len(vectors) >= SCAN_US_MIN
+    scan_us = vectors.cost_us(np.empty(1)) * tail / len(vectors)
+    return scan_us >= SCAN_US_MIN * (TAIL_SCAN_SHARE if known else 1)
+
+
+class SparsePart(NamedTuple):
+    """A column's rows from `start` on: a chunk with its postings, or the tail."""
+
+    start: int
+    vectors: SparseVectors
+    postings: PostingsIndex | None
 
 
 class SparseInterim(ExactIndex):
@@ -46,9 +90,10 @@ class SparseInterim(ExactIndex):
 
     index_type = "INTERIM"
 
-    def __init__(self, head: PostingsIndex, vectors: SparseVectors) -> None:
+    def __init__(self, head: SparseHead, vectors: SparseVectors) -> None:
         check(head.row_count <= len(vectors), "the head has more rows than the column")
         self.head = head
+        self._chunks = _as_chunks(head)
         self.vectors = vectors
         self.metric = head.metric
         self.row_count = len(vectors)
@@ -67,28 +112,43 @@ class SparseInterim(ExactIndex):
         count = self.head.row_count
         return RowMask.of(mask.keep[:count]), RowMask.of(mask.keep[count:])
 
+    @cached_property
+    def _parts(self) -> list[SparsePart]:
+        spans = zip(self._chunks.chunks, pairwise(self._chunks.bounds), strict=True)
+        values = self.vectors.values
+        parts = [SparsePart(start, SparseVectors(values[start:stop]), chunk) for chunk, (start, stop) in spans]
+        if len(self.tail):
+            parts.append(SparsePart(self.head.row_count, self.tail, None))
+        return parts
+
+    def split(self, mask: RowMask | None) -> list[tuple[SparsePart, RowMask | None]]:
+        """Return each chunk, and the tail unless it is empty, with its part of the mask."""
+        if mask is None or len(self._parts) == 1:
+            return [(part, mask) for part in self._parts]
+        return [(part, RowMask.of(mask.keep[part.start : part.start + len(part.vectors)])) for part in self._parts]
+
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """Search the head and the tail, and merge the results."""
-        early, late = self.parts_of(mask)
-        first = self.head.search(queries, k, early, params)
-        if not len(self.tail):
-            return first
-        second = search_scored(as_scored(self.tail, self.metric, params), queries, k, self.metric, late, params)
-        result = empty_best_rows(len(queries), k, self.metric)
-        for position in range(len(queries)):
-            added = np.where(second.rows[position] < 0, -1, second.rows[position] + self.head.row_count)
-            rows = np.concatenate((first.rows[position], added))
-            scores = np.concatenate((first.scores[position], second.scores[position]))
-            order = np.argsort(rows)
-            order = order[rows[order] >= 0]
-            best = best_of(scores[order], rows[order], k, self.metric)
-            result.scores[position], result.rows[position] = best.scores[0], best.rows[0]
-        return result
+        """Search the chunks and the tail, and merge the results."""
+        hits = []
+        for part, part_mask in self.split(mask):
+            if part.postings is None:
+                scored = as_scored(part.vectors, self.metric, params)
+                best = search_scored(scored, queries, k, self.metric, part_mask, params)
+            else:
+                best = part.postings.search(queries, k, part_mask, params)
+            hits.append(BestRows(best.scores, np.where(best.rows < 0, -1, best.rows + part.start)))
+        if len(hits) == 1:
+            return hits[0]
+        scores = np.hstack([best.scores for best in hits])
+        rows = np.hstack([best.rows for best in hits])
+        order = np.lexsort((rows, -scores, rows < 0))[:, :k]
+        return BestRows(np.take_along_axis(scores, order, 1), np.take_along_axis(rows, order, 1))
 
     def cost_us(self, k: int, params: SearchParams) -> float:
         """Estimate a typical query. `queries_cost_us` is more accurate."""
-        return self.head.cost_us(k, params) + scored_cost_us(self.tail, np.empty(1))
+        return sum(chunk.cost_us(k, params) for chunk in self._chunks.chunks) + scored_cost_us(self.tail, np.empty(1))
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
         """Estimate the cost, ignoring the mask to avoid splitting it."""
-        return self.head.queries_cost_us(queries, None) + scored_cost_us(self.tail, queries)
+        chunks_us = sum(chunk.queries_cost_us(queries, None) for chunk in self._chunks.chunks)
+        return chunks_us + scored_cost_us(self.tail, queries)

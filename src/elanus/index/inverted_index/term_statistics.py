@@ -26,7 +26,7 @@ ENTRY_US: Final = 0.05
 def statistics_cost_us(index: VectorIndex | None, texts: SparseVectors, mask: RowMask | None) -> float:
     """Estimate the microseconds that `term_statistics` takes."""
     if isinstance(index, SparseInterim):
-        return index.tail.cost_us(np.empty(1)) + statistics_cost_us(index.head, texts, index.parts_of(mask)[0])
+        return sum(statistics_cost_us(part.postings, part.vectors, visible) for part, visible in index.split(mask))
     if not isinstance(index, PostingsIndex):
         return texts.cost_us(np.empty(1))
     hidden = index.hidden
@@ -44,10 +44,12 @@ def term_statistics(
     `index`, if any, holds the postings of the column or of its first rows.
     """
     if isinstance(index, SparseInterim):
-        early, late = index.parts_of(mask)
-        head, tail = term_statistics(index.head, texts, terms, early), _by_scan(index.tail, terms, late)
-        counts = head.holder_counts + tail.holder_counts
-        return TermStatistics(head.row_count + tail.row_count, head.token_count + tail.token_count, counts)
+        parts = [term_statistics(part.postings, part.vectors, terms, visible) for part, visible in index.split(mask)]
+        return TermStatistics(
+            sum(part.row_count for part in parts),
+            sum(part.token_count for part in parts),
+            np.sum([part.holder_counts for part in parts], axis=0),
+        )
     if not isinstance(index, PostingsIndex):
         return _by_scan(texts, terms, mask)
     positions, counts = index.holders(terms)
@@ -74,6 +76,8 @@ def _update_hidden(
 ) -> HiddenRowStatistics:
     """Update the hidden-row statistics for a new mask."""
     changed = np.flatnonzero(hidden.keep != keep)
+    if not len(changed):
+        return hidden._replace(keep=keep)
     counts, tokens = hidden.holder_counts.copy(), hidden.token_count
     for rows, sign in ((changed[~keep[changed]], 1), (changed[keep[changed]], -1)):
         counts += sign * _document_counts_among(index, texts, rows)

@@ -77,7 +77,8 @@ class KeyLookups:
     def _of_many(self, probes: NumberSet | StringSet) -> Lookup:
         """Look up a large IN list, deferring the key search until the mask is needed."""
         members_max = min(len(probes.values), len(self.keys))
-        rows = min(self.row_count, members_max * -(-self.row_count // max(1, len(self.keys))))
+        posting_count = self.postings.count(range(len(self.keys)))
+        rows = min(self.row_count, members_max * -(-posting_count // max(1, len(self.keys))))
         cost = _MEMBER_COST * len(probes.values) + MASK_COST * self.row_count + SCATTER_COST * rows
         find = partial(members, self.keys, probes)
         return Lookup(
@@ -150,19 +151,37 @@ class KeyLookups:
     # --- arrays -----------------------------------------------------------------------------------------------------
     def of_lists(self, leaf: Contains) -> Lookup | None:
         """Look up a containment predicate on array elements."""
-        if not all(self._fits(value) for value in leaf.values):
+        if leaf.lists or not all(map(self._fits_all, leaf.sets)):
             return None
-        spans = [in_relation(self.keys, "==", _key(value)) for value in leaf.values]
+        if not leaf.every and len(leaf.sets) == 1 and _is_large(probes := leaf.sets[0]):
+            return self._of_many(probes)
+        ordinals = np.concatenate([members(self.keys, probes) for probes in leaf.sets])
         if not leaf.every:
-            return self.match(np.unique(np.array([position for span in spans for position in span], np.int64)))
+            return self.match(distinct(ordinals))
+        if len(ordinals) < sum(map(_size, leaf.sets)):
+            return self.match(range(0))  # No row has one of the values.
+        spans = [range(ordinal, ordinal + 1) for ordinal in ordinals.tolist()]
         responses = sorted((self.match(span) for span in spans), key=lambda one: one.row_estimate)
         return Lookup(
             self.index_type,
             sum(one.cost for one in responses),
             responses[0].row_estimate,
-            lambda: np.logical_and.reduce([one.mask() for one in responses]),
+            lambda: _intersect(responses),
             self.known,
         )
+
+
+def _intersect(lookups: list[Lookup]) -> Mask:
+    mask = lookups[0].mask()
+    for lookup in lookups[1:]:
+        if not mask.any():
+            break
+        mask &= lookup.mask()
+    return mask
+
+
+def _size(probes: ValueSet) -> int:
+    return probes.has_false + probes.has_true if isinstance(probes, BoolSet) else len(probes.values)
 
 
 def _is_large(probes: ValueSet) -> TypeGuard[NumberSet | StringSet]:
